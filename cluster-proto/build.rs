@@ -8,8 +8,8 @@ use prost_types::{
 };
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let files =
-        ["command.proto", "forward.proto", "peer.proto", "raft.proto"].map(|file| format!("proto/{file}"));
+    let files = ["command.proto", "forward.proto", "peer.proto", "raft.proto"]
+        .map(|file| format!("proto/{file}"));
     let descriptors = protox::compile(&files, ["proto"])?;
     let out = env::var("OUT_DIR")?;
     fs::write(Path::new(&out).join("schema.rs"), schema(&descriptors)?)?;
@@ -41,8 +41,11 @@ fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         for field in &message.field {
             let content = match field.r#type() {
                 Type::Message => {
-                    let nested = types.iter().position(|(name, _)| field.type_name() == format!(".{name}"));
-                    let nested = nested.ok_or_else(|| format!("{name} has a field of an unknown type"))?;
+                    let nested = types
+                        .iter()
+                        .position(|(name, _)| field.type_name() == format!(".{name}"));
+                    let nested =
+                        nested.ok_or_else(|| format!("{name} has a field of an unknown type"))?;
                     format!("Message({nested})")
                 }
                 Type::String | Type::Bytes => continue,
@@ -57,7 +60,11 @@ fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     Ok(source)
 }
 
-fn add_types<'d>(scope: &str, message: &'d DescriptorProto, types: &mut Vec<(String, &'d DescriptorProto)>) {
+fn add_types<'d>(
+    scope: &str,
+    message: &'d DescriptorProto,
+    types: &mut Vec<(String, &'d DescriptorProto)>,
+) {
     let name = format!("{scope}.{}", message.name());
     for nested in &message.nested_type {
         add_types(&name, nested, types);

@@ -40,7 +40,9 @@ pub struct TooManyFields;
 /// because decoding them returns an error.
 pub fn check<M: Name>(message: &[u8]) -> Result<(), TooManyFields> {
     let name = M::full_name();
-    let Some(message_type) = SCHEMA.iter().position(|(known, _)| *known == name) else { return Ok(()) };
+    let Some(message_type) = SCHEMA.iter().position(|(known, _)| *known == name) else {
+        return Ok(());
+    };
     let mut remaining = FIELDS_MAX;
     count(message, message_type, &mut remaining, DEPTH_MAX)
 }
@@ -67,7 +69,9 @@ fn count(
     let nested = SCHEMA[message_type].1;
     while message.has_remaining() {
         *remaining = remaining.checked_sub(1).ok_or(TooManyFields)?;
-        let Ok((number, wire_type)) = prost::encoding::decode_key(&mut message) else { return Ok(()) };
+        let Ok((number, wire_type)) = prost::encoding::decode_key(&mut message) else {
+            return Ok(());
+        };
         let skipped = match wire_type {
             WireType::Varint => prost::encoding::decode_varint(&mut message).map(|_| 0),
             WireType::SixtyFourBit => Ok(8),
@@ -76,11 +80,19 @@ fn count(
             // None of our messages contains groups, but prost skips them and decodes the rest.
             WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
-        let Some(field) = skipped.ok().and_then(|bytes| message.get(..usize::try_from(bytes).ok()?)) else {
+        let Some(field) = skipped
+            .ok()
+            .and_then(|bytes| message.get(..usize::try_from(bytes).ok()?))
+        else {
             return Ok(());
         };
-        match nested.iter().find(|(known, _)| *known == number && wire_type == WireType::LengthDelimited) {
-            Some((_, Content::Message(nested))) if depth > 0 => count(field, *nested, remaining, depth - 1)?,
+        match nested
+            .iter()
+            .find(|(known, _)| *known == number && wire_type == WireType::LengthDelimited)
+        {
+            Some((_, Content::Message(nested))) if depth > 0 => {
+                count(field, *nested, remaining, depth - 1)?
+            }
             Some((_, Content::Numbers)) => {
                 *remaining = remaining.checked_sub(field.len()).ok_or(TooManyFields)?;
             }
@@ -130,7 +142,8 @@ impl<U: Name + Default> Decoder for BoundedDecoder<U> {
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // tonic collects the whole message in one buffer.
-        check::<U>(message.chunk()).map_err(|error| Status::resource_exhausted(error.to_string()))?;
+        check::<U>(message.chunk())
+            .map_err(|error| Status::resource_exhausted(error.to_string()))?;
         self.0.decode(message)
     }
 }
@@ -146,19 +159,35 @@ mod tests {
             entries: vec![raft::Entry::default(); entries],
             ..raft::AppendRequest::default()
         };
-        assert_eq!(check::<raft::AppendRequest>(&append(FIELDS_MAX).encode_to_vec()), Ok(()));
-        assert_eq!(check::<raft::AppendRequest>(&append(FIELDS_MAX + 1).encode_to_vec()), Err(TooManyFields));
+        assert_eq!(
+            check::<raft::AppendRequest>(&append(FIELDS_MAX).encode_to_vec()),
+            Ok(())
+        );
+        assert_eq!(
+            check::<raft::AppendRequest>(&append(FIELDS_MAX + 1).encode_to_vec()),
+            Err(TooManyFields)
+        );
 
         let counts = vec![command::UsageCount::default(); FIELDS_MAX];
-        let used = vec![command::QuotaUsage { counts, ..command::QuotaUsage::default() }];
+        let used = vec![command::QuotaUsage {
+            counts,
+            ..command::QuotaUsage::default()
+        }];
         let report = command::UsageReport { used };
-        assert_eq!(check::<command::UsageReport>(&report.encode_to_vec()), Err(TooManyFields));
+        assert_eq!(
+            check::<command::UsageReport>(&report.encode_to_vec()),
+            Err(TooManyFields)
+        );
     }
 
     #[test]
     fn an_unknown_field_does_not_hide_the_fields_after_it() {
         let entries = vec![raft::Entry::default(); FIELDS_MAX];
-        let entries = raft::AppendRequest { entries, ..raft::AppendRequest::default() }.encode_to_vec();
+        let entries = raft::AppendRequest {
+            entries,
+            ..raft::AppendRequest::default()
+        }
+        .encode_to_vec();
         // The field 15 in each wire type. The last two are groups: one is empty, one is not.
         for unknown in [
             &b"\x78\x01"[..],
@@ -168,28 +197,52 @@ mod tests {
             b"\x7b\x7c",
             b"\x7b\x7b\x7c\x22\x01\xff\x7c",
         ] {
-            assert_eq!(decode(unknown), Ok(raft::AppendRequest::default()), "{unknown:?}");
+            assert_eq!(
+                decode(unknown),
+                Ok(raft::AppendRequest::default()),
+                "{unknown:?}"
+            );
             let message = [unknown, &entries].concat();
-            assert_eq!(check::<raft::AppendRequest>(&message), Err(TooManyFields), "{unknown:?}");
+            assert_eq!(
+                check::<raft::AppendRequest>(&message),
+                Err(TooManyFields),
+                "{unknown:?}"
+            );
         }
     }
 
     #[test]
     fn the_numbers_in_a_list_are_counted() {
-        let voters = |count| raft::VoterSet { ids: vec![1; count] }.encode_to_vec();
+        let voters = |count| {
+            raft::VoterSet {
+                ids: vec![1; count],
+            }
+            .encode_to_vec()
+        };
         assert_eq!(check::<raft::VoterSet>(&voters(FIELDS_MAX - 1)), Ok(()));
-        assert_eq!(check::<raft::VoterSet>(&voters(FIELDS_MAX)), Err(TooManyFields));
+        assert_eq!(
+            check::<raft::VoterSet>(&voters(FIELDS_MAX)),
+            Err(TooManyFields)
+        );
     }
 
     #[test]
     fn the_content_of_bytes_fields_is_not_counted() {
-        let op = command::Op { doc: Some(vec![b' '; 4 * FIELDS_MAX].into()), ..command::Op::default() };
+        let op = command::Op {
+            doc: Some(vec![b' '; 4 * FIELDS_MAX].into()),
+            ..command::Op::default()
+        };
         assert_eq!(check::<command::Op>(&op.encode_to_vec()), Ok(()));
     }
 
     #[test]
     fn malformed_messages_are_refused_by_prost() {
-        for bytes in [&b"\x22\xff"[..], b"\x0b", b"\x22\xff\xff\xff\xff\xff\xff\xff\xff\x7f", b"\x09\x00"] {
+        for bytes in [
+            &b"\x22\xff"[..],
+            b"\x0b",
+            b"\x22\xff\xff\xff\xff\xff\xff\xff\xff\x7f",
+            b"\x09\x00",
+        ] {
             assert_eq!(check::<raft::AppendRequest>(bytes), Ok(()));
             assert!(decode::<raft::AppendRequest>(bytes).is_err());
         }

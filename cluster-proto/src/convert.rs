@@ -33,7 +33,10 @@ pub enum Error {
 }
 
 fn unknown(what: &'static str, value: impl ToString) -> Error {
-    Error::Unknown { what, value: value.to_string().chars().take(80).collect() }
+    Error::Unknown {
+        what,
+        value: value.to_string().chars().take(80).collect(),
+    }
 }
 
 /// Parses an object kind from its plural name.
@@ -57,7 +60,12 @@ impl From<&Op> for command::Op {
             Op::Delete { .. } => (None, None),
             Op::SetCreated { created, .. } => (None, Some(created.0)),
         };
-        Self { kind: kind.plural().to_owned(), name: name.to_string(), doc, created }
+        Self {
+            kind: kind.plural().to_owned(),
+            name: name.to_string(),
+            doc,
+            created,
+        }
     }
 }
 
@@ -67,8 +75,16 @@ impl TryFrom<command::Op> for Op {
     fn try_from(op: command::Op) -> Result<Self, Error> {
         let (kind, name) = (kind(&op.kind)?, name(&op.name)?);
         Ok(match (op.doc, op.created) {
-            (Some(doc), _) => Self::Put { kind, name, doc: Arc::from(&doc[..]) },
-            (None, Some(created)) => Self::SetCreated { kind, name, created: Revision(created) },
+            (Some(doc), _) => Self::Put {
+                kind,
+                name,
+                doc: Arc::from(&doc[..]),
+            },
+            (None, Some(created)) => Self::SetCreated {
+                kind,
+                name,
+                created: Revision(created),
+            },
             (None, None) => Self::Delete { kind, name },
         })
     }
@@ -76,7 +92,10 @@ impl TryFrom<command::Op> for Op {
 
 impl From<&Change> for command::Change {
     fn from(change: &Change) -> Self {
-        Self { base: change.base.0, ops: change.ops.iter().map(Into::into).collect() }
+        Self {
+            base: change.base.0,
+            ops: change.ops.iter().map(Into::into).collect(),
+        }
     }
 }
 
@@ -84,8 +103,15 @@ impl TryFrom<command::Change> for Change {
     type Error = Error;
 
     fn try_from(change: command::Change) -> Result<Self, Error> {
-        let ops = change.ops.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-        Ok(Self { base: Revision(change.base), ops })
+        let ops = change
+            .ops
+            .into_iter()
+            .map(TryInto::try_into)
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            base: Revision(change.base),
+            ops,
+        })
     }
 }
 
@@ -97,7 +123,9 @@ impl TryFrom<command::Change> for Change {
 /// strings and numbers. Still, a panic is better than an empty log entry, which no node could
 /// apply.
 pub fn cluster_change_bytes(change: &ClusterChange) -> bytes::Bytes {
-    serde_json::to_vec(change).expect("a cluster change can be serialized").into()
+    serde_json::to_vec(change)
+        .expect("a cluster change can be serialized")
+        .into()
 }
 
 /// Parses a cluster change from JSON.
@@ -126,10 +154,15 @@ pub fn guard(json: &[u8]) -> Result<Option<Guard>, Error> {
     optional("guard", json)
 }
 
-fn optional<T: serde::de::DeserializeOwned>(what: &'static str, json: &[u8]) -> Result<Option<T>, Error> {
+fn optional<T: serde::de::DeserializeOwned>(
+    what: &'static str,
+    json: &[u8],
+) -> Result<Option<T>, Error> {
     match json {
         [] => Ok(None),
-        json => serde_json::from_slice(json).map(Some).map_err(|error| unknown(what, error)),
+        json => serde_json::from_slice(json)
+            .map(Some)
+            .map_err(|error| unknown(what, error)),
     }
 }
 
@@ -152,12 +185,15 @@ pub fn feature_level(needed: Option<command::FeatureLevel>) -> Result<FeatureLev
 
 impl From<&QuotaUsage> for command::QuotaUsage {
     fn from(used: &QuotaUsage) -> Self {
-        let counts = used.counts.iter().map(|(process, count)| command::UsageCount {
-            node: process.node.0,
-            at_ms: process.at_ms,
-            count: count.used,
-            refunds: count.refunds,
-        });
+        let counts = used
+            .counts
+            .iter()
+            .map(|(process, count)| command::UsageCount {
+                node: process.node.0,
+                at_ms: process.at_ms,
+                count: count.used,
+                refunds: count.refunds,
+            });
         Self {
             key: used.key,
             period: used.period,
@@ -176,8 +212,14 @@ impl From<command::QuotaUsage> for QuotaUsage {
     fn from(used: command::QuotaUsage) -> Self {
         let counts = used.counts.iter().map(|count| {
             (
-                NodeProcess { node: NodeId(count.node), at_ms: count.at_ms },
-                Count { refunds: count.refunds, used: count.count },
+                NodeProcess {
+                    node: NodeId(count.node),
+                    at_ms: count.at_ms,
+                },
+                Count {
+                    refunds: count.refunds,
+                    used: count.count,
+                },
             )
         });
         Self {
@@ -201,11 +243,14 @@ impl From<&ClusterOutcome> for command::ClusterOutcome {
             ClusterOutcome::Done => To::Done(true),
             ClusterOutcome::Admitted(id) => To::Admitted(id.0),
             ClusterOutcome::Purged(newest) => To::Purged(*newest),
-            ClusterOutcome::Refused { code, reason } => {
-                To::Refused(command::Refused { code: code.as_str().to_owned(), reason: reason.clone() })
-            }
+            ClusterOutcome::Refused { code, reason } => To::Refused(command::Refused {
+                code: code.as_str().to_owned(),
+                reason: reason.clone(),
+            }),
         };
-        Self { outcome: Some(outcome) }
+        Self {
+            outcome: Some(outcome),
+        }
     }
 }
 
@@ -230,7 +275,9 @@ impl From<&Response> for command::Response {
             Response::Change(Outcome::Conflict(revision)) => To::Conflict(revision.0),
             Response::Cluster(outcome) => To::Cluster(outcome.into()),
         };
-        Self { outcome: Some(outcome) }
+        Self {
+            outcome: Some(outcome),
+        }
     }
 }
 
@@ -251,15 +298,24 @@ impl TryFrom<command::Response> for Response {
 
 fn cluster_outcome(outcome: command::ClusterOutcome) -> Result<ClusterOutcome, Error> {
     use command::cluster_outcome::Outcome as From;
-    Ok(match outcome.outcome.ok_or(Error::Missing("the outcome of a cluster change"))? {
-        From::Done(_) => ClusterOutcome::Done,
-        From::Admitted(id) => ClusterOutcome::Admitted(NodeId(id)),
-        From::Purged(newest) => ClusterOutcome::Purged(newest),
-        From::Refused(refused) => {
-            let code = Code::parse(&refused.code).ok_or_else(|| unknown("code", &refused.code))?;
-            ClusterOutcome::Refused { code, reason: refused.reason }
-        }
-    })
+    Ok(
+        match outcome
+            .outcome
+            .ok_or(Error::Missing("the outcome of a cluster change"))?
+        {
+            From::Done(_) => ClusterOutcome::Done,
+            From::Admitted(id) => ClusterOutcome::Admitted(NodeId(id)),
+            From::Purged(newest) => ClusterOutcome::Purged(newest),
+            From::Refused(refused) => {
+                let code =
+                    Code::parse(&refused.code).ok_or_else(|| unknown("code", &refused.code))?;
+                ClusterOutcome::Refused {
+                    code,
+                    reason: refused.reason,
+                }
+            }
+        },
+    )
 }
 
 #[cfg(test)]
@@ -268,8 +324,18 @@ mod tests {
 
     #[test]
     fn errors_name_the_unknown_value() {
-        let op = command::Op { kind: "wombats".into(), name: "a".into(), doc: None, created: None };
-        assert!(Op::try_from(op).unwrap_err().to_string().contains("wombats"));
+        let op = command::Op {
+            kind: "wombats".into(),
+            name: "a".into(),
+            doc: None,
+            created: None,
+        };
+        assert!(
+            Op::try_from(op)
+                .unwrap_err()
+                .to_string()
+                .contains("wombats")
+        );
         assert_eq!(
             cluster_outcome(command::ClusterOutcome::default()),
             Err(Error::Missing("the outcome of a cluster change"))

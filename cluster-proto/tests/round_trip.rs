@@ -12,8 +12,8 @@ use cluster_proto::{
 use model::{
     Change, Code, Kind, Name, NodeId, Op, Outcome, Revision,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, MemberSecrets, Node, Role,
-        Secret,
+        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, MemberSecrets,
+        Node, Role, Secret,
     },
     usage::{Count, NodeProcess, QuotaUsage},
 };
@@ -30,19 +30,42 @@ fn name() -> impl Strategy<Value = Name> {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let op = (select(Kind::ALL.to_vec()), name(), option::of(vec(any::<u8>(), 0..64)));
+    let op = (
+        select(Kind::ALL.to_vec()),
+        name(),
+        option::of(vec(any::<u8>(), 0..64)),
+    );
     let op = op.prop_map(|(kind, name, doc)| match doc {
-        Some(doc) => Op::Put { kind, name, doc: Arc::from(doc) },
-        None if name.as_str().len() > 9 => Op::SetCreated { kind, name, created: Revision(7) },
+        Some(doc) => Op::Put {
+            kind,
+            name,
+            doc: Arc::from(doc),
+        },
+        None if name.as_str().len() > 9 => Op::SetCreated {
+            kind,
+            name,
+            created: Revision(7),
+        },
         None => Op::Delete { kind, name },
     });
-    (any::<u64>(), vec(op, 0..8)).prop_map(|(base, ops)| Change { base: Revision(base), ops })
+    (any::<u64>(), vec(op, 0..8)).prop_map(|(base, ops)| Change {
+        base: Revision(base),
+        ops,
+    })
 }
 
 fn node() -> impl Strategy<Value = Node> {
     (any::<[String; 5]>(), any::<u64>()).prop_map(|(text, joined_at_ms)| {
         let [name, address, admin, public_key, version] = text;
-        Node { name, address, admin, public_key, version, joined_at_ms, ..Node::default() }
+        Node {
+            name,
+            address,
+            admin,
+            public_key,
+            version,
+            joined_at_ms,
+            ..Node::default()
+        }
     })
 }
 
@@ -60,7 +83,10 @@ fn admin_token() -> impl Strategy<Value = AdminToken> {
 }
 
 fn gossip_key() -> impl Strategy<Value = GossipKey> {
-    (any::<u8>(), any::<String>()).prop_map(|(id, secret)| GossipKey { id, secret: Secret(secret) })
+    (any::<u8>(), any::<String>()).prop_map(|(id, secret)| GossipKey {
+        id,
+        secret: Secret(secret),
+    })
 }
 
 fn founding() -> impl Strategy<Value = Founding> {
@@ -80,56 +106,121 @@ fn founding() -> impl Strategy<Value = Founding> {
 
 fn cluster_change() -> impl Strategy<Value = ClusterChange> {
     let id = || any::<u64>().prop_map(NodeId);
-    let join_token = (any::<String>(), any::<u64>(), any::<u32>(), btree_set(id(), 0..3)).prop_map(
-        |(digest, expires_at_ms, uses_left, used_by)| JoinToken { digest, expires_at_ms, uses_left, used_by },
+    let join_token = (
+        any::<String>(),
+        any::<u64>(),
+        any::<u32>(),
+        btree_set(id(), 0..3),
+    )
+        .prop_map(|(digest, expires_at_ms, uses_left, used_by)| JoinToken {
+            digest,
+            expires_at_ms,
+            uses_left,
+            used_by,
+        });
+    let form = (
+        founding(),
+        id(),
+        node(),
+        any::<String>(),
+        admin_token(),
+        gossip_key(),
     );
-    let form = (founding(), id(), node(), any::<String>(), admin_token(), gossip_key());
     prop_oneof![
-        form.prop_map(|(founding, node_id, node, admin_token_id, admin_token, gossip_key)| {
-            ClusterChange::Form { founding, node_id, node, admin_token_id, admin_token, gossip_key }
-        }),
+        form.prop_map(
+            |(founding, node_id, node, admin_token_id, admin_token, gossip_key)| {
+                ClusterChange::Form {
+                    founding,
+                    node_id,
+                    node,
+                    admin_token_id,
+                    admin_token,
+                    gossip_key,
+                }
+            }
+        ),
         (any::<[String; 2]>(), node(), any::<u32>()).prop_map(
             |([token_id, token_digest], node, feature_level)| {
-                ClusterChange::Admit { token_id, token_digest, node, feature_level }
+                ClusterChange::Admit {
+                    token_id,
+                    token_digest,
+                    node,
+                    feature_level,
+                }
             }
         ),
         any::<[String; 2]>().prop_map(|[reason, by]| ClusterChange::Freeze { reason, by }),
         Just(ClusterChange::Unfreeze),
         Just(ClusterChange::Record),
-        any::<u64>().prop_map(|revision| ClusterChange::Confirm { revision: Revision(revision) }),
+        any::<u64>().prop_map(|revision| ClusterChange::Confirm {
+            revision: Revision(revision)
+        }),
         (id(), node()).prop_map(|(node_id, node)| ClusterChange::Update { node_id, node }),
         id().prop_map(|node_id| ClusterChange::Remove { node_id }),
-        (any::<String>(), join_token).prop_map(|(id, token)| ClusterChange::PutJoinToken { id, token }),
+        (any::<String>(), join_token)
+            .prop_map(|(id, token)| ClusterChange::PutJoinToken { id, token }),
         any::<String>().prop_map(|id| ClusterChange::DeleteJoinToken { id }),
-        (any::<String>(), admin_token()).prop_map(|(id, token)| ClusterChange::PutAdminToken { id, token }),
+        (any::<String>(), admin_token())
+            .prop_map(|(id, token)| ClusterChange::PutAdminToken { id, token }),
         any::<String>().prop_map(|id| ClusterChange::DeleteAdminToken { id }),
         (vec(id(), 0..3), any::<[String; 2]>()).prop_map(|(node_ids, [gossip, tickets])| {
-            let secrets = MemberSecrets { gossip: Secret(gossip), tickets: Secret(tickets) };
+            let secrets = MemberSecrets {
+                gossip: Secret(gossip),
+                tickets: Secret(tickets),
+            };
             ClusterChange::Release { node_ids, secrets }
         }),
         any::<[String; 5]>().prop_map(|[ca_certificate, ca_key, pepper, gossip, tickets]| {
-            let secrets = MemberSecrets { gossip: Secret(gossip), tickets: Secret(tickets) };
+            let secrets = MemberSecrets {
+                gossip: Secret(gossip),
+                tickets: Secret(tickets),
+            };
             let (ca_key, pepper) = (Secret(ca_key), Secret(pepper));
-            ClusterChange::ReplaceSecrets { ca_certificate, ca_key, pepper, secrets }
+            ClusterChange::ReplaceSecrets {
+                ca_certificate,
+                ca_key,
+                pepper,
+                secrets,
+            }
         }),
     ]
 }
 
 fn used() -> impl Strategy<Value = QuotaUsage> {
-    let start =
-        (any::<u64>(), any::<u64>()).prop_map(|(node, at_ms)| NodeProcess { node: NodeId(node), at_ms });
+    let start = (any::<u64>(), any::<u64>()).prop_map(|(node, at_ms)| NodeProcess {
+        node: NodeId(node),
+        at_ms,
+    });
     let count = any::<(u32, u64)>().prop_map(|(refunds, used)| Count { refunds, used });
     let counts = btree_map(start, count, 0..6);
-    (any::<[u64; 3]>(), any::<[u32; 2]>(), any::<[String; 3]>(), counts).prop_map(
-        |(numbers, [period, resets], text, counts)| {
-            let ([key, ends_at_s, limit], [policy, limit_name, by]) = (numbers, text);
-            QuotaUsage { key, period, ends_at_s, policy, limit_name, by, limit, resets, counts }
-        },
+    (
+        any::<[u64; 3]>(),
+        any::<[u32; 2]>(),
+        any::<[String; 3]>(),
+        counts,
     )
+        .prop_map(|(numbers, [period, resets], text, counts)| {
+            let ([key, ends_at_s, limit], [policy, limit_name, by]) = (numbers, text);
+            QuotaUsage {
+                key,
+                period,
+                ends_at_s,
+                policy,
+                limit_name,
+                by,
+                limit,
+                resets,
+                counts,
+            }
+        })
 }
 
 fn outcome() -> impl Strategy<Value = Outcome> {
-    let outcomes = vec![Outcome::Applied as fn(Revision) -> _, Outcome::Unchanged, Outcome::Conflict];
+    let outcomes = vec![
+        Outcome::Applied as fn(Revision) -> _,
+        Outcome::Unchanged,
+        Outcome::Conflict,
+    ];
     (select(outcomes), any::<u64>()).prop_map(|(outcome, revision)| outcome(Revision(revision)))
 }
 
@@ -149,7 +240,8 @@ fn cluster_outcome() -> impl Strategy<Value = ClusterOutcome> {
     prop_oneof![
         Just(ClusterOutcome::Done),
         any::<u64>().prop_map(|id| ClusterOutcome::Admitted(NodeId(id))),
-        (select(codes), any::<String>()).prop_map(|(code, reason)| ClusterOutcome::Refused { code, reason }),
+        (select(codes), any::<String>())
+            .prop_map(|(code, reason)| ClusterOutcome::Refused { code, reason }),
     ]
 }
 
@@ -171,12 +263,19 @@ fn decode_all(bytes: &[u8]) {
     if let Ok(response) = command::Response::decode(bytes) {
         let _ = Response::try_from(response);
     }
-    if let Ok(command::Request { command: Some(command), .. }) = command::Request::decode(bytes) {
+    if let Ok(command::Request {
+        command: Some(command),
+        ..
+    }) = command::Request::decode(bytes)
+    {
         match command {
             command::request::Command::Change(change) => drop(Change::try_from(change)),
             command::request::Command::Cluster(json) => drop(convert::cluster_change(&json)),
             command::request::Command::Usage(report) => {
-                report.used.into_iter().for_each(|used| drop(QuotaUsage::from(used)));
+                report
+                    .used
+                    .into_iter()
+                    .for_each(|used| drop(QuotaUsage::from(used)));
             }
         }
     }

@@ -222,18 +222,33 @@ impl Cli {
         words: impl IntoIterator<Item = impl Into<OsString>>,
     ) -> Result<Self, clap::Error> {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
-        let mut root = base::command_line::without_empty_variables(help::with_aliases(Self::command()));
-        if words.iter().any(|word| matches!(word.to_str(), Some("-h" | "--help" | "help"))) {
+        let mut root =
+            base::command_line::without_empty_variables(help::with_aliases(Self::command()));
+        if words
+            .iter()
+            .any(|word| matches!(word.to_str(), Some("-h" | "--help" | "help")))
+        {
             root = help::with_types(root, help::chosen_type(&words));
         }
         let arguments = help::with_groups(root)
             .try_get_matches_from(&words)
             .map_err(|error| help::suggest(&help::with_aliases(Self::command()), &words, error))?;
-        let is_wide = arguments.get_raw("output").into_iter().flatten().any(|format| format == "wide");
-        let levels =
-            std::iter::successors(Some(&arguments), |level| level.subcommand().map(|(_, next)| next));
-        let wait_text = levels.last().and_then(|level| level.try_get_one::<String>("wait").ok()?.cloned());
-        Ok(Self { is_wide, wait_text, ..Self::from_arg_matches(&arguments)? })
+        let is_wide = arguments
+            .get_raw("output")
+            .into_iter()
+            .flatten()
+            .any(|format| format == "wide");
+        let levels = std::iter::successors(Some(&arguments), |level| {
+            level.subcommand().map(|(_, next)| next)
+        });
+        let wait_text = levels
+            .last()
+            .and_then(|level| level.try_get_one::<String>("wait").ok()?.cloned());
+        Ok(Self {
+            is_wide,
+            wait_text,
+            ..Self::from_arg_matches(&arguments)?
+        })
     }
 
     /// Runs the command.
@@ -244,7 +259,8 @@ impl Cli {
             _ => false,
         };
         if self.global.output == crate::output::Format::Csv && !has_csv {
-            let hint = "use `-o json`; only the tables of `gwctl usage` and `gwctl traffic` have CSV";
+            let hint =
+                "use `-o json`; only the tables of `gwctl usage` and `gwctl traffic` have CSV";
             return Err(Failure::usage("this command can't print CSV").hint(hint));
         }
         if !self.is_wide {
@@ -256,10 +272,14 @@ impl Cli {
                 Err(_) => WaitFor::Node(self.global.client()?.node_names().await.id(text)?),
             });
         }
-        let Err(mut failure) = Box::pin(self.command.run(&self.global)).await else { return Ok(()) };
+        let Err(mut failure) = Box::pin(self.command.run(&self.global)).await else {
+            return Ok(());
+        };
         if !failure.nodes.is_empty() {
             let names = self.global.client()?.node_names().await;
-            failure.text.push_str(&format!(" on node {}", names.list(&failure.nodes)));
+            failure
+                .text
+                .push_str(&format!(" on node {}", names.list(&failure.nodes)));
         }
         Err(failure)
     }
@@ -338,12 +358,19 @@ mod tests {
 
     /// Returns all commands with their subcommands.
     fn commands(command: &clap::Command) -> Vec<&clap::Command> {
-        std::iter::once(command).chain(command.get_subcommands().flat_map(commands)).collect()
+        std::iter::once(command)
+            .chain(command.get_subcommands().flat_map(commands))
+            .collect()
     }
 
     /// Splits a command into words as a shell does, up to a comment or a file for the standard input.
     fn words(command: &str) -> Vec<&str> {
-        let parts = command.split(['<', '#']).next().unwrap_or_default().split('"').enumerate();
+        let parts = command
+            .split(['<', '#'])
+            .next()
+            .unwrap_or_default()
+            .split('"')
+            .enumerate();
         let words = parts.flat_map(|(at, part)| match at % 2 {
             0 => part.split_whitespace().collect(),
             _ => vec![part],
@@ -354,10 +381,14 @@ mod tests {
     #[test]
     fn the_examples_in_help_texts_are_valid() {
         let root = Cli::command();
-        let texts = commands(&root).into_iter().filter_map(clap::Command::get_before_help);
+        let texts = commands(&root)
+            .into_iter()
+            .filter_map(clap::Command::get_before_help);
         let texts: Vec<String> = texts.map(ToString::to_string).collect();
-        let examples: Vec<&str> =
-            texts.iter().flat_map(|text| text.lines().skip(1).take_while(|line| !line.is_empty())).collect();
+        let examples: Vec<&str> = texts
+            .iter()
+            .flat_map(|text| text.lines().skip(1).take_while(|line| !line.is_empty()))
+            .collect();
         assert!(examples.len() > 20, "{examples:?}");
         for example in examples {
             assert!(
@@ -365,8 +396,10 @@ mod tests {
                 "this example would be wrapped, and could not be copied: {example}"
             );
             // Other programs can be part of a pipe.
-            let own: Vec<&str> =
-                example.split('|').filter(|part| part.trim().starts_with("gwctl ")).collect();
+            let own: Vec<&str> = example
+                .split('|')
+                .filter(|part| part.trim().starts_with("gwctl "))
+                .collect();
             assert!(!own.is_empty(), "{example}");
             for part in own {
                 let parsed = Cli::try_parse_from(words(part));
@@ -380,7 +413,11 @@ mod tests {
         let mut root = help::with_types(Cli::command(), None);
         root.build();
         for command in commands(&root) {
-            let help = format!("{}{}", command.clone().render_help(), command.clone().render_long_help());
+            let help = format!(
+                "{}{}",
+                command.clone().render_help(),
+                command.clone().render_long_help()
+            );
             let is_long = |line: &&str| line.chars().count() > 100 && !line.starts_with("Usage: ");
             assert_eq!(help.lines().find(is_long), None);
         }
@@ -390,20 +427,36 @@ mod tests {
     fn help_texts_list_global_options_separately() {
         let mut root = Cli::command();
         root.build();
-        let route = root.find_subcommand_mut("route").unwrap().find_subcommand_mut("set").unwrap();
+        let route = root
+            .find_subcommand_mut("route")
+            .unwrap()
+            .find_subcommand_mut("set")
+            .unwrap();
         let help = route.render_long_help().to_string();
         let (own, global) = help.split_once("Global options:").unwrap();
-        assert!(own.starts_with("Examples:\n") && own.contains("--host "), "{help}");
-        assert!(!own.contains("--timeout ") && global.contains("--timeout "), "{help}");
+        assert!(
+            own.starts_with("Examples:\n") && own.contains("--host "),
+            "{help}"
+        );
+        assert!(
+            !own.contains("--timeout ") && global.contains("--timeout "),
+            "{help}"
+        );
     }
 
     #[test]
     fn wide_is_a_table_that_is_not_fitted() {
-        for (line, is_wide) in
-            [("gwctl route list -o wide", true), ("gwctl -o wide top", true), ("gwctl top", false)]
-        {
+        for (line, is_wide) in [
+            ("gwctl route list -o wide", true),
+            ("gwctl -o wide top", true),
+            ("gwctl top", false),
+        ] {
             let cli = Cli::from_line(line.split(' ')).unwrap();
-            assert_eq!((cli.global.output, cli.is_wide), (output::Format::Table, is_wide), "{line}");
+            assert_eq!(
+                (cli.global.output, cli.is_wide),
+                (output::Format::Table, is_wide),
+                "{line}"
+            );
         }
     }
 
@@ -475,7 +528,8 @@ mod tests {
             "cluster join a:1",
             "cache purge --soft",
         ] {
-            let words = std::iter::once("gwctl").chain(line.split(' ').filter(|word| !word.is_empty()));
+            let words =
+                std::iter::once("gwctl").chain(line.split(' ').filter(|word| !word.is_empty()));
             assert!(Cli::try_parse_from(words).is_err(), "{line}");
         }
     }

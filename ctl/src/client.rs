@@ -42,7 +42,8 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The hint for a request that got no response.
-const CRASH_HINT: &str = "If the node has crashed, read its log first: the request may crash others too";
+const CRASH_HINT: &str =
+    "If the node has crashed, read its log first: the request may crash others too";
 
 /// A client for one cluster, or for one node over its local socket.
 pub(crate) struct Client {
@@ -56,7 +57,11 @@ pub(crate) struct Client {
 
 enum Transport {
     Socket(PathBuf),
-    Network { token: Option<String>, ca: String, tls: TlsConnector },
+    Network {
+        token: Option<String>,
+        ca: String,
+        tls: TlsConnector,
+    },
 }
 
 /// The reason why an attempt to send a request failed.
@@ -83,7 +88,8 @@ impl Download {
     /// Returns the next body chunk, or `None` at the end. Fails if the connection closed early.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let broken = |reason: String| {
-            Failure::unavailable(format!("the download was interrupted: {reason}")).hint("try again")
+            Failure::unavailable(format!("the download was interrupted: {reason}"))
+                .hint("try again")
         };
         loop {
             let frame = tokio::time::timeout(self.timeout, self.response.body_mut().frame()).await;
@@ -113,7 +119,9 @@ impl Client {
     /// Creates a client for the cluster of this context.
     pub(crate) fn network(context: &Context, timeout: Duration) -> Result<Self, Failure> {
         if context.token.is_empty() {
-            return Err(Failure::unauthenticated("the context has no token").hint("log in: gwctl login"));
+            return Err(
+                Failure::unauthenticated("the context has no token").hint("log in: gwctl login")
+            );
         }
         let token = clean_secret("the token of the context", &context.token, Form::Token)?;
         Self::with_token(context, Some(token), timeout)
@@ -124,9 +132,15 @@ impl Client {
         Self::with_token(context, None, timeout)
     }
 
-    fn with_token(context: &Context, token: Option<String>, timeout: Duration) -> Result<Self, Failure> {
+    fn with_token(
+        context: &Context,
+        token: Option<String>,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
         if context.addresses.is_empty() {
-            return Err(Failure::usage("the context has no address").hint("use --address HOST:PORT"));
+            return Err(
+                Failure::usage("the context has no address").hint("use --address HOST:PORT")
+            );
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let roots = roots(&context.ca)?;
@@ -138,9 +152,17 @@ impl Client {
             .with_no_client_auth();
         // Without a token, each request for the status would be listed as refused.
         let watches_status = token.is_some();
-        let transport =
-            Transport::Network { token, ca: context.ca.clone(), tls: TlsConnector::from(Arc::new(config)) };
-        Ok(Self { transport, addresses: Addresses::new(context.addresses.clone()), timeout, watches_status })
+        let transport = Transport::Network {
+            token,
+            ca: context.ca.clone(),
+            tls: TlsConnector::from(Arc::new(config)),
+        };
+        Ok(Self {
+            transport,
+            addresses: Addresses::new(context.addresses.clone()),
+            timeout,
+            watches_status,
+        })
     }
 
     /// Replaces the timeout for a response.
@@ -150,7 +172,10 @@ impl Client {
 
     /// Returns a client for a token that may not read the cluster's status.
     pub(crate) fn without_status(self) -> Self {
-        Self { watches_status: false, ..self }
+        Self {
+            watches_status: false,
+            ..self
+        }
     }
 
     /// The CA certificate with which this client verifies nodes. `None` for the local socket.
@@ -175,11 +200,16 @@ impl Client {
     }
 
     /// Calls an operation with a body.
-    pub(crate) async fn call_with<O>(&self, operation: &O, body: &O::Body) -> Result<O::Response, Failure>
+    pub(crate) async fn call_with<O>(
+        &self,
+        operation: &O,
+        body: &O::Body,
+    ) -> Result<O::Response, Failure>
     where
         O: Operation<Response: DeserializeOwned>,
     {
-        self.send(Call::new(operation, body, &CommonParameters::default())).await
+        self.send(Call::new(operation, body, &CommonParameters::default()))
+            .await
     }
 
     /// Sends the request and parses a successful response.
@@ -190,10 +220,13 @@ impl Client {
     pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
         let body = self.exchange(call.raw, read_body).await?;
         // An unexpected body is ignored. Otherwise a stolen node could use it to abort its removal.
-        serde_json::from_slice(if call.has_content { &body[..] } else { b"null" }).map_err(|error| {
-            Failure::refused(format!("the node's response is invalid: {error}"))
-                .hint("`gwctl version` and `gwctl cluster status` show whether the versions differ")
-        })
+        serde_json::from_slice(if call.has_content { &body[..] } else { b"null" }).map_err(
+            |error| {
+                Failure::refused(format!("the node's response is invalid: {error}")).hint(
+                    "`gwctl version` and `gwctl cluster status` show whether the versions differ",
+                )
+            },
+        )
     }
 
     /// Calls an operation, and returns once the head of a successful response has arrived.
@@ -202,8 +235,13 @@ impl Client {
         operation: &impl Operation<Body = NoBody>,
     ) -> Result<Download, Failure> {
         let call = Call::new(operation, &NoBody, &CommonParameters::default());
-        let response = self.exchange(call.raw, async |response| Ok(response)).await?;
-        Ok(Download { response, timeout: self.timeout })
+        let response = self
+            .exchange(call.raw, async |response| Ok(response))
+            .await?;
+        Ok(Download {
+            response,
+            timeout: self.timeout,
+        })
     }
 
     /// Sends the request like [`Client::send`], but returns the response regardless of its status.
@@ -211,8 +249,10 @@ impl Client {
         let read = async |response: Response<Incoming>| {
             let (head, body) = response.into_parts();
             let body = read_body(Response::new(body)).await?;
-            let failure =
-                head.status.is_server_error().then(|| Failure::from_response(head.status.as_u16(), &body));
+            let failure = head
+                .status
+                .is_server_error()
+                .then(|| Failure::from_response(head.status.as_u16(), &body));
             match failure.filter(|failure| matches!(failure.code.as_str(), "removed" | "disk")) {
                 Some(skipped) => Ok(Err(skipped)),
                 None => Ok(Ok(Response::from_parts(head, body))),
@@ -257,14 +297,19 @@ impl Client {
         }
         let write = call.method != Method::GET;
         if write {
-            call.headers.push((HeaderName::from_static("idempotency-key"), random_hex()?));
+            call.headers
+                .push((HeaderName::from_static("idempotency-key"), random_hex()?));
             if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
                 let separator = if call.path.contains('?') { '&' } else { '?' };
                 let timeout = model::duration::format(node_timeout(self.timeout));
                 call.path.push_str(&format!("{separator}timeout={timeout}"));
             }
         }
-        let order = if self.is_local() { vec!["the socket".to_owned()] } else { self.addresses.order() };
+        let order = if self.is_local() {
+            vec!["the socket".to_owned()]
+        } else {
+            self.addresses.order()
+        };
         let mut reasons = Vec::new();
         let mut sent = false;
         let watches = write && self.watches_status;
@@ -272,7 +317,9 @@ impl Client {
             let progress = Progress::new();
             let attempt = async {
                 let response = self.attempt(address, &call, &progress).await?;
-                read(response).await.map_err(|reason| AttemptError::Broken(format!("{address}: {reason}")))
+                read(response)
+                    .await
+                    .map_err(|reason| AttemptError::Broken(format!("{address}: {reason}")))
             };
             let result = tokio::select! {
                 biased;
@@ -285,7 +332,9 @@ impl Client {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
-                Some(Ok(Err(failure))) if failure.code == "disk" && order.last() != Some(address) => {
+                Some(Ok(Err(failure)))
+                    if failure.code == "disk" && order.last() != Some(address) =>
+                {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: {}", failure.text));
                 }
@@ -310,10 +359,12 @@ impl Client {
             }
         }
         let mut failure = if sent && write {
-            Failure::unknown("it is unknown whether the change was made")
-                .hint(format!("check the current state before you repeat the command. {CRASH_HINT}"))
+            Failure::unknown("it is unknown whether the change was made").hint(format!(
+                "check the current state before you repeat the command. {CRASH_HINT}"
+            ))
         } else if sent {
-            Failure::unknown("no response").hint(format!("the request went to no other node. {CRASH_HINT}"))
+            Failure::unknown("no response")
+                .hint(format!("the request went to no other node. {CRASH_HINT}"))
         } else {
             hint::unreachable(&reasons, self.is_local())
         };
@@ -329,9 +380,11 @@ impl Client {
     ) -> Result<Response<Incoming>, AttemptError> {
         match &self.transport {
             Transport::Network { token, tls, .. } => {
-                let unreachable = |what: String| AttemptError::Unreachable(format!("{address}: {what}"));
+                let unreachable =
+                    |what: String| AttemptError::Unreachable(format!("{address}: {what}"));
                 let host = host(address).ok_or_else(|| unreachable("not HOST:PORT".into()))?;
-                let name = ServerName::try_from(host.to_owned()).map_err(|e| unreachable(e.to_string()))?;
+                let name = ServerName::try_from(host.to_owned())
+                    .map_err(|e| unreachable(e.to_string()))?;
                 let connect = async {
                     let stream = Resolver::system().connect(address).await?;
                     stream.set_nodelay(true)?;
@@ -357,15 +410,20 @@ impl Client {
 /// Returns the server-side timeout. It is shorter than `timeout`, so that the node's error reaches
 /// the user before the client gives up.
 pub(crate) fn node_timeout(timeout: Duration) -> Duration {
-    timeout.saturating_sub(Duration::from_secs(2)).max(timeout / 2)
+    timeout
+        .saturating_sub(Duration::from_secs(2))
+        .max(timeout / 2)
 }
 
 /// Parses CA certificates in PEM format.
 pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
     let mut roots = rustls::RootCertStore::empty();
-    let bad = |error: &dyn Display| Failure::usage(format!("the CA certificate is invalid: {error}"));
+    let bad =
+        |error: &dyn Display| Failure::usage(format!("the CA certificate is invalid: {error}"));
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-        roots.add(certificate.map_err(|error| bad(&error))?).map_err(|error| bad(&error))?;
+        roots
+            .add(certificate.map_err(|error| bad(&error))?)
+            .map_err(|error| bad(&error))?;
     }
     if roots.is_empty() {
         return Err(Failure::usage("there is no CA certificate for verifying the nodes").hint(
@@ -377,8 +435,11 @@ pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
 
 /// Reads a whole body of up to [`RESPONSE_BYTES_MAX`].
 async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-    body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+        .collect()
+        .await;
+    body.map(|body| body.to_bytes())
+        .map_err(|error| error.to_string())
 }
 
 /// Sends the request, and returns once the response head has arrived.
@@ -393,8 +454,10 @@ async fn request(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| unreachable(error.to_string()))?;
-    let mut request =
-        Request::builder().method(call.method.clone()).uri(&call.path).header("host", authority);
+    let mut request = Request::builder()
+        .method(call.method.clone())
+        .uri(&call.path)
+        .header("host", authority);
     request = request.header("user-agent", concat!("gwctl/", env!("CARGO_PKG_VERSION")));
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
@@ -407,18 +470,23 @@ async fn request(
         .map_err(|error| unreachable(format!("the request is invalid: {error}")))?;
     // This task drives the connection. Its errors also surface through the response.
     tokio::spawn(connection);
-    sender.send_request(request).await.map_err(|error| match error.is_parse() {
-        // The peer port of a node only supports HTTP/2.
-        true => unreachable(hint::NO_ADMIN_PORT.to_owned()),
-        false => broken(error.to_string()),
-    })
+    sender
+        .send_request(request)
+        .await
+        .map_err(|error| match error.is_parse() {
+            // The peer port of a node only supports HTTP/2.
+            true => unreachable(hint::NO_ADMIN_PORT.to_owned()),
+            false => broken(error.to_string()),
+        })
 }
 
 /// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
 pub(crate) fn host(address: &str) -> Option<&str> {
     let (host, port) = address.rsplit_once(':')?;
     port.parse::<u16>().ok()?;
-    let host = host.strip_prefix('[').map_or(Some(host), |host| host.strip_suffix(']'))?;
+    let host = host
+        .strip_prefix('[')
+        .map_or(Some(host), |host| host.strip_suffix(']'))?;
     (!host.is_empty()).then_some(host)
 }
 

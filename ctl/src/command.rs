@@ -74,7 +74,10 @@ pub(crate) struct Wait {
 impl Wait {
     /// Returns the options as parameters of a request.
     pub(crate) fn parameters(&self, global: &Global) -> CommonParameters {
-        let timeout = self.wait.as_ref().map(|_| client::node_timeout(global.timeout));
+        let timeout = self
+            .wait
+            .as_ref()
+            .map(|_| client::node_timeout(global.timeout));
         CommonParameters {
             message: self.message.clone(),
             wait: global.wait_for,
@@ -116,16 +119,36 @@ impl Confirm {
 
     /// Prints the changes of a write request. Then waits for the verdict of their guard, or reminds
     /// the user to confirm them.
-    pub(crate) async fn report(&self, global: &Global, applied: &WriteResult) -> Result<(), Failure> {
+    pub(crate) async fn report(
+        &self,
+        global: &Global,
+        applied: &WriteResult,
+    ) -> Result<(), Failure> {
         if applied.guarded && !self.detach {
-            return Box::pin(verdict::report(global, applied, self.confirm_within.is_some())).await;
+            return Box::pin(verdict::report(
+                global,
+                applied,
+                self.confirm_within.is_some(),
+            ))
+            .await;
         }
         changes::print_result(global, applied)?;
         if applied.guarded {
-            output::note(&format!("This change is guarded: {}", verdict::follow_hint(applied.revision)));
+            output::note(&format!(
+                "This change is guarded: {}",
+                verdict::follow_hint(applied.revision)
+            ));
         }
-        if let Some(within) = self.confirm_within.filter(|_| applied.changed).map(duration::format) {
-            let condition = if applied.guarded { ", unless it passes the guard" } else { "" };
+        if let Some(within) = self
+            .confirm_within
+            .filter(|_| applied.changed)
+            .map(duration::format)
+        {
+            let condition = if applied.guarded {
+                ", unless it passes the guard"
+            } else {
+                ""
+            };
             output::note(&format!(
                 "This change is reverted in {within}{condition}. To keep it: gwctl confirm"
             ));
@@ -139,7 +162,11 @@ pub(crate) fn check_lagging(nodes: &[model::NodeId]) -> Result<(), Failure> {
     if nodes.is_empty() {
         return Ok(());
     }
-    Err(Failure::unknown("the change was made, but not installed in time")
-        .on_nodes(nodes)
-        .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them"))
+    Err(
+        Failure::unknown("the change was made, but not installed in time")
+            .on_nodes(nodes)
+            .hint(
+                "these nodes install it as soon as they can; `gwctl cluster wait` waits for them",
+            ),
+    )
 }

@@ -46,7 +46,11 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn new(exit: u8, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into(), ..Self::default() }
+        Self {
+            exit,
+            text: text.into(),
+            ..Self::default()
+        }
     }
 
     /// Ends a successful command with [`FOUND`], without an error message.
@@ -108,12 +112,22 @@ impl Failure {
 
     /// Adds the file and line to each of a node's errors that is about a part of the document.
     pub(crate) fn locate(self, origins: &model_files::Origins) -> Self {
-        Self { lines: self.lines.iter().map(|error| origins.locate_error(error)).collect(), ..self }
+        Self {
+            lines: self
+                .lines
+                .iter()
+                .map(|error| origins.locate_error(error))
+                .collect(),
+            ..self
+        }
     }
 
     /// Adds the nodes on which the error occurred.
     pub(crate) fn on_nodes(self, nodes: &[NodeId]) -> Self {
-        Self { nodes: nodes.into(), ..self }
+        Self {
+            nodes: nodes.into(),
+            ..self
+        }
     }
 
     /// Creates an error from the error response of a node.
@@ -128,8 +142,19 @@ impl Failure {
             (502 | 503, _) => UNAVAILABLE,
             _ => REFUSED,
         };
-        let Some(Problem { title, detail, request_id, violations, code, .. }) = problem else {
-            return Self::new(exit, format!("the node responded with status {status} and no description"));
+        let Some(Problem {
+            title,
+            detail,
+            request_id,
+            violations,
+            code,
+            ..
+        }) = problem
+        else {
+            return Self::new(
+                exit,
+                format!("the node responded with status {status} and no description"),
+            );
         };
         // The title only repeats the status.
         let mut text = if detail.is_empty() { title } else { detail };
@@ -137,13 +162,28 @@ impl Failure {
         if !request_id.is_empty() && exit != NOT_FOUND {
             text = format!("{text} (request {request_id})");
         }
-        Self { lines: violations.iter().map(Violation::to_string).collect(), code, ..Self::new(exit, text) }
+        Self {
+            lines: violations.iter().map(Violation::to_string).collect(),
+            code,
+            ..Self::new(exit, text)
+        }
     }
 }
 
 impl From<model_files::Error> for Failure {
-    fn from(model_files::Error { is_usage, text, lines, hint }: model_files::Error) -> Self {
-        Self { lines, hint, ..Self::new(if is_usage { USAGE } else { REFUSED }, text) }
+    fn from(
+        model_files::Error {
+            is_usage,
+            text,
+            lines,
+            hint,
+        }: model_files::Error,
+    ) -> Self {
+        Self {
+            lines,
+            hint,
+            ..Self::new(if is_usage { USAGE } else { REFUSED }, text)
+        }
     }
 }
 
@@ -166,8 +206,16 @@ mod tests {
 
     #[test]
     fn error_responses_have_an_exit_code_and_show_all_violations() {
-        for (status, exit) in [(400, 1), (401, 7), (403, 7), (404, 3), (409, 4), (412, 4), (503, 5), (504, 6)]
-        {
+        for (status, exit) in [
+            (400, 1),
+            (401, 7),
+            (403, 7),
+            (404, 3),
+            (409, 4),
+            (412, 4),
+            (503, 5),
+            (504, 6),
+        ] {
             assert_eq!(Failure::from_response(status, b"").exit, exit, "{status}");
         }
         let body = br#"{"type":"urn:phalanx:problem:invalid","title":"Invalid","status":400,"detail":"1 violation",
@@ -179,7 +227,8 @@ mod tests {
 
     #[test]
     fn a_not_found_error_has_no_request_id() {
-        let body = br#"{"type":"","title":"","status":0,"detail":"no","code":"","request_id":"fd"}"#;
+        let body =
+            br#"{"type":"","title":"","status":0,"detail":"no","code":"","request_id":"fd"}"#;
         assert_eq!(Failure::from_response(404, body).text, "no");
         assert_eq!(Failure::from_response(500, body).text, "no (request fd)");
     }

@@ -26,7 +26,13 @@ pub(crate) struct Global {
     pub(crate) context: Option<String>,
     /// Admin address to use instead of the context's. Separate several with commas: they are tried
     /// in turn.
-    #[arg(long, global = true, env = "PHALANX_ADDRESS", value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(
+        long,
+        global = true,
+        env = "PHALANX_ADDRESS",
+        value_delimiter = ',',
+        value_name = "HOST:PORT"
+    )]
     address: Vec<String>,
     /// Admin token to use instead of the context's. Other users can see it in the process list:
     /// prefer --token-file.
@@ -67,7 +73,13 @@ impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let local = || if self.selects_a_cluster() { None } else { local::socket() };
+        let local = || {
+            if self.selects_a_cluster() {
+                None
+            } else {
+                local::socket()
+            }
+        };
         match self.socket.clone().or_else(local) {
             Some(socket) => Ok(Client::socket(socket, self.timeout)),
             None => Client::network(&self.effective_context()?, self.timeout),
@@ -81,13 +93,17 @@ impl Global {
             return None;
         }
         let contexts = Contexts::load(&context::path().ok()?).ok()?;
-        context::select(&contexts, self.context.as_deref()).ok().map(|(name, _)| name.to_owned())
+        context::select(&contexts, self.context.as_deref())
+            .ok()
+            .map(|(name, _)| name.to_owned())
     }
 
     fn selects_a_cluster(&self) -> bool {
         let has_context = || {
             let contexts = context::path().ok().map(|path| Contexts::load(&path));
-            contexts.is_some_and(|contexts| contexts.map_or(true, |contexts| !contexts.contexts.is_empty()))
+            contexts.is_some_and(|contexts| {
+                contexts.map_or(true, |contexts| !contexts.contexts.is_empty())
+            })
         };
         let is_given = self.context.is_some() || !self.address.is_empty() || self.ca.is_some();
         is_given || self.token.is_some() || self.token_file.is_some() || has_context()
@@ -110,7 +126,10 @@ impl Global {
                     (!has_token, "--token-file FILE"),
                     (!has_ca, "--ca FILE"),
                 ];
-                let missing = parts.iter().filter(|(is_missing, _)| *is_missing).map(|(_, option)| *option);
+                let missing = parts
+                    .iter()
+                    .filter(|(is_missing, _)| *is_missing)
+                    .map(|(_, option)| *option);
                 let missing = missing.collect::<Vec<_>>().join(", ");
                 return Err(Failure::usage(format!("missing: {missing}")).hint(
                     "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a line instead",
@@ -124,37 +143,55 @@ impl Global {
     /// `login` and `logout`. Fails for `--socket`.
     pub(crate) fn given_context(&self) -> Result<Context, Failure> {
         match self.socket {
-            Some(_) => Err(Failure::usage("the local socket needs no login").hint("leave out --socket")),
+            Some(_) => {
+                Err(Failure::usage("the local socket needs no login").hint("leave out --socket"))
+            }
             None => self.override_context(Context::default()),
         }
     }
 
     fn effective_context(&self) -> Result<Context, Failure> {
         let has_token = self.token.is_some() || self.token_file.is_some();
-        let is_whole = self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();
+        let is_whole =
+            self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();
         self.override_context(match is_whole {
             true => Context::default(),
-            false => context::select(&Contexts::load(&context::path()?)?, self.context.as_deref())?.1.clone(),
+            false => context::select(&Contexts::load(&context::path()?)?, self.context.as_deref())?
+                .1
+                .clone(),
         })
     }
 
     /// Overrides parts of the context with the options and environment variables.
     fn override_context(&self, mut context: Context) -> Result<Context, Failure> {
         if !self.address.is_empty() {
-            let addresses =
-                self.address.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
+            let addresses = self
+                .address
+                .iter()
+                .map(|address| address.trim())
+                .filter(|address| !address.is_empty());
             context.addresses = addresses.map(str::to_owned).collect();
         }
         // The token file can only be given on the command line, so it has priority over an
         // environment variable.
         if let Some(file) = &self.token_file {
-            let token = self.read_token.get().cloned().map_or_else(|| secret(file, Form::Token), Ok)?;
-            context.token.clone_from(self.read_token.get_or_init(|| token));
+            let token = self
+                .read_token
+                .get()
+                .cloned()
+                .map_or_else(|| secret(file, Form::Token), Ok)?;
+            context
+                .token
+                .clone_from(self.read_token.get_or_init(|| token));
         } else if let Some(token) = &self.token {
             context.token = clean_secret("--token or PHALANX_TOKEN", token, Form::Token)?;
         }
         if let Some(ca) = &self.ca {
-            context.ca = if ca.trim_start().starts_with("-----BEGIN") { ca.clone() } else { read(ca)? };
+            context.ca = if ca.trim_start().starts_with("-----BEGIN") {
+                ca.clone()
+            } else {
+                read(ca)?
+            };
         }
         Ok(context)
     }

@@ -9,7 +9,9 @@ use std::{
 
 use base::secret::{BYTES_MAX, Form, clean, read_file};
 use model_files::Error;
-pub(crate) use model_files::{Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text};
+pub(crate) use model_files::{
+    Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text,
+};
 
 use crate::failure::Failure;
 
@@ -23,18 +25,26 @@ pub(crate) fn read(path: &str) -> Result<String, Failure> {
 /// list.
 pub(crate) fn secret(file: &str, form: Form) -> Result<String, Failure> {
     if file != "-" {
-        return read_file(Path::new(file), form).map_err(|error| Failure::usage(format!("{file}: {error}")));
+        return read_file(Path::new(file), form)
+            .map_err(|error| Failure::usage(format!("{file}: {error}")));
     }
     if form == Form::Text {
         return clean_secret("standard input", read(file)?, form);
     }
     let mut line = Vec::new();
-    let read = io::stdin().lock().take(BYTES_MAX + 1).read_until(b'\n', &mut line);
+    let read = io::stdin()
+        .lock()
+        .take(BYTES_MAX + 1)
+        .read_until(b'\n', &mut line);
     read.map_err(|error| Error::unreadable("standard input", &error))?;
     clean_secret("the next line of standard input", line, form)
 }
 
 /// Cleans and checks a secret. `source` says where it comes from, for the error message.
-pub(crate) fn clean_secret(source: &str, input: impl AsRef<[u8]>, form: Form) -> Result<String, Failure> {
+pub(crate) fn clean_secret(
+    source: &str,
+    input: impl AsRef<[u8]>,
+    form: Form,
+) -> Result<String, Failure> {
     clean(input.as_ref(), form).map_err(|error| Failure::usage(format!("{source}: {error}")))
 }

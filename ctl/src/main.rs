@@ -26,7 +26,11 @@ fn main() -> ExitCode {
         Err(error) => {
             // Ignore write errors, so that a closed pipe does not change the exit code.
             let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { failure::USAGE } else { 0 });
+            return ExitCode::from(if error.use_stderr() {
+                failure::USAGE
+            } else {
+                0
+            });
         }
     };
     let result = tokio::runtime::Builder::new_current_thread()

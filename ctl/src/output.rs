@@ -75,7 +75,13 @@ pub(crate) fn print_list<T: Serialize>(
     items: &[T],
     table: impl FnOnce(&[T]) -> String,
 ) -> Result<(), Failure> {
-    print(format, &Items { items: items.iter().collect() }, |_| table(items))
+    print(
+        format,
+        &Items {
+            items: items.iter().collect(),
+        },
+        |_| table(items),
+    )
 }
 
 /// Formats a value as YAML.

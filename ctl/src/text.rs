@@ -3,7 +3,8 @@
 /// True for characters that could affect the terminal: control characters and Unicode direction
 /// marks.
 pub(crate) fn affects_terminal(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control()
+        || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Replaces characters that could affect the terminal.
@@ -13,12 +14,18 @@ pub(crate) fn sanitize(text: &str) -> String {
 
 /// Like [`sanitize`], but keeps line breaks.
 pub(crate) fn sanitize_lines(text: &str) -> String {
-    text.lines().map(|line| format!("{}\n", sanitize(line))).collect()
+    text.lines()
+        .map(|line| format!("{}\n", sanitize(line)))
+        .collect()
 }
 
 /// Joins the items with `separator`.
 pub(crate) fn join(items: impl IntoIterator<Item: ToString>, separator: &str) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
+    items
+        .into_iter()
+        .map(|item| item.to_string())
+        .collect::<Vec<_>>()
+        .join(separator)
 }
 
 /// Cuts a text to at most `width` characters, and marks the cut with `…`.
@@ -26,7 +33,10 @@ pub(crate) fn shorten(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         text.to_owned()
     } else {
-        text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
+        text.chars()
+            .take(width.saturating_sub(1))
+            .chain(['…'])
+            .collect()
     }
 }
 
@@ -37,7 +47,11 @@ pub(crate) fn shorten_cell(text: &str, width: usize) -> String {
         return shorten(text, width);
     }
     let (start, end) = (width.saturating_sub(1) / 2, length - width / 2);
-    text.chars().take(start).chain(['…']).chain(text.chars().skip(end)).collect()
+    text.chars()
+        .take(start)
+        .chain(['…'])
+        .chain(text.chars().skip(end))
+        .collect()
 }
 
 /// The line width for wrapped text if the width of the terminal is not known.
@@ -62,5 +76,8 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 /// Sanitizes a text and wraps it into lines of at most `width` characters. The first line begins
 /// with `indent`, and the others with four spaces.
 pub(crate) fn paragraph(indent: &str, text: &str, width: usize) -> String {
-    format!("{indent}{}\n", wrap(&sanitize(text), width.saturating_sub(4)).join("\n    "))
+    format!(
+        "{indent}{}\n",
+        wrap(&sanitize(text), width.saturating_sub(4)).join("\n    ")
+    )
 }

@@ -5,19 +5,30 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{AccessList, Certificate, Config, Consumer, Kind, Op, Policy, PolicyCatalog, cluster::Login};
+use crate::{
+    AccessList, Certificate, Config, Consumer, Kind, Op, Policy, PolicyCatalog, cluster::Login,
+};
 
 impl Config {
     /// True if the `sso` of a login exists, and has not changed since.
     pub fn upholds(&self, login: &Login) -> bool {
-        self.get(Kind::Sso, &login.sso).is_some_and(|sso| sso.changed == login.sso_changed)
+        self.get(Kind::Sso, &login.sso)
+            .is_some_and(|sso| sso.changed == login.sso_changed)
     }
 
     /// True if this operation creates a consumer, or repeats that. Sign-ups get no default guard,
     /// and don't wait for an open change.
     pub fn is_sign_up(&self, op: &Op) -> bool {
-        let Op::Put { kind: Kind::Consumer, name, doc } = op else { return false };
-        self.get(Kind::Consumer, name).is_none_or(|old| old.doc == *doc)
+        let Op::Put {
+            kind: Kind::Consumer,
+            name,
+            doc,
+        } = op
+        else {
+            return false;
+        };
+        self.get(Kind::Consumer, name)
+            .is_none_or(|old| old.doc == *doc)
     }
 
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
@@ -26,18 +37,39 @@ impl Config {
         match op {
             // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
             // sessions.
-            Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey | Kind::Sso, .. }
-            | Op::Put { kind: Kind::RotatingKey, .. } => true,
+            Op::Delete {
+                kind: Kind::Key | Kind::Consumer | Kind::RotatingKey | Kind::Sso,
+                ..
+            }
+            | Op::Put {
+                kind: Kind::RotatingKey,
+                ..
+            } => true,
             // Expired revocations must be deleted, or they would use up the limit.
-            Op::Delete { kind: Kind::Revocation, name } => {
-                self.revocations.get(name).is_some_and(|old| old.spec.has_expired(now_s))
-            }
-            Op::Put { kind: Kind::Revocation, name, doc } => {
-                self.get(Kind::Revocation, name).is_none_or(|old| old.doc == *doc)
-            }
+            Op::Delete {
+                kind: Kind::Revocation,
+                name,
+            } => self
+                .revocations
+                .get(name)
+                .is_some_and(|old| old.spec.has_expired(now_s)),
+            Op::Put {
+                kind: Kind::Revocation,
+                name,
+                doc,
+            } => self
+                .get(Kind::Revocation, name)
+                .is_none_or(|old| old.doc == *doc),
             // Leaving a group is not enough, because a group can also restrict its members.
-            Op::Put { kind: Kind::Consumer, name, doc } => {
-                let both = self.consumers.get(name).zip(serde_json::from_slice::<Consumer>(doc).ok());
+            Op::Put {
+                kind: Kind::Consumer,
+                name,
+                doc,
+            } => {
+                let both = self
+                    .consumers
+                    .get(name)
+                    .zip(serde_json::from_slice::<Consumer>(doc).ok());
                 both.is_some_and(|(old, new)| {
                     new.disabled
                         && is_subset(&new.groups, &old.spec.groups)
@@ -45,12 +77,26 @@ impl Config {
                         && new.labels == old.spec.labels
                 })
             }
-            Op::Put { kind: Kind::Policy, name, doc } => {
-                let both = self.policies.get(name).zip(serde_json::from_slice::<Policy>(doc).ok());
+            Op::Put {
+                kind: Kind::Policy,
+                name,
+                doc,
+            } => {
+                let both = self
+                    .policies
+                    .get(name)
+                    .zip(serde_json::from_slice::<Policy>(doc).ok());
                 both.is_some_and(|(old, new)| only_denies_more(&old.spec, &new, catalog))
             }
-            Op::Put { kind: Kind::Certificate, name, doc } => {
-                let both = self.certificates.get(name).zip(serde_json::from_slice::<Certificate>(doc).ok());
+            Op::Put {
+                kind: Kind::Certificate,
+                name,
+                doc,
+            } => {
+                let both = self
+                    .certificates
+                    .get(name)
+                    .zip(serde_json::from_slice::<Certificate>(doc).ok());
                 both.is_some_and(|(old, new)| only_sets_lists(&old.spec, new))
             }
             _ => false,
@@ -62,12 +108,17 @@ impl Config {
 /// nothing. A new entry may not use a secret: its refusals would show the signature of any text,
 /// digit by digit.
 fn only_denies_more(old: &Policy, new: &Policy, catalog: &dyn PolicyCatalog) -> bool {
-    let Some(schema) = catalog.schema(&new.kind) else { return false };
+    let Some(schema) = catalog.schema(&new.kind) else {
+        return false;
+    };
 
     let mut extended = old.clone();
     for (field, list) in &new.body {
         if schema.access_list(field, list) == Some(AccessList::Deny)
-            && old.body.get(field).is_none_or(|old_list| keeps_entries(old_list, list))
+            && old
+                .body
+                .get(field)
+                .is_none_or(|old_list| keeps_entries(old_list, list))
         {
             extended.body.insert(field.clone(), list.clone());
         }
@@ -78,18 +129,27 @@ fn only_denies_more(old: &Policy, new: &Policy, catalog: &dyn PolicyCatalog) -> 
 
     let count_secrets = |policy: &Policy| {
         let references = catalog.references(policy)?;
-        Some(references.iter().filter(|reference| reference.kind == Kind::Secret).count())
+        Some(
+            references
+                .iter()
+                .filter(|reference| reference.kind == Kind::Secret)
+                .count(),
+        )
     };
     count_secrets(new).is_some_and(|count| count_secrets(old) == Some(count))
 }
 
 /// True if both values are lists, and `new` has each entry at least as often as `old`.
 fn keeps_entries(old: &Value, new: &Value) -> bool {
-    let (Value::Array(old), Value::Array(new)) = (old, new) else { return false };
+    let (Value::Array(old), Value::Array(new)) = (old, new) else {
+        return false;
+    };
 
     let mut unmatched: Vec<&Value> = new.iter().collect();
     for entry in old {
-        let Some(position) = unmatched.iter().position(|other| *other == entry) else { return false };
+        let Some(position) = unmatched.iter().position(|other| *other == entry) else {
+            return false;
+        };
         unmatched.remove(position);
     }
     true
@@ -98,7 +158,9 @@ fn keeps_entries(old: &Value, new: &Value) -> bool {
 /// True if only the revocation lists change, and are not removed. The checks of the data plane
 /// refuse an older or missing list.
 fn only_sets_lists(old: &Certificate, mut new: Certificate) -> bool {
-    let (Some(before), Some(after)) = (&old.client, &mut new.client) else { return false };
+    let (Some(before), Some(after)) = (&old.client, &mut new.client) else {
+        return false;
+    };
     let has_lists = !after.crl.is_empty();
     after.crl.clone_from(&before.crl);
     has_lists && *old == new
@@ -127,7 +189,10 @@ mod tests {
 
     impl PolicyCatalog for Types {
         fn references(&self, policy: &Policy) -> Option<Vec<Reference>> {
-            Some(secret_references(self.schema(&policy.kind)?, &policy.body.clone().into()))
+            Some(secret_references(
+                self.schema(&policy.kind)?,
+                &policy.body.clone().into(),
+            ))
         }
 
         fn credentials(&self, _: &Name, _: &Policy) -> Option<CredentialUse> {
@@ -148,11 +213,18 @@ mod tests {
     }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: doc.as_bytes().into(),
+        }
     }
 
     fn delete(kind: Kind, name: &str) -> Op {
-        Op::Delete { kind, name: Name::new(name).unwrap() }
+        Op::Delete {
+            kind,
+            name: Name::new(name).unwrap(),
+        }
     }
 
     #[test]
@@ -160,11 +232,18 @@ mod tests {
         let revocation = r#"{"issuer":"i","tokens":"all","issued_before_s":9,"ends_at_s":100}"#;
         let ops = vec![
             put(Kind::Consumer, "a", r#"{"groups":["g"]}"#),
-            put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.1"]}"#),
+            put(
+                Kind::Policy,
+                "a",
+                r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.1"]}"#,
+            ),
             put(Kind::Revocation, "a", revocation),
         ];
         let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         for op in [
             delete(Kind::Key, "a"),
             delete(Kind::Consumer, "a"),
@@ -172,7 +251,11 @@ mod tests {
             put(Kind::Revocation, "a", revocation),
             put(Kind::Revocation, "b", revocation),
             put(Kind::Consumer, "a", r#"{"groups":["g"],"disabled":true}"#),
-            put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2","10.0.0.1"]}"#),
+            put(
+                Kind::Policy,
+                "a",
+                r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2","10.0.0.1"]}"#,
+            ),
         ] {
             assert!(config.only_revokes_access(&op, &Types, 99), "{op:?}");
         }
@@ -185,11 +268,23 @@ mod tests {
             delete(Kind::Revocation, "a"),
             put(Kind::Revocation, "a", &revocation.replace('9', "1")),
             put(Kind::Consumer, "a", r#"{"groups":["g"]}"#),
-            put(Kind::Consumer, "a", r#"{"groups":["g","admins"],"disabled":true}"#),
+            put(
+                Kind::Consumer,
+                "a",
+                r#"{"groups":["g","admins"],"disabled":true}"#,
+            ),
             put(Kind::Consumer, "a", "{}"),
             put(Kind::Consumer, "b", r#"{"disabled":true}"#),
-            put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2"]}"#),
-            put(Kind::Policy, "a", r#"{"type":"ip","deny":["10.0.0.1","10.0.0.2"]}"#),
+            put(
+                Kind::Policy,
+                "a",
+                r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2"]}"#,
+            ),
+            put(
+                Kind::Policy,
+                "a",
+                r#"{"type":"ip","deny":["10.0.0.1","10.0.0.2"]}"#,
+            ),
         ] {
             assert!(!config.only_revokes_access(&op, &Types, 99), "{op:?}");
         }
@@ -200,13 +295,24 @@ mod tests {
     fn a_certificate_revokes_access_if_it_only_gets_revocation_lists() {
         let old = r#"{"chain":"c","key":"k","client":{"ca":"a","crl":"old"}}"#;
         let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Certificate, "a", old)] });
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![put(Kind::Certificate, "a", old)],
+        });
         let new = old.replace("old", "new");
         assert!(config.only_revokes_access(&put(Kind::Certificate, "a", &new), &Types, 0));
         assert!(!config.only_revokes_access(&put(Kind::Certificate, "b", &new), &Types, 0));
-        for (from, to) in [("new", ""), (r#""a""#, r#""b""#), (r#""k""#, r#""l""#), ("client", "other")] {
+        for (from, to) in [
+            ("new", ""),
+            (r#""a""#, r#""b""#),
+            (r#""k""#, r#""l""#),
+            ("client", "other"),
+        ] {
             let doc = new.replace(from, to);
-            assert!(!config.only_revokes_access(&put(Kind::Certificate, "a", &doc), &Types, 0), "{doc}");
+            assert!(
+                !config.only_revokes_access(&put(Kind::Certificate, "a", &doc), &Types, 0),
+                "{doc}"
+            );
         }
     }
 
@@ -227,23 +333,35 @@ mod tests {
     #[test]
     fn a_new_deny_entry_with_a_secret_revokes_nothing() {
         let policy = |conditions: &[&str]| -> Policy {
-            let deny: Vec<Value> = conditions.iter().map(|when| serde_json::json!({"when": when})).collect();
+            let deny: Vec<Value> = conditions
+                .iter()
+                .map(|when| serde_json::json!({"when": when}))
+                .collect();
             serde_json::from_value(serde_json::json!({"type": "authorize", "deny": deny})).unwrap()
         };
         let old = "!secureEquals(secret('a'), request.headers.token)";
         for (new, is_revocation) in [
             ("request.path.startsWith('/secret')", true),
-            ("hex.encode(hmac.sha256(secret('a'), request.path)).startsWith('0')", false),
+            (
+                "hex.encode(hmac.sha256(secret('a'), request.path)).startsWith('0')",
+                false,
+            ),
             (r#"secureEquals(secret("a"), request.path)"#, false),
             // The compiler accepts another spelling only next to the plain one.
-            ("secureEquals(secret ( r'a' ), request.path) // secret('a')", false),
+            (
+                "secureEquals(secret ( r'a' ), request.path) // secret('a')",
+                false,
+            ),
         ] {
             assert_eq!(
                 only_denies_more(&policy(&[old]), &policy(&[old, new]), &Types),
                 is_revocation,
                 "{new}"
             );
-            assert!(!only_denies_more(&policy(&[old, old]), &policy(&[old, new]), &Types), "{new}");
+            assert!(
+                !only_denies_more(&policy(&[old, old]), &policy(&[old, new]), &Types),
+                "{new}"
+            );
         }
     }
 
@@ -251,10 +369,15 @@ mod tests {
     fn a_longer_deny_list_in_shadow_mode_revokes_nothing() {
         for is_shadow in [false, true] {
             let policy = |deny: &str| -> Policy {
-                serde_json::from_str(&format!(r#"{{"type":"ip","shadow":{is_shadow},"deny":[{deny}]}}"#))
-                    .unwrap()
+                serde_json::from_str(&format!(
+                    r#"{{"type":"ip","shadow":{is_shadow},"deny":[{deny}]}}"#
+                ))
+                .unwrap()
             };
-            assert_eq!(only_denies_more(&policy(""), &policy(r#""10.0.0.1""#), &Types), !is_shadow);
+            assert_eq!(
+                only_denies_more(&policy(""), &policy(r#""10.0.0.1""#), &Types),
+                !is_shadow
+            );
         }
     }
 }

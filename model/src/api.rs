@@ -34,9 +34,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::{
-    cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, leases::*, login::*,
-    node::*, objects::*, openapi::*, operation::*, parameters::*, report::*, requests::*, rollouts::*,
-    session::*, tap::*, targets::*, traffic::*, trial::*, waf::*,
+    cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, leases::*,
+    login::*, node::*, objects::*, openapi::*, operation::*, parameters::*, report::*, requests::*,
+    rollouts::*, session::*, tap::*, targets::*, traffic::*, trial::*, waf::*,
 };
 pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};

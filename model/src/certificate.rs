@@ -50,8 +50,20 @@ impl Certificate {
     /// True if an authority renews this certificate, and `new` differs only in the fields that an
     /// order replaces: the chain, the key and the account.
     pub fn is_renewed_by(&self, new: Self) -> bool {
-        let Self { chain, key, acme_account, .. } = self.clone();
-        self.acme.is_some() && *self == Self { chain, key, acme_account, ..new }
+        let Self {
+            chain,
+            key,
+            acme_account,
+            ..
+        } = self.clone();
+        self.acme.is_some()
+            && *self
+                == Self {
+                    chain,
+                    key,
+                    acme_account,
+                    ..new
+                }
     }
 }
 
@@ -172,11 +184,16 @@ mod tests {
     #[test]
     fn a_renewal_changes_no_setting() {
         let read = |chain: &str, rest: &str| -> Certificate {
-            serde_json::from_str(&format!(r#"{{"chain":"{chain}","key":"{chain}"{rest}}}"#)).unwrap()
+            serde_json::from_str(&format!(r#"{{"chain":"{chain}","key":"{chain}"{rest}}}"#))
+                .unwrap()
         };
         let old = read("a", r#","acme":{}"#);
         assert!(old.is_renewed_by(read("b", r#","acme":{},"acme_account":"c""#)));
-        for rest in ["", r#","acme":{},"default":true"#, r#","acme":{},"hosts":["a.example"]"#] {
+        for rest in [
+            "",
+            r#","acme":{},"default":true"#,
+            r#","acme":{},"hosts":["a.example"]"#,
+        ] {
             assert!(!old.is_renewed_by(read("b", rest)), "{rest}");
         }
         assert!(!read("a", "").is_renewed_by(read("b", "")));
@@ -195,6 +212,9 @@ mod tests {
             acme_account: None,
         };
         assert!(!format!("{certificate:?}").contains("hush"));
-        assert_eq!(serde_json::to_string(&certificate).unwrap(), r#"{"chain":"chain","key":"hush"}"#);
+        assert_eq!(
+            serde_json::to_string(&certificate).unwrap(),
+            r#"{"chain":"chain","key":"hush"}"#
+        );
     }
 }

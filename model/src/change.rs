@@ -103,7 +103,11 @@ impl Config {
             changed |= match op {
                 Op::Put { kind, name, doc } => self.put(*kind, name, doc, revision),
                 Op::Delete { kind, name } => self.remove(*kind, name),
-                Op::SetCreated { kind, name, created } => self.set_created(*kind, name, *created, revision),
+                Op::SetCreated {
+                    kind,
+                    name,
+                    created,
+                } => self.set_created(*kind, name, *created, revision),
             };
         }
         if changed {
@@ -118,7 +122,10 @@ impl Config {
     #[must_use]
     pub fn with_ops(&self, ops: &[Op]) -> Self {
         let mut after = self.clone();
-        after.apply(&Change { base: self.revision, ops: ops.to_vec() });
+        after.apply(&Change {
+            base: self.revision,
+            ops: ops.to_vec(),
+        });
         after
     }
 
@@ -128,14 +135,36 @@ impl Config {
             Some(old) => old.created,
             None => revision,
         };
-        self.insert(kind, name.clone(), StoredObject { created, changed: revision, doc: doc.clone() });
+        self.insert(
+            kind,
+            name.clone(),
+            StoredObject {
+                created,
+                changed: revision,
+                doc: doc.clone(),
+            },
+        );
         true
     }
 
-    fn set_created(&mut self, kind: Kind, name: &Name, created: Revision, revision: Revision) -> bool {
+    fn set_created(
+        &mut self,
+        kind: Kind,
+        name: &Name,
+        created: Revision,
+        revision: Revision,
+    ) -> bool {
         match self.get(kind, name) {
             Some(old) if old.created != created => {
-                self.insert(kind, name.clone(), StoredObject { created, changed: revision, ..old });
+                self.insert(
+                    kind,
+                    name.clone(),
+                    StoredObject {
+                        created,
+                        changed: revision,
+                        ..old
+                    },
+                );
                 true
             }
             _ => false,
@@ -150,17 +179,42 @@ mod tests {
     #[test]
     fn an_object_can_get_the_age_that_it_had_before_it_was_deleted() {
         let (kind, name) = (Kind::Consumer, Name::min());
-        let put = || Op::Put { kind, name: name.clone(), doc: b"{}".as_slice().into() };
-        let age = |created| Op::SetCreated { kind, name: name.clone(), created: Revision(created) };
+        let put = || Op::Put {
+            kind,
+            name: name.clone(),
+            doc: b"{}".as_slice().into(),
+        };
+        let age = |created| Op::SetCreated {
+            kind,
+            name: name.clone(),
+            created: Revision(created),
+        };
         let mut config = Config::default();
         let mut apply = |ops| {
-            let outcome = config.apply(&Change { base: config.revision, ops });
-            (outcome, config.get(kind, &name).map(|stored| (stored.created.0, stored.changed.0)))
+            let outcome = config.apply(&Change {
+                base: config.revision,
+                ops,
+            });
+            (
+                outcome,
+                config
+                    .get(kind, &name)
+                    .map(|stored| (stored.created.0, stored.changed.0)),
+            )
         };
         assert_eq!(apply(vec![age(7)]), (Outcome::Unchanged(Revision(0)), None));
         assert_eq!(apply(vec![put()]).1, Some((1, 1)));
-        apply(vec![Op::Delete { kind, name: name.clone() }]);
-        assert_eq!(apply(vec![put(), age(1)]), (Outcome::Applied(Revision(3)), Some((1, 3))));
-        assert_eq!(apply(vec![put(), age(1)]), (Outcome::Unchanged(Revision(3)), Some((1, 3))));
+        apply(vec![Op::Delete {
+            kind,
+            name: name.clone(),
+        }]);
+        assert_eq!(
+            apply(vec![put(), age(1)]),
+            (Outcome::Applied(Revision(3)), Some((1, 3)))
+        );
+        assert_eq!(
+            apply(vec![put(), age(1)]),
+            (Outcome::Unchanged(Revision(3)), Some((1, 3)))
+        );
     }
 }

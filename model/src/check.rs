@@ -38,8 +38,9 @@ pub use self::roles::{NeedsAdmin, operator_edit, target_change};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set, floating_ip::FLOATING_IPS_MAX,
-    named_secret, registry::REGISTRIES_MAX, requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set,
+    floating_ip::FLOATING_IPS_MAX, named_secret, registry::REGISTRIES_MAX,
+    requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso,
 };
 
 /// The maximum number of objects of most kinds.
@@ -75,7 +76,10 @@ impl Violations {
             let location = location.to_string();
             let dot = if location.is_empty() { "" } else { "." };
             let path = format!("{}{dot}{location}", self.object);
-            self.list.push(Violation { path, message: message.into() });
+            self.list.push(Violation {
+                path,
+                message: message.into(),
+            });
         }
     }
 
@@ -89,7 +93,10 @@ impl Violations {
     /// Adds a violation if several lists or maps together have more than `max` items.
     fn check_length(&mut self, location: impl fmt::Display, count: usize, max: usize) {
         if count > max {
-            self.add(location, format!("has {count} items, but at most {max} are allowed"));
+            self.add(
+                location,
+                format!("has {count} items, but at most {max} are allowed"),
+            );
         }
     }
 
@@ -122,10 +129,19 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
 }
 
 /// Like [`check`], for the config `after`, in which the change is already applied.
-pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
-    let mut violations = Violations { list: Vec::new(), object: String::new() };
+pub fn check_applied(
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Violation> {
+    let mut violations = Violations {
+        list: Vec::new(),
+        object: String::new(),
+    };
     for op in &change.ops {
-        let Op::Put { kind, name, doc } = op else { continue };
+        let Op::Put { kind, name, doc } = op else {
+            continue;
+        };
         violations.set_object(*kind, name);
         if let Some(unreadable) = after.unreadable.get(&(*kind, name.clone())) {
             violations.add("", unreadable.error.clone());
@@ -140,9 +156,13 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
         if !name.belongs_to_controller() {
             variables::check(*kind, &value, catalog, &mut violations);
         }
-        let has_origin = matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object();
+        let has_origin =
+            matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object();
         if has_origin && !name.belongs_to_controller() {
-            violations.add("kubernetes", "is only for the routes that a controller generates: delete it");
+            violations.add(
+                "kubernetes",
+                "is only for the routes that a controller generates: delete it",
+            );
         }
     }
     check_relations(after, change, catalog, &mut violations);
@@ -151,8 +171,15 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
 
 /// Like [`check_applied`], for a change that only restores earlier versions of objects. They have
 /// passed the rules for single objects, which may have become stricter since.
-pub fn check_restored(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
-    let mut violations = Violations { list: Vec::new(), object: String::new() };
+pub fn check_restored(
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Violation> {
+    let mut violations = Violations {
+        list: Vec::new(),
+        object: String::new(),
+    };
     // Another floating IP may have taken the address.
     for name in change.put_names(Kind::FloatingIp) {
         violations.set_object(Kind::FloatingIp, name);
@@ -182,7 +209,10 @@ fn check_relations(
         let count_max = count_max(kind);
         if count > count_max {
             violations.object = what.to_owned();
-            violations.add("", format!("there would be {count} {what}, but at most {count_max} are allowed"));
+            violations.add(
+                "",
+                format!("there would be {count} {what}, but at most {count_max} are allowed"),
+            );
         }
     }
 }
@@ -190,24 +220,42 @@ fn check_relations(
 /// Checks the syntax of a route, without the objects that it names. The paths of the violations
 /// begin with `route`. A route that can't be parsed has none.
 pub fn check_route_alone(object: &serde_json::Value) -> Vec<Violation> {
-    let Ok(spec) = serde_json::from_value(object.clone()) else { return Vec::new() };
-    let mut violations = Violations { list: Vec::new(), object: "route".to_owned() };
+    let Ok(spec) = serde_json::from_value(object.clone()) else {
+        return Vec::new();
+    };
+    let mut violations = Violations {
+        list: Vec::new(),
+        object: "route".to_owned(),
+    };
     route::check(&spec, &mut violations);
-    variables::check(Kind::Route, object, &crate::policy::NoPolicyTypes, &mut violations);
+    variables::check(
+        Kind::Route,
+        object,
+        &crate::policy::NoPolicyTypes,
+        &mut violations,
+    );
     violations.list
 }
 
 /// Checks the rules that concern only one object.
-fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Violations) -> Option<()> {
+fn check_object(
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    violations: &mut Violations,
+) -> Option<()> {
     match kind {
         Kind::Upstream => upstream::check(&config.upstreams.get(name)?.spec, violations),
         Kind::Route => route::check(&config.routes.get(name)?.spec, violations),
         Kind::Certificate => certificate::check(&config.certificates.get(name)?.spec, violations),
         Kind::TcpRoute => tcp_route::check(&config.tcp_routes.get(name)?.spec, violations),
         Kind::Requirement => requirement::check(&config.requirements.get(name)?.spec, violations),
-        Kind::FloatingIp => {
-            floating_ip::check(config, name, config.floating_ips.get(name)?.spec.ip, violations)
-        }
+        Kind::FloatingIp => floating_ip::check(
+            config,
+            name,
+            config.floating_ips.get(name)?.spec.ip,
+            violations,
+        ),
         Kind::Registry => registry::check(name, &config.registries.get(name)?.spec, violations),
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}

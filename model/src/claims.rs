@@ -46,23 +46,33 @@ impl Claims {
 
     /// Returns the names of the routes that have a claim with this hash.
     pub(crate) fn routes_with(&self, hash: u64) -> impl Iterator<Item = &Name> {
-        self.0.range((hash, Name::min())..).take_while(move |(of, _)| *of == hash).map(|(_, name)| name)
+        self.0
+            .range((hash, Name::min())..)
+            .take_while(move |(of, _)| *of == hash)
+            .map(|(_, name)| name)
     }
 }
 
 /// Returns all claims of a route.
 pub(crate) fn route_claims(route: &Route) -> impl Iterator<Item = Claim<'_>> {
-    route.matches_or_any().take(route::MATCHES_MAX).flat_map(move |matching| {
-        let scheme = route.scheme(matching);
-        let of_match = hash_with_random_key(&(match_key(matching), scheme));
-        let hosts = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some("*"));
-        hosts.take(route::HOSTS_MAX).map(move |host| Claim {
-            hash: hash_with_random_key(&(host, of_match)),
-            host,
-            matching,
-            scheme,
+    route
+        .matches_or_any()
+        .take(route::MATCHES_MAX)
+        .flat_map(move |matching| {
+            let scheme = route.scheme(matching);
+            let of_match = hash_with_random_key(&(match_key(matching), scheme));
+            let hosts = route
+                .hosts
+                .iter()
+                .map(String::as_str)
+                .chain(route.hosts.is_empty().then_some("*"));
+            hosts.take(route::HOSTS_MAX).map(move |host| Claim {
+                hash: hash_with_random_key(&(host, of_match)),
+                host,
+                matching,
+                scheme,
+            })
         })
-    })
 }
 
 /// One combination of a listener and a host of a TCP route.
@@ -78,13 +88,19 @@ pub(crate) struct TcpClaim<'r> {
 
 /// Returns all claims of a TCP route.
 pub(crate) fn tcp_route_claims(route: &TcpRoute) -> impl Iterator<Item = TcpClaim<'_>> {
-    route.listener_names().take(tcp_route::LISTENERS_MAX).flat_map(move |listener| {
-        route.host_patterns().take(tcp_route::HOSTS_MAX).map(move |host| TcpClaim {
-            hash: hash_with_random_key(&(listener, host)),
-            listener,
-            host,
+    route
+        .listener_names()
+        .take(tcp_route::LISTENERS_MAX)
+        .flat_map(move |listener| {
+            route
+                .host_patterns()
+                .take(tcp_route::HOSTS_MAX)
+                .map(move |host| TcpClaim {
+                    hash: hash_with_random_key(&(listener, host)),
+                    listener,
+                    host,
+                })
         })
-    })
 }
 
 /// Returns the type and text of the path. `/a` and `/a/` are the same prefix, and a missing path is
@@ -102,9 +118,19 @@ pub(crate) fn path_key(matching: &Match) -> (u8, &str) {
 /// Returns a value that is equal for matches with the same conditions, apart from the scheme.
 pub(crate) fn match_key(matching: &Match) -> impl Hash + Eq {
     let methods: BTreeSet<&String> = matching.methods.iter().collect();
-    let headers = matching.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
+    let headers = matching
+        .headers
+        .iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value));
     let headers: BTreeMap<_, _> = headers.collect();
-    (path_key(matching), matching.listener, matching.port, methods, headers, &matching.query)
+    (
+        path_key(matching),
+        matching.listener,
+        matching.port,
+        methods,
+        headers,
+        &matching.query,
+    )
 }
 
 /// Hashes with a random per-process key, so that clients cannot provoke collisions while equal
@@ -123,9 +149,15 @@ mod tests {
     #[test]
     fn an_unchecked_route_has_no_more_claims_than_a_valid_one() {
         let route = json!({"hosts": vec!["a"; 8_000], "match": vec![json!({}); 8_000]});
-        assert_eq!(route_claims(&serde_json::from_value(route).unwrap()).count(), 64 * 64);
+        assert_eq!(
+            route_claims(&serde_json::from_value(route).unwrap()).count(),
+            64 * 64
+        );
         let route = json!({"hosts": vec!["a"; 8_000], "listeners": vec!["a"; 8_000]});
-        assert_eq!(tcp_route_claims(&serde_json::from_value(route).unwrap()).count(), 64 * 1_000);
+        assert_eq!(
+            tcp_route_claims(&serde_json::from_value(route).unwrap()).count(),
+            64 * 1_000
+        );
     }
 
     #[test]
@@ -133,7 +165,9 @@ mod tests {
         let hash = |name: &str, value: &str| {
             let route = json!({"match": [{"headers": {name: {"exact": value}}}]});
             let route: Route = serde_json::from_value(route).unwrap();
-            route_claims(&route).map(|claim| claim.hash).collect::<Vec<_>>()
+            route_claims(&route)
+                .map(|claim| claim.hash)
+                .collect::<Vec<_>>()
         };
         assert_eq!(hash("x-tenant", "a"), hash("X-Tenant", "a"));
         assert_ne!(hash("x-tenant", "a"), hash("x-tenant", "b"));

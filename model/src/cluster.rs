@@ -148,7 +148,9 @@ pub struct JoinToken {
 
 /// The role of an admin token. From `viewer` on, each role includes the permissions of the roles
 /// before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// May only register and deregister the targets of one upstream.
@@ -206,23 +208,35 @@ pub struct MemberSecrets {
 impl Cluster {
     /// Returns the admin token with this id, also one from a login, and the id as it is stored.
     pub fn admin_token(&self, id: &str) -> Option<(&String, &AdminToken)> {
-        self.admin_tokens.get_key_value(id).or_else(|| self.logins.token(id))
+        self.admin_tokens
+            .get_key_value(id)
+            .or_else(|| self.logins.token(id))
     }
 
     /// Returns all admin tokens with their ids. Those from logins come last.
     pub fn all_admin_tokens(&self) -> impl Iterator<Item = (&String, &AdminToken)> {
-        self.admin_tokens.iter().chain(self.logins.iter().map(|(id, login)| (id, &login.token)))
+        self.admin_tokens
+            .iter()
+            .chain(self.logins.iter().map(|(id, login)| (id, &login.token)))
     }
 
     /// Returns the name of a node for messages, or its id if it is not a member. A name that
     /// several members have is followed by the id, as in `gw#4`.
     #[must_use]
     pub fn name_of(&self, id: NodeId) -> String {
-        let Some(Node { name, .. }) = self.nodes.get(&id).filter(|node| !node.name.is_empty()) else {
+        let Some(Node { name, .. }) = self.nodes.get(&id).filter(|node| !node.name.is_empty())
+        else {
             return id.to_string();
         };
-        let is_shared = self.nodes.iter().any(|(other, node)| *other != id && node.name == *name);
-        if is_shared { format!("{name}#{id}") } else { name.clone() }
+        let is_shared = self
+            .nodes
+            .iter()
+            .any(|(other, node)| *other != id && node.name == *name);
+        if is_shared {
+            format!("{name}#{id}")
+        } else {
+            name.clone()
+        }
     }
 
     /// Checks that a node which understands features up to `level` can be a member.
@@ -230,7 +244,10 @@ impl Cluster {
     /// # Errors
     /// Returns the version that must be installed on the node.
     pub fn check_feature_level(&self, level: u32) -> Result<(), String> {
-        let FeatureLevel { level: used, version } = &self.feature_level;
+        let FeatureLevel {
+            level: used,
+            version,
+        } = &self.feature_level;
         if level >= *used {
             return Ok(());
         }
@@ -244,6 +261,7 @@ impl Cluster {
     /// because an API key issued just before the rotation may be stored after it.
     pub fn forget_old_peppers(&mut self, used: &BTreeSet<u32>) {
         let last = self.old_peppers.last_key_value().map(|(number, _)| *number);
-        self.old_peppers.retain(|number, _| Some(*number) == last || used.contains(number));
+        self.old_peppers
+            .retain(|number, _| Some(*number) == last || used.contains(number));
     }
 }

@@ -45,7 +45,10 @@ impl Compose {
         4 << 20
     }
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde asks for a reference"
+    )]
     fn is_max_default(bytes: &u64) -> bool {
         *bytes == Self::max_default()
     }
@@ -53,7 +56,11 @@ impl Compose {
 
 impl Default for Compose {
     fn default() -> Self {
-        Self { steps: BTreeMap::new(), respond: None, bytes_max: Self::max_default() }
+        Self {
+            steps: BTreeMap::new(),
+            respond: None,
+            bytes_max: Self::max_default(),
+        }
     }
 }
 
@@ -108,11 +115,19 @@ pub struct Step {
     pub optional: bool,
     /// The value if the step was skipped, or if it is optional and has failed. The default is
     /// `null`.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(with = "Value")]
     pub default: Option<Value>,
     /// Time limit for the step. The default is the time that the request has left.
-    #[serde(default, with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        with = "crate::duration::OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1d"))]
     pub timeout: Option<Duration>,
     /// Steps that must finish first, even if this step needs no data from them.
@@ -145,7 +160,8 @@ impl Step {
 
     /// True if the requests of this step change nothing at the target.
     pub fn is_safe(&self) -> bool {
-        self.safe.unwrap_or(matches!(self.method.as_str(), "GET" | "HEAD"))
+        self.safe
+            .unwrap_or(matches!(self.method.as_str(), "GET" | "HEAD"))
     }
 }
 
@@ -203,7 +219,11 @@ pub struct ComposedResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Status>,
     /// Headers by name, with expressions in braces. `null` leaves a header out.
-    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        with = "crate::texts::Texts",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     pub headers: BTreeMap<String, String>,
     /// An expression for the body, which is sent as JSON. The default is all steps by name.
@@ -214,7 +234,10 @@ pub struct ComposedResponse {
 
 /// The status of a composed response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "a status from 200 to 599, or an expression for it")]
+#[serde(
+    untagged,
+    expecting = "a status from 200 to 599, or an expression for it"
+)]
 pub enum Status {
     /// This status.
     Fixed(#[schemars(range(min = 200, max = 599))] u16),
@@ -240,7 +263,9 @@ mod tests {
         let is_safe = |text: &str| serde_json::from_str::<Step>(text).unwrap().is_safe();
         assert!(is_safe(r#"{"upstream": "u"}"#));
         assert!(!is_safe(r#"{"upstream": "u", "method": "POST"}"#));
-        assert!(is_safe(r#"{"upstream": "u", "method": "POST", "safe": true}"#));
+        assert!(is_safe(
+            r#"{"upstream": "u", "method": "POST", "safe": true}"#
+        ));
         assert!(!is_safe(r#"{"upstream": "u", "safe": false}"#));
     }
 }

@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
 use crate::{
-    Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name, NamedSecret,
-    Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route, Sink, Sso, TcpRoute,
-    Upstream,
+    Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name,
+    NamedSecret, Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
+    Sink, Sso, TcpRoute, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
     removed,
@@ -46,7 +46,12 @@ impl Secrets {
     /// Returns the secrets of a cluster that has used one secret for everything since it was
     /// formed.
     pub fn single(secret: [u8; 32]) -> Self {
-        Self { pepper: secret, pepper_number: 0, old_peppers: Vec::new(), tickets: secret }
+        Self {
+            pepper: secret,
+            pepper_number: 0,
+            old_peppers: Vec::new(),
+            tickets: secret,
+        }
     }
 }
 
@@ -169,7 +174,10 @@ impl Config {
             keys => self.insert_key(&name, &stored));
         match unreadable {
             Ok(()) => self.change_indexes(kind, &name, Claims::insert, Aliases::insert),
-            Err(error) => drop(self.unreadable.insert((kind, name), UnreadableObject { stored, error })),
+            Err(error) => drop(
+                self.unreadable
+                    .insert((kind, name), UnreadableObject { stored, error }),
+            ),
         }
     }
 
@@ -182,7 +190,8 @@ impl Config {
     }
 
     fn insert_key(&mut self, name: &Name, stored: &StoredObject) -> Result<(), String> {
-        let mut key: Key = serde_json::from_slice(&stored.doc).map_err(|error| error.to_string())?;
+        let mut key: Key =
+            serde_json::from_slice(&stored.doc).map_err(|error| error.to_string())?;
         // All keys of a consumer share the memory for its name.
         if let Some((consumer, _)) = self.consumers.get_key_value(&key.consumer) {
             key.consumer = consumer.clone();
@@ -255,8 +264,14 @@ impl Config {
 
     /// Returns the effective policies of a route, and the policies of its steps.
     pub fn all_policies_of<'c>(&'c self, route: &'c Route) -> impl Iterator<Item = &'c Name> {
-        let steps = route.compose.iter().flat_map(|compose| compose.steps.values());
-        self.policies_of(route).names().into_iter().chain(steps.flat_map(|step| &step.policies))
+        let steps = route
+            .compose
+            .iter()
+            .flat_map(|compose| compose.steps.values());
+        self.policies_of(route)
+            .names()
+            .into_iter()
+            .chain(steps.flat_map(|step| &step.policies))
     }
 
     /// Returns the number of objects of this kind, without unreadable ones.
@@ -270,7 +285,11 @@ impl Config {
     }
 
     /// Returns the names that sort after `after`, in order, skipping unreadable objects.
-    pub fn names_after<'c>(&'c self, kind: Kind, after: &str) -> Box<dyn Iterator<Item = Name> + 'c> {
+    pub fn names_after<'c>(
+        &'c self,
+        kind: Kind,
+        after: &str,
+    ) -> Box<dyn Iterator<Item = Name> + 'c> {
         let names = (Bound::Excluded(after), Bound::Unbounded);
         with_objects!([&self], kind, map => map.names_after(after),
             keys => Box::new(self.keys.range(names).map(StoredKey::name)))
@@ -285,9 +304,22 @@ fn insert<T: DeserializeOwned + Send + Sync + 'static>(
 ) -> Result<(), String> {
     // Unknown fields are ignored here: they come from a newer version. Documents that people write
     // are parsed strictly (see `document`).
-    let spec: T = serde_json::from_slice(&stored.doc)
-        .or_else(|error| removed::parse_without(kind, &stored.doc).ok_or_else(|| error.to_string()))?;
-    let StoredObject { created, changed, doc } = stored.clone();
-    map.insert(name.clone(), Entry { created, changed, doc, spec: Arc::new(spec) });
+    let spec: T = serde_json::from_slice(&stored.doc).or_else(|error| {
+        removed::parse_without(kind, &stored.doc).ok_or_else(|| error.to_string())
+    })?;
+    let StoredObject {
+        created,
+        changed,
+        doc,
+    } = stored.clone();
+    map.insert(
+        name.clone(),
+        Entry {
+            created,
+            changed,
+            doc,
+            spec: Arc::new(spec),
+        },
+    );
     Ok(())
 }

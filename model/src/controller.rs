@@ -64,7 +64,9 @@ impl KubernetesOrigin {
     /// API, "listener isolation"). `host` is in lower case, and has no port.
     pub fn is_attached(&self, listener: Listener, host: &str) -> bool {
         let listeners = self.listeners.iter().filter(|one| one.listener == listener);
-        let owner = listeners.filter_map(|one| Some((one.specificity(host)?, one.attached))).max();
+        let owner = listeners
+            .filter_map(|one| Some((one.specificity(host)?, one.attached)))
+            .max();
         owner.is_some_and(|(_, is_attached)| is_attached)
     }
 }
@@ -72,9 +74,13 @@ impl KubernetesOrigin {
 impl GatewayListener {
     /// Returns a number that is higher for a more specific hostname, or `None` if it does not match.
     fn specificity(&self, host: &str) -> Option<usize> {
-        let Some(hostname) = &self.hostname else { return Some(0) };
+        let Some(hostname) = &self.hostname else {
+            return Some(0);
+        };
         match hostname.strip_prefix('*') {
-            Some(suffix) => (host.len() > suffix.len() && host.ends_with(suffix)).then_some(suffix.len()),
+            Some(suffix) => {
+                (host.len() > suffix.len() && host.ends_with(suffix)).then_some(suffix.len())
+            }
             None => (hostname == host).then_some(usize::MAX),
         }
     }

@@ -35,34 +35,51 @@ const CREDENTIAL_SUBSTRINGS: [&str; 14] = [
     "websocket-protocol",
 ];
 /// Whole words that mark a name as a credential, as in `x-auth-user`.
-const CREDENTIAL_WORDS: [&str; 10] =
-    ["auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign"];
+const CREDENTIAL_WORDS: [&str; 10] = [
+    "auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign",
+];
 
 /// Returns true if a header, cookie or query parameter with this name usually contains a
 /// credential.
 pub fn is_credential(name: &str) -> bool {
     let bytes = name.as_bytes();
-    let has_part = |part: &str| bytes.windows(part.len()).any(|at| at.eq_ignore_ascii_case(part.as_bytes()));
+    let has_part = |part: &str| {
+        bytes
+            .windows(part.len())
+            .any(|at| at.eq_ignore_ascii_case(part.as_bytes()))
+    };
     let mut words = name.split(|char: char| !char.is_ascii_alphanumeric());
     CREDENTIAL_SUBSTRINGS.into_iter().any(has_part)
-        || words.any(|word| CREDENTIAL_WORDS.into_iter().any(|known| known.eq_ignore_ascii_case(word)))
+        || words.any(|word| {
+            CREDENTIAL_WORDS
+                .into_iter()
+                .any(|known| known.eq_ignore_ascii_case(word))
+        })
 }
 
 /// Replaces all texts in an object that can be credentials by [`HIDDEN`], as a whole or in parts.
 /// `config` has the types of the policies that a group overrides.
 pub fn hide(kind: Kind, spec: &mut Value, config: &Config, catalog: &dyn PolicyCatalog) {
     let unknown = ObjectSchema::default();
-    let type_schema = |name: Option<&str>| name.and_then(|name| catalog.schema(name)).unwrap_or(&unknown);
-    let schema =
-        if kind == Kind::Policy { type_schema(spec["type"].as_str()) } else { schema::for_kind(kind) };
+    let type_schema = |name: Option<&str>| {
+        name.and_then(|name| catalog.schema(name))
+            .unwrap_or(&unknown)
+    };
+    let schema = if kind == Kind::Policy {
+        type_schema(spec["type"].as_str())
+    } else {
+        schema::for_kind(kind)
+    };
     let object = schema.root(spec);
     for (name, value) in spec.as_object_mut().into_iter().flatten() {
         match (kind, name.as_str()) {
             (Kind::Policy, "type") => {}
             (Kind::Group, "policies") => {
                 for (policy, fields) in value.as_object_mut().into_iter().flatten() {
-                    let policy_type =
-                        config.policies.get(policy.as_str()).map(|entry| entry.spec.kind.as_str());
+                    let policy_type = config
+                        .policies
+                        .get(policy.as_str())
+                        .map(|entry| entry.spec.kind.as_str());
                     redact(&type_schema(policy_type).root(fields), fields);
                 }
             }
@@ -74,10 +91,15 @@ pub fn hide(kind: Kind, spec: &mut Value, config: &Config, catalog: &dyn PolicyC
 fn redact(field: &FieldSchema<'_>, value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields.iter_mut().for_each(|(name, value)| redact(&field.member(name, value), value));
+            fields
+                .iter_mut()
+                .for_each(|(name, value)| redact(&field.member(name, value), value));
         }
         Value::Array(items) => {
-            items.iter_mut().enumerate().for_each(|(index, item)| redact(&field.item(index, item), item));
+            items
+                .iter_mut()
+                .enumerate()
+                .for_each(|(index, item)| redact(&field.item(index, item), item));
         }
         Value::String(text) if !text.is_empty() => {
             *text = match field.text_kind() {
@@ -103,9 +125,10 @@ pub(crate) fn has_evident_credential(value: &Value, shown: &Value, is_named: boo
         Value::Object(fields) => fields.iter().any(|(name, field)| {
             has_evident_credential(field, &shown[name], is_named || is_credential(name))
         }),
-        Value::Array(items) => {
-            items.iter().enumerate().any(|(at, item)| has_evident_credential(item, &shown[at], is_named))
-        }
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .any(|(at, item)| has_evident_credential(item, &shown[at], is_named)),
         Value::String(text) if value != shown => {
             is_named
                 || is_credential(text)
@@ -120,17 +143,24 @@ pub(crate) fn has_evident_credential(value: &Value, shown: &Value, is_named: boo
 /// `spec`.
 pub(crate) fn hidden(path: &str, spec: &Value) -> Vec<Violation> {
     match spec {
-        Value::Object(fields) => {
-            fields.iter().flat_map(|(name, value)| hidden(&format!("{path}.{name}"), value)).collect()
-        }
+        Value::Object(fields) => fields
+            .iter()
+            .flat_map(|(name, value)| hidden(&format!("{path}.{name}"), value))
+            .collect(),
         Value::Array(items) => {
             let items = items.iter().enumerate();
-            items.flat_map(|(index, value)| hidden(&format!("{path}[{index}]"), value)).collect()
+            items
+                .flat_map(|(index, value)| hidden(&format!("{path}[{index}]"), value))
+                .collect()
         }
         Value::String(text) if text.contains(HIDDEN) => {
-            let message =
-                format!("`{HIDDEN}` is a placeholder. Write the credential, or export again as operator.");
-            vec![Violation { path: path.to_owned(), message }]
+            let message = format!(
+                "`{HIDDEN}` is a placeholder. Write the credential, or export again as operator."
+            );
+            vec![Violation {
+                path: path.to_owned(),
+                message,
+            }]
         }
         _ => Vec::new(),
     }
@@ -150,12 +180,25 @@ mod tests {
 
     #[test]
     fn names_of_credentials_are_recognised() {
-        for name in
-            ["Authorization", "x-api-key", "X-ApiKey", "PHPSESSID-token", "x_auth_user", "sid", "sessionid"]
-        {
+        for name in [
+            "Authorization",
+            "x-api-key",
+            "X-ApiKey",
+            "PHPSESSID-token",
+            "x_auth_user",
+            "sid",
+            "sessionid",
+        ] {
             assert!(is_credential(name), "{name}");
         }
-        for name in ["x-author", "x-inside", "x-shipping-region", "x-keyboard", "accept", "x-design"] {
+        for name in [
+            "x-author",
+            "x-inside",
+            "x-shipping-region",
+            "x-keyboard",
+            "accept",
+            "x-design",
+        ] {
             assert!(!is_credential(name), "{name}");
         }
     }
@@ -176,14 +219,17 @@ mod tests {
             }}},
             "respond": {"status": 200, "headers": {"a": "%"}, "body": "%"},
         });
-        let sink = json!({"headers": {"a": "%", "b": {"secret": "name"}}, "logs": {"headers": ["a"]}});
-        let upstream = json!({"headers": {"a": "{hush}", "b": {"secret": "name", "prefix": "Bearer "}}});
+        let sink =
+            json!({"headers": {"a": "%", "b": {"secret": "name"}}, "logs": {"headers": ["a"]}});
+        let upstream =
+            json!({"headers": {"a": "{hush}", "b": {"secret": "name", "prefix": "Bearer "}}});
         assert_eq!(
             shown(Kind::Upstream, upstream.clone()),
             json!({"headers": {"a": HIDDEN, "b": upstream["headers"]["b"]}})
         );
         for (kind, spec) in [(Kind::Route, route), (Kind::Sink, sink)] {
-            let with = |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();
+            let with =
+                |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();
             assert_eq!(shown(kind, with("hush")), with(HIDDEN));
         }
     }
@@ -192,14 +238,19 @@ mod tests {
     fn a_token_in_the_path_of_a_url_is_hidden() {
         let url = |token: &str| format!("https://dns-prod-7:8443/hook/{token}/a");
         let with = |token: &str| json!({"acme": {"dns": {"webhook": url(token)}}});
-        assert_eq!(shown(Kind::Certificate, with("x7Kq2hushhushhush")), with(HIDDEN));
+        assert_eq!(
+            shown(Kind::Certificate, with("x7Kq2hushhushhush")),
+            with(HIDDEN)
+        );
     }
 
     #[test]
     fn texts_that_no_schema_declares_are_hidden() {
-        let policy = |text: &str| json!({"type": "unknown", "host": text, "list": [text], "port": 80});
+        let policy =
+            |text: &str| json!({"type": "unknown", "host": text, "list": [text], "port": 80});
         assert_eq!(shown(Kind::Policy, policy("hush")), policy(HIDDEN));
-        let route = |text: &str| json!({"hosts": ["a"], "match": [{"scheme": "http", "newer": text}]});
+        let route =
+            |text: &str| json!({"hosts": ["a"], "match": [{"scheme": "http", "newer": text}]});
         assert_eq!(shown(Kind::Route, route("hush")), route(HIDDEN));
     }
 
@@ -216,7 +267,10 @@ mod tests {
     #[test]
     fn each_placeholder_is_a_violation() {
         let spec = json!({"a": [{"b": format!("/x?token={HIDDEN}")}, "c"], "d": HIDDEN});
-        let paths: Vec<String> = hidden("routes.r", &spec).into_iter().map(|one| one.path).collect();
+        let paths: Vec<String> = hidden("routes.r", &spec)
+            .into_iter()
+            .map(|one| one.path)
+            .collect();
         assert_eq!(paths, ["routes.r.a[0].b", "routes.r.d"]);
     }
 }

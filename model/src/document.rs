@@ -47,7 +47,10 @@ pub struct Document {
 }
 
 fn violation(path: impl Into<String>, message: impl Into<String>) -> Violation {
-    Violation { path: path.into(), message: message.into() }
+    Violation {
+        path: path.into(),
+        message: message.into(),
+    }
 }
 
 /// An object with errors.
@@ -65,13 +68,18 @@ pub struct InvalidObject {
 pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, InvalidObject> {
     // The size limit bounds the cost of later checks, so an oversized object is not passed on.
     // Revocation lists have their own limit.
-    let lists = value["client"].get("crl").filter(|lists| kind == Kind::Certificate && lists.is_string());
+    let lists = value["client"]
+        .get("crl")
+        .filter(|lists| kind == Kind::Certificate && lists.is_string());
     let bytes_max = kind.bytes_max() + lists.map_or(0, |lists| canonical(lists).len());
     let doc = canonical(value);
     if doc.len() > bytes_max {
         let message = format!("has {} bytes, but may have at most {bytes_max}", doc.len());
         let rest = canonical(&Value::Null);
-        return Err(InvalidObject { violations: vec![violation(path, message)], rest });
+        return Err(InvalidObject {
+            violations: vec![violation(path, message)],
+            rest,
+        });
     }
     macro_rules! read {
         ($name:ident) => {
@@ -79,25 +87,38 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         };
     }
     let read = with_type!(kind, read);
-    let mut violations: Vec<_> = removed::find(kind, value).map(|feature| feature.violation(path)).collect();
+    let mut violations: Vec<_> = removed::find(kind, value)
+        .map(|feature| feature.violation(path))
+        .collect();
     if let Err((mut others, rest)) = read {
         others.retain(|other| violations.iter().all(|removed| removed.path != other.path));
         violations.append(&mut others);
-        return Err(InvalidObject { violations, rest: canonical(&rest) });
+        return Err(InvalidObject {
+            violations,
+            rest: canonical(&rest),
+        });
     }
     if !violations.is_empty() {
-        return Err(InvalidObject { violations, rest: doc });
+        return Err(InvalidObject {
+            violations,
+            rest: doc,
+        });
     }
     // The placeholder needs no JSON escapes, so a substring search rules out most objects.
     if std::str::from_utf8(&doc).is_ok_and(|text| text.contains(credential::HIDDEN)) {
-        return Err(InvalidObject { violations: credential::hidden(path, value), rest: doc });
+        return Err(InvalidObject {
+            violations: credential::hidden(path, value),
+            rest: doc,
+        });
     }
     Ok(doc)
 }
 
 /// Serializes a JSON value in the only canonical form: with sorted keys and without white space.
 pub fn canonical(value: &Value) -> Arc<[u8]> {
-    serde_json::to_vec(&SortedKeys(value)).expect("a value is plain JSON").into()
+    serde_json::to_vec(&SortedKeys(value))
+        .expect("a value is plain JSON")
+        .into()
 }
 
 /// Serializes a value with sorted keys. The order in a `Map` depends on features of `serde_json`
@@ -119,14 +140,21 @@ impl Serialize for SortedKeys<'_> {
 
 /// Returns the names of the objects of this kind that no controller owns.
 fn names_for_documents(config: &Config, kind: Kind) -> impl Iterator<Item = Name> {
-    config.names(kind).into_iter().filter(|name| !name.belongs_to_controller())
+    config
+        .names(kind)
+        .into_iter()
+        .filter(|name| !name.belongs_to_controller())
 }
 
 impl Document {
     /// Parses a YAML or JSON document strictly, and returns all errors.
     pub fn read(text: &str) -> Result<Self, Vec<Violation>> {
         let (document, violations) = Self::read_leniently(text);
-        if violations.is_empty() { Ok(document) } else { Err(violations) }
+        if violations.is_empty() {
+            Ok(document)
+        } else {
+            Err(violations)
+        }
     }
 
     /// Like [`Document::read`], but also returns the objects of a document with errors, so that
@@ -144,19 +172,31 @@ impl Document {
         let mut document = Self::default();
         match top.get("version") {
             Some(version) if version.as_u64() == Some(DOCUMENT_VERSION) => {}
-            Some(other) => violations
-                .push(violation("version", format!("is {other}, but this binary only supports version 1"))),
+            Some(other) => violations.push(violation(
+                "version",
+                format!("is {other}, but this binary only supports version 1"),
+            )),
             None => violations.push(violation("version", "is missing: write version: 1")),
         }
         for (field, value) in &top {
-            let kind = DOCUMENT_KINDS.into_iter().find(|kind| kind.plural() == field);
+            let kind = DOCUMENT_KINDS
+                .into_iter()
+                .find(|kind| kind.plural() == field);
             match (kind, value) {
-                (Some(kind), Value::Object(objects)) => document.read_kind(kind, objects, &mut violations),
+                (Some(kind), Value::Object(objects)) => {
+                    document.read_kind(kind, objects, &mut violations)
+                }
                 (Some(_), Value::Null) => {}
-                (Some(_), _) => violations.push(violation(field, "must be a map from names to objects")),
+                (Some(_), _) => {
+                    violations.push(violation(field, "must be a map from names to objects"))
+                }
                 (None, _) if field == "version" => {}
-                (None, _) if let Some((_, command)) = COMMANDS.iter().find(|(plural, _)| plural == field) => {
-                    let message = format!("{field} are not part of a document: write them with {command}");
+                (None, _)
+                    if let Some((_, command)) =
+                        COMMANDS.iter().find(|(plural, _)| plural == field) =>
+                {
+                    let message =
+                        format!("{field} are not part of a document: write them with {command}");
                     violations.push(violation(field, message));
                 }
                 (None, _) => {
@@ -176,7 +216,12 @@ impl Document {
         (document, violations)
     }
 
-    fn read_kind(&mut self, kind: Kind, objects: &Map<String, Value>, violations: &mut Vec<Violation>) {
+    fn read_kind(
+        &mut self,
+        kind: Kind,
+        objects: &Map<String, Value>,
+        violations: &mut Vec<Violation>,
+    ) {
         for (name, value) in objects {
             if violations.len() >= VIOLATIONS_MAX {
                 return;
@@ -219,8 +264,15 @@ impl Document {
     pub fn change(&self, config: &Config, prune: bool) -> Change {
         let mut ops = Vec::new();
         for ((kind, name), doc) in &self.objects {
-            if config.get(*kind, name).is_none_or(|stored| stored.doc != *doc) {
-                ops.push(Op::Put { kind: *kind, name: name.clone(), doc: doc.clone() });
+            if config
+                .get(*kind, name)
+                .is_none_or(|stored| stored.doc != *doc)
+            {
+                ops.push(Op::Put {
+                    kind: *kind,
+                    name: name.clone(),
+                    doc: doc.clone(),
+                });
             }
         }
         // Delete objects before the objects that they refer to.
@@ -229,7 +281,10 @@ impl Document {
                 .filter(|name| !self.objects.contains_key(&(kind, name.clone())));
             ops.extend(gone.map(|name| Op::Delete { kind, name }));
         }
-        Change { base: config.revision, ops }
+        Change {
+            base: config.revision,
+            ops,
+        }
     }
 }
 
@@ -256,7 +311,11 @@ routes:
 ";
 
     fn paths(text: &str) -> Vec<String> {
-        Document::read(text).unwrap_err().into_iter().map(|violation| violation.path).collect()
+        Document::read(text)
+            .unwrap_err()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect()
     }
 
     #[test]
@@ -303,9 +362,15 @@ keys: {}
 
     #[test]
     fn the_number_of_reported_errors_is_limited() {
-        let routes: String = (0..2_000).map(|number| format!("  r{number}: {{colour: red}}\n")).collect();
-        let (document, violations) = Document::read_leniently(&format!("version: 1\nroutes:\n{routes}"));
-        assert_eq!((document, violations.len()), (Document::default(), VIOLATIONS_MAX));
+        let routes: String = (0..2_000)
+            .map(|number| format!("  r{number}: {{colour: red}}\n"))
+            .collect();
+        let (document, violations) =
+            Document::read_leniently(&format!("version: 1\nroutes:\n{routes}"));
+        assert_eq!(
+            (document, violations.len()),
+            (Document::default(), VIOLATIONS_MAX)
+        );
     }
 
     #[test]
@@ -336,15 +401,20 @@ keys: {}
 
     #[test]
     fn canonical_json_is_unique() {
-        let one: Value = serde_json::from_str(r#"{"b": [1, {"d": null, "c": "x\n"}], "a": 1.5}"#).unwrap();
-        assert_eq!(&*canonical(&one), br#"{"a":1.5,"b":[1,{"c":"x\n","d":null}]}"#);
+        let one: Value =
+            serde_json::from_str(r#"{"b": [1, {"d": null, "c": "x\n"}], "a": 1.5}"#).unwrap();
+        assert_eq!(
+            &*canonical(&one),
+            br#"{"a":1.5,"b":[1,{"c":"x\n","d":null}]}"#
+        );
     }
 
     #[test]
     fn aliases_cannot_multiply_the_size_of_a_document() {
         let list = "x,".repeat(10_000);
         let aliases = "*a,".repeat(10_000);
-        let violations = Document::read(&format!("version: 1\na: &a [{list}]\nb: [{aliases}]")).unwrap_err();
+        let violations =
+            Document::read(&format!("version: 1\na: &a [{list}]\nb: [{aliases}]")).unwrap_err();
         assert!(violations[0].message.contains("aliases"), "{violations:?}");
     }
 
@@ -368,7 +438,10 @@ keys: {}
     fn no_part_of_an_oversized_object_is_checked_further() {
         let route = serde_json::json!({"colour": "red", "hosts": vec!["a"; OBJECT_BYTES_MAX]});
         let InvalidObject { violations, rest } = read_object(Kind::Route, "r", &route).unwrap_err();
-        assert!(violations[0].message.contains("may have at most 65536"), "{violations:?}");
+        assert!(
+            violations[0].message.contains("may have at most 65536"),
+            "{violations:?}"
+        );
         assert_eq!(&*rest, b"null");
     }
 }

@@ -26,7 +26,8 @@ impl Drains {
 
     /// True if the upstream has a drain for exactly this address.
     pub fn contains(&self, upstream: &Name, address: &str) -> bool {
-        self.get(upstream).is_some_and(|addresses| addresses.contains(address))
+        self.get(upstream)
+            .is_some_and(|addresses| addresses.contains(address))
     }
 
     /// Returns the upstreams that have a drain.
@@ -36,12 +37,17 @@ impl Drains {
 
     /// Returns the upstream and the address of each drain.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, &String)> {
-        self.0.iter().flat_map(|(upstream, addresses)| addresses.iter().map(move |one| (upstream, one)))
+        self.0
+            .iter()
+            .flat_map(|(upstream, addresses)| addresses.iter().map(move |one| (upstream, one)))
     }
 
     /// Begins a drain.
     pub fn insert(&mut self, upstream: Name, address: String) {
-        Arc::make_mut(&mut self.0).entry(upstream).or_default().insert(address);
+        Arc::make_mut(&mut self.0)
+            .entry(upstream)
+            .or_default()
+            .insert(address);
     }
 
     /// Ends a drain, if it exists.
@@ -57,8 +63,13 @@ impl Drains {
 /// Returns the one spelling of a target: `IP:PORT`, or a DNS name in lower case. For one address of
 /// a name, as `orders:80/10.0.1.7:80`, returns that address.
 pub fn canonical_address(target: &str) -> String {
-    let last = target.rsplit_once('/').map_or(target, |(_, address)| address);
-    last.parse::<SocketAddr>().map_or_else(|_| target.to_ascii_lowercase(), |address| address.to_string())
+    let last = target
+        .rsplit_once('/')
+        .map_or(target, |(_, address)| address);
+    last.parse::<SocketAddr>().map_or_else(
+        |_| target.to_ascii_lowercase(),
+        |address| address.to_string(),
+    )
 }
 
 #[cfg(test)]

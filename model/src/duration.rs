@@ -8,7 +8,13 @@ use serde::{Deserializer, Serializer, de};
 use crate::inline_schema::inline_schema;
 
 /// The units with their lengths in milliseconds, longest first.
-const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+const UNITS: [(&str, u64); 5] = [
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("m", 60_000),
+    ("s", 1_000),
+    ("ms", 1),
+];
 
 /// The maximum duration: 100 years. Adding it to a point in time never overflows, and its
 /// nanoseconds fit into an `i64`.
@@ -20,14 +26,20 @@ pub const PATTERN: &str = "([0-9]+(ms|s|m|h|d))+";
 /// Parses integers with units, the longest unit first: `90s` or `1m30s`. The result is at most
 /// [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let bad =
-        || format!("{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s");
+    let bad = || {
+        format!(
+            "{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s"
+        )
+    };
     let (mut rest, mut shorter_units, mut ms) = (text, UNITS.iter(), 0u64);
     loop {
         let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
-        let (unit, after) = after.split_at(after.bytes().take_while(u8::is_ascii_lowercase).count());
+        let (unit, after) =
+            after.split_at(after.bytes().take_while(u8::is_ascii_lowercase).count());
         let number: u64 = number.parse().map_err(|_| bad())?;
-        let (_, unit_ms) = shorter_units.find(|(name, _)| *name == unit).ok_or_else(bad)?;
+        let (_, unit_ms) = shorter_units
+            .find(|(name, _)| *name == unit)
+            .ok_or_else(bad)?;
         ms = ms.saturating_add(number.saturating_mul(*unit_ms));
         rest = after;
         if rest.is_empty() {
@@ -36,7 +48,10 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     }
     let duration = Duration::from_millis(ms);
     if duration > MAX {
-        return Err(format!("{text:?} is too long: no duration may be longer than {}", format(MAX)));
+        return Err(format!(
+            "{text:?} is too long: no duration may be longer than {}",
+            format(MAX)
+        ));
     }
     Ok(duration)
 }
@@ -45,8 +60,10 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 /// dropped.
 pub fn format(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let (unit, unit_ms) =
-        UNITS.iter().find(|(_, unit_ms)| ms >= *unit_ms && ms % unit_ms == 0).unwrap_or(&("ms", 1));
+    let (unit, unit_ms) = UNITS
+        .iter()
+        .find(|(_, unit_ms)| ms >= *unit_ms && ms % unit_ms == 0)
+        .unwrap_or(&("ms", 1));
     format!("{}{unit}", ms / unit_ms)
 }
 
@@ -113,7 +130,9 @@ mod tests {
 
     #[test]
     fn formatted_values_can_be_parsed() {
-        for text in ["0ms", "1ms", "250ms", "1s", "90s", "5m", "1h", "36h", "7d", "36500d"] {
+        for text in [
+            "0ms", "1ms", "250ms", "1s", "90s", "5m", "1h", "36h", "7d", "36500d",
+        ] {
             assert_eq!(parse(text).map(format), Ok(text.to_owned()));
         }
         assert_eq!(parse("60s").map(format), Ok("1m".to_owned()));

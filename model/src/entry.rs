@@ -22,14 +22,22 @@ pub struct Entry<T> {
 impl<T: fmt::Debug> fmt::Debug for Entry<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut entry = f.debug_struct("Entry");
-        entry.field("created", &self.created).field("changed", &self.changed).field("spec", &self.spec);
+        entry
+            .field("created", &self.created)
+            .field("changed", &self.changed)
+            .field("spec", &self.spec);
         entry.finish_non_exhaustive()
     }
 }
 
 impl<T> Clone for Entry<T> {
     fn clone(&self) -> Self {
-        Self { created: self.created, changed: self.changed, doc: self.doc.clone(), spec: self.spec.clone() }
+        Self {
+            created: self.created,
+            changed: self.changed,
+            doc: self.doc.clone(),
+            spec: self.spec.clone(),
+        }
     }
 }
 
@@ -53,6 +61,9 @@ pub struct StoredObject {
 impl fmt::Debug for StoredObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut stored = f.debug_struct("StoredObject");
-        stored.field("created", &self.created).field("changed", &self.changed).finish_non_exhaustive()
+        stored
+            .field("created", &self.created)
+            .field("changed", &self.changed)
+            .finish_non_exhaustive()
     }
 }

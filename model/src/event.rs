@@ -32,7 +32,17 @@ pub enum Tool {
 
 /// The kind of change to an object.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, strum::Display,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -91,7 +101,9 @@ impl Action {
     /// Returns the registry whose controller is the `author` of this action. A request to the admin
     /// API has a role, so it never counts as a controller's, whatever the label of its token is.
     pub fn controller<'a>(&self, author: &'a str) -> Option<&'a str> {
-        author.strip_prefix(AUTHOR_PREFIX).filter(|_| self.role.is_none())
+        author
+            .strip_prefix(AUTHOR_PREFIX)
+            .filter(|_| self.role.is_none())
     }
 }
 
@@ -110,48 +122,89 @@ pub struct Subject {
 impl Subject {
     /// Returns the name of an object of the config.
     pub fn object(kind: Kind, name: &Name) -> Self {
-        Self { kind: kind.singular().to_owned(), name: name.to_string(), verb: None }
+        Self {
+            kind: kind.singular().to_owned(),
+            name: name.to_string(),
+            verb: None,
+        }
     }
 }
 
 impl ClusterChange {
     /// Returns the names of the objects that this change concerns, for the audit log.
     pub fn subjects(&self) -> Vec<Subject> {
-        let one = |kind: &str, name: String| vec![Subject { kind: kind.to_owned(), name, verb: None }];
+        let one = |kind: &str, name: String| {
+            vec![Subject {
+                kind: kind.to_owned(),
+                name,
+                verb: None,
+            }]
+        };
         match self {
             Self::Form { node_id, .. }
             | Self::Update { node_id, .. }
             | Self::Remove { node_id }
             | Self::Evict { node_id } => one("node", node_id.to_string()),
             Self::Admit { node, .. } => one("node", node.name.clone()),
-            Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => one("join_token", id.clone()),
+            Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => {
+                one("join_token", id.clone())
+            }
             // Several tokens can have the same label.
-            Self::PutAdminToken { id, token } => one("admin_token", format!("{id} ({})", token.label)),
-            Self::LogIn { id, login } => one("admin_token", format!("{id} ({})", login.token.label)),
+            Self::PutAdminToken { id, token } => {
+                one("admin_token", format!("{id} ({})", token.label))
+            }
+            Self::LogIn { id, login } => {
+                one("admin_token", format!("{id} ({})", login.token.label))
+            }
             Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
-            Self::Order { change: OrderChange::Request { name, .. } } => {
+            Self::Order {
+                change: OrderChange::Request { name, .. },
+            } => {
                 vec![Subject::object(Kind::Certificate, name)]
             }
-            Self::Drain { upstream, address } | Self::Undrain { upstream, address } => {
-                [one("target", address.clone()), vec![Subject::object(Kind::Upstream, upstream)]].concat()
+            Self::Drain { upstream, address } | Self::Undrain { upstream, address } => [
+                one("target", address.clone()),
+                vec![Subject::object(Kind::Upstream, upstream)],
+            ]
+            .concat(),
+            Self::Register {
+                upstream, address, ..
             }
-            Self::Register { upstream, address, .. } | Self::Deregister { upstream, address } => {
-                [one("target", address.to_string()), vec![Subject::object(Kind::Upstream, upstream)]].concat()
-            }
-            Self::ExpireLeases { upstream, addresses, .. } => {
-                let targets = addresses.iter().flat_map(|address| one("target", address.to_string()));
-                targets.chain([Subject::object(Kind::Upstream, upstream)]).collect()
+            | Self::Deregister { upstream, address } => [
+                one("target", address.to_string()),
+                vec![Subject::object(Kind::Upstream, upstream)],
+            ]
+            .concat(),
+            Self::ExpireLeases {
+                upstream,
+                addresses,
+                ..
+            } => {
+                let targets = addresses
+                    .iter()
+                    .flat_map(|address| one("target", address.to_string()));
+                targets
+                    .chain([Subject::object(Kind::Upstream, upstream)])
+                    .collect()
             }
             Self::SetCanary { route, .. } => vec![Subject::object(Kind::Route, route)],
             Self::ResetUsage { keys } => {
                 let subjects = keys.iter().map(|used| {
-                    let kind = if used.is_quota() { "quota" } else { "rate_limit" };
+                    let kind = if used.is_quota() {
+                        "quota"
+                    } else {
+                        "rate_limit"
+                    };
                     // Viewers read the audit log, and must not see addresses or values of headers.
                     let by = match crate::usage::consumer_in(&used.by) {
                         Some(consumer) => format!("consumer {consumer}"),
                         None => format!("{:016x}", used.key),
                     };
-                    Subject { kind: kind.to_owned(), name: format!("{} ({by})", used.policy), verb: None }
+                    Subject {
+                        kind: kind.to_owned(),
+                        name: format!("{} ({by})", used.policy),
+                        verb: None,
+                    }
                 });
                 subjects.collect()
             }
@@ -227,9 +280,18 @@ mod tests {
     #[test]
     fn messages_are_one_line_of_limited_length() {
         assert_eq!(check_message("new orders target — für ana"), Ok(()));
-        assert!(check_message(&"a".repeat(MESSAGE_BYTES_MAX + 1)).unwrap_err().contains("1025"));
+        assert!(
+            check_message(&"a".repeat(MESSAGE_BYTES_MAX + 1))
+                .unwrap_err()
+                .contains("1025")
+        );
         for bad in ["a\nb", "\u{1b}[2J", "a\u{0}"] {
-            assert!(check_message(bad).unwrap_err().contains("control characters"), "{bad:?}");
+            assert!(
+                check_message(bad)
+                    .unwrap_err()
+                    .contains("control characters"),
+                "{bad:?}"
+            );
         }
     }
 
@@ -237,26 +299,44 @@ mod tests {
     fn a_label_does_not_make_a_request_a_controllers() {
         let action = Action::of_cluster("", String::new());
         assert_eq!(
-            (action.controller("kubernetes:prod"), action.controller("cluster")),
+            (
+                action.controller("kubernetes:prod"),
+                action.controller("cluster")
+            ),
             (Some("prod"), None)
         );
-        assert_eq!(Action { role: Some(Role::Admin), ..action }.controller("kubernetes:prod"), None);
+        assert_eq!(
+            Action {
+                role: Some(Role::Admin),
+                ..action
+            }
+            .controller("kubernetes:prod"),
+            None
+        );
     }
 
     #[test]
     fn an_event_survives_json() {
-        let action = Action::of_cluster("POST /v1/revert", "nobody has confirmed revision 7".into());
+        let action =
+            Action::of_cluster("POST /v1/revert", "nobody has confirmed revision 7".into());
         let event = Event {
             number: 3,
             at_ms: 1,
             author: "cluster".into(),
             action,
-            objects: vec![Subject { kind: "route".into(), name: "orders".into(), verb: Some(Verb::Create) }],
+            objects: vec![Subject {
+                kind: "route".into(),
+                name: "orders".into(),
+                verb: Some(Verb::Create),
+            }],
             objects_total: 1,
             revision: Some(Revision(8)),
         };
         let json = serde_json::to_string(&event).unwrap();
-        assert!(json.contains(r#""tool":"cluster""#) && !json.contains("role"), "{json}");
+        assert!(
+            json.contains(r#""tool":"cluster""#) && !json.contains("role"),
+            "{json}"
+        );
         assert_eq!(serde_json::from_str::<Event>(&json).unwrap(), event);
     }
 }

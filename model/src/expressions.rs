@@ -12,7 +12,10 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
     let mut references = Vec::new();
     for name in base::secret_calls::find_names(text) {
         let Ok(name) = Name::new(name) else { continue };
-        references.push(Reference { is_in_expression: true, ..Reference::new(field, Kind::Secret, &name) });
+        references.push(Reference {
+            is_in_expression: true,
+            ..Reference::new(field, Kind::Secret, &name)
+        });
     }
     references.dedup();
     references
@@ -22,11 +25,13 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
 /// matter, because the compiler does not know them.
 pub fn secret_references(schema: &ObjectSchema, object: &Value) -> Vec<Reference> {
     let mut references = Vec::new();
-    schema.root(object).walk(&mut String::new(), object, &mut |path, _, value| {
-        if let Value::String(text) = value {
-            references.extend(secrets_in_text(path, text));
-        }
-    });
+    schema
+        .root(object)
+        .walk(&mut String::new(), object, &mut |path, _, value| {
+            if let Value::String(text) = value {
+                references.extend(secrets_in_text(path, text));
+            }
+        });
     references
 }
 
@@ -52,10 +57,18 @@ mod tests {
             "text": "hmac.sha1(secret('f'), 'g')",
         });
         let found = secret_references(&schema, &policy);
-        let found: Vec<_> = found.iter().map(|one| (one.field.as_str(), one.name.as_str())).collect();
+        let found: Vec<_> = found
+            .iter()
+            .map(|one| (one.field.as_str(), one.name.as_str()))
+            .collect();
         assert_eq!(
             found,
-            [("allow[1].when", "a"), ("allow[1].when", "b"), ("headers.x", "d"), ("text", "f")]
+            [
+                ("allow[1].when", "a"),
+                ("allow[1].when", "b"),
+                ("headers.x", "d"),
+                ("text", "f")
+            ]
         );
     }
 }

@@ -21,8 +21,12 @@ const SIMULATED_VERSION: &str = "99.0.0";
 /// upgrades, a debug build simulates another release with `PHALANX_FEATURE_LEVEL`.
 pub fn supported_level() -> u32 {
     static LEVEL: LazyLock<u32> = LazyLock::new(|| {
-        let simulated = std::env::var("PHALANX_FEATURE_LEVEL").ok().filter(|_| cfg!(debug_assertions));
-        simulated.and_then(|level| level.parse().ok()).unwrap_or(FEATURE_LEVEL)
+        let simulated = std::env::var("PHALANX_FEATURE_LEVEL")
+            .ok()
+            .filter(|_| cfg!(debug_assertions));
+        simulated
+            .and_then(|level| level.parse().ok())
+            .unwrap_or(FEATURE_LEVEL)
     });
     *LEVEL
 }
@@ -53,8 +57,14 @@ impl FeatureLevel {
     /// Returns the level with this number, such as an `x-level` mark in a schema. It is at least 1.
     pub fn from_number(number: u64) -> Self {
         let level = u32::try_from(number).unwrap_or(u32::MAX).max(1);
-        let version = FIRST_VERSIONS.get(level as usize - 1).copied().unwrap_or(SIMULATED_VERSION);
-        Self { level, version: version.to_owned() }
+        let version = FIRST_VERSIONS
+            .get(level as usize - 1)
+            .copied()
+            .unwrap_or(SIMULATED_VERSION);
+        Self {
+            level,
+            version: version.to_owned(),
+        }
     }
 
     /// Checks that this process supports the level.
@@ -62,7 +72,11 @@ impl FeatureLevel {
     /// # Errors
     /// Returns the version that must be installed.
     pub fn check(&self) -> Result<(), TooOld> {
-        if self.level > supported_level() { Err(TooOld(self.clone())) } else { Ok(()) }
+        if self.level > supported_level() {
+            Err(TooOld(self.clone()))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -72,8 +86,17 @@ mod tests {
 
     #[test]
     fn a_build_that_is_too_old_says_which_version_to_install() {
-        let newer = FeatureLevel { level: FEATURE_LEVEL + 1, version: "7.2.0".into() };
-        assert!(newer.check().unwrap_err().to_string().ends_with("install version 7.2.0 or newer"));
+        let newer = FeatureLevel {
+            level: FEATURE_LEVEL + 1,
+            version: "7.2.0".into(),
+        };
+        assert!(
+            newer
+                .check()
+                .unwrap_err()
+                .to_string()
+                .ends_with("install version 7.2.0 or newer")
+        );
         assert_eq!(FeatureLevel::first_release().check(), Ok(()));
     }
 

@@ -19,10 +19,14 @@ pub struct FloatingIp {
 
 fn read_ip<'de, D: Deserializer<'de>>(from: D) -> Result<IpAddr, D::Error> {
     let text = String::deserialize(from)?;
-    text.parse().map_err(|_| match text.split_once('/').map(|(ip, _)| ip.parse::<IpAddr>()) {
-        Some(Ok(ip)) => D::Error::custom(format!("must be one address, without a prefix length: write {ip}")),
-        _ => D::Error::custom("must be an IP address, such as 192.0.2.100 or 2001:db8::100"),
-    })
+    text.parse().map_err(
+        |_| match text.split_once('/').map(|(ip, _)| ip.parse::<IpAddr>()) {
+            Some(Ok(ip)) => D::Error::custom(format!(
+                "must be one address, without a prefix length: write {ip}"
+            )),
+            _ => D::Error::custom("must be an IP address, such as 192.0.2.100 or 2001:db8::100"),
+        },
+    )
 }
 
 #[cfg(test)]
@@ -34,12 +38,21 @@ mod tests {
     #[test]
     fn a_text_that_is_not_one_address_is_refused() {
         for (ip, expected) in [
-            ("192.0.2.100/24", "without a prefix length: write 192.0.2.100"),
+            (
+                "192.0.2.100/24",
+                "without a prefix length: write 192.0.2.100",
+            ),
             ("gateway.example", "must be an IP address"),
         ] {
-            let refused = document::read_object(Kind::FloatingIp, "a", &json!({"ip": ip})).unwrap_err();
-            let [Violation { path, message }] = &refused.violations[..] else { panic!("{refused:?}") };
-            assert!(path == "a.ip" && message.contains(expected), "{path}: {message}");
+            let refused =
+                document::read_object(Kind::FloatingIp, "a", &json!({"ip": ip})).unwrap_err();
+            let [Violation { path, message }] = &refused.violations[..] else {
+                panic!("{refused:?}")
+            };
+            assert!(
+                path == "a.ip" && message.contains(expected),
+                "{path}: {message}"
+            );
         }
     }
 }

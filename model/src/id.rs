@@ -13,7 +13,18 @@ pub const NAME_BYTES_MAX: usize = 253;
 
 /// The id of a node: the index of the log entry that admitted the node. So an id is never reused.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
@@ -27,7 +38,18 @@ impl fmt::Display for NodeId {
 /// The number of a version of the [`crate::Config`]. Revision 0 is the empty configuration. Each
 /// [`crate::Change`] that has an effect increases the revision by 1.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -54,20 +76,28 @@ pub struct Name(Arc<str>);
 
 /// The text is not a valid [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a name: 1 to 253 of a-z, 0-9, '-', '_' and '.', with a letter or digit at both ends")]
+#[error(
+    "{0:?} is not a name: 1 to 253 of a-z, 0-9, '-', '_' and '.', with a letter or digit at both ends"
+)]
 pub struct InvalidName(pub String);
 
 impl Name {
     /// Creates a name, or returns an error if `text` is not valid.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
-        let edge = |byte: Option<&u8>| byte.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-        let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_' | b'.');
+        let edge =
+            |byte: Option<&u8>| byte.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+        let inner =
+            |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_' | b'.');
         let bytes = text.as_bytes();
         let good = bytes.len() <= NAME_BYTES_MAX
             && edge(bytes.first())
             && edge(bytes.last())
             && bytes.iter().all(|&b| inner(b));
-        if good { Ok(Self(text.into())) } else { Err(InvalidName(text.chars().take(80).collect())) }
+        if good {
+            Ok(Self(text.into()))
+        } else {
+            Err(InvalidName(text.chars().take(80).collect()))
+        }
     }
 
     /// Returns a name that is not greater than any other name.
@@ -116,9 +146,22 @@ mod tests {
     #[test]
     fn names_have_a_limited_length_and_character_set() {
         for good in ["a", "orders", "a-b_c.d", "0x", &"a".repeat(253)] {
-            assert_eq!(Name::new(good).map(|name| name.to_string()), Ok(good.to_owned()));
+            assert_eq!(
+                Name::new(good).map(|name| name.to_string()),
+                Ok(good.to_owned())
+            );
         }
-        for bad in ["", "-a", "a-", "A", "a b", "a/b", "ä", ".", &"a".repeat(254)] {
+        for bad in [
+            "",
+            "-a",
+            "a-",
+            "A",
+            "a b",
+            "a/b",
+            "ä",
+            ".",
+            &"a".repeat(254),
+        ] {
             assert!(Name::new(bad).is_err(), "{bad:?}");
         }
     }

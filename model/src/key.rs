@@ -59,7 +59,10 @@ pub const RANDOM_BYTES: usize = 64;
 pub fn generate(random: &[u8]) -> Option<String> {
     let mut credential = String::with_capacity(PREFIX.len() + RANDOM_DIGITS + CHECK_DIGITS);
     credential.push_str(PREFIX);
-    let digits = random.iter().filter(|byte| **byte < 248).map(|byte| BASE62[usize::from(byte % 62)]);
+    let digits = random
+        .iter()
+        .filter(|byte| **byte < 248)
+        .map(|byte| BASE62[usize::from(byte % 62)]);
     credential.extend(digits.take(RANDOM_DIGITS).map(char::from));
     if credential.len() < PREFIX.len() + RANDOM_DIGITS {
         return None;
@@ -72,8 +75,11 @@ pub fn generate(random: &[u8]) -> Option<String> {
 /// Returns true if `credential` has the format of a key and a valid checksum. This detects typing
 /// errors and guesses without a lookup.
 pub fn is_well_formed(credential: &str) -> bool {
-    let Some((body, check)) = credential.split_at_checked(PREFIX.len() + RANDOM_DIGITS) else { return false };
-    body.strip_prefix(PREFIX).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    let Some((body, check)) = credential.split_at_checked(PREFIX.len() + RANDOM_DIGITS) else {
+        return false;
+    };
+    body.strip_prefix(PREFIX)
+        .is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_alphanumeric()))
         && check.as_bytes() == checksum(body.as_bytes())
 }
 
@@ -110,7 +116,10 @@ mod tests {
         assert_eq!(zeroes.len(), 44);
         let counted: Vec<u8> = (0..64).collect();
         let key = generate(&counted).unwrap();
-        assert!(key.starts_with("gw_live_0123456789ABCDEFGHIJKLMNOPQRST"), "{key}");
+        assert!(
+            key.starts_with("gw_live_0123456789ABCDEFGHIJKLMNOPQRST"),
+            "{key}"
+        );
         assert!(is_well_formed(&zeroes) && is_well_formed(&key));
     }
 
@@ -124,11 +133,21 @@ mod tests {
 
     #[test]
     fn imported_keys_are_distinguished_from_mistyped_ones() {
-        for foreign in ["s3cr3t-k3y", &"k".repeat(256), "9f0c2b7e-0f5d-4a57-8a6e-2b2f4f0f8c1d"] {
+        for foreign in [
+            "s3cr3t-k3y",
+            &"k".repeat(256),
+            "9f0c2b7e-0f5d-4a57-8a6e-2b2f4f0f8c1d",
+        ] {
             assert!(is_foreign(foreign), "{foreign}");
         }
         let mistyped = generate(&[1; 30]).unwrap().replace('1', "2");
-        for other in ["short", &"k".repeat(257), "with space", "s\u{e9}cret-key", &mistyped] {
+        for other in [
+            "short",
+            &"k".repeat(257),
+            "with space",
+            "s\u{e9}cret-key",
+            &mistyped,
+        ] {
             assert!(!is_foreign(other), "{other}");
         }
     }
@@ -139,9 +158,19 @@ mod tests {
         for offset in 0..key.len() {
             let mut other = key.clone().into_bytes();
             other[offset] = if other[offset] == b'x' { b'y' } else { b'x' };
-            assert!(!is_well_formed(&String::from_utf8(other).unwrap()), "{offset}");
+            assert!(
+                !is_well_formed(&String::from_utf8(other).unwrap()),
+                "{offset}"
+            );
         }
-        for bad in ["", "gw_live_", "gw_live_é", &key[..43], &format!("{key}0"), &key.to_uppercase()] {
+        for bad in [
+            "",
+            "gw_live_",
+            "gw_live_é",
+            &key[..43],
+            &format!("{key}0"),
+            &key.to_uppercase(),
+        ] {
             assert!(!is_well_formed(bad), "{bad}");
         }
     }

@@ -114,7 +114,8 @@ impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
     /// refer to certificates and registries, upstreams and policies to secrets, and policies to groups,
     /// consumers and file sets.
-    pub const ALL: [Self; Kind::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("the same length");
+    pub const ALL: [Self; Kind::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the same length");
 
     /// Returns the singular, for messages and commands.
     pub fn singular(self) -> &'static str {
@@ -182,6 +183,10 @@ impl Kind {
     /// Returns the maximum size of an object of this kind, in bytes of canonical JSON. The revocation
     /// lists of a certificate don't count.
     pub fn bytes_max(self) -> usize {
-        if self.has_files() { file_set::PACKED_BYTES_MAX } else { OBJECT_BYTES_MAX }
+        if self.has_files() {
+            file_set::PACKED_BYTES_MAX
+        } else {
+            OBJECT_BYTES_MAX
+        }
     }
 }

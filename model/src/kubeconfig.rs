@@ -7,13 +7,25 @@ use crate::document;
 
 /// The fields of clusters and users that are refused, each with the reason and the remedy.
 const REFUSED_FIELDS: [(&str, &str); 7] = [
-    ("exec", "nodes run no programs: use the token of a service account"),
-    ("auth-provider", "nodes have no login plugins: use the token of a service account"),
-    ("tokenFile", "nodes read no files for it: write the token into `token`"),
+    (
+        "exec",
+        "nodes run no programs: use the token of a service account",
+    ),
+    (
+        "auth-provider",
+        "nodes have no login plugins: use the token of a service account",
+    ),
+    (
+        "tokenFile",
+        "nodes read no files for it: write the token into `token`",
+    ),
     ("certificate-authority", EMBED_FILES),
     ("client-certificate", EMBED_FILES),
     ("client-key", EMBED_FILES),
-    ("proxy-url", "nodes don't take a proxy from it: remove the field"),
+    (
+        "proxy-url",
+        "nodes don't take a proxy from it: remove the field",
+    ),
 ];
 const EMBED_FILES: &str =
     "nodes read no files for it: embed them with `kubectl config view --minify --flatten`";
@@ -23,22 +35,32 @@ const EMBED_FILES: &str =
 pub fn check(text: &str) -> Result<(), String> {
     // The parser's message can quote the text.
     let config = document::parse(text).ok().filter(Value::is_object);
-    let config = config.ok_or("the kubeconfig is not a valid YAML or JSON map: store the whole file")?;
+    let config =
+        config.ok_or("the kubeconfig is not a valid YAML or JSON map: store the whole file")?;
     for (field, reason) in REFUSED_FIELDS {
         if has_field(&config["clusters"], field) || has_field(&config["users"], field) {
             return Err(format!("the kubeconfig has `{field}`, but {reason}"));
         }
     }
-    let context = find(&config, "context", &config["current-context"])
-        .ok_or("the kubeconfig has no current context: choose one with `kubectl config use-context`")?;
-    let server = find(&config, "cluster", &context["cluster"]).and_then(|cluster| cluster["server"].as_str());
+    let context = find(&config, "context", &config["current-context"]).ok_or(
+        "the kubeconfig has no current context: choose one with `kubectl config use-context`",
+    )?;
+    let server = find(&config, "cluster", &context["cluster"])
+        .and_then(|cluster| cluster["server"].as_str());
     let server = server.and_then(|server| server.parse::<http::Uri>().ok());
     if !server.is_some_and(|server| matches!(server.scheme_str(), Some("http" | "https"))) {
-        return Err("the current context of the kubeconfig needs a cluster with a URL in `server`".to_owned());
+        return Err(
+            "the current context of the kubeconfig needs a cluster with a URL in `server`"
+                .to_owned(),
+        );
     }
-    let has_user = context["user"].as_str().is_some_and(|user| !user.is_empty());
+    let has_user = context["user"]
+        .as_str()
+        .is_some_and(|user| !user.is_empty());
     if has_user && find(&config, "user", &context["user"]).is_none() {
-        return Err("the user of the kubeconfig's current context is missing: add it to `users`".to_owned());
+        return Err(
+            "the user of the kubeconfig's current context is missing: add it to `users`".to_owned(),
+        );
     }
     Ok(())
 }
@@ -46,9 +68,9 @@ pub fn check(text: &str) -> Result<(), String> {
 /// True if the field has a value at any depth, so that a YAML merge key can't hide it.
 fn has_field(value: &Value, field: &str) -> bool {
     match value {
-        Value::Object(fields) => {
-            fields.iter().any(|(name, inner)| (name == field && !inner.is_null()) || has_field(inner, field))
-        }
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(name, inner)| (name == field && !inner.is_null()) || has_field(inner, field)),
         Value::Array(items) => items.iter().any(|item| has_field(item, field)),
         _ => false,
     }
@@ -57,7 +79,9 @@ fn has_field(value: &Value, field: &str) -> bool {
 /// Returns the `context`, `cluster` or `user` with this name.
 fn find<'c>(config: &'c Value, kind: &str, name: &Value) -> Option<&'c Value> {
     let entries = config[format!("{kind}s")].as_array()?;
-    let entry = entries.iter().find(|entry| name.is_string() && entry["name"] == *name)?;
+    let entry = entries
+        .iter()
+        .find(|entry| name.is_string() && entry["name"] == *name)?;
     entry.get(kind).filter(|fields| fields.is_object())
 }
 
@@ -82,14 +106,34 @@ users: [{name: c, user: {token: hush}}]
     fn programs_files_and_gaps_are_refused_without_quoting_the_secret() {
         for (old, new, cause) in [
             ("token: hush", "exec: {command: hush}", "`exec`"),
-            ("token: hush", "auth-provider: {name: hush}", "`auth-provider`"),
+            (
+                "token: hush",
+                "auth-provider: {name: hush}",
+                "`auth-provider`",
+            ),
             ("token: hush", "tokenFile: /hush", "`tokenFile`"),
             ("token: hush", "client-key: /hush", "`client-key`"),
-            ("token: hush", "client-certificate: /hush", "`client-certificate`"),
-            ("users: [", "users: [{name: unused, user: {exec: {}}}, ", "`exec`"),
-            ("certificate-authority-data", "certificate-authority", "`certificate-authority`"),
+            (
+                "token: hush",
+                "client-certificate: /hush",
+                "`client-certificate`",
+            ),
+            (
+                "users: [",
+                "users: [{name: unused, user: {exec: {}}}, ",
+                "`exec`",
+            ),
+            (
+                "certificate-authority-data",
+                "certificate-authority",
+                "`certificate-authority`",
+            ),
             ("certificate-authority-data", "proxy-url", "`proxy-url`"),
-            ("current-context: a", "current-context: hush", "no current context"),
+            (
+                "current-context: a",
+                "current-context: hush",
+                "no current context",
+            ),
             ("cluster: b", "cluster: hush", "`server`"),
             ("https://", "", "`server`"),
             ("user: c", "user: hush", "`users`"),
@@ -97,7 +141,10 @@ users: [{name: c, user: {token: hush}}]
             (GOOD, "hush", "not a valid"),
         ] {
             let error = check(&GOOD.replace(old, new)).unwrap_err();
-            assert!(error.contains(cause) && !error.contains("hush"), "{new}: {error}");
+            assert!(
+                error.contains(cause) && !error.contains("hush"),
+                "{new}: {error}"
+            );
         }
     }
 }

@@ -49,17 +49,29 @@ impl Leases {
     /// Returns all leases, each with its upstream and address.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, SocketAddr, Lease)> {
         self.0.iter().flat_map(|(upstream, leases)| {
-            leases.iter().map(move |(address, lease)| (upstream, *address, *lease))
+            leases
+                .iter()
+                .map(move |(address, lease)| (upstream, *address, *lease))
         })
     }
 
     /// Returns the leases that `other` lacks, or has with another value.
-    pub fn difference<'l>(&'l self, other: &'l Self) -> impl Iterator<Item = (&'l Name, SocketAddr, Lease)> {
-        let changed = self.0.iter().filter(move |(upstream, leases)| other.get(upstream) != Some(*leases));
+    pub fn difference<'l>(
+        &'l self,
+        other: &'l Self,
+    ) -> impl Iterator<Item = (&'l Name, SocketAddr, Lease)> {
+        let changed = self
+            .0
+            .iter()
+            .filter(move |(upstream, leases)| other.get(upstream) != Some(*leases));
         let leases = changed.flat_map(|(upstream, leases)| {
-            leases.iter().map(move |(address, lease)| (upstream, *address, *lease))
+            leases
+                .iter()
+                .map(move |(address, lease)| (upstream, *address, *lease))
         });
-        leases.filter(move |(upstream, address, lease)| other.find(upstream, *address) != Some(*lease))
+        leases.filter(move |(upstream, address, lease)| {
+            other.find(upstream, *address) != Some(*lease)
+        })
     }
 
     /// Like [`Self::insert`], but fails with the reason if a new lease would exceed a limit.
@@ -70,14 +82,28 @@ impl Leases {
         ttl: Duration,
     ) -> Result<(), &'static str> {
         if self.find(upstream, address).is_none() {
-            if self.get(upstream).is_some_and(|leases| leases.len() >= PER_UPSTREAM_MAX) {
-                return Err("the upstream already has 1,000 registered targets: deregister some first");
+            if self
+                .get(upstream)
+                .is_some_and(|leases| leases.len() >= PER_UPSTREAM_MAX)
+            {
+                return Err(
+                    "the upstream already has 1,000 registered targets: deregister some first",
+                );
             }
             if self.0.values().map(|leases| leases.len()).sum::<usize>() >= LEASES_MAX {
-                return Err("the cluster already has 10,000 registered targets: deregister some first");
+                return Err(
+                    "the cluster already has 10,000 registered targets: deregister some first",
+                );
             }
         }
-        self.insert(upstream.clone(), address, Lease { ttl, is_held: false });
+        self.insert(
+            upstream.clone(),
+            address,
+            Lease {
+                ttl,
+                is_held: false,
+            },
+        );
         Ok(())
     }
 
@@ -93,7 +119,8 @@ impl Leases {
 
     /// Begins or replaces a lease.
     pub fn insert(&mut self, upstream: Name, address: SocketAddr, lease: Lease) {
-        Arc::make_mut(Arc::make_mut(&mut self.0).entry(upstream).or_default()).insert(address, lease);
+        Arc::make_mut(Arc::make_mut(&mut self.0).entry(upstream).or_default())
+            .insert(address, lease);
     }
 
     /// Ends a lease, if it exists.
@@ -109,7 +136,9 @@ impl Leases {
 impl Upstream {
     /// Returns the entry of `targets` that lets a host register this address.
     pub fn admitting_target(&self, address: SocketAddr) -> Option<&Target> {
-        self.targets.iter().find(|target| target.admits(address.ip()))
+        self.targets
+            .iter()
+            .find(|target| target.admits(address.ip()))
     }
 }
 
@@ -129,7 +158,9 @@ mod tests {
         }
         assert!(leases.register(&full, address(1_001), TTL_DEFAULT).is_err());
         leases.register(&full, address(1), TTL_DEFAULT * 2).unwrap();
-        leases.register(&Name::new("other").unwrap(), address(1), TTL_DEFAULT).unwrap();
+        leases
+            .register(&Name::new("other").unwrap(), address(1), TTL_DEFAULT)
+            .unwrap();
     }
 
     #[test]
@@ -141,8 +172,20 @@ mod tests {
         let mut after = before.clone();
         after.expire(&name, &[address(1), address(9)], true);
         after.expire(&name, &[address(2)], false);
-        let held = Lease { ttl: TTL_DEFAULT, is_held: true };
-        assert_eq!(after.difference(&before).collect::<Vec<_>>(), [(&name, address(1), held)]);
-        assert_eq!(before.difference(&after).map(|(_, one, _)| one.port()).collect::<Vec<_>>(), [1, 2]);
+        let held = Lease {
+            ttl: TTL_DEFAULT,
+            is_held: true,
+        };
+        assert_eq!(
+            after.difference(&before).collect::<Vec<_>>(),
+            [(&name, address(1), held)]
+        );
+        assert_eq!(
+            before
+                .difference(&after)
+                .map(|(_, one, _)| one.port())
+                .collect::<Vec<_>>(),
+            [1, 2]
+        );
     }
 }

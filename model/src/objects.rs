@@ -40,7 +40,9 @@ impl PartialEq for dyn AnyEntry {
 
 fn downcast<T: 'static>(entry: &Arc<dyn AnyEntry>) -> &Entry<T> {
     let entry: &dyn Any = &**entry;
-    entry.downcast_ref().expect("only `Objects::<T>::insert` adds entries")
+    entry
+        .downcast_ref()
+        .expect("only `Objects::<T>::insert` adds entries")
 }
 
 /// A difference between two versions of [`Objects`].
@@ -68,7 +70,9 @@ impl<T: 'static> Objects<T> {
 
     /// Returns the object with this name, and the name as the map stores it.
     pub fn get_key_value(&self, name: &(impl Borrow<str> + ?Sized)) -> Option<(&Name, &Entry<T>)> {
-        self.map.get_key_value::<str>(name.borrow()).map(|(name, entry)| (name, downcast(entry)))
+        self.map
+            .get_key_value::<str>(name.borrow())
+            .map(|(name, entry)| (name, downcast(entry)))
     }
 
     /// True if there is an object with this name.
@@ -101,7 +105,10 @@ impl<T: 'static> Objects<T> {
 
     /// Returns the names with their objects.
     pub fn iter(&self) -> Iter<'_, T> {
-        Iter { entries: self.map.iter(), kind: PhantomData }
+        Iter {
+            entries: self.map.iter(),
+            kind: PhantomData,
+        }
     }
 
     /// Returns the objects.
@@ -116,7 +123,9 @@ impl<T: 'static> Objects<T> {
 
     /// Returns the names that sort after `after`.
     pub(crate) fn names_after<'a>(&'a self, after: &str) -> Box<dyn Iterator<Item = Name> + 'a> {
-        let range = self.map.range::<_, str>((Bound::Excluded(after), Bound::Unbounded));
+        let range = self
+            .map
+            .range::<_, str>((Bound::Excluded(after), Bound::Unbounded));
         Box::new(range.map(|(name, _)| name.clone()))
     }
 
@@ -130,7 +139,9 @@ impl<T: 'static> Objects<T> {
     pub fn diff<'a>(&'a self, newer: &'a Self) -> impl Iterator<Item = Diff<'a, T>> {
         self.map.diff(&newer.map).map(|item| match item {
             DiffItem::Add(name, entry) => Diff::Put(name, None, downcast(entry)),
-            DiffItem::Update { old, new } => Diff::Put(new.0, Some(downcast(old.1)), downcast(new.1)),
+            DiffItem::Update { old, new } => {
+                Diff::Put(new.0, Some(downcast(old.1)), downcast(new.1))
+            }
             DiffItem::Remove(name, entry) => Diff::Removed(name, downcast(entry)),
         })
     }
@@ -146,7 +157,9 @@ impl<'a, T: 'static> Iterator for Iter<'a, T> {
     type Item = (&'a Name, &'a Entry<T>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.entries.next().map(|(name, entry)| (name, downcast(entry)))
+        self.entries
+            .next()
+            .map(|(name, entry)| (name, downcast(entry)))
     }
 }
 
@@ -161,13 +174,19 @@ impl<'a, T: 'static> IntoIterator for &'a Objects<T> {
 
 impl<T> Default for Objects<T> {
     fn default() -> Self {
-        Self { map: OrdMap::new(), kind: PhantomData }
+        Self {
+            map: OrdMap::new(),
+            kind: PhantomData,
+        }
     }
 }
 
 impl<T> Clone for Objects<T> {
     fn clone(&self) -> Self {
-        Self { map: self.map.clone(), kind: PhantomData }
+        Self {
+            map: self.map.clone(),
+            kind: PhantomData,
+        }
     }
 }
 
@@ -189,14 +208,21 @@ mod tests {
 
     fn put(objects: &mut Objects<u64>, name: &str, revision: u64) {
         let (created, changed) = (Revision(1), Revision(revision));
-        let entry = Entry { created, changed, doc: Arc::from(&b"{}"[..]), spec: Arc::new(revision) };
+        let entry = Entry {
+            created,
+            changed,
+            doc: Arc::from(&b"{}"[..]),
+            spec: Arc::new(revision),
+        };
         objects.insert(name.parse().unwrap(), entry);
     }
 
     #[test]
     fn a_diff_has_the_added_changed_and_removed_objects_only() {
         let mut old = Objects::default();
-        ["changed", "removed", "rewritten", "same"].iter().for_each(|name| put(&mut old, name, 1));
+        ["changed", "removed", "rewritten", "same"]
+            .iter()
+            .for_each(|name| put(&mut old, name, 1));
         let mut new = old.clone();
         put(&mut new, "added", 2);
         put(&mut new, "changed", 3);
@@ -205,9 +231,15 @@ mod tests {
 
         let describe = |diff: Diff<'_, u64>| match diff {
             Diff::Removed(name, old) => (name.to_string(), Some(*old.spec), None),
-            Diff::Put(name, old, new) => (name.to_string(), old.map(|old| *old.spec), Some(*new.spec)),
+            Diff::Put(name, old, new) => {
+                (name.to_string(), old.map(|old| *old.spec), Some(*new.spec))
+            }
         };
-        let expected = [("added", None, Some(2)), ("changed", Some(1), Some(3)), ("removed", Some(1), None)];
+        let expected = [
+            ("added", None, Some(2)),
+            ("changed", Some(1), Some(3)),
+            ("removed", Some(1), None),
+        ];
         let expected = expected.map(|(name, old, new)| (name.to_owned(), old, new));
         assert_eq!(old.diff(&new).map(describe).collect::<Vec<_>>(), expected);
     }

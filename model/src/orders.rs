@@ -79,13 +79,24 @@ impl Orders {
     pub fn apply(&mut self, change: &OrderChange, at_s: u64) {
         match change {
             OrderChange::Request { name, leaf } => {
-                let order = Order { leaf: leaf.clone(), is_requested: true, ..Order::default() };
+                let order = Order {
+                    leaf: leaf.clone(),
+                    is_requested: true,
+                    ..Order::default()
+                };
                 self.pending.insert(name.clone(), order);
             }
             OrderChange::Put { name, order } => {
                 let old = self.pending.get(name);
-                let is_requested = old.is_some_and(|old| old.is_requested && old.leaf == order.leaf);
-                self.pending.insert(name.clone(), Order { is_requested, ..order.clone() });
+                let is_requested =
+                    old.is_some_and(|old| old.is_requested && old.leaf == order.leaf);
+                self.pending.insert(
+                    name.clone(),
+                    Order {
+                        is_requested,
+                        ..order.clone()
+                    },
+                );
             }
             OrderChange::Delete { name, order } => {
                 if self.pending.get(name) == Some(order) {
@@ -102,14 +113,20 @@ impl Orders {
 
     /// Returns the seconds that are left of a wait, or 0.
     pub fn wait_s(&self, key: &str, now_s: u64) -> u64 {
-        self.waits.get(key).map_or(0, |until_s| left_s(*until_s, now_s))
+        self.waits
+            .get(key)
+            .map_or(0, |until_s| left_s(*until_s, now_s))
     }
 }
 
 /// A wait that ends much too late was recorded under a wrong clock, and must not stop renewals.
 fn left_s(until_s: u64, now_s: u64) -> u64 {
     let left_s = until_s.saturating_sub(now_s);
-    if left_s > WAIT_MAX_S + 86_400 { 0 } else { left_s }
+    if left_s > WAIT_MAX_S + 86_400 {
+        0
+    } else {
+        left_s
+    }
 }
 
 #[cfg(test)]
@@ -119,11 +136,17 @@ mod tests {
     #[test]
     fn a_wait_is_never_shortened_and_ends_by_itself() {
         let mut orders = Orders::default();
-        let wait = |key: &str, until_s| OrderChange::Wait { key: key.to_owned(), until_s };
+        let wait = |key: &str, until_s| OrderChange::Wait {
+            key: key.to_owned(),
+            until_s,
+        };
         orders.apply(&wait("a", 100), 0);
         orders.apply(&wait("a", 50), 0);
         orders.apply(&wait("wrong clock", 2 * WAIT_MAX_S), 0);
-        assert_eq!(["a", "b", "wrong clock"].map(|key| orders.wait_s(key, 10)), [90, 0, 0]);
+        assert_eq!(
+            ["a", "b", "wrong clock"].map(|key| orders.wait_s(key, 10)),
+            [90, 0, 0]
+        );
         orders.apply(&wait("b", 200), 100);
         assert_eq!(orders.waits, BTreeMap::from([("b".to_owned(), 200)]));
     }
@@ -131,13 +154,47 @@ mod tests {
     #[test]
     fn a_request_survives_concurrent_changes_of_the_leader() {
         let (mut orders, name) = (Orders::default(), Name::new("a").unwrap());
-        let attempt = |leaf: &str| Order { leaf: leaf.to_owned(), attempts: 1, ..Order::default() };
-        orders.apply(&OrderChange::Request { name: name.clone(), leaf: "old".to_owned() }, 0);
-        orders.apply(&OrderChange::Put { name: name.clone(), order: attempt("old") }, 0);
-        orders.apply(&OrderChange::Delete { name: name.clone(), order: attempt("old") }, 0);
+        let attempt = |leaf: &str| Order {
+            leaf: leaf.to_owned(),
+            attempts: 1,
+            ..Order::default()
+        };
+        orders.apply(
+            &OrderChange::Request {
+                name: name.clone(),
+                leaf: "old".to_owned(),
+            },
+            0,
+        );
+        orders.apply(
+            &OrderChange::Put {
+                name: name.clone(),
+                order: attempt("old"),
+            },
+            0,
+        );
+        orders.apply(
+            &OrderChange::Delete {
+                name: name.clone(),
+                order: attempt("old"),
+            },
+            0,
+        );
         assert!(orders.pending[&name].is_requested);
-        orders.apply(&OrderChange::Put { name: name.clone(), order: attempt("new") }, 0);
-        orders.apply(&OrderChange::Delete { name, order: attempt("new") }, 0);
+        orders.apply(
+            &OrderChange::Put {
+                name: name.clone(),
+                order: attempt("new"),
+            },
+            0,
+        );
+        orders.apply(
+            &OrderChange::Delete {
+                name,
+                order: attempt("new"),
+            },
+            0,
+        );
         assert_eq!(orders, Orders::default());
     }
 }

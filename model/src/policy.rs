@@ -35,7 +35,10 @@ impl Policy {
                 value => value == text,
             }
         }
-        self.body.iter().find(|(_, value)| contains(value, text)).map(|(field, _)| field.as_str())
+        self.body
+            .iter()
+            .find(|(_, value)| contains(value, text))
+            .map(|(field, _)| field.as_str())
     }
 }
 
@@ -86,11 +89,20 @@ pub struct Reference {
 impl Reference {
     /// Creates the reference of the field with this path.
     pub fn new(field: impl Into<String>, kind: Kind, name: &Name) -> Self {
-        Self { field: field.into(), kind, name: name.clone(), is_in_expression: false }
+        Self {
+            field: field.into(),
+            kind,
+            name: name.clone(),
+            is_in_expression: false,
+        }
     }
 
     /// Creates the references of a field that has a list of names.
-    pub fn list<'a>(field: &str, kind: Kind, names: impl IntoIterator<Item = &'a Name>) -> Vec<Self> {
+    pub fn list<'a>(
+        field: &str,
+        kind: Kind,
+        names: impl IntoIterator<Item = &'a Name>,
+    ) -> Vec<Self> {
         names
             .into_iter()
             .enumerate()
@@ -127,13 +139,21 @@ impl PolicyCatalog for TestCatalog {
         let list: Vec<Name> = list.into_iter().flatten().map(name).collect();
         let mut references = Reference::list("policies", Kind::Policy, &list);
         for (field, kind) in [("upstream", Kind::Upstream), ("secret", Kind::Secret)] {
-            references.extend(policy.body.get(field).map(|value| Reference::new(field, kind, &name(value))));
+            references.extend(
+                policy
+                    .body
+                    .get(field)
+                    .map(|value| Reference::new(field, kind, &name(value))),
+            );
         }
         (policy.kind != "unknown").then_some(references)
     }
 
     fn credentials(&self, _: &Name, policy: &Policy) -> Option<CredentialUse> {
-        let rotating_keys = policy.body.get("signs").map(|value| KeyAlgorithm::deserialize(value).unwrap());
+        let rotating_keys = policy
+            .body
+            .get("signs")
+            .map(|value| KeyAlgorithm::deserialize(value).unwrap());
         let issues_tokens = rotating_keys.is_some();
         (policy.kind != "unknown").then(|| CredentialUse {
             issues_tokens,

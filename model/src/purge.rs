@@ -39,7 +39,11 @@ impl Purges {
             self.insert(self.newest + 1, *purge);
         }
         let oldest = (self.newest + 1).saturating_sub(PURGES_MAX);
-        let dropped: Vec<u64> = self.kept.range(..oldest).map(|(number, _)| *number).collect();
+        let dropped: Vec<u64> = self
+            .kept
+            .range(..oldest)
+            .map(|(number, _)| *number)
+            .collect();
         for number in &dropped {
             self.kept.remove(number);
         }
@@ -65,7 +69,11 @@ impl Purges {
     /// Returns the purges after `number`, or `None` if some were evicted or `number` is unknown.
     pub fn after(&self, number: u64) -> Option<Vec<Purge>> {
         let missed = self.newest.checked_sub(number)?;
-        let purges: Vec<Purge> = self.kept.range(number + 1..).map(|(_, purge)| *purge).collect();
+        let purges: Vec<Purge> = self
+            .kept
+            .range(number + 1..)
+            .map(|(_, purge)| *purge)
+            .collect();
         (purges.len() as u64 == missed).then_some(purges)
     }
 }
@@ -75,7 +83,10 @@ mod tests {
     use super::*;
 
     fn purge(mark: u8) -> Purge {
-        Purge { mark: [mark; 16], is_soft: mark.is_multiple_of(2) }
+        Purge {
+            mark: [mark; 16],
+            is_soft: mark.is_multiple_of(2),
+        }
     }
 
     #[test]
@@ -104,6 +115,9 @@ mod tests {
         assert!(purges.after(0).is_some());
         assert_eq!(purges.add(&[purge(2), purge(3)]).1, [1, 2]);
         assert_eq!((purges.after(1), purges.get(1)), (None, None));
-        assert_eq!(purges.after(2).map(|purges| purges.len() as u64), Some(PURGES_MAX));
+        assert_eq!(
+            purges.after(2).map(|purges| purges.len() as u64),
+            Some(PURGES_MAX)
+        );
     }
 }

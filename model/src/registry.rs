@@ -105,7 +105,10 @@ pub struct GatewayPorts {
 
 impl Default for GatewayPorts {
     fn default() -> Self {
-        Self { proxy: 80, proxy_tls: 443 }
+        Self {
+            proxy: 80,
+            proxy_tls: 443,
+        }
     }
 }
 

@@ -59,17 +59,25 @@ static FEATURES: [Feature; 4] = [
 impl Feature {
     /// Returns the error for the object at `path`.
     pub(crate) fn violation(&self, path: &str) -> Violation {
-        Violation { path: format!("{path}.{}", self.field.join(".")), message: self.message.to_owned() }
+        Violation {
+            path: format!("{path}.{}", self.field.join(".")),
+            message: self.message.to_owned(),
+        }
     }
 
     fn is_in(&self, object: &Value) -> bool {
-        self.field.iter().try_fold(object, |parent, name| parent.get(*name)).is_some_and(self.is_used)
+        self.field
+            .iter()
+            .try_fold(object, |parent, name| parent.get(*name))
+            .is_some_and(self.is_used)
     }
 }
 
 /// Returns the removed features that an object uses.
 pub(crate) fn find(kind: Kind, object: &Value) -> impl Iterator<Item = &'static Feature> {
-    FEATURES.iter().filter(move |feature| feature.kind == kind && feature.is_in(object))
+    FEATURES
+        .iter()
+        .filter(move |feature| feature.kind == kind && feature.is_in(object))
 }
 
 /// True if a release has removed this type of policy.
@@ -82,19 +90,26 @@ pub fn is_policy_type(name: &str) -> bool {
 pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<(Violation, &'static str)> {
     // Most documents lack the names of the fields, and need not be parsed.
     let text = std::str::from_utf8(doc).ok()?;
-    FEATURES
-        .iter()
-        .find(|feature| feature.kind == kind && feature.field.iter().all(|name| text.contains(name)))?;
+    FEATURES.iter().find(|feature| {
+        feature.kind == kind && feature.field.iter().all(|name| text.contains(name))
+    })?;
     let object: Value = serde_json::from_str(text).ok()?;
-    let (feature, effect) = find(kind, &object).find_map(|feature| Some((feature, feature.effect?)))?;
-    Some((feature.violation(&format!("{}.{name}", kind.plural())), effect))
+    let (feature, effect) =
+        find(kind, &object).find_map(|feature| Some((feature, feature.effect?)))?;
+    Some((
+        feature.violation(&format!("{}.{name}", kind.plural())),
+        effect,
+    ))
 }
 
 /// Parses a stored object without the top-level field that contains a removed feature, such as
 /// `hedge`. Returns `None` if there is no such field, or if the rest can't be parsed.
 pub(crate) fn parse_without<T: DeserializeOwned>(kind: Kind, doc: &[u8]) -> Option<T> {
     let mut object: Value = serde_json::from_slice(doc).ok()?;
-    let field = *find(kind, &object).find(|feature| feature.effect.is_some())?.field.first()?;
+    let field = *find(kind, &object)
+        .find(|feature| feature.effect.is_some())?
+        .field
+        .first()?;
     object.as_object_mut()?.remove(field);
     serde_json::from_value(object).ok()
 }
@@ -110,8 +125,15 @@ mod tests {
 
     fn store(object: &Value) -> (Config, Name) {
         let (mut config, name) = (Config::default(), Name::new("a").unwrap());
-        let put = Op::Put { kind: Kind::Upstream, name: name.clone(), doc: document::canonical(object) };
-        config.apply(&Change { base: config.revision, ops: vec![put] });
+        let put = Op::Put {
+            kind: Kind::Upstream,
+            name: name.clone(),
+            doc: document::canonical(object),
+        };
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![put],
+        });
         (config, name)
     }
 
@@ -119,13 +141,30 @@ mod tests {
     fn a_new_object_with_a_removed_feature_gets_one_error_that_says_so() {
         for (hedge, paths) in [
             (json!({"after": "p95"}), &["u.hedge.after"][..]),
-            (json!({"after": "p95", "floor": "1ms"}), &["u.hedge.after", "u.hedge.floor"][..]),
-            (json!({"after": "50ms", "floor": "1ms"}), &["u.hedge.floor"][..]),
+            (
+                json!({"after": "p95", "floor": "1ms"}),
+                &["u.hedge.after", "u.hedge.floor"][..],
+            ),
+            (
+                json!({"after": "50ms", "floor": "1ms"}),
+                &["u.hedge.floor"][..],
+            ),
         ] {
-            let found = document::read_object(Kind::Upstream, "u", &upstream(&hedge)).unwrap_err().violations;
-            assert_eq!(found.iter().map(|one| one.path.as_str()).collect::<Vec<_>>(), paths, "{hedge}");
+            let found = document::read_object(Kind::Upstream, "u", &upstream(&hedge))
+                .unwrap_err()
+                .violations;
+            assert_eq!(
+                found
+                    .iter()
+                    .map(|one| one.path.as_str())
+                    .collect::<Vec<_>>(),
+                paths,
+                "{hedge}"
+            );
             assert!(
-                found.iter().all(|one| one.message.contains("was removed in version 0.2.0")),
+                found
+                    .iter()
+                    .all(|one| one.message.contains("was removed in version 0.2.0")),
                 "{found:?}"
             );
         }
@@ -134,7 +173,9 @@ mod tests {
     #[test]
     fn a_new_policy_of_a_removed_type_is_refused() {
         let policy = json!({"type": "body-digest", "required": true});
-        let found = document::read_object(Kind::Policy, "p", &policy).unwrap_err().violations;
+        let found = document::read_object(Kind::Policy, "p", &policy)
+            .unwrap_err()
+            .violations;
         assert_eq!((found.len(), found[0].path.as_str()), (1, "p.type"));
         assert!(is_policy_type("body-digest") && !is_policy_type("body-limit"));
     }
@@ -142,12 +183,17 @@ mod tests {
     #[test]
     fn on_partition_share_is_refused_as_input_and_affects_nobody_if_stored() {
         let policy = json!({"type": "concurrency", "limit": 1, "on_partition": "share"});
-        let found = document::read_object(Kind::Policy, "p", &policy).unwrap_err().violations;
+        let found = document::read_object(Kind::Policy, "p", &policy)
+            .unwrap_err()
+            .violations;
         assert_eq!((found.len(), found[0].path.as_str()), (1, "p.on_partition"));
         assert!(found[0].message.contains("remove this field"), "{found:?}");
 
         let name = Name::new("p").unwrap();
-        assert_eq!(find_stored(Kind::Policy, &name, &document::canonical(&policy)), None);
+        assert_eq!(
+            find_stored(Kind::Policy, &name, &document::canonical(&policy)),
+            None
+        );
     }
 
     #[test]
@@ -155,7 +201,10 @@ mod tests {
         let object = upstream(&json!({"after": "p95", "floor": "1ms"}));
         let (config, name) = store(&object);
         let entry = config.upstreams.get(&name).unwrap();
-        assert_eq!((entry.spec.targets.len(), entry.spec.hedge.is_some()), (1, false));
+        assert_eq!(
+            (entry.spec.targets.len(), entry.spec.hedge.is_some()),
+            (1, false)
+        );
         assert_eq!(entry.doc, document::canonical(&object));
         let (violation, _) = find_stored(Kind::Upstream, &name, &entry.doc).unwrap();
         assert_eq!(violation.path, "upstreams.a.hedge.after");
@@ -171,8 +220,10 @@ mod tests {
 
     #[test]
     fn another_error_still_makes_a_stored_object_unreadable() {
-        for object in [upstream(&json!({"after": "soon"})), json!({"targets": 1, "hedge": {"after": "p95"}})]
-        {
+        for object in [
+            upstream(&json!({"after": "soon"})),
+            json!({"targets": 1, "hedge": {"after": "p95"}}),
+        ] {
             assert_eq!(store(&object).0.unreadable.len(), 1, "{object}");
         }
     }

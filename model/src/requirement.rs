@@ -51,7 +51,8 @@ impl Requirement {
     /// does not.
     pub fn holds(&self, host: &str, readings: &[&str]) -> bool {
         let regions = || readings.iter().map(|path| Region::exact(host, path));
-        regions().any(|region| self.includes(region)) && !regions().all(|region| self.exempts(region))
+        regions().any(|region| self.includes(region))
+            && !regions().all(|region| self.exempts(region))
     }
 
     /// True if the requirement may hold for one of these paths, in which `*` stands for any text.
@@ -69,15 +70,21 @@ impl Requirement {
         let mut found = Vec::new();
         for text in &self.shares {
             let share = Share::parse(text);
-            let mut regions = routes.values().flat_map(|route| Region::of_route(&route.spec));
+            let mut regions = routes
+                .values()
+                .flat_map(|route| Region::of_route(&route.spec));
             if !regions.any(|region| share.overlaps(region)) {
-                found.push(format!("{text} in `for` matches no route yet: check its spelling"));
+                found.push(format!(
+                    "{text} in `for` matches no route yet: check its spelling"
+                ));
             }
         }
         for text in &self.except {
             let region = Share::parse(text).region();
             if !self.for_shares().any(|share| share.overlaps(region)) {
-                found.push(format!("{text} in `except` lies outside `for`, so it exempts nothing"));
+                found.push(format!(
+                    "{text} in `except` lies outside `for`, so it exempts nothing"
+                ));
             }
         }
         found
@@ -90,13 +97,17 @@ impl Requirement {
 
     /// Returns the shares in `for` and `except`.
     pub fn listed_shares(&self) -> impl Iterator<Item = Share<'_>> {
-        self.shares.iter().chain(&self.except).map(|text| Share::parse(text))
+        self.shares
+            .iter()
+            .chain(&self.except)
+            .map(|text| Share::parse(text))
     }
 
     /// True if both requirements may hold for a request whose path has only one reading.
     fn overlaps(&self, other: &Self) -> bool {
         let reaches = |one: &Self, other: &Self| {
-            one.for_shares().any(|share| other.coverage(share.region()) != Coverage::None)
+            one.for_shares()
+                .any(|share| other.coverage(share.region()) != Coverage::None)
         };
         reaches(self, other) && reaches(other, self)
     }
@@ -104,13 +115,18 @@ impl Requirement {
     fn route_coverage(&self, route: &Route) -> Coverage {
         let mut parts = Region::of_route(route).map(|region| self.coverage(region));
         let first = parts.next().unwrap_or(Coverage::Part);
-        if parts.all(|part| part == first) { first } else { Coverage::Part }
+        if parts.all(|part| part == first) {
+            first
+        } else {
+            Coverage::Part
+        }
     }
 
     fn coverage(&self, region: Region<'_>) -> Coverage {
         if self.exempts(region) || !self.for_shares().any(|share| share.overlaps(region)) {
             Coverage::None
-        } else if self.includes(region) && !self.except_shares().any(|share| share.overlaps(region)) {
+        } else if self.includes(region) && !self.except_shares().any(|share| share.overlaps(region))
+        {
             Coverage::All
         } else {
             Coverage::Part
@@ -118,11 +134,13 @@ impl Requirement {
     }
 
     fn includes(&self, region: Region<'_>) -> bool {
-        self.for_shares().any(|share| share.contains(region, Case::Ignored))
+        self.for_shares()
+            .any(|share| share.contains(region, Case::Ignored))
     }
 
     fn exempts(&self, region: Region<'_>) -> bool {
-        self.except_shares().any(|share| share.contains(region, Case::Exact))
+        self.except_shares()
+            .any(|share| share.contains(region, Case::Exact))
     }
 
     fn for_shares(&self) -> impl Iterator<Item = Share<'_>> {
@@ -160,9 +178,16 @@ impl<'c> RoutePolicies<'c> {
         let requirements = requirements.iter().filter_map(|(name, entry)| {
             let coverage = entry.spec.route_coverage(route);
             let is_partial = coverage == Coverage::Part;
-            (coverage != Coverage::None).then_some(RouteRequirement { name, spec: &entry.spec, is_partial })
+            (coverage != Coverage::None).then_some(RouteRequirement {
+                name,
+                spec: &entry.spec,
+                is_partial,
+            })
         });
-        Self { own: &route.policies, requirements: requirements.collect() }
+        Self {
+            own: &route.policies,
+            requirements: requirements.collect(),
+        }
     }
 
     /// Returns each policy that runs for some request of the route, once. The policies that only
@@ -195,7 +220,9 @@ impl<'c> RoutePolicies<'c> {
     pub fn can_meet(&self, one: &Name, other: &Name) -> bool {
         self.always_runs(one)
             || self.always_runs(other)
-            || self.required_by(one).any(|a| self.required_by(other).any(|b| a.spec.overlaps(b.spec)))
+            || self
+                .required_by(one)
+                .any(|a| self.required_by(other).any(|b| a.spec.overlaps(b.spec)))
     }
 
     /// Formats a policy for messages about the route, such as `shield (required by baseline)`.
@@ -207,7 +234,10 @@ impl<'c> RoutePolicies<'c> {
     }
 
     fn required_by(&self, policy: &Name) -> impl Iterator<Item = RouteRequirement<'c>> {
-        self.requirements.iter().copied().filter(move |one| one.spec.policies.contains(policy))
+        self.requirements
+            .iter()
+            .copied()
+            .filter(move |one| one.spec.policies.contains(policy))
     }
 }
 

@@ -18,7 +18,10 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
     let mut due = Due::default();
     let mut by_policy: BTreeMap<&Name, Vec<(&Name, &RotatingKey)>> = BTreeMap::new();
     for (name, entry) in &config.rotating_keys {
-        by_policy.entry(&entry.spec.policy).or_default().push((name, &entry.spec));
+        by_policy
+            .entry(&entry.spec.policy)
+            .or_default()
+            .push((name, &entry.spec));
     }
     for (name, entry) in &config.policies {
         let Some(declared) = catalog.credentials(name, &entry.spec) else {
@@ -26,13 +29,18 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
             by_policy.remove(name);
             continue;
         };
-        let Some(algorithm) = declared.rotating_keys else { continue };
+        let Some(algorithm) = declared.rotating_keys else {
+            continue;
+        };
         let mut keys = by_policy.remove(name).unwrap_or_default();
         keys.sort_by_key(|(_, key)| key.used_from_s);
         // Keys for another algorithm predate a policy change. They can go if they never became
         // active.
         let is_unused = |key: &RotatingKey| key.algorithm != algorithm && key.used_from_s > now_s;
-        due.delete.extend(keys.extract_if(.., |(_, key)| is_unused(key)).map(|(id, _)| id.clone()));
+        due.delete.extend(
+            keys.extract_if(.., |(_, key)| is_unused(key))
+                .map(|(id, _)| id.clone()),
+        );
         let is_usable = |key: &RotatingKey| key.algorithm == algorithm && key.used_from_s <= now_s;
         match keys.iter().rfind(|(_, key)| key.algorithm == algorithm) {
             _ if !keys.iter().any(|(_, key)| is_usable(key)) => {
@@ -42,17 +50,26 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
             Some((_, newest)) => {
                 let next_s = newest.used_from_s.saturating_add(algorithm.period_s());
                 if next_s.saturating_sub(algorithm.notice_s()) <= now_s {
-                    due.create.push((name.clone(), algorithm, next_s.max(now_s + algorithm.notice_s())));
+                    due.create.push((
+                        name.clone(),
+                        algorithm,
+                        next_s.max(now_s + algorithm.notice_s()),
+                    ));
                 }
             }
         }
         // A key is active until its successor becomes active.
-        let expired = keys
-            .windows(2)
-            .filter(|pair| pair[1].1.used_from_s.saturating_add(algorithm.retention_s()) <= now_s);
+        let expired = keys.windows(2).filter(|pair| {
+            pair[1]
+                .1
+                .used_from_s
+                .saturating_add(algorithm.retention_s())
+                <= now_s
+        });
         due.delete.extend(expired.map(|pair| pair[0].0.clone()));
     }
-    due.delete.extend(by_policy.into_values().flatten().map(|(id, _)| id.clone()));
+    due.delete
+        .extend(by_policy.into_values().flatten().map(|(id, _)| id.clone()));
     due
 }
 
@@ -60,7 +77,10 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
 pub fn end_sessions(config: &mut Config) {
     let keys = config.rotating_keys.iter();
     let of_sessions = keys.filter(|(_, key)| key.spec.algorithm == KeyAlgorithm::Session);
-    for name in of_sessions.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+    for name in of_sessions
+        .map(|(name, _)| name.clone())
+        .collect::<Vec<_>>()
+    {
         config.remove(Kind::RotatingKey, &name);
     }
 }
@@ -77,8 +97,15 @@ mod tests {
     }
 
     fn put(config: &mut Config, kind: Kind, name: &str, doc: &str) {
-        let op = Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() };
-        config.apply(&Change { base: config.revision, ops: vec![op] });
+        let op = Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: doc.as_bytes().into(),
+        };
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![op],
+        });
         assert!(config.unreadable.is_empty());
     }
 
@@ -95,7 +122,12 @@ mod tests {
         let mut config = Config::default();
         let now_s = 1_000 * DAY_S;
         assert_eq!(due(&config, now_s), Due::default());
-        put(&mut config, Kind::Policy, "tokens", r#"{"type":"t","signs":"ES256"}"#);
+        put(
+            &mut config,
+            Kind::Policy,
+            "tokens",
+            r#"{"type":"t","signs":"ES256"}"#,
+        );
         let first = (name("tokens"), KeyAlgorithm::ES256, now_s);
         assert_eq!(due(&config, now_s).create, [first]);
 
@@ -115,7 +147,14 @@ mod tests {
         put_key(&mut config, "a", "tokens", "ES256", 1);
         put_key(&mut config, "b", "shop", "session", 1);
         end_sessions(&mut config);
-        assert_eq!(config.rotating_keys.keys().map(Name::as_str).collect::<Vec<_>>(), ["a"]);
+        assert_eq!(
+            config
+                .rotating_keys
+                .keys()
+                .map(Name::as_str)
+                .collect::<Vec<_>>(),
+            ["a"]
+        );
     }
 
     #[test]
@@ -129,13 +168,21 @@ mod tests {
     #[test]
     fn keys_without_a_use_are_deleted() {
         let mut config = Config::default();
-        put(&mut config, Kind::Policy, "tokens", r#"{"type":"t","signs":"RS256"}"#);
+        put(
+            &mut config,
+            Kind::Policy,
+            "tokens",
+            r#"{"type":"t","signs":"RS256"}"#,
+        );
         put_key(&mut config, "of-a-deleted-policy", "gone", "ES256", 1);
         put_key(&mut config, "of-another-algorithm", "tokens", "ES256", 1);
         put_key(&mut config, "never-used", "tokens", "ES256", DAY_S + 1);
         let Due { create, mut delete } = due(&config, DAY_S);
         delete.sort();
-        assert_eq!(create, [(Name::new("tokens").unwrap(), KeyAlgorithm::RS256, DAY_S)]);
+        assert_eq!(
+            create,
+            [(Name::new("tokens").unwrap(), KeyAlgorithm::RS256, DAY_S)]
+        );
         assert_eq!(
             delete.iter().map(Name::as_str).collect::<Vec<_>>(),
             ["never-used", "of-a-deleted-policy"]
@@ -143,6 +190,9 @@ mod tests {
         // Tokens that were signed with the old key stay valid until they expire.
         put_key(&mut config, "new", "tokens", "RS256", DAY_S);
         let deleted = due(&config, 2 * DAY_S + 3_600).delete;
-        assert!(deleted.contains(&Name::new("of-another-algorithm").unwrap()), "{deleted:?}");
+        assert!(
+            deleted.contains(&Name::new("of-another-algorithm").unwrap()),
+            "{deleted:?}"
+        );
     }
 }

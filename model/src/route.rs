@@ -59,7 +59,11 @@ const BODY_BYTES_MAX: usize = 24 << 10;
 pub struct Route {
     /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`). The
     /// default is all hosts.
-    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "exact_size_vec",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
     pub hosts: Vec<String>,
     /// A request must fit at least one of these matches. The default is all requests.
@@ -87,7 +91,11 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
     /// Names of policies. The gateway decides in which order they run.
-    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "exact_size_vec",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(max = POLICIES_MAX))]
     pub policies: Vec<Name>,
     /// Changes to the request before it is forwarded.
@@ -107,11 +115,19 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Box<Canary>>,
     /// Forward to these upstreams, chosen by their conditions and divided by weight.
-    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "exact_size_vec",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(max = 64))]
     pub upstreams: Vec<SplitUpstream>,
     /// Also send copies of the requests to these upstreams, and ignore the responses.
-    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "exact_size_vec",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(max = 4))]
     pub mirror: Vec<Mirror>,
     /// Answer with this redirect.
@@ -135,7 +151,9 @@ pub type Labels = BTreeMap<Name, Box<str>>;
 /// Adds the limits and the mark of [`Labels`] to their schema.
 pub(crate) fn declare_labels(schema: &mut Schema) {
     schema.insert("maxProperties".to_owned(), 16.into());
-    let patterns = schema.get_mut("patternProperties").and_then(Value::as_object_mut);
+    let patterns = schema
+        .get_mut("patternProperties")
+        .and_then(Value::as_object_mut);
     for (_, value) in patterns.into_iter().flatten() {
         *value = json!({"type": "string", "minLength": 1, "maxLength": 253, "x-text": "plain"});
     }
@@ -146,7 +164,9 @@ impl Blank for Labels {
 }
 
 /// Deserializes a list without spare capacity: most have one element, but `Vec` allocates four.
-fn exact_size_vec<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+fn exact_size_vec<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
     let mut list = Vec::deserialize(from)?;
     list.shrink_to_fit();
     Ok(list)
@@ -154,7 +174,10 @@ fn exact_size_vec<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Re
 
 /// Which requests of a route appear in the access log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "true, false, or an expression such as status >= 500")]
+#[serde(
+    untagged,
+    expecting = "true, false, or an expression such as status >= 500"
+)]
 pub enum AccessLog {
     /// All requests, or none.
     Switch(bool),
@@ -333,25 +356,37 @@ impl Mirror {
 pub struct RouteTimeout {
     /// Time limit for the whole request with all attempts, instead of the upstream's
     /// `timeout.request`.
-    #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        with = "crate::duration::OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-maximum" = "1d"))]
     pub request: Option<Duration>,
     /// Time limit for one attempt, instead of the upstream's `timeout.attempt`. The Gateway API
     /// calls it `backendRequest`.
-    #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        with = "crate::duration::OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-maximum" = "1d"))]
     pub attempt: Option<Duration>,
 }
 
 impl Blank for RouteTimeout {
-    const BLANK: &'static Self = &Self { request: None, attempt: None };
+    const BLANK: &'static Self = &Self {
+        request: None,
+        attempt: None,
+    };
 }
 
 impl Route {
     /// Returns the upstreams to which the route forwards requests, including its canary.
     pub fn forwards_to(&self) -> impl Iterator<Item = &Name> {
         let canary = self.canary.iter().map(|canary| &canary.upstream);
-        self.upstream.iter().chain(canary).chain(self.upstreams.iter().flat_map(|one| &one.upstream))
+        self.upstream
+            .iter()
+            .chain(canary)
+            .chain(self.upstreams.iter().flat_map(|one| &one.upstream))
     }
 
     /// Returns the route's upstreams, each with the name of the composition step that uses it, or
@@ -371,7 +406,10 @@ impl Route {
             .iter_mut()
             .chain(canary)
             .chain(self.upstreams.iter_mut().flat_map(|one| &mut one.upstream));
-        let steps = self.compose.iter_mut().flat_map(|compose| &mut compose.steps);
+        let steps = self
+            .compose
+            .iter_mut()
+            .flat_map(|compose| &mut compose.steps);
         let steps = steps.map(|(name, step)| (name.as_str(), &mut step.upstream));
         upstreams.map(|upstream| ("", upstream)).chain(steps)
     }
@@ -380,15 +418,26 @@ impl Route {
     pub fn secret_references(&self) -> Vec<Reference> {
         let mut references = self.request.references("request");
         for (at, split) in self.upstreams.iter().enumerate() {
-            references.extend(split.request.references(&format!("upstreams[{at}].request")));
+            references.extend(
+                split
+                    .request
+                    .references(&format!("upstreams[{at}].request")),
+            );
         }
         for (at, mirror) in self.mirror.iter().enumerate() {
-            references.extend(mirror.request.headers.references(&format!("mirror[{at}].request.headers")));
+            references.extend(
+                mirror
+                    .request
+                    .headers
+                    .references(&format!("mirror[{at}].request.headers")),
+            );
         }
         for (name, step) in self.compose.iter().flat_map(|compose| &compose.steps) {
             for (field, values) in [("headers", &step.headers), ("query", &step.query)] {
-                references
-                    .extend(text_or_secret::references(&format!("compose.steps.{name}.{field}"), values));
+                references.extend(text_or_secret::references(
+                    &format!("compose.steps.{name}.{field}"),
+                    values,
+                ));
             }
         }
         references
@@ -397,7 +446,9 @@ impl Route {
     /// The matches of the route. If it has none, one match that takes every request.
     pub fn matches_or_any(&self) -> impl Iterator<Item = &Match> {
         static ANY: Match = Match::ANY;
-        self.matches.iter().chain(self.matches.is_empty().then_some(&ANY))
+        self.matches
+            .iter()
+            .chain(self.matches.is_empty().then_some(&ANY))
     }
 }
 

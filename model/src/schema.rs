@@ -49,7 +49,9 @@ pub fn document(policies: &[PolicyType]) -> Value {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Phalanx configuration",
     });
-    schema.ensure_object().extend(document_schema(&mut generator, policies));
+    schema
+        .ensure_object()
+        .extend(document_schema(&mut generator, policies));
     schema.insert("$defs".to_owned(), generator.take_definitions(true).into());
     schema.to_value()
 }
@@ -75,13 +77,16 @@ pub fn component(kind: Kind) -> &'static str {
 /// Returns the schema of a kind. For policies, it lacks the fields of their types.
 pub(crate) fn for_kind(kind: Kind) -> &'static ObjectSchema {
     static SCHEMAS: [OnceLock<ObjectSchema>; Kind::ALL.len()] = [const { OnceLock::new() }; _];
-    SCHEMAS[kind as usize].get_or_init(|| ObjectSchema::new(|generator| object(kind, generator, &[])))
+    SCHEMAS[kind as usize]
+        .get_or_init(|| ObjectSchema::new(|generator| object(kind, generator, &[])))
 }
 
 fn generator(definitions_path: &'static str) -> SchemaGenerator {
-    let settings =
-        SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = definitions_path.into());
-    settings.with_transform(RecursiveTransform(tidy::tidy as fn(&mut Schema))).into_generator()
+    let settings = SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = definitions_path.into());
+    settings
+        .with_transform(RecursiveTransform(tidy::tidy as fn(&mut Schema)))
+        .into_generator()
 }
 
 /// Returns a generator for the bodies of requests in an OpenAPI document.
@@ -93,12 +98,15 @@ pub(crate) fn request_generator() -> SchemaGenerator {
 pub(crate) fn response_generator() -> SchemaGenerator {
     let settings = SchemaSettings::draft2020_12().for_serialize();
     let settings = settings.with(|settings| settings.definitions_path = COMPONENTS.into());
-    settings.with_transform(RecursiveTransform(tidy::tidy_response as fn(&mut Schema))).into_generator()
+    settings
+        .with_transform(RecursiveTransform(tidy::tidy_response as fn(&mut Schema)))
+        .into_generator()
 }
 
 /// Returns a schema without references.
 pub(crate) fn inline(generate: fn(&mut SchemaGenerator) -> Schema) -> Value {
-    let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
+    let settings =
+        SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
     let mut schema = generate(&mut settings.into_generator());
     RecursiveTransform(tidy::tidy as fn(&mut Schema)).transform(&mut schema);
     schema.to_value()
@@ -124,12 +132,15 @@ fn description(kind: Kind) -> &'static str {
         Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
         Kind::FloatingIp => "IP addresses that move to another node if their node fails, by name.",
         Kind::Sso => "Identity providers for the logins of admins, by name.",
-        Kind::Registry => "Kubernetes clusters and Consul datacenters that provide targets, by name.",
+        Kind::Registry => {
+            "Kubernetes clusters and Consul datacenters that provide targets, by name."
+        }
     }
 }
 
 fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Map<String, Value> {
-    let version = json!({"const": DOCUMENT_VERSION, "description": "The version of this document's format."});
+    let version =
+        json!({"const": DOCUMENT_VERSION, "description": "The version of this document's format."});
     let mut fields = Map::from_iter([("version".to_owned(), version)]);
     for kind in DOCUMENT_KINDS {
         let mut value = object(kind, generator, policies).to_value();
@@ -144,14 +155,20 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
             "additionalProperties": value,
         });
         // The key of a new kind is as new as its objects.
-        if let Some(level) = generator.definitions().get(component(kind)).and_then(|own| own.get(marks::MARK))
+        if let Some(level) = generator
+            .definitions()
+            .get(component(kind))
+            .and_then(|own| own.get(marks::MARK))
         {
             schema[marks::MARK] = level.clone();
         }
         fields.insert(kind.plural().to_owned(), schema);
     }
     Map::from_iter([
-        ("description".to_owned(), "The configuration of a Phalanx cluster, for `gwctl apply`.".into()),
+        (
+            "description".to_owned(),
+            "The configuration of a Phalanx cluster, for `gwctl apply`.".into(),
+        ),
         ("type".to_owned(), "object".into()),
         ("required".to_owned(), json!(["version"])),
         ("properties".to_owned(), fields.into()),
@@ -177,10 +194,18 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
 fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
     let (mut names, mut descriptions, mut types) = (Vec::new(), Vec::new(), Vec::new());
     let mut snippets = Vec::new();
-    for PolicyType { name, example, schema } in policies {
+    for PolicyType {
+        name,
+        example,
+        schema,
+    } in policies
+    {
         let mut schema = schema(generator);
         let description = schema.get("description").cloned().unwrap_or_default();
-        let fields = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
+        let fields = schema
+            .ensure_object()
+            .entry("properties")
+            .or_insert_with(|| json!({}));
         fields["type"] = json!({"const": name});
         let reference = define(generator, &format!("{}Policy", camel_case(name)), schema);
         types.push(json!({
@@ -211,14 +236,19 @@ fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
 
 /// Adds a definition, and returns a reference to it.
 fn define(generator: &mut SchemaGenerator, name: &str, schema: Schema) -> Schema {
-    generator.definitions_mut().insert(name.to_owned(), schema.to_value());
+    generator
+        .definitions_mut()
+        .insert(name.to_owned(), schema.to_value());
     Schema::new_ref(format!("#{}/{name}", generator.settings().definitions_path))
 }
 
 /// Converts `api-key` to `ApiKey`.
 fn camel_case(name: &str) -> String {
     let capitalize = |word: &str| word[..1].to_ascii_uppercase() + &word[1..];
-    name.split('-').filter(|word| !word.is_empty()).map(capitalize).collect()
+    name.split('-')
+        .filter(|word| !word.is_empty())
+        .map(capitalize)
+        .collect()
 }
 
 #[cfg(test)]
@@ -231,11 +261,18 @@ mod tests {
 
     #[test]
     fn a_policy_has_the_fields_of_its_type() {
-        let schema = document(&[PolicyType { name: "say-hello", example: "{name: ana}", schema: fields }]);
+        let schema = document(&[PolicyType {
+            name: "say-hello",
+            example: "{name: ana}",
+            schema: fields,
+        }]);
         let policy = &schema["$defs"]["Policy"];
         assert_eq!(policy["properties"]["type"]["enum"], json!(["say-hello"]));
         assert_eq!(policy["allOf"][0]["then"]["$ref"], "#/$defs/SayHelloPolicy");
-        assert_eq!(policy["defaultSnippets"][0]["body"], json!({"type": "say-hello", "name": "ana"}));
+        assert_eq!(
+            policy["defaultSnippets"][0]["body"],
+            json!({"type": "say-hello", "name": "ana"})
+        );
         let of_type = &schema["$defs"]["SayHelloPolicy"];
         assert_eq!(of_type["properties"]["type"], json!({"const": "say-hello"}));
         assert_eq!(of_type["additionalProperties"], false);
@@ -245,7 +282,10 @@ mod tests {
     fn schemas_of_enums_and_optional_fields_are_short() {
         let schema = document(&[]);
         let path = &schema["$defs"]["PathMatch"];
-        assert_eq!((&path["type"], &path["maxProperties"]), (&json!("object"), &json!(1)));
+        assert_eq!(
+            (&path["type"], &path["maxProperties"]),
+            (&json!("object"), &json!(1))
+        );
         assert_eq!(path["properties"]["prefix"]["pattern"], "^/");
         let fields = &schema["$defs"]["Match"]["properties"];
         assert_eq!(fields["path"]["$ref"], "#/$defs/PathMatch");

@@ -78,16 +78,24 @@ pub fn list(
     let mut list = Vec::new();
     let mut add = |kind: &str, names: &mut dyn Iterator<Item = String>| {
         // Names may come from a manipulated backup and are printed on a terminal.
-        let first = names.take(names_max).map(|name| name.escape_default().to_string());
+        let first = names
+            .take(names_max)
+            .map(|name| name.escape_default().to_string());
         let first: Vec<String> = first.collect();
         let count = first.len() + names.count();
         if count > 0 {
-            list.push(StoredSecrets { kind: kind.to_owned(), count, names: first });
+            list.push(StoredSecrets {
+                kind: kind.to_owned(),
+                count,
+                names: first,
+            });
         }
     };
     let objects = |kind| {
         let unreadable = config.unreadable.keys().filter(move |(of, _)| *of == kind);
-        let names = config.names_after(kind, "").chain(unreadable.map(|(_, name)| name.clone()));
+        let names = config
+            .names_after(kind, "")
+            .chain(unreadable.map(|(_, name)| name.clone()));
         names.map(|name| name.to_string())
     };
     let mut with_credentials = Vec::new();
@@ -96,14 +104,22 @@ pub fn list(
             Kind::Key => add("API keys, as digests", &mut objects(kind)),
             Kind::Certificate => {
                 add(CERTIFICATES, &mut objects(kind));
-                let ordered =
-                    config.certificates.iter().filter(|(_, entry)| entry.spec.acme_account.is_some());
-                add(ACME_ACCOUNTS, &mut ordered.map(|(name, _)| name.to_string()));
+                let ordered = config
+                    .certificates
+                    .iter()
+                    .filter(|(_, entry)| entry.spec.acme_account.is_some());
+                add(
+                    ACME_ACCOUNTS,
+                    &mut ordered.map(|(name, _)| name.to_string()),
+                );
             }
             Kind::Secret => add(SECRETS, &mut objects(kind)),
             Kind::RotatingKey => add(
                 "keys of token issuers and logins",
-                &mut config.rotating_keys.values().map(|key| key.spec.policy.to_string()),
+                &mut config
+                    .rotating_keys
+                    .values()
+                    .map(|key| key.spec.policy.to_string()),
             ),
             Kind::Upstream
             | Kind::Policy
@@ -113,8 +129,9 @@ pub fn list(
             | Kind::TcpRoute
             | Kind::Sink
             | Kind::Registry => {
-                let names =
-                    config.names_after(kind, "").filter(|name| has_credential(config, catalog, kind, name));
+                let names = config
+                    .names_after(kind, "")
+                    .filter(|name| has_credential(config, catalog, kind, name));
                 with_credentials.extend(names.map(|name| format!("{kind} {name}")));
             }
             // There is no wildcard, so that the compiler reminds us to consider a new kind.
@@ -127,23 +144,37 @@ pub fn list(
         }
     }
     add(CREDENTIALS, &mut with_credentials.into_iter());
-    add(ADMIN_TOKENS, &mut cluster.all_admin_tokens().map(|(id, token)| format!("{id} {}", token.label)));
+    add(
+        ADMIN_TOKENS,
+        &mut cluster
+            .all_admin_tokens()
+            .map(|(id, token)| format!("{id} {}", token.label)),
+    );
     add("join tokens, as digests", &mut join_tokens.keys().cloned());
     let formed = usize::from(founding.is_some());
     let unnamed = [
         ("CA key", formed),
         ("pepper of API keys", formed + old_peppers.len()),
         ("gossip keys", gossip_keys.len()),
-        ("secret of TLS session tickets", usize::from(ticket_secret.is_some())),
+        (
+            "secret of TLS session tickets",
+            usize::from(ticket_secret.is_some()),
+        ),
     ];
     let unnamed = unnamed.into_iter().filter(|(_, count)| *count > 0);
-    let unnamed = unnamed.map(|(kind, count)| StoredSecrets { kind: kind.into(), count, names: Vec::new() });
+    let unnamed = unnamed.map(|(kind, count)| StoredSecrets {
+        kind: kind.into(),
+        count,
+        names: Vec::new(),
+    });
     unnamed.chain(list).collect()
 }
 
 /// True if this object has a value whose name or format indicates a credential.
 fn has_credential(config: &Config, catalog: &dyn PolicyCatalog, kind: Kind, name: &Name) -> bool {
-    let spec = config.get(kind, name).and_then(|stored| serde_json::from_slice::<Value>(&stored.doc).ok());
+    let spec = config
+        .get(kind, name)
+        .and_then(|stored| serde_json::from_slice::<Value>(&stored.doc).ok());
     spec.is_some_and(|spec| {
         let mut shown = spec.clone();
         credential::hide(kind, &mut shown, config, catalog);
@@ -159,7 +190,9 @@ pub fn list_manual(
     names_max: usize,
 ) -> Vec<StoredSecrets> {
     let mut list = list(config, cluster, catalog, names_max);
-    list.retain(|secrets| [CERTIFICATES, SECRETS, CREDENTIALS, ADMIN_TOKENS].contains(&&secrets.kind[..]));
+    list.retain(|secrets| {
+        [CERTIFICATES, SECRETS, CREDENTIALS, ADMIN_TOKENS].contains(&&secrets.kind[..])
+    });
     list
 }
 
@@ -180,16 +213,38 @@ mod tests {
         let mut config = Config::default();
         let mut put = |kind, name: &str, doc: serde_json::Value| {
             let doc = doc.to_string().into_bytes().into();
-            let stored = StoredObject { created: Revision(1), changed: Revision(1), doc };
+            let stored = StoredObject {
+                created: Revision(1),
+                changed: Revision(1),
+                doc,
+            };
             config.insert(kind, Name::new(name).unwrap(), stored);
         };
-        let headers = json!({"set": {"Authorization": "hush", "x-tier": "1"}, "add": {"X-Api-Key": "hush"}});
-        put(Kind::Route, "orders", json!({"request": {"headers": headers}}));
-        put(Kind::Route, "inbound", json!({"match": [{"headers": {"x-api-key": {"exact": "hush"}}}]}));
+        let headers =
+            json!({"set": {"Authorization": "hush", "x-tier": "1"}, "add": {"X-Api-Key": "hush"}});
+        put(
+            Kind::Route,
+            "orders",
+            json!({"request": {"headers": headers}}),
+        );
+        put(
+            Kind::Route,
+            "inbound",
+            json!({"match": [{"headers": {"x-api-key": {"exact": "hush"}}}]}),
+        );
         put(Kind::Route, "open", json!({}));
-        put(Kind::Certificate, "shop", json!({"chain": "c", "key": "hush", "acme_account": "hush"}));
-        put(Kind::Certificate, "newer", json!({"written": "by a newer version"}));
-        let key = json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
+        put(
+            Kind::Certificate,
+            "shop",
+            json!({"chain": "c", "key": "hush", "acme_account": "hush"}),
+        );
+        put(
+            Kind::Certificate,
+            "newer",
+            json!({"written": "by a newer version"}),
+        );
+        let key =
+            json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
         put(Kind::RotatingKey, "r1", key);
         let founding = Founding {
             cluster_id: String::new(),
@@ -200,8 +255,14 @@ mod tests {
             pepper_number: 0,
             restored_revision: 0,
         };
-        let mut cluster = Cluster { founding: Some(founding), ..Cluster::default() };
-        cluster.gossip_keys = vec![GossipKey { id: 1, secret: Secret("hush".into()) }];
+        let mut cluster = Cluster {
+            founding: Some(founding),
+            ..Cluster::default()
+        };
+        cluster.gossip_keys = vec![GossipKey {
+            id: 1,
+            secret: Secret("hush".into()),
+        }];
         for id in ["a", "b\u{1b}", "c"] {
             let token = JoinToken {
                 digest: "hush".into(),
@@ -211,8 +272,10 @@ mod tests {
             };
             cluster.join_tokens.insert(id.to_owned(), token);
         }
-        let lines: Vec<String> =
-            list(&config, &cluster, &NoPolicyTypes, 2).iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = list(&config, &cluster, &NoPolicyTypes, 2)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(
             lines,
             [
@@ -226,6 +289,9 @@ mod tests {
                 "join tokens, as digests: 3 (a, b\\u{1b}, and 1 more)",
             ]
         );
-        assert_eq!(list(&Config::default(), &Cluster::default(), &NoPolicyTypes, 2), []);
+        assert_eq!(
+            list(&Config::default(), &Cluster::default(), &NoPolicyTypes, 2),
+            []
+        );
     }
 }

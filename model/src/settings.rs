@@ -154,18 +154,27 @@ pub struct Field<T> {
 
 impl<T: 'static> Field<T> {
     fn new(read: impl FnOnce(&mut Reader, &'static str, &'static str) -> T + 'static) -> Self {
-        Self { name: None, read: Box::new(read) }
+        Self {
+            name: None,
+            read: Box::new(read),
+        }
     }
 
     /// Sets a name for the setting that differs from the field name.
     pub fn named(self, name: &'static str) -> Self {
-        Self { name: Some(name), ..self }
+        Self {
+            name: Some(name),
+            ..self
+        }
     }
 
     /// Converts the value, for example to compute a default.
     pub fn map<U: 'static>(self, convert: impl FnOnce(T) -> U + 'static) -> Field<U> {
         let Self { name, read } = self;
-        Field { name, ..Field::new(move |reader, name, doc| convert(read(reader, name, doc))) }
+        Field {
+            name,
+            ..Field::new(move |reader, name, doc| convert(read(reader, name, doc)))
+        }
     }
 }
 
@@ -174,7 +183,9 @@ impl<T: 'static> Field<T> {
 /// # Panics
 /// If `parser` rejects the default.
 pub fn setting<T: 'static>(heading: Heading, parser: Parser<T>, default: &'static str) -> Field<T> {
-    let value = parser.parse(default).expect("the default of a setting is valid");
+    let value = parser
+        .parse(default)
+        .expect("the default of a setting is valid");
     values(heading, parser, Some(default), false).map(|mut given| given.pop().unwrap_or(value))
 }
 
@@ -210,9 +221,20 @@ fn values<T: 'static>(
             Some(default) => format!("{doc} [default: {default}]"),
             None => doc.to_owned(),
         };
-        reader.declarations.push(Declaration { name, heading, value_name: parser.value_name, help, is_list });
+        reader.declarations.push(Declaration {
+            name,
+            heading,
+            value_name: parser.value_name,
+            help,
+            is_list,
+        });
         let texts = reader.input.get(name).cloned().unwrap_or_default();
-        let parse = |text: &String| parser.parse(text).map_err(|reason| reader.reject(name, reason)).ok();
+        let parse = |text: &String| {
+            parser
+                .parse(text)
+                .map_err(|reason| reader.reject(name, reason))
+                .ok()
+        };
         texts.iter().filter_map(parse).collect()
     })
 }
@@ -249,16 +271,34 @@ mod tests {
 
     fn read(texts: &[(&'static str, &str)]) -> (Outer, Reader) {
         let split = |text: &str| text.split(',').map(str::to_owned).collect();
-        let input = texts.iter().map(|(name, text)| (*name, split(text))).collect();
-        let mut reader = Reader { input, ..Reader::default() };
+        let input = texts
+            .iter()
+            .map(|(name, text)| (*name, split(text)))
+            .collect();
+        let mut reader = Reader {
+            input,
+            ..Reader::default()
+        };
         (Outer::read(&mut reader), reader)
     }
 
     #[test]
     fn a_field_declares_its_name_help_and_default() {
         let (outer, reader) = read(&[]);
-        assert_eq!((outer.high, outer.switches.len(), outer.inner.low, outer.hidden), (5, 0, 3, 7));
-        let declared: Vec<_> = reader.declarations.iter().map(|one| (one.name, one.help.as_str())).collect();
+        assert_eq!(
+            (
+                outer.high,
+                outer.switches.len(),
+                outer.inner.low,
+                outer.hidden
+            ),
+            (5, 0, 3, 7)
+        );
+        let declared: Vec<_> = reader
+            .declarations
+            .iter()
+            .map(|one| (one.name, one.help.as_str()))
+            .collect();
         let expected = [
             ("high", "Has its own [default: five]"),
             ("switches", "A list"),
@@ -270,10 +310,20 @@ mod tests {
 
     #[test]
     fn all_errors_are_collected_and_valid_values_are_kept() {
-        let (outer, reader) = read(&[("high", "10"), ("switches", "on,yes,off"), ("inner_low", "6")]);
-        assert_eq!((outer.high, outer.switches, outer.inner.low), (5, vec![true, false], 6));
-        let expected =
-            ["high: 10 is not 1 to 9", "switches: \"yes\" must be on or off", "inner_low: is above high"];
+        let (outer, reader) = read(&[
+            ("high", "10"),
+            ("switches", "on,yes,off"),
+            ("inner_low", "6"),
+        ]);
+        assert_eq!(
+            (outer.high, outer.switches, outer.inner.low),
+            (5, vec![true, false], 6)
+        );
+        let expected = [
+            "high: 10 is not 1 to 9",
+            "switches: \"yes\" must be on or off",
+            "inner_low: is above high",
+        ];
         assert_eq!(reader.errors, expected);
     }
 }

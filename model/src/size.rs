@@ -6,7 +6,12 @@ use serde::{Deserializer, Serializer, de};
 use crate::{inline_schema::inline_schema, texts::read_scalar};
 
 /// The units with their sizes in bytes, largest first (IEC 80000-13).
-const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+const UNITS: [(&str, u64); 4] = [
+    ("GiB", 1 << 30),
+    ("MiB", 1 << 20),
+    ("KiB", 1 << 10),
+    ("B", 1),
+];
 
 /// The maximum size in bytes: 1 PiB. Sums and small multiples of sizes never overflow.
 pub const MAX: u64 = 1 << 50;
@@ -15,12 +20,20 @@ pub const MAX: u64 = 1 << 50;
 pub fn parse(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
-    let bad = || format!("{text:?} is not a size: write an integer and B, KiB, MiB or GiB, as in 64KiB");
+    let bad =
+        || format!("{text:?} is not a size: write an integer and B, KiB, MiB or GiB, as in 64KiB");
     let number: u64 = number.parse().map_err(|_| bad())?;
     let unit = if unit.is_empty() { "B" } else { unit };
-    let (_, bytes) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
+    let (_, bytes) = UNITS
+        .iter()
+        .find(|(name, _)| *name == unit)
+        .ok_or_else(bad)?;
     let bytes = number.saturating_mul(*bytes);
-    if bytes > MAX { Err(format!("no size may be larger than {}", format(MAX))) } else { Ok(bytes) }
+    if bytes > MAX {
+        Err(format!("no size may be larger than {}", format(MAX)))
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Formats a size in the largest unit that needs no fraction.

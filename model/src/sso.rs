@@ -31,7 +31,11 @@ pub struct Sso {
     #[schemars(length(min = 1, max = 64))]
     pub grants: Vec<SsoGrant>,
     /// How long a token lasts. The default is 8h for people, and 15m for pipelines.
-    #[serde(default, with = "OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        with = "OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-minimum" = "1s", "x-maximum" = "24h"))]
     pub lifetime: Option<Duration>,
     /// What the cluster may learn about a person. `openid` is necessary.

@@ -20,8 +20,16 @@ impl StatusPattern {
     /// Parses a status from 200 to 599, or a class from `2xx` to `5xx`.
     pub fn parse(text: &str) -> Option<Self> {
         match text.strip_suffix("xx") {
-            Some(digit) => digit.parse().ok().filter(|digit| (2..=5).contains(digit)).map(Self::Class),
-            None => text.parse().ok().filter(|status| (200..=599).contains(status)).map(Self::Exact),
+            Some(digit) => digit
+                .parse()
+                .ok()
+                .filter(|digit| (2..=5).contains(digit))
+                .map(Self::Class),
+            None => text
+                .parse()
+                .ok()
+                .filter(|status| (200..=599).contains(status))
+                .map(Self::Exact),
         }
     }
 
@@ -46,7 +54,9 @@ impl Serialize for StatusPattern {
 impl<'de> Deserialize<'de> for StatusPattern {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let pattern = Self::parse(&read_scalar(from)?);
-        pattern.ok_or_else(|| de::Error::custom("must be a status from 200 to 599, or a class such as 2xx"))
+        pattern.ok_or_else(|| {
+            de::Error::custom("must be a status from 200 to 599, or a class such as 2xx")
+        })
     }
 }
 
@@ -67,7 +77,10 @@ mod tests {
     fn a_pattern_is_a_status_or_a_class() {
         let read: Vec<StatusPattern> = serde_json::from_str(r#"[200, "404", "5xx"]"#).unwrap();
         assert_eq!(serde_json::to_string(&read).unwrap(), r#"[200,404,"5xx"]"#);
-        assert_eq!((read[1].statuses(), read[2].statuses()), (404..=404, 500..=599));
+        assert_eq!(
+            (read[1].statuses(), read[2].statuses()),
+            (404..=404, 500..=599)
+        );
         for bad in ["199", "600", "true", r#""1xx""#, r#""6xx""#, r#""40x""#] {
             assert!(serde_json::from_str::<StatusPattern>(bad).is_err(), "{bad}");
         }

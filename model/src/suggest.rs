@@ -16,8 +16,16 @@ pub fn most_similar<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) ->
     let word = normalize(word);
     let close = known.into_iter().filter_map(|known| {
         let other = normalize(known);
-        let common = word.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
-        let most = if common >= 4 { other.len() / 2 } else { (word.chars().count() / 3).clamp(1, 3) };
+        let common = word
+            .chars()
+            .zip(other.chars())
+            .take_while(|(a, b)| a == b)
+            .count();
+        let most = if common >= 4 {
+            other.len() / 2
+        } else {
+            (word.chars().count() / 3).clamp(1, 3)
+        };
         let distance = strsim::osa_distance(&word, &other);
         (distance <= most).then_some((distance, known))
     });
@@ -26,7 +34,11 @@ pub fn most_similar<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) ->
 
 /// Returns the error message for an unknown name, with the most similar known name. `what` is the
 /// kind of the name, such as `route`.
-pub fn unknown_name<'k>(what: &str, name: &str, known: impl IntoIterator<Item = &'k str>) -> String {
+pub fn unknown_name<'k>(
+    what: &str,
+    name: &str,
+    known: impl IntoIterator<Item = &'k str>,
+) -> String {
     match most_similar(name, known) {
         Some(similar) => format!("there is no {what} {name}: did you mean {similar}?"),
         None => format!("there is no {what} {name}"),
@@ -36,9 +48,17 @@ pub fn unknown_name<'k>(what: &str, name: &str, known: impl IntoIterator<Item = 
 /// Returns the error message for an object that `config` does not have, with the most similar name.
 pub fn unknown_object(config: &Config, kind: Kind, name: &Name) -> String {
     // Among very many names, only those with the same beginning are compared.
-    let start = name.as_str().get(..2).filter(|_| config.count(kind) > NAMES_MAX).unwrap_or_default();
+    let start = name
+        .as_str()
+        .get(..2)
+        .filter(|_| config.count(kind) > NAMES_MAX)
+        .unwrap_or_default();
     let known: Vec<Name> = config.names_after(kind, start).take(NAMES_MAX).collect();
-    unknown_name(&kind.to_string(), name.as_str(), known.iter().map(Name::as_str))
+    unknown_name(
+        &kind.to_string(),
+        name.as_str(),
+        known.iter().map(Name::as_str),
+    )
 }
 
 #[cfg(test)]
@@ -55,7 +75,16 @@ mod tests {
 
     #[test]
     fn the_probable_word_is_suggested() {
-        let known = ["hosts", "match", "policies", "request", "respond", "timeout", "upstream", "upstreams"];
+        let known = [
+            "hosts",
+            "match",
+            "policies",
+            "request",
+            "respond",
+            "timeout",
+            "upstream",
+            "upstreams",
+        ];
         for (word, meant) in [
             ("host", Some("hosts")),
             ("timeot", Some("timeout")),

@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::route::PROXY_TLS;
-use crate::{Name, controller::KubernetesOrigin, defaults::is_default, pattern, route::WeightedUpstream};
+use crate::{
+    Name, controller::KubernetesOrigin, defaults::is_default, pattern, route::WeightedUpstream,
+};
 
 pub(crate) const LISTENERS_MAX: usize = 64;
 pub(crate) const HOSTS_MAX: usize = 1_000;
@@ -82,7 +84,10 @@ impl TcpRoute {
 
     /// Returns the upstreams of the route with their weights.
     pub fn weighted_upstreams(&self) -> impl Iterator<Item = (&Name, u16)> {
-        let several = self.upstreams.iter().map(|weighted| (&weighted.upstream, weighted.weight));
+        let several = self
+            .upstreams
+            .iter()
+            .map(|weighted| (&weighted.upstream, weighted.weight));
         self.upstream.iter().map(|name| (name, 1)).chain(several)
     }
 }

@@ -28,7 +28,11 @@ impl Variable<'_> {
     /// percent-encoded.
     pub fn find<'p>(&self, path: &'p str) -> Option<&'p str> {
         // The first part is empty, since paths begin with a slash.
-        let parts = if self.is_rest { self.segment + 2 } else { usize::MAX };
+        let parts = if self.is_rest {
+            self.segment + 2
+        } else {
+            usize::MAX
+        };
         path.splitn(parts, '/').nth(self.segment + 1)
     }
 }
@@ -40,35 +44,48 @@ impl Variable<'_> {
 /// variable has a bad name, occurs twice, or stands for the rest of the path although more segments
 /// follow.
 pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, String> {
-    let segments_text =
-        template.strip_prefix('/').ok_or_else(|| format!("{template:?} must begin with /"))?;
+    let segments_text = template
+        .strip_prefix('/')
+        .ok_or_else(|| format!("{template:?} must begin with /"))?;
     let mut segments: Vec<Segment<'_>> = Vec::new();
     for text in segments_text.split('/') {
         let segment = segment(text);
         let (Segment::Variable(name) | Segment::Rest(name)) = segment else {
             if text.contains(['{', '}']) {
-                return Err(format!("{text:?}: a variable must be a whole segment, as {{id}}"));
+                return Err(format!(
+                    "{text:?}: a variable must be a whole segment, as {{id}}"
+                ));
             }
             segments.push(segment);
             continue;
         };
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-            return Err(format!("{text:?}: the name of a variable may only contain letters, digits and _"));
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        {
+            return Err(format!(
+                "{text:?}: the name of a variable may only contain letters, digits and _"
+            ));
         }
-        let is_same = |other: &Segment<'_>| matches!(other, Segment::Variable(other) if *other == name);
+        let is_same =
+            |other: &Segment<'_>| matches!(other, Segment::Variable(other) if *other == name);
         if segments.iter().any(is_same) {
             return Err(format!("{text:?} occurs twice"));
         }
         segments.push(segment);
     }
     let before_last = segments.split_last().map_or(&[][..], |(_, before)| before);
-    match before_last
-        .iter()
-        .find_map(|segment| if let Segment::Rest(name) = segment { Some(name) } else { None })
-    {
-        Some(name) => {
-            Err(format!("\"{{{name}...}}\" matches the rest of the path, so it must be the last segment"))
+    match before_last.iter().find_map(|segment| {
+        if let Segment::Rest(name) = segment {
+            Some(name)
+        } else {
+            None
         }
+    }) {
+        Some(name) => Err(format!(
+            "\"{{{name}...}}\" matches the rest of the path, so it must be the last segment"
+        )),
         None => Ok(segments),
     }
 }
@@ -78,15 +95,28 @@ pub fn variables(template: &str) -> impl Iterator<Item = Variable<'_>> {
     let segments = template.split('/').skip(1).enumerate();
     segments.filter_map(|(at, text)| match segment(text) {
         Segment::Literal(_) => None,
-        Segment::Variable(name) => Some(Variable { name, segment: at, is_rest: false }),
-        Segment::Rest(name) => Some(Variable { name, segment: at, is_rest: true }),
+        Segment::Variable(name) => Some(Variable {
+            name,
+            segment: at,
+            is_rest: false,
+        }),
+        Segment::Rest(name) => Some(Variable {
+            name,
+            segment: at,
+            is_rest: true,
+        }),
     })
 }
 
 fn segment(text: &str) -> Segment<'_> {
-    match text.strip_prefix('{').and_then(|text| text.strip_suffix('}')) {
+    match text
+        .strip_prefix('{')
+        .and_then(|text| text.strip_suffix('}'))
+    {
         None => Segment::Literal(text),
-        Some(name) => name.strip_suffix("...").map_or(Segment::Variable(name), Segment::Rest),
+        Some(name) => name
+            .strip_suffix("...")
+            .map_or(Segment::Variable(name), Segment::Rest),
     }
 }
 
@@ -94,7 +124,11 @@ fn segment(text: &str) -> Segment<'_> {
 pub fn escape(text: &str) -> String {
     // The data plane takes a JSON object or array literally, but not a JSON string.
     let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
-    if is_json { text.to_owned() } else { text.replace('{', "{{").replace('}', "}}") }
+    if is_json {
+        text.to_owned()
+    } else {
+        text.replace('{', "{{").replace('}', "}}")
+    }
 }
 
 /// Returns the text with an `x` in place of each expression.
@@ -113,7 +147,8 @@ pub fn without_expressions(text: &str) -> String {
 /// True if a fixed text has something like `{request.id}` or `{now()}`. JSON and GUIDs don't count.
 pub fn seems_to_have_expression(text: &str) -> bool {
     text.split('{').skip(1).map(str::trim_start).any(|inside| {
-        let rest = inside.trim_start_matches(|char: char| char.is_ascii_alphabetic() || char == '_');
+        let rest =
+            inside.trim_start_matches(|char: char| char.is_ascii_alphabetic() || char == '_');
         rest.len() < inside.len() && rest.starts_with(['.', '[', '(']) && rest.contains('}')
     })
 }
@@ -128,7 +163,9 @@ pub fn from_nginx_variable(variable: &str) -> Option<String> {
         "request_id" => "request.id",
         "args" | "query_string" => "request.query_string",
         "is_args" => "request.query_string == '' ? '' : '?'",
-        "request_uri" => "request.path + (request.query_string == '' ? '' : '?' + request.query_string)",
+        "request_uri" => {
+            "request.path + (request.query_string == '' ? '' : '?' + request.query_string)"
+        }
         "https" => "request.scheme == 'https' ? 'on' : ''",
         "content_type" => "request.headers['content-type']",
         "content_length" => "request.headers['content-length']",
@@ -140,8 +177,12 @@ pub fn from_nginx_variable(variable: &str) -> Option<String> {
             let header = variable
                 .strip_prefix("http_")
                 .map(|name| format!("{{request.headers['{}']}}", name.replace('_', "-")));
-            return header
-                .or_else(|| Some(format!("{{request.query['{}']}}", variable.strip_prefix("arg_")?)));
+            return header.or_else(|| {
+                Some(format!(
+                    "{{request.query['{}']}}",
+                    variable.strip_prefix("arg_")?
+                ))
+            });
         }
     };
     Some(format!("{{{expression}}}"))
@@ -179,10 +220,18 @@ mod tests {
     fn variables_stand_for_segments() {
         let find = |name: &str, path| {
             let template = "/a/{id}/{rest...}";
-            variables(template).find(|variable| variable.name == name)?.find(path)
+            variables(template)
+                .find(|variable| variable.name == name)?
+                .find(path)
         };
-        assert_eq!((find("id", "/a/7/b/c"), find("rest", "/a/7/b/c")), (Some("7"), Some("b/c")));
-        assert_eq!((find("rest", "/a/7/"), find("a", "/a/7/")), (Some(""), None));
+        assert_eq!(
+            (find("id", "/a/7/b/c"), find("rest", "/a/7/b/c")),
+            (Some("7"), Some("b/c"))
+        );
+        assert_eq!(
+            (find("rest", "/a/7/"), find("a", "/a/7/")),
+            (Some(""), None)
+        );
     }
 
     #[test]
@@ -197,7 +246,10 @@ mod tests {
     fn expressions_are_told_from_literal_text() {
         let text = "/a/{x ? '/a?}' : \"{\"}.json?b={c}&d";
         assert_eq!(without_expressions(text), "/a/x.json?b=x&d");
-        assert_eq!(split_query(text), ("/a/{x ? '/a?}' : \"{\"}.json", Some("b={c}&d")));
+        assert_eq!(
+            split_query(text),
+            ("/a/{x ? '/a?}' : \"{\"}.json", Some("b={c}&d"))
+        );
         assert_eq!(split_query("/a/{m['b']}-{c}"), ("/a/{m['b']}-{c}", None));
     }
 
@@ -214,7 +266,10 @@ mod tests {
     #[test]
     fn errors_are_found() {
         use Segment::{Literal, Rest, Variable};
-        assert_eq!(parse("/a/{id}/{more...}"), Ok(vec![Literal("a"), Variable("id"), Rest("more")]));
+        assert_eq!(
+            parse("/a/{id}/{more...}"),
+            Ok(vec![Literal("a"), Variable("id"), Rest("more")])
+        );
         for (template, message) in [
             ("/a/{id}.json", "a variable must be a whole segment"),
             ("/{id", "a variable must be a whole segment"),

@@ -33,7 +33,11 @@ pub struct SecretText {
 impl TextOrSecret {
     /// Returns the secret, or `None` for a text.
     pub fn secret(&self) -> Option<&SecretText> {
-        if let Self::Secret(secret) = self { Some(secret) } else { None }
+        if let Self::Secret(secret) = self {
+            Some(secret)
+        } else {
+            None
+        }
     }
 }
 
@@ -42,7 +46,11 @@ pub(crate) fn references(field: &str, values: &BTreeMap<String, TextOrSecret>) -
     let references = |(name, value): (&String, &TextOrSecret)| match value {
         TextOrSecret::Text(text) => secrets_in_text(&format!("{field}.{name}"), text),
         TextOrSecret::Secret(text) => {
-            vec![Reference::new(format!("{field}.{name}.secret"), Kind::Secret, &text.secret)]
+            vec![Reference::new(
+                format!("{field}.{name}.secret"),
+                Kind::Secret,
+                &text.secret,
+            )]
         }
     };
     values.iter().flat_map(references).collect()
@@ -57,14 +65,19 @@ impl<'de> Deserialize<'de> for TextOrSecret {
             let text = texts::to_text(value, "a text in quotes, or {secret: NAME}");
             return text.map(Self::Text).map_err(de::Error::custom);
         }
-        let mut names = value.as_object().into_iter().flat_map(|fields| fields.keys());
+        let mut names = value
+            .as_object()
+            .into_iter()
+            .flat_map(|fields| fields.keys());
         if let Some(name) = names.find(|name| !FIELDS.contains(&name.as_str())) {
             return Err(de::Error::unknown_field(name, FIELDS));
         }
         if value.get("secret").is_none() {
             return Err(de::Error::missing_field("secret"));
         }
-        SecretText::deserialize(&value).map(Self::Secret).map_err(de::Error::custom)
+        SecretText::deserialize(&value)
+            .map(Self::Secret)
+            .map_err(de::Error::custom)
     }
 }
 
@@ -92,7 +105,11 @@ mod tests {
 
     #[test]
     fn texts_and_secrets_are_written_as_they_were_read() {
-        for value in [json!("a"), json!({"secret": "s"}), json!({"secret": "s", "prefix": "Bearer "})] {
+        for value in [
+            json!("a"),
+            json!({"secret": "s"}),
+            json!({"secret": "s", "prefix": "Bearer "}),
+        ] {
             assert_eq!(json!(read_as::<TextOrSecret>("v", &value).unwrap()), value);
         }
     }
@@ -100,7 +117,10 @@ mod tests {
     #[test]
     fn other_maps_are_refused_with_what_to_write() {
         for (value, message) in [
-            (json!({"caller.subject": null}), "must be a text in quotes, or {secret: NAME}"),
+            (
+                json!({"caller.subject": null}),
+                "must be a text in quotes, or {secret: NAME}",
+            ),
             (json!({"prefix": "a"}), "lacks the field secret"),
             (json!({"secret": "s", "prefx": "a"}), "did you mean prefix?"),
         ] {

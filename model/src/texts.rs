@@ -15,14 +15,22 @@ pub struct Texts;
 
 impl Texts {
     /// Serializes all values as strings.
-    pub fn serialize<S: Serializer>(texts: &BTreeMap<String, String>, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(
+        texts: &BTreeMap<String, String>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         texts.serialize(to)
     }
 
     /// Deserializes strings, integers and booleans.
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<BTreeMap<String, String>, D::Error> {
         let texts = BTreeMap::<String, Text>::deserialize(from)?;
-        Ok(texts.into_iter().map(|(name, text)| (name, text.0)).collect())
+        Ok(texts
+            .into_iter()
+            .map(|(name, text)| (name, text.0))
+            .collect())
     }
 }
 
@@ -30,7 +38,9 @@ struct Text(String);
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        to_text(Value::deserialize(from)?, "a text in quotes").map(Self).map_err(de::Error::custom)
+        to_text(Value::deserialize(from)?, "a text in quotes")
+            .map(Self)
+            .map_err(de::Error::custom)
     }
 }
 
@@ -40,9 +50,12 @@ pub(crate) fn to_text(value: Value, expected: &str) -> Result<String, String> {
     Err(match value {
         Value::String(text) => return Ok(text),
         Value::Array(_) => {
-            "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\"".to_owned()
+            "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\""
+                .to_owned()
         }
-        Value::Null => "is empty: write \"\" for an empty text, or leave out the whole line".to_owned(),
+        Value::Null => {
+            "is empty: write \"\" for an empty text, or leave out the whole line".to_owned()
+        }
         // YAML reads an expression without quotes as a map.
         value if value.is_object() || value.is_f64() => format!("must be {expected}"),
         value => return Ok(value.to_string()),
@@ -66,7 +79,8 @@ mod tests {
     use super::*;
 
     fn read(json: &str) -> Result<BTreeMap<String, String>, String> {
-        Texts::deserialize(&mut serde_json::Deserializer::from_str(json)).map_err(|error| error.to_string())
+        Texts::deserialize(&mut serde_json::Deserializer::from_str(json))
+            .map_err(|error| error.to_string())
     }
 
     #[test]

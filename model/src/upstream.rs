@@ -82,7 +82,11 @@ pub struct Upstream {
     pub sticky: Option<Sticky>,
     /// The time in which the share of a new or recovered target rises to its normal value. 0s turns
     /// this off. The default is `0s`.
-    #[serde(default, with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[serde(
+        default,
+        with = "crate::duration::Text",
+        skip_serializing_if = "Duration::is_zero"
+    )]
     #[schemars(extend("x-maximum" = "1h"))]
     pub slow_start: Duration,
     /// If less than this percentage of the targets (by weight) is healthy, requests are sent to all
@@ -157,8 +161,15 @@ impl Upstream {
     pub fn secret_references(&self) -> Vec<Reference> {
         let mut references = text_or_secret::references("headers", &self.headers);
         if let Some(token) = &self.token {
-            references.push(Reference::new("token.client.secret", Kind::Secret, &token.client.secret));
-            references.extend(text_or_secret::references("token.parameters", &token.parameters));
+            references.push(Reference::new(
+                "token.client.secret",
+                Kind::Secret,
+                &token.client.secret,
+            ));
+            references.extend(text_or_secret::references(
+                "token.parameters",
+                &token.parameters,
+            ));
         }
         references
     }

@@ -61,7 +61,8 @@ pub fn consumer_in(by: &str) -> Option<&str> {
         is_escaped = character == '\\' && !is_escaped;
         character == ',' && !is_quoted
     };
-    by.split(is_separator).find_map(|part| part.trim_start().strip_prefix("consumer "))
+    by.split(is_separator)
+        .find_map(|part| part.trim_start().strip_prefix("consumer "))
 }
 
 /// The usage of one key in one period. For a rate limit that was reset, it has only the name and
@@ -93,7 +94,9 @@ pub struct QuotaUsage {
 impl QuotaUsage {
     /// Returns the total of all nodes.
     pub fn total(&self) -> u64 {
-        self.counts.values().fold(0, |sum, count| sum.saturating_add(count.used))
+        self.counts
+            .values()
+            .fold(0, |sum, count| sum.saturating_add(count.used))
     }
 
     /// False for a rate limit.
@@ -114,8 +117,13 @@ impl QuotaUsage {
     /// Returns when the usage can be deleted, in seconds since the Unix epoch: after the next
     /// period, which may be an eighth longer.
     pub fn expires_at_s(&self) -> u64 {
-        let length_s = if self.is_quota() { self.ends_at_s.saturating_sub(self.begins_at_s()) } else { 0 };
-        self.ends_at_s.saturating_add(length_s.saturating_add(length_s / 8).max(RETENTION_S_MIN))
+        let length_s = if self.is_quota() {
+            self.ends_at_s.saturating_sub(self.begins_at_s())
+        } else {
+            0
+        };
+        self.ends_at_s
+            .saturating_add(length_s.saturating_add(length_s / 8).max(RETENTION_S_MIN))
     }
 
     /// Merges a report about the same key. Returns true if anything changed.
@@ -128,7 +136,10 @@ impl QuotaUsage {
             self.counts.clear();
         }
         let counts = std::mem::take(&mut self.counts);
-        *self = Self { counts, ..report.clone() };
+        *self = Self {
+            counts,
+            ..report.clone()
+        };
         for (start, count) in &report.counts {
             if !self.is_in_old_total(*start) {
                 let known = self.counts.entry(*start).or_default();
@@ -141,8 +152,15 @@ impl QuotaUsage {
 
     /// Returns true if the count of this process is already part of the total of older processes.
     pub fn is_in_old_total(&self, start: NodeProcess) -> bool {
-        let of_node = NodeProcess { at_ms: 0, ..start }..=NodeProcess { at_ms: u64::MAX, ..start };
-        let mut known = self.counts.range(of_node).map(|(start, _)| start.at_ms).peekable();
+        let of_node = NodeProcess { at_ms: 0, ..start }..=NodeProcess {
+            at_ms: u64::MAX,
+            ..start
+        };
+        let mut known = self
+            .counts
+            .range(of_node)
+            .map(|(start, _)| start.at_ms)
+            .peekable();
         let has_old_total = known.next_if_eq(&0).is_some();
         has_old_total && start.at_ms != 0 && known.next().is_some_and(|oldest| start.at_ms < oldest)
     }
@@ -150,15 +168,24 @@ impl QuotaUsage {
     fn merge_old_processes(&mut self) {
         let nodes: Vec<NodeId> = self.counts.keys().map(|start| start.node).collect();
         for node in nodes {
-            let of_node = NodeProcess { node, at_ms: 1 }..=NodeProcess { node, at_ms: u64::MAX };
+            let of_node = NodeProcess { node, at_ms: 1 }..=NodeProcess {
+                node,
+                at_ms: u64::MAX,
+            };
             while self.counts.range(of_node.clone()).count() > PROCESSES_MAX {
-                let Some((start, count)) =
-                    self.counts.range(of_node.clone()).next().map(|(at, count)| (*at, *count))
+                let Some((start, count)) = self
+                    .counts
+                    .range(of_node.clone())
+                    .next()
+                    .map(|(at, count)| (*at, *count))
                 else {
                     break;
                 };
                 self.counts.remove(&start);
-                let sum = self.counts.entry(NodeProcess { node, at_ms: 0 }).or_default();
+                let sum = self
+                    .counts
+                    .entry(NodeProcess { node, at_ms: 0 })
+                    .or_default();
                 sum.used = sum.used.saturating_add(count.used);
             }
         }
@@ -180,13 +207,22 @@ impl Usage {
             if text.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
                 continue;
             }
-            let known = self.by_key.get(&report.key).map(|used| QuotaUsage::clone(used));
+            let known = self
+                .by_key
+                .get(&report.key)
+                .map(|used| QuotaUsage::clone(used));
             let mut used = match known {
                 Some(used) => used,
-                None if self.is_full() && (report.resets == 0 || self.by_key.len() >= 2 * KEYS_MAX) => {
+                None if self.is_full()
+                    && (report.resets == 0 || self.by_key.len() >= 2 * KEYS_MAX) =>
+                {
                     continue;
                 }
-                None => QuotaUsage { counts: BTreeMap::new(), resets: 0, ..report.clone() },
+                None => QuotaUsage {
+                    counts: BTreeMap::new(),
+                    resets: 0,
+                    ..report.clone()
+                },
             };
             if used.merge(report) {
                 self.insert(used);
@@ -244,7 +280,10 @@ mod tests {
     use super::*;
 
     fn start(node: u64, at_ms: u64) -> NodeProcess {
-        NodeProcess { node: NodeId(node), at_ms }
+        NodeProcess {
+            node: NodeId(node),
+            at_ms,
+        }
     }
 
     fn used(key: u64, period: u32, counts: &[(u64, u64, u64)]) -> QuotaUsage {
@@ -259,7 +298,15 @@ mod tests {
             resets: 0,
             counts: counts
                 .iter()
-                .map(|(node, at_ms, used)| (start(*node, *at_ms), Count { refunds: 0, used: *used }))
+                .map(|(node, at_ms, used)| {
+                    (
+                        start(*node, *at_ms),
+                        Count {
+                            refunds: 0,
+                            used: *used,
+                        },
+                    )
+                })
                 .collect(),
         }
     }
@@ -271,10 +318,20 @@ mod tests {
         assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 8)])]), [] as [u64; 0]);
         assert_eq!(usage.apply(&[used(1, 24, &[(1, 6, 2), (2, 5, 4)])]), [1]);
         assert_eq!(usage.get(1).unwrap().total(), 16);
-        let reset = QuotaUsage { resets: 1, ..used(1, 24, &[]) };
-        let after = QuotaUsage { resets: 1, ..used(1, 24, &[(2, 5, 1)]) };
+        let reset = QuotaUsage {
+            resets: 1,
+            ..used(1, 24, &[])
+        };
+        let after = QuotaUsage {
+            resets: 1,
+            ..used(1, 24, &[(2, 5, 1)])
+        };
         usage.apply(&[reset.clone(), after, used(1, 24, &[(1, 5, 99)]), reset]);
-        assert_eq!(usage.get(1).unwrap().total(), 1, "late reports and a repeated reset change nothing");
+        assert_eq!(
+            usage.get(1).unwrap().total(),
+            1,
+            "late reports and a repeated reset change nothing"
+        );
     }
 
     #[test]
@@ -292,7 +349,10 @@ mod tests {
 
     #[test]
     fn a_short_month_is_kept_until_the_next_one_has_ended() {
-        let february = QuotaUsage { ends_at_s: 29 * 86_400, ..used(1, 24, &[]) };
+        let february = QuotaUsage {
+            ends_at_s: 29 * 86_400,
+            ..used(1, 24, &[])
+        };
         let march = used(2, 29 * 24, &[]);
         assert!(february.is_followed_by(&march) && february.expires_at_s() > march.ends_at_s);
         assert_eq!(period_key(period_key(7, 24), 24), 7);
@@ -301,7 +361,10 @@ mod tests {
     #[test]
     fn a_client_cannot_name_a_consumer_in_a_header() {
         assert_eq!(consumer_in("consumer acme"), Some("acme"));
-        assert_eq!(consumer_in(r#"x-a "b\\", consumer acme, route r"#), Some("acme"));
+        assert_eq!(
+            consumer_in(r#"x-a "b\\", consumer acme, route r"#),
+            Some("acme")
+        );
         assert_eq!(consumer_in(r#"x-a "b\", consumer acme, c""#), None);
     }
 
@@ -321,16 +384,30 @@ mod tests {
     #[test]
     fn the_number_of_keys_and_the_length_of_names_are_limited() {
         let mut usage = Usage::default();
-        let many: Vec<QuotaUsage> =
-            (10..10 + KEYS_MAX as u64).map(|key| used(key, 700, &[(1, 1, 1)])).collect();
+        let many: Vec<QuotaUsage> = (10..10 + KEYS_MAX as u64)
+            .map(|key| used(key, 700, &[(1, 1, 1)]))
+            .collect();
         usage.apply(&many);
         let before = usage.clone();
-        assert_eq!(usage.apply(&[used(3, 700, &[(1, 1, 1)])]), [] as [u64; 0], "there is no room");
-        assert_eq!(usage.apply(&[QuotaUsage { resets: 1, ..used(3, 700, &[]) }]), [3]);
+        assert_eq!(
+            usage.apply(&[used(3, 700, &[(1, 1, 1)])]),
+            [] as [u64; 0],
+            "there is no room"
+        );
+        assert_eq!(
+            usage.apply(&[QuotaUsage {
+                resets: 1,
+                ..used(3, 700, &[])
+            }]),
+            [3]
+        );
         usage.remove(10);
         assert_eq!(usage.changed_since(&before), [3, 10]);
         assert!(usage.is_same(&usage.clone()) && !usage.is_same(&before));
-        let long = QuotaUsage { by: "x".repeat(TEXT_BYTES_MAX + 1), ..used(11, 700, &[(1, 1, 9)]) };
+        let long = QuotaUsage {
+            by: "x".repeat(TEXT_BYTES_MAX + 1),
+            ..used(11, 700, &[(1, 1, 9)])
+        };
         assert_eq!(usage.apply(&[long]), [] as [u64; 0]);
     }
 

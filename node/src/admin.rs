@@ -89,7 +89,8 @@ impl Api for Arc<Node> {
         });
         let answering = async {
             loop {
-                let answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
+                let answered =
+                    raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
                 if answered.is_some() || !allowance::ALLOWANCES.is_busy() {
                     return answered;
                 }
@@ -106,8 +107,8 @@ impl Api for Arc<Node> {
                 "the node has stopped. Repeat the request at another node with the same idempotency key",
             )),
         };
-        let mut response =
-            answered.unwrap_or_else(|refusal| refusal.blame_disk(|| own_fault(self)).response(&request_id));
+        let mut response = answered
+            .unwrap_or_else(|refusal| refusal.blame_disk(|| own_fault(self)).response(&request_id));
         tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
         if let Ok(id) = header::HeaderValue::from_str(&request_id) {
             response.headers_mut().insert("x-request-id", id);
@@ -118,12 +119,16 @@ impl Api for Arc<Node> {
 
 /// Returns why this node can't store changes.
 fn own_fault(node: &Node) -> Option<raft::Fault> {
-    node.member.get().and_then(|member| member.consensus.fault(member.identity.node_id))
+    node.member
+        .get()
+        .and_then(|member| member.consensus.fault(member.identity.node_id))
 }
 
 /// Returns the bytes of large changes and snapshots that this node has sent and received.
 fn transferred_bytes(node: &Node) -> u64 {
-    node.member.get().map_or(0, |member| member.consensus.transferred_bytes())
+    node.member
+        .get()
+        .map_or(0, |member| member.consensus.transferred_bytes())
 }
 
 async fn route(
@@ -149,11 +154,16 @@ async fn route(
     let Some((endpoint, operation, path_values)) = found else {
         origin.set_has_token(false);
         if allowed.is_empty() {
-            let detail = format!("there is no operation at {path}. GET /openapi.json lists all of them");
+            let detail =
+                format!("there is no operation at {path}. GET /openapi.json lists all of them");
             return Err(Refusal::not_found(detail));
         }
         let detail = format!("{path} takes {}", allowed.join(", "));
-        return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail));
+        return Err(Refusal::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method_not_allowed",
+            detail,
+        ));
     };
     let mut action = describe_action(&request, origin, request_id);
     let (head, body) = request.into_parts();
@@ -164,14 +174,20 @@ async fn route(
     // Public operations skip the query, and all but logins the body.
     let is_open = operation.role.is_none();
     // A body of unknown length is assumed to have the maximum size.
-    let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
+    let length = body
+        .size_hint()
+        .upper()
+        .and_then(|length| usize::try_from(length).ok());
     let bytes_max = operation.body_bytes_max_at(request.uri().path());
     let _memory = match length {
         _ if is_open => None,
         Some(0) => None,
         length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
     };
-    let _login = operation.is_login.then(|| admit_login(node, origin)).transpose()?;
+    let _login = operation
+        .is_login
+        .then(|| admit_login(node, origin))
+        .transpose()?;
     let body = match is_open {
         true if operation.is_login => read_login(body, bytes_max, body_bytes).await?,
         true => Bytes::new(),
@@ -185,11 +201,23 @@ async fn route(
     let Parts { uri, headers, .. } = request.into_parts().0;
     let query = uri.query().filter(|_| !is_open).unwrap_or_default();
     let is_get = operation.method == Method::GET;
-    let known = headers.get(header::IF_NONE_MATCH).filter(|_| is_get).cloned();
-    let context = Context { caller, common: CommonParameters::default(), headers, action };
+    let known = headers
+        .get(header::IF_NONE_MATCH)
+        .filter(|_| is_get)
+        .cloned();
+    let context = Context {
+        caller,
+        common: CommonParameters::default(),
+        headers,
+        action,
+    };
     let handling = pin!(endpoint.handle(node.clone(), context, (path_values, query), body));
     // Public operations are quick, and unauthenticated clients must not start threads.
-    let mut response = if is_open { handling.await? } else { poll_blocking(handling).await? };
+    let mut response = if is_open {
+        handling.await?
+    } else {
+        poll_blocking(handling).await?
+    };
     if is_get && !is_open {
         add_age_headers(node, &mut response);
     }
@@ -207,12 +235,21 @@ fn admit_login(node: &Node, origin: &Origin) -> Result<Permit, Refusal> {
         Origin::Socket => None,
         Origin::Network { address, .. } => Some(*address),
     };
-    let busy = || Refusal::from_code(Code::Exhausted, "too many logins are in progress: try again later");
+    let busy = || {
+        Refusal::from_code(
+            Code::Exhausted,
+            "too many logins are in progress: try again later",
+        )
+    };
     node.logins.open.try_acquire(client, 1).ok_or_else(busy)
 }
 
 /// Like [`read_body`], but a slow client does not get more time.
-async fn read_login(body: Incoming, bytes_max: usize, received: &AtomicU64) -> Result<Bytes, Refusal> {
+async fn read_login(
+    body: Incoming,
+    bytes_max: usize,
+    received: &AtomicU64,
+) -> Result<Bytes, Refusal> {
     let read = tokio::time::timeout(LOGIN_BODY_TIMEOUT, read_body(body, bytes_max, received)).await;
     read.map_err(|_| Refusal::invalid("the body of a login must arrive within 10 s"))?
 }
@@ -223,7 +260,8 @@ async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
     static THREADS: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
     loop {
         let permit = THREADS.acquire().await;
-        let polling = poll_fn(|context| Poll::Ready(block_in_place(|| Pin::new(&mut future).poll(context))));
+        let polling =
+            poll_fn(|context| Poll::Ready(block_in_place(|| Pin::new(&mut future).poll(context))));
         if let Poll::Ready(output) = polling.await {
             return output;
         }
@@ -235,7 +273,13 @@ async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
 
 /// Describes a request for the history.
 fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -> Action {
-    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let header = |name| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    };
     // Browsers add this header, and the console is the only page with the same origin.
     let tool = match header("sec-fetch-site") {
         "same-origin" => Tool::Console,
@@ -262,7 +306,9 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
 /// Adds headers that show how old the data of this node may be: the revision that its data plane
 /// has installed, and the time since it last heard from a leader, if it ever did.
 fn add_age_headers(node: &Node, response: &mut Response<Body>) {
-    let Some(member) = node.member.get() else { return };
+    let Some(member) = node.member.get() else {
+        return;
+    };
     let headers = response.headers_mut();
     headers.insert("x-phalanx-installed", node.installed.borrow().0.into());
     if let Some(heard) = member.consensus.status().leader_contact {
@@ -273,7 +319,11 @@ fn add_age_headers(node: &Node, response: &mut Response<Body>) {
 /// Reads the whole body, and counts its bytes in `received`. If it is too large, reads and discards
 /// the rest for a while. Otherwise a client that is still sending would see a broken connection
 /// instead of the response.
-async fn read_body(mut body: Incoming, bytes_max: usize, received: &AtomicU64) -> Result<Bytes, Refusal> {
+async fn read_body(
+    mut body: Incoming,
+    bytes_max: usize,
+    received: &AtomicU64,
+) -> Result<Bytes, Refusal> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut whole: Vec<u8> = Vec::with_capacity(announced.min(bytes_max));
     loop {
@@ -294,5 +344,9 @@ async fn read_body(mut body: Incoming, bytes_max: usize, received: &AtomicU64) -
     // After the timeout, the connection is closed.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     let detail = format!("the body has more than {bytes_max} bytes, or the connection broke");
-    Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
+    Err(Refusal::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        "too_large",
+        detail,
+    ))
 }

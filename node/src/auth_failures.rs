@@ -50,12 +50,21 @@ impl AuthFailures {
         for port in [ADMIN_PORT, PEER_PORT] {
             total.with_label_values(&[port]);
         }
-        Ok(Self { total, logged: Mutex::new(LogWindow::new()) })
+        Ok(Self {
+            total,
+            logged: Mutex::new(LogWindow::new()),
+        })
     }
 
     /// Counts and logs a rejected login. `who` names the caller if it is known, for example by the
     /// label of an expired token.
-    pub(crate) fn refuse(&self, port: &'static str, address: IpAddr, who: Option<&str>, reason: &str) {
+    pub(crate) fn refuse(
+        &self,
+        port: &'static str,
+        address: IpAddr,
+        who: Option<&str>,
+        reason: &str,
+    ) {
         self.total.with_label_values(&[port]).inc();
         let mut logged = self.logged.lock();
         if let Some(omitted) = logged.may_log(address, Instant::now()) {
@@ -67,13 +76,18 @@ impl AuthFailures {
 
 impl LogWindow {
     fn new() -> Self {
-        Self { limit: LogLimit::new(ADDRESSES_MAX, INTERVAL), addresses: BTreeMap::new(), omitted: 0 }
+        Self {
+            limit: LogLimit::new(ADDRESSES_MAX, INTERVAL),
+            addresses: BTreeMap::new(),
+            omitted: 0,
+        }
     }
 
     /// Returns `None` if this failure must not be logged. Otherwise returns the number of failures
     /// that were suppressed since the last log record.
     fn may_log(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
-        self.addresses.retain(|_, logged_at| now < *logged_at + INTERVAL);
+        self.addresses
+            .retain(|_, logged_at| now < *logged_at + INTERVAL);
         if self.addresses.contains_key(&address) || !self.limit.admit_at(now) {
             self.omitted += 1;
             return None;
@@ -95,7 +109,9 @@ mod tests {
         assert_eq!(logged.may_log(address(0), begun), Some(0));
         assert_eq!(logged.may_log(address(0), begun), None);
         assert_eq!(logged.may_log(address(1), begun), Some(1));
-        let lines = (0..100).filter(|last| logged.may_log(address(*last), begun).is_some()).count();
+        let lines = (0..100)
+            .filter(|last| logged.may_log(address(*last), begun).is_some())
+            .count();
         assert_eq!(lines, ADDRESSES_MAX as usize - 2);
         assert_eq!(logged.may_log(address(0), begun + INTERVAL), Some(80));
     }

@@ -17,7 +17,8 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// Runs a task, and cancels it at [`Self::stop`].
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running.spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+        self.running
+            .spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
     }
 
     /// Runs a task that [`Self::stop`] does not cancel, such as a server that finishes its requests.
@@ -102,14 +103,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_keeps_its_state_only_while_it_leads_without_a_break() {
-        let terms = RefCell::new([None, Some(1), Some(1), None, Some(1), Some(2), Some(2)].into_iter());
+        let terms =
+            RefCell::new([None, Some(1), Some(1), None, Some(1), Some(2), Some(2)].into_iter());
         let seen = RefCell::new(Vec::new());
         let round = |rounds: u32| {
             seen.borrow_mut().push(rounds);
             async move { rounds + 1 }
         };
         let leading = while_leader(|| terms.borrow_mut().next().flatten(), || SECOND, round);
-        tokio::time::timeout(10 * SECOND, leading).await.unwrap_err();
+        tokio::time::timeout(10 * SECOND, leading)
+            .await
+            .unwrap_err();
         assert_eq!(*seen.borrow(), [0, 1, 0, 0, 1]);
     }
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_proxy::Gateway;
 use model::{
-    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject,
-    rollout::Reason,
+    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route,
+    config::StoredObject, rollout::Reason,
 };
 use raft::{Difference, Past};
 use serde_json::Value;
@@ -18,7 +18,14 @@ use crate::node::Node;
 /// The fields of a route that select its requests, as JSON pointers.
 const MATCH_FIELDS: &[&str] = &["/hosts", "/match"];
 /// The fields of a route that decide where its requests go.
-const DESTINATION_FIELDS: &[&str] = &["/hosts", "/match", "/upstream", "/upstreams", "/canary", "/compose"];
+const DESTINATION_FIELDS: &[&str] = &[
+    "/hosts",
+    "/match",
+    "/upstream",
+    "/upstreams",
+    "/canary",
+    "/compose",
+];
 /// The fields of an upstream that decide whether a connection to a target can be opened.
 const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent", "/timeout/connect"];
 
@@ -41,18 +48,34 @@ impl Change {
     pub(crate) fn new(past: &Past, revision: Revision) -> Option<Self> {
         let event = past.history.event_of(revision)?;
         let (mut objects, mut affects_callers) = (BTreeMap::new(), false);
-        for Difference { kind, name, before, after } in past.changes_of(revision).unwrap_or_default() {
+        for Difference {
+            kind,
+            name,
+            before,
+            after,
+        } in past.changes_of(revision).unwrap_or_default()
+        {
             let [old, new] = [&before, &after].map(|object| behaviour(kind, object.as_ref()));
             if old != new {
                 affects_callers |= before.is_some() && matches!(kind, Kind::Consumer | Kind::Group);
                 objects.insert((kind, name), [old, new]);
             }
         }
-        for kind in [Kind::Key, Kind::Revocation, Kind::Secret, Kind::Schema, Kind::RuleSet] {
-            let subjects = event.objects.iter().filter(|subject| subject.kind == kind.singular());
+        for kind in [
+            Kind::Key,
+            Kind::Revocation,
+            Kind::Secret,
+            Kind::Schema,
+            Kind::RuleSet,
+        ] {
+            let subjects = event
+                .objects
+                .iter()
+                .filter(|subject| subject.kind == kind.singular());
             for name in subjects.filter_map(|subject| Name::new(&subject.name).ok()) {
                 let exists = past.config.get(kind, &name).is_some();
-                affects_callers |= (kind == Kind::Key && !exists) || (kind == Kind::Revocation && exists);
+                affects_callers |=
+                    (kind == Kind::Key && !exists) || (kind == Kind::Revocation && exists);
                 objects.entry((kind, name)).or_default();
             }
         }
@@ -77,33 +100,41 @@ impl Change {
     ) -> bool {
         let mut used = Dependencies::new(config, catalog).objects_of(route);
         // The route may have lost a requirement.
-        let had_requirement =
-            self.objects.iter().filter(|((kind, _), [old, _])| *kind == Kind::Requirement && old.is_some());
+        let had_requirement = self
+            .objects
+            .iter()
+            .filter(|((kind, _), [old, _])| *kind == Kind::Requirement && old.is_some());
         used.extend(had_requirement.map(|(object, _)| object.clone()));
         let has = |kind, fields: &[&str]| {
-            used.iter().any(|object| object.0 == kind && self.differs(object, fields))
+            used.iter()
+                .any(|object| object.0 == kind && self.differs(object, fields))
         };
         let connects = has(Kind::Route, DESTINATION_FIELDS) || has(Kind::Upstream, TARGET_FIELDS);
         let failure = &harm.failure;
         match &failure.policy {
             Some(policy) if failure.upstream.is_none() || harm.symptom == Symptom::Slow => {
-                let own =
-                    config.routes.get(route).map(|route| route.spec.calls().map(|(_, name)| name).collect());
+                let own = config
+                    .routes
+                    .get(route)
+                    .map(|route| route.spec.calls().map(|(_, name)| name).collect());
                 let own: Vec<&Name> = own.unwrap_or_default();
                 let decides = |object: &&(Kind, Name)| match object {
                     (Kind::Route, _) => self.differs(object, &["/policies"]),
                     (Kind::Upstream, name) => !own.contains(&name),
                     // A consumer could provoke the refusals of another policy.
                     (Kind::Policy, name) if harm.consumer.is_some() => {
-                        let parts =
-                            |policy| Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
+                        let parts = |policy| {
+                            Dependencies::new(config, catalog).used_by(Kind::Policy, &policy)
+                        };
                         Name::new(policy)
                             .ok()
                             .is_none_or(|policy| parts(policy).iter().any(|(_, part)| part == name))
                     }
                     _ => true,
                 };
-                used.iter().filter(decides).any(|object| self.objects.contains_key(object))
+                used.iter()
+                    .filter(decides)
+                    .any(|object| self.objects.contains_key(object))
                     || has(Kind::Route, MATCH_FIELDS)
                     || (connects && harm.consumer.is_none())
                     || (self.affects_callers && harm.symptom == Symptom::ClientErrors)
@@ -115,7 +146,9 @@ impl Change {
                     .upstream
                     .as_deref()
                     .filter(|_| matches!(harm.symptom, Symptom::Errors | Symptom::Slow));
-                upstream.is_some_and(|upstream| self.loaded_upstreams(config, catalog).contains(upstream))
+                upstream.is_some_and(|upstream| {
+                    self.loaded_upstreams(config, catalog).contains(upstream)
+                })
             }
         }
     }
@@ -129,7 +162,11 @@ impl Change {
         harm: &Harm,
         sides: [&Responses; 2],
     ) -> bool {
-        let upstream = harm.failure.upstream.as_deref().and_then(|name| Name::new(name).ok());
+        let upstream = harm
+            .failure
+            .upstream
+            .as_deref()
+            .and_then(|name| Name::new(name).ok());
         upstream.is_some_and(|upstream| have_targets_changed(node, past, &upstream, self.revision))
             && !harm.began_with(self.revision.0, sides)
     }
@@ -143,19 +180,30 @@ impl Change {
         route: &str,
         harm: &Harm,
     ) -> bool {
-        let consumer = harm.consumer.as_deref().and_then(|name| Name::new(name).ok());
+        let consumer = harm
+            .consumer
+            .as_deref()
+            .and_then(|name| Name::new(name).ok());
         consumer.is_some_and(|name| {
             self.denies(catalog, &name) || self.objects.contains_key(&(Kind::Consumer, name))
         }) || (harm.symptom == Symptom::Redirects
-            && config.routes.get(route).is_some_and(|route| route.spec.redirect.is_some()))
+            && config
+                .routes
+                .get(route)
+                .is_some_and(|route| route.spec.redirect.is_some()))
     }
 
     /// True if a changed policy names this consumer in a rule of a deny list.
     fn denies(&self, catalog: &dyn PolicyCatalog, consumer: &Name) -> bool {
         let mut rules = Vec::new();
         for ((kind, _), [_, new]) in &self.objects {
-            let (Kind::Policy, Some(policy)) = (kind, new) else { continue };
-            let Some(schema) = policy["type"].as_str().and_then(|name| catalog.schema(name)) else {
+            let (Kind::Policy, Some(policy)) = (kind, new) else {
+                continue;
+            };
+            let Some(schema) = policy["type"]
+                .as_str()
+                .and_then(|name| catalog.schema(name))
+            else {
                 continue;
             };
             for (field, list) in policy.as_object().into_iter().flatten() {
@@ -165,13 +213,18 @@ impl Change {
             }
         }
 
-        let mut denied = rules.into_iter().filter_map(|rule: &Value| rule["consumers"].as_array()).flatten();
+        let mut denied = rules
+            .into_iter()
+            .filter_map(|rule: &Value| rule["consumers"].as_array())
+            .flatten();
         denied.any(|name| name == consumer.as_str())
     }
 
     /// True if the route did not exist before.
     pub(crate) fn has_created(&self, route: &str) -> bool {
-        let versions = Name::new(route).ok().and_then(|name| self.objects.get(&(Kind::Route, name)));
+        let versions = Name::new(route)
+            .ok()
+            .and_then(|name| self.objects.get(&(Kind::Route, name)));
         versions.is_some_and(|[old, _]| old.is_none())
     }
 
@@ -183,8 +236,10 @@ impl Change {
     /// True if requests may have left a changed route, for another route or none. A new route only takes
     /// requests.
     pub(crate) fn moves_requests(&self) -> bool {
-        let mut known =
-            self.objects.iter().filter(|((kind, _), [old, _])| *kind == Kind::Route && old.is_some());
+        let mut known = self
+            .objects
+            .iter()
+            .filter(|((kind, _), [old, _])| *kind == Kind::Route && old.is_some());
         known.any(|(object, _)| self.differs(object, MATCH_FIELDS))
     }
 
@@ -197,7 +252,8 @@ impl Change {
         let mut dependencies = Dependencies::new(config, catalog);
         let adds_load = |object: &(Kind, Name)| match object.0 {
             Kind::Route => {
-                self.differs(object, DESTINATION_FIELDS) || self.differs(object, &["/mirror", "/policies"])
+                self.differs(object, DESTINATION_FIELDS)
+                    || self.differs(object, &["/mirror", "/policies"])
             }
             Kind::Policy => self.objects.contains_key(object),
             _ => false,
@@ -206,28 +262,49 @@ impl Change {
             .routes
             .iter()
             .filter(|(name, _)| dependencies.objects_of(name.as_str()).iter().any(adds_load));
-        routes.flat_map(|(_, route)| upstreams_of(&route.spec)).collect()
+        routes
+            .flat_map(|(_, route)| upstreams_of(&route.spec))
+            .collect()
     }
 
     /// True if an object was added or removed, or if any of these fields has changed.
     fn differs(&self, object: &(Kind, Name), fields: &[&str]) -> bool {
-        self.objects.get(object).is_some_and(|versions| match versions {
-            [Some(old), Some(new)] => fields.iter().any(|field| old.pointer(field) != new.pointer(field)),
-            _ => true,
-        })
+        self.objects
+            .get(object)
+            .is_some_and(|versions| match versions {
+                [Some(old), Some(new)] => fields
+                    .iter()
+                    .any(|field| old.pointer(field) != new.pointer(field)),
+                _ => true,
+            })
     }
 }
 
 /// True if a source, a lease or a drain has changed the targets of an upstream after a revision.
-pub(crate) fn have_targets_changed(node: &Node, past: &Past, upstream: &Name, revision: Revision) -> bool {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else { return false };
-    let changed_ms = plan.upstream(upstream).map_or(0, |upstream| upstream.targets_changed_ms);
-    past.history.event_of(revision).is_some_and(|event| event.at_ms < changed_ms)
+pub(crate) fn have_targets_changed(
+    node: &Node,
+    past: &Past,
+    upstream: &Name,
+    revision: Revision,
+) -> bool {
+    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+        return false;
+    };
+    let changed_ms = plan
+        .upstream(upstream)
+        .map_or(0, |upstream| upstream.targets_changed_ms);
+    past.history
+        .event_of(revision)
+        .is_some_and(|event| event.at_ms < changed_ms)
 }
 
 fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {
     let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
-    route.calls().map(|(_, name)| name).chain(mirrors).map(Name::as_str)
+    route
+        .calls()
+        .map(|(_, name)| name)
+        .chain(mirrors)
+        .map(Name::as_str)
 }
 
 /// Returns an object without the fields that can't change the status or the latency of a response.
@@ -262,26 +339,45 @@ mod tests {
     fn harm(status: u16, policy: Option<&str>, fault: Option<Fault>) -> Harm {
         let (mut history, mut recorder) = (History::default(), Recorder::new(&[]));
         for at_s in 3..60 {
-            let mut record = Record { route: recorder.route_id("shop"), status: 200, ..Record::default() };
+            let mut record = Record {
+                route: recorder.route_id("shop"),
+                status: 200,
+                ..Record::default()
+            };
             if at_s == 30 {
                 history.begin_trials(Watcher::Guard, ["shop"].into_iter());
             } else if at_s > 30 {
-                let upstream = if policy.is_none() { recorder.key_id("app") } else { 0 };
+                let upstream = if policy.is_none() {
+                    recorder.key_id("app")
+                } else {
+                    0
+                };
                 let policy = policy.map_or(0, |name| recorder.key_id(name));
-                record = Record { status, policy, upstream, fault, ..record };
+                record = Record {
+                    status,
+                    policy,
+                    upstream,
+                    fault,
+                    ..record
+                };
             }
             (0..10).for_each(|_| recorder.record(recorder.epoch(), record));
             history.add(at_s, Some(&recorder.take()));
         }
-        history.trial(Watcher::Guard, ["shop"].into_iter()).judge_change(None, Some(57)).remove(0)
+        history
+            .trial(Watcher::Guard, ["shop"].into_iter())
+            .judge_change(None, Some(57))
+            .remove(0)
     }
 
     #[test]
     fn a_new_route_moves_no_requests_to_other_routes() {
         let [one, other] = ["a", "b"].map(|host| Some(json!({"hosts": [host]})));
-        for (versions, expected) in
-            [([None, one.clone()], false), ([one.clone(), None], true), ([one, other], true)]
-        {
+        for (versions, expected) in [
+            ([None, one.clone()], false),
+            ([one.clone(), None], true),
+            ([one, other], true),
+        ] {
             let change = Change {
                 revision: Revision(1),
                 author: String::new(),
@@ -299,8 +395,16 @@ mod tests {
         let objects = [
             (Kind::Upstream, "app", json!({})),
             (Kind::Policy, "keys", json!({"type": "api-key"})),
-            (Kind::Route, "shop", json!({"upstream": "app", "policies": ["keys"]})),
-            (Kind::Route, "news", json!({"upstream": "other", "mirror": [{"upstream": "app"}]})),
+            (
+                Kind::Route,
+                "shop",
+                json!({"upstream": "app", "policies": ["keys"]}),
+            ),
+            (
+                Kind::Route,
+                "news",
+                json!({"upstream": "other", "mirror": [{"upstream": "app"}]}),
+            ),
         ];
         let ops = objects.map(|(kind, name, spec)| Op::Put {
             kind,
@@ -308,7 +412,10 @@ mod tests {
             doc: document::canonical(&spec),
         });
         let mut config = Config::default();
-        config.apply(&model::Change { base: config.revision, ops: ops.into() });
+        config.apply(&model::Change {
+            base: config.revision,
+            ops: ops.into(),
+        });
         let harms = [
             ("500", harm(500, None, None)),
             ("down", harm(502, None, Some(Fault::Unreachable))),
@@ -316,9 +423,24 @@ mod tests {
         ];
         for (kind, name, new, expected) in [
             (Kind::Route, "shop", json!({"request": {}}), "500"),
-            (Kind::Route, "shop", json!({"upstream": "app"}), "500 down refused"),
-            (Kind::Upstream, "app", json!({"timeout": {"response": "1s"}}), "500"),
-            (Kind::Upstream, "app", json!({"targets": []}), "500 down refused"),
+            (
+                Kind::Route,
+                "shop",
+                json!({"upstream": "app"}),
+                "500 down refused",
+            ),
+            (
+                Kind::Upstream,
+                "app",
+                json!({"timeout": {"response": "1s"}}),
+                "500",
+            ),
+            (
+                Kind::Upstream,
+                "app",
+                json!({"targets": []}),
+                "500 down refused",
+            ),
             (Kind::Policy, "keys", json!({"in": {}}), "500 refused"),
             (
                 Kind::Policy,
@@ -326,8 +448,18 @@ mod tests {
                 json!({"type": "authorize", "deny": [{"consumers": ["eve"]}]}),
                 "500 refused",
             ),
-            (Kind::Policy, "keys", json!({"type": "cors", "deny": [{"consumers": ["eve"]}]}), "500 refused"),
-            (Kind::Requirement, "narrowed", json!({"for": []}), "500 refused"),
+            (
+                Kind::Policy,
+                "keys",
+                json!({"type": "cors", "deny": [{"consumers": ["eve"]}]}),
+                "500 refused",
+            ),
+            (
+                Kind::Requirement,
+                "narrowed",
+                json!({"for": []}),
+                "500 refused",
+            ),
             (Kind::Route, "news", json!({"mirror": []}), "500"),
             (Kind::Route, "news", json!({"request": {}}), ""),
         ] {
@@ -336,16 +468,20 @@ mod tests {
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
-                objects: [((kind, Name::new(name).unwrap()), [Some(json!({})), Some(new.clone())])].into(),
+                objects: [(
+                    (kind, Name::new(name).unwrap()),
+                    [Some(json!({})), Some(new.clone())],
+                )]
+                .into(),
                 affects_callers: false,
             };
             assert_eq!(
                 change.denies(&policies_standard::standard(), &Name::new("eve").unwrap()),
                 new["type"] == "authorize"
             );
-            let caused = harms
-                .iter()
-                .filter(|(_, harm)| change.can_cause(&config, &policies_standard::standard(), "shop", harm));
+            let caused = harms.iter().filter(|(_, harm)| {
+                change.can_cause(&config, &policies_standard::standard(), "shop", harm)
+            });
             assert_eq!(
                 caused.map(|(name, _)| *name).collect::<Vec<_>>().join(" "),
                 expected,

@@ -113,7 +113,12 @@ enum Command {
     /// Say whether the node on this machine is ready: exit code 0 or 1
     Health {
         /// The node's data directory
-        #[arg(long, env = "PHALANX_DATA", value_name = "DIR", default_value = "phalanx-data")]
+        #[arg(
+            long,
+            env = "PHALANX_DATA",
+            value_name = "DIR",
+            default_value = "phalanx-data"
+        )]
         data: PathBuf,
     },
     /// Run an origin that answers every request with a description of it
@@ -155,15 +160,19 @@ pub fn main(catalog: Catalog) -> ExitCode {
     let matches = base::command_line::without_empty_variables(command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let code = match arguments.command {
-        Command::Serve { files, config, given } => {
-            with_settings(given, config, serve::settings, |settings| {
-                finish(run_node(settings, catalog, Some(files)))
+        Command::Serve {
+            files,
+            config,
+            given,
+        } => with_settings(given, config, serve::settings, |settings| {
+            finish(run_node(settings, catalog, Some(files)))
+        }),
+        Command::Check { files, output } => check::run(&files, output, &catalog),
+        Command::Run { config, given } => {
+            with_settings(given, config, RawSettings::check, |settings| {
+                finish(run_node(settings, catalog, None))
             })
         }
-        Command::Check { files, output } => check::run(&files, output, &catalog),
-        Command::Run { config, given } => with_settings(given, config, RawSettings::check, |settings| {
-            finish(run_node(settings, catalog, None))
-        }),
         Command::Announcer { socket, allow } => finish(async move {
             start_log("info", false)?;
             tokio::select! {
@@ -172,20 +181,41 @@ pub fn main(catalog: Catalog) -> ExitCode {
             }
         }),
         // Only a data directory needs a setting for its check: the data key.
-        Command::Restore { source, check: true, key, .. } if !source.is_dir() => {
-            finish(restore::run(source, key, None, None, catalog))
+        Command::Restore {
+            source,
+            check: true,
+            key,
+            ..
+        } if !source.is_dir() => finish(restore::run(source, key, None, None, catalog)),
+        Command::Restore {
+            source,
+            check,
+            key,
+            config,
+            given,
+        } => with_settings(given, config, RawSettings::check, |settings| {
+            let data_key = settings.data_key.clone();
+            finish(restore::run(
+                source,
+                key,
+                data_key,
+                (!check).then_some(settings),
+                catalog,
+            ))
+        }),
+        Command::Manual { folder } => {
+            finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) })
         }
-        Command::Restore { source, check, key, config, given } => {
-            with_settings(given, config, RawSettings::check, |settings| {
-                let data_key = settings.data_key.clone();
-                finish(restore::run(source, key, data_key, (!check).then_some(settings), catalog))
-            })
-        }
-        Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
         Command::Describe { data } => finish(describe::run(data, catalog)),
         Command::Demo { dir } => finish(demo::run(dir)),
         Command::Health { data } => finish(async move {
-            let ready = local::ask(&data, &CheckReadiness {}, &NoBody, &CommonParameters::default()).await?;
+            let ready = local::ask(
+                &data,
+                &CheckReadiness {},
+                &NoBody,
+                &CommonParameters::default(),
+            )
+            .await?;
             terminal::print(ready.status);
             Ok(())
         }),
@@ -203,7 +233,11 @@ pub fn main(catalog: Catalog) -> ExitCode {
     code
 }
 
-async fn run_node(settings: Settings, catalog: Catalog, files: Option<Files>) -> anyhow::Result<()> {
+async fn run_node(
+    settings: Settings,
+    catalog: Catalog,
+    files: Option<Files>,
+) -> anyhow::Result<()> {
     // This comes first, so that a wrong key changes nothing, and does not look like damage.
     data_key::unlock(&settings.data, settings.data_key.as_ref())?;
     if let Some(files) = &files {
@@ -212,7 +246,13 @@ async fn run_node(settings: Settings, catalog: Catalog, files: Option<Files>) ->
         })?;
     }
     start_log(&settings.log, settings.log_json)?;
-    Box::pin(run::run(settings, catalog, gateway_proxy::Registry::new(), files)).await
+    Box::pin(run::run(
+        settings,
+        catalog,
+        gateway_proxy::Registry::new(),
+        files,
+    ))
+    .await
 }
 
 /// Runs a command if the settings are valid.
@@ -222,10 +262,14 @@ fn with_settings(
     check: fn(RawSettings) -> anyhow::Result<Settings>,
     command: impl FnOnce(Settings) -> ExitCode,
 ) -> ExitCode {
-    given.over_file(file.as_deref()).and_then(check).map(command).unwrap_or_else(|error| {
-        terminal::print_error(format_args!("{error:#}"));
-        ExitCode::from(EXIT_USAGE)
-    })
+    given
+        .over_file(file.as_deref())
+        .and_then(check)
+        .map(command)
+        .unwrap_or_else(|error| {
+            terminal::print_error(format_args!("{error:#}"));
+            ExitCode::from(EXIT_USAGE)
+        })
 }
 
 /// Runs a future to completion on the threads of the control plane. The data plane has its own
@@ -246,11 +290,15 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     };
     let ended = runtime.block_on(running);
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
-    let Err(error) = ended else { return ExitCode::SUCCESS };
+    let Err(error) = ended else {
+        return ExitCode::SUCCESS;
+    };
     terminal::print_error(format_args!("{error:#}"));
     let damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
         || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
-    if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_))) || error.is::<data_key::Locked>() {
+    if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_)))
+        || error.is::<data_key::Locked>()
+    {
         return ExitCode::from(EXIT_STORAGE);
     }
     if !damaged {
@@ -269,9 +317,10 @@ fn start_log(filter: &str, is_json: bool) -> anyhow::Result<()> {
     stderr::start().context("start the thread that writes the log")?;
     // h2 logs a warning for each unexpected frame, so any client could fill the log. kube logs
     // unreadable responses, which can have private keys. The setting `log` can override this.
-    let filter =
-        tracing_subscriber::EnvFilter::try_new(format!("h2=off,kube_client=off,kube_runtime=off,{filter}"))
-            .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
+    let filter = tracing_subscriber::EnvFilter::try_new(format!(
+        "h2=off,kube_client=off,kube_runtime=off,{filter}"
+    ))
+    .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())

@@ -53,7 +53,9 @@ pub(crate) use self::{
     routes::{Accept, percent},
     sinks::FailingWebhooks,
 };
-use self::{config::Lag, disk::SyncWindow, outages::Outages, refusals::RecentClients, routes::Incidents};
+use self::{
+    config::Lag, disk::SyncWindow, outages::Outages, refusals::RecentClients, routes::Incidents,
+};
 use crate::{
     cluster::{
         member::Member,
@@ -90,7 +92,11 @@ struct CheckContext<'a> {
 impl CheckContext<'_> {
     /// True if the cluster accepts changes, as far as this node knows.
     fn has_quorum(&self) -> bool {
-        Quorum::is_held(self.member, &self.member.consensus.status(), self.followers.as_ref())
+        Quorum::is_held(
+            self.member,
+            &self.member.consensus.status(),
+            self.followers.as_ref(),
+        )
     }
 }
 
@@ -146,7 +152,10 @@ pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, 
     responders.add(&(doctor.clone(), node.clone()), routes::accept);
 }
 
-async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<CheckReport, String> {
+async fn respond(
+    (doctor, node): (Arc<Doctor>, Arc<Node>),
+    _: Examine,
+) -> Result<CheckReport, String> {
     let member = node.member.require()?;
     Ok(doctor.examine(&node, &member).await)
 }
@@ -225,36 +234,63 @@ impl Doctor {
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
         let measuring = read_disk(member, disk::measure_space(node.settings.data.clone()));
-        let (followers, space, ()) =
-            tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), measuring, self.stored.refresh(node));
+        let (followers, space, ()) = tokio::join!(
+            member.consensus.followers(FOLLOWERS_TIMEOUT),
+            measuring,
+            self.stored.refresh(node)
+        );
         let (space, now_ms) = (space.flatten(), clock::unix_ms());
-        let visit = CheckContext { doctor: self, node, member, followers, space, now_ms };
+        let visit = CheckContext {
+            doctor: self,
+            node,
+            member,
+            followers,
+            space,
+            now_ms,
+        };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);
-        CheckReport { problems, settings: settings::shared(&node.settings) }
+        CheckReport {
+            problems,
+            settings: settings::shared(&node.settings),
+        }
     }
 
     /// Adds the first-seen time to each problem, adds the incidents and ended outages, and updates the metrics.
     fn remember(&self, mut found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock();
         let is_found = |(problem, subject): &(ProblemKind, String)| {
-            found.iter().any(|one| one.problem == *problem && one.subject == *subject)
+            found
+                .iter()
+                .any(|one| one.problem == *problem && one.subject == *subject)
         };
         since.retain(|key, _| is_found(key));
         for one in &mut found {
-            one.since_ms = *since.entry((one.problem, one.subject.clone())).or_insert(now_ms);
+            one.since_ms = *since
+                .entry((one.problem, one.subject.clone()))
+                .or_insert(now_ms);
         }
         self.incidents.lock().add_to(&mut found);
         self.outages.lock().add_to(&mut found);
         for kind in ProblemKind::ALL {
-            let open = found.iter().filter(|one| one.problem == *kind && one.ended_ms.is_none());
+            let open = found
+                .iter()
+                .filter(|one| one.problem == *kind && one.ended_ms.is_none());
             let severity = open.map(|one| one.severity).min();
-            self.gauge.with_label_values(&[kind.as_str()]).set(severity.is_some().into());
+            self.gauge
+                .with_label_values(&[kind.as_str()])
+                .set(severity.is_some().into());
             self.critical_gauge
                 .with_label_values(&[kind.as_str()])
                 .set((severity == Some(Severity::Critical)).into());
         }
-        found.into_iter().map(|one| FoundProblem { nodes: vec![me], ..one }).collect()
+        found
+            .into_iter()
+            .map(|one| FoundProblem {
+                nodes: vec![me],
+                ..one
+            })
+            .collect()
     }
 }
 
@@ -270,7 +306,10 @@ fn list_names(names: &[String]) -> String {
 /// Awaits a read, unless the disk hangs. The report is needed most then, and each read would hold
 /// one more thread.
 async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Option<T> {
-    if matches!(member.consensus.fault(member.identity.node_id), Some(Fault::Stalled(_))) {
+    if matches!(
+        member.consensus.fault(member.identity.node_id),
+        Some(Fault::Stalled(_))
+    ) {
         return None;
     }
     tokio::time::timeout(DISK_TIMEOUT, reading).await.ok()
@@ -299,8 +338,19 @@ pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Memb
         if doctor.judge(&node, member).await || ticks % TICKS == 0 {
             routes::find_outliers(&doctor, &node, member).await;
             let problems = doctor.examine(&node, member).await.problems;
-            for FoundProblem { problem, what, next, .. } in problems {
-                tracing::debug!(problem = problem.as_str(), what, next, "the node has a problem");
+            for FoundProblem {
+                problem,
+                what,
+                next,
+                ..
+            } in problems
+            {
+                tracing::debug!(
+                    problem = problem.as_str(),
+                    what,
+                    next,
+                    "the node has a problem"
+                );
             }
         }
     }
@@ -314,9 +364,19 @@ mod tests {
     fn a_problem_keeps_its_first_time_until_it_is_gone() {
         let registry = Registry::new();
         let doctor = Doctor::new(&registry).unwrap();
-        let found = || vec![FoundProblem::new(ProblemKind::TargetsOut, "orders", "", "", "")];
+        let found = || {
+            vec![FoundProblem::new(
+                ProblemKind::TargetsOut,
+                "orders",
+                "",
+                "",
+                "",
+            )]
+        };
         let metric = || {
-            let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+            let text = prometheus::TextEncoder::new()
+                .encode_to_string(&registry.gather())
+                .unwrap();
             text.contains("phalanx_problem{problem=\"TargetsOut\"} 1")
         };
         assert!(!metric());

@@ -37,7 +37,11 @@ impl Files {
         match model_files::document(&self.file, &self.values) {
             Ok((text, origins)) => Ok((text.unwrap_or_default(), origins)),
             Err(error) if !error.lines.is_empty() => Err(error.lines),
-            Err(model_files::Error { text, hint: Some(hint), .. }) => Err(vec![format!("{text}: {hint}")]),
+            Err(model_files::Error {
+                text,
+                hint: Some(hint),
+                ..
+            }) => Err(vec![format!("{text}: {hint}")]),
             Err(error) => Err(vec![error.text]),
         }
     }

@@ -47,7 +47,11 @@ impl Outputs {
         let help = "1 while this node holds the floating IP, otherwise 0.";
         let held = IntGaugeVec::new(Opts::new("phalanx_floating_ip_held", help), &["ip"])?;
         registry.register(Box::new(held.clone()))?;
-        Ok(Self { handovers: watch::Sender::default(), is_handed_over: watch::Sender::new(true), held })
+        Ok(Self {
+            handovers: watch::Sender::default(),
+            is_handed_over: watch::Sender::new(true),
+            held,
+        })
     }
 
     /// The steps that the data plane must follow.
@@ -58,7 +62,11 @@ impl Outputs {
     /// Waits until a draining node has handed over its addresses, as far as other nodes can hold them.
     pub(crate) async fn handed_over(&self) {
         // The sender is a field, so this can't fail.
-        let _ = self.is_handed_over.subscribe().wait_for(|is_done| *is_done).await;
+        let _ = self
+            .is_handed_over
+            .subscribe()
+            .wait_for(|is_done| *is_done)
+            .await;
     }
 }
 
@@ -70,7 +78,11 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
         outputs.handovers.send_replace(Handovers::new());
         outputs.is_handed_over.send_replace(true);
         outputs.held.reset();
-        if config.wait_for(|config| !config.floating_ips.is_empty()).await.is_err() {
+        if config
+            .wait_for(|config| !config.floating_ips.is_empty())
+            .await
+            .is_err()
+        {
             return std::future::pending().await;
         }
         let mut driver = Driver::new(&node, &outputs);
@@ -98,12 +110,19 @@ struct Driver<'a> {
 impl<'a> Driver<'a> {
     fn new(node: &'a Node, outputs: &'a Outputs) -> Self {
         let describe = |listener: &TcpListener| {
-            Some((listener.local_addr().ok()?, SockRef::from(listener).only_v6().is_ok_and(|only| only)))
+            Some((
+                listener.local_addr().ok()?,
+                SockRef::from(listener).only_v6().is_ok_and(|only| only),
+            ))
         };
         let listeners: Vec<(SocketAddr, bool)> = node
             .with_gateway(|gateway| gateway.listeners().iter().filter_map(describe).collect())
             .unwrap_or_default();
-        let wildcards = || listeners.iter().filter(|(address, _)| address.ip().is_unspecified());
+        let wildcards = || {
+            listeners
+                .iter()
+                .filter(|(address, _)| address.ip().is_unspecified())
+        };
         Self {
             node,
             outputs,
@@ -112,7 +131,10 @@ impl<'a> Driver<'a> {
                 wildcards().any(|(_, only_v6)| !only_v6),
                 wildcards().any(|(address, _)| address.is_ipv6()),
             ],
-            ports: listeners.iter().map(|(address, _)| address.port()).collect(),
+            ports: listeners
+                .iter()
+                .map(|(address, _)| address.port())
+                .collect(),
             search: JoinSet::new(),
             long_search: JoinSet::new(),
         }
@@ -121,7 +143,11 @@ impl<'a> Driver<'a> {
     /// Returns the floating IPs of the config, or `None` if there are none.
     fn addresses(&self) -> Option<BTreeSet<IpAddr>> {
         let config = self.node.config.borrow();
-        let addresses: BTreeSet<IpAddr> = config.floating_ips.values().map(|entry| entry.spec.ip).collect();
+        let addresses: BTreeSet<IpAddr> = config
+            .floating_ips
+            .values()
+            .map(|entry| entry.spec.ip)
+            .collect();
         (!addresses.is_empty()).then_some(addresses)
     }
 
@@ -149,23 +175,46 @@ impl<'a> Driver<'a> {
             Err(_) => Some(Obstacle::NotReady),
         };
         let obstacle = |ip: IpAddr| {
-            let no_listener = (!self.listens[usize::from(ip.is_ipv6())]).then_some(Obstacle::NoListener);
+            let no_listener =
+                (!self.listens[usize::from(ip.is_ipv6())]).then_some(Obstacle::NoListener);
             self.announcer.obstacle(ip).or(no_listener).or(state)
         };
         let addresses = watch.iter().map(|ip| (*ip, obstacle(*ip))).collect();
-        let inputs = Inputs { voters: voters.iter().map(|id| id.0).collect(), addresses };
+        let inputs = Inputs {
+            voters: voters.iter().map(|id| id.0).collect(),
+            addresses,
+        };
         let (packets, before, report, steps) = self.advance(me, &inputs);
 
-        let packets_of =
-            |kind| packets.iter().filter(|(_, packet)| *packet == kind).map(|(ip, _)| *ip).collect();
-        let held = report.entries.iter().filter(|(_, entry)| entry.role.holds());
+        let packets_of = |kind| {
+            packets
+                .iter()
+                .filter(|(_, packet)| *packet == kind)
+                .map(|(ip, _)| *ip)
+                .collect()
+        };
+        let held = report
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.role.holds());
         let hold: BTreeSet<IpAddr> = held.map(|(ip, _)| *ip).collect();
-        let is_leaving = report.entries.values().any(|entry| matches!(entry.role, Role::Leaving(_)));
-        self.outputs.is_handed_over.send_replace(hold.is_empty() || is_draining && !is_leaving);
+        let is_leaving = report
+            .entries
+            .values()
+            .any(|entry| matches!(entry.role, Role::Leaving(_)));
+        self.outputs
+            .is_handed_over
+            .send_replace(hold.is_empty() || is_draining && !is_leaving);
         self.wait_for_long_requests(steps.values().any(|step| *step == HandoverStep::Notify));
         self.follow_steps(steps, &hold);
         let (probe, announce) = (packets_of(Packet::Probe), packets_of(Packet::Announcement));
-        self.announcer.update(Update { watch, hold, probe, announce, timeout: node.settings.takeover_after });
+        self.announcer.update(Update {
+            watch,
+            hold,
+            probe,
+            announce,
+            timeout: node.settings.takeover_after,
+        });
         if report != before {
             node.floating.heartbeat_due.notify_one();
             self.record_changes(&before, &report);
@@ -173,28 +222,44 @@ impl<'a> Driver<'a> {
     }
 
     /// Ticks the state machine. Returns its packets, its reports before and after, and its steps.
-    fn advance(&mut self, me: NodeId, inputs: &Inputs) -> (Vec<(IpAddr, Packet)>, Report, Report, Handovers) {
+    fn advance(
+        &mut self,
+        me: NodeId,
+        inputs: &Inputs,
+    ) -> (Vec<(IpAddr, Packet)>, Report, Report, Handovers) {
         let mut machine = self.node.floating.machine.lock();
         let now_ms = self.node.floating.now_ms();
         let timeout_ms = base::clock::millis(self.node.settings.takeover_after);
-        let machine = machine.get_or_insert_with(|| Machine::new(me.0, now_ms).with_timeout(timeout_ms));
+        let machine =
+            machine.get_or_insert_with(|| Machine::new(me.0, now_ms).with_timeout(timeout_ms));
         if let Some(Ok((at_ms, drained))) = self.search.try_join_next() {
-            drained.into_iter().for_each(|ip| machine.record_drained(ip, at_ms));
+            drained
+                .into_iter()
+                .for_each(|ip| machine.record_drained(ip, at_ms));
         }
         let before = machine.report().clone();
-        (machine.tick(inputs, now_ms), before, machine.report().clone(), machine.steps())
+        (
+            machine.tick(inputs, now_ms),
+            before,
+            machine.report().clone(),
+            machine.steps(),
+        )
     }
 
     /// Reports long requests to the state machine while a handover is in its first step. Each response
     /// closes its connection then, so an old connection is idle or has a long request.
     fn wait_for_long_requests(&mut self, is_notifying: bool) {
-        let (now_ms, finished) = (self.node.floating.now_ms(), self.long_search.try_join_next());
+        let (now_ms, finished) = (
+            self.node.floating.now_ms(),
+            self.long_search.try_join_next(),
+        );
         if !is_notifying || !self.long_search.is_empty() {
             return;
         }
         let (mut ages, long) = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
-            long.into_iter().for_each(|ip| machine.record_long_request(ip, now_ms));
+            long.into_iter()
+                .for_each(|ip| machine.record_long_request(ip, now_ms));
         }
         let ports = self.ports.clone();
         self.long_search.spawn(async move {
@@ -203,13 +268,17 @@ impl<'a> Driver<'a> {
                 let long = ages.find_long(&ports, now_ms);
                 (ages, long)
             };
-            tokio::task::spawn_blocking(search).await.unwrap_or_default()
+            tokio::task::spawn_blocking(search)
+                .await
+                .unwrap_or_default()
         });
     }
 
     /// Applies the steps of the handovers to the data plane and its listeners.
     fn follow_steps(&mut self, steps: Handovers, hold: &BTreeSet<IpAddr>) {
-        let draining = steps.iter().filter(|(ip, step)| hold.contains(ip) && **step >= HandoverStep::Drain);
+        let draining = steps
+            .iter()
+            .filter(|(ip, step)| hold.contains(ip) && **step >= HandoverStep::Drain);
         let draining: BTreeSet<IpAddr> = draining.map(|(ip, _)| *ip).collect();
         // A released address keeps its filter until the announcer has removed it.
         let filtered = self
@@ -222,26 +291,41 @@ impl<'a> Driver<'a> {
         self.drop_syns(filtered);
         if !draining.is_empty() && self.search.is_empty() {
             let (now_ms, ports) = (self.node.floating.now_ms(), self.ports.clone());
-            self.search.spawn_blocking(move || (now_ms, connections::without_connections(draining, &ports)));
+            self.search.spawn_blocking(move || {
+                (now_ms, connections::without_connections(draining, &ports))
+            });
         }
-        self.outputs.handovers.send_if_modified(|sent| std::mem::replace(sent, steps) != *sent);
+        self.outputs
+            .handovers
+            .send_if_modified(|sent| std::mem::replace(sent, steps) != *sent);
     }
 
     fn drop_syns(&mut self, addresses: BTreeSet<IpAddr>) {
         // Fails only if the listeners are closed.
-        let _ = self.node.with_gateway(|gateway| self.announcer.drop_syns(addresses, gateway.listeners()));
+        let _ = self
+            .node
+            .with_gateway(|gateway| self.announcer.drop_syns(addresses, gateway.listeners()));
     }
 
     fn record_changes(&self, before: &Report, after: &Report) {
         let roles = |report: &Report| -> BTreeMap<IpAddr, Role> {
-            report.entries.iter().map(|(ip, entry)| (*ip, entry.role)).collect()
+            report
+                .entries
+                .iter()
+                .map(|(ip, entry)| (*ip, entry.role))
+                .collect()
         };
         let mut before = roles(before);
         for (ip, entry) in &after.entries {
-            self.outputs.held.with_label_values(&[ip.to_string()]).set(entry.role.holds().into());
+            self.outputs
+                .held
+                .with_label_values(&[ip.to_string()])
+                .set(entry.role.holds().into());
             match (before.remove(ip).unwrap_or(Role::Idle), entry.role) {
                 (old, new) if old == new => {}
-                (_, Role::Holder) => tracing::info!(%ip, claim = entry.claim, "holding a floating IP"),
+                (_, Role::Holder) => {
+                    tracing::info!(%ip, claim = entry.claim, "holding a floating IP")
+                }
                 (_, Role::Leaving(to)) => tracing::info!(%ip, to, "handing over a floating IP"),
                 (_, Role::Released(to)) => {
                     tracing::info!(%ip, to, obstacle = ?entry.obstacle, "released a floating IP")

@@ -37,11 +37,16 @@ pub(crate) const LIFETIME_S: u64 = 30 * 24 * 3600;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The content of a file is damaged.
-    #[error("{file} is corrupt: {reason}; restore it, or move the data directory away and join again")]
+    #[error(
+        "{file} is corrupt: {reason}; restore it, or move the data directory away and join again"
+    )]
     Corrupt { file: PathBuf, reason: String },
     /// A file can't be read or written.
     #[error("{file}: {source}")]
-    File { file: PathBuf, source: std::io::Error },
+    File {
+        file: PathBuf,
+        source: std::io::Error,
+    },
     /// A key, signing request or certificate is invalid.
     #[error("{0}")]
     Certificate(String),
@@ -49,7 +54,9 @@ pub(crate) enum Error {
     #[error(transparent)]
     Token(#[from] tokens::BadToken),
     /// The server's CA does not match the join token. Nothing was sent to the server.
-    #[error("the CA at {address} is not the token's: wrong address or someone in between; nothing was sent")]
+    #[error(
+        "the CA at {address} is not the token's: wrong address or someone in between; nothing was sent"
+    )]
     WrongCa { address: String },
     /// The server can't be reached, or the connection broke.
     #[error("{address} can't be reached: {reason}")]
@@ -61,11 +68,17 @@ pub(crate) enum Error {
 
 impl Error {
     pub(crate) fn refused(code: Code, reason: impl Into<String>) -> Self {
-        Self::Refused { code, reason: reason.into() }
+        Self::Refused {
+            code,
+            reason: reason.into(),
+        }
     }
 
     pub(crate) fn unreachable(address: &str, reason: impl ToString) -> Self {
-        Self::Unreachable { address: address.to_owned(), reason: reason.to_string() }
+        Self::Unreachable {
+            address: address.to_owned(),
+            reason: reason.to_string(),
+        }
     }
 
     /// The kind of the error.
@@ -73,7 +86,9 @@ impl Error {
         match self {
             Self::Refused { code, .. } => *code,
             Self::WrongCa { .. } => Code::Denied,
-            Self::Unreachable { .. } | Self::Corrupt { .. } | Self::File { .. } => Code::Unavailable,
+            Self::Unreachable { .. } | Self::Corrupt { .. } | Self::File { .. } => {
+                Code::Unavailable
+            }
             Self::Certificate(_) | Self::Token(_) => Code::Invalid,
         }
     }
@@ -119,9 +134,23 @@ pub(crate) struct NodeInfo {
 impl NodeInfo {
     /// Returns the entry of this node for the list of members.
     pub(crate) fn entry(&self, public_key: String, joined_at_ms: u64) -> Node {
-        let Self { name, advertise: address, admin, voting } = self.clone();
+        let Self {
+            name,
+            advertise: address,
+            admin,
+            voting,
+        } = self.clone();
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Node { name, address, admin, public_key, version, joined_at_ms, voting, presence: Presence::Running }
+        Node {
+            name,
+            address,
+            admin,
+            public_key,
+            version,
+            joined_at_ms,
+            voting,
+            presence: Presence::Running,
+        }
     }
 }
 
@@ -158,7 +187,11 @@ pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
         admin_token: admin.stored(Role::Admin, "admin".to_owned(), None),
         gossip_key: tokens::gossip_key(1),
     };
-    Ok(Founded { identity, change, admin_token: admin.text() })
+    Ok(Founded {
+        identity,
+        change,
+        admin_token: admin.text(),
+    })
 }
 
 /// Creates the first member of a cluster that is restored from a backup or from a member's data.
@@ -169,8 +202,16 @@ pub(crate) fn found_restored(
     cluster: &Cluster,
     node_id: NodeId,
 ) -> Result<(NodeIdentity, Node), Error> {
-    let Founding { cluster_id, epoch, .. } = founding(cluster)?;
-    first_member(data, info, &authority(cluster)?, (cluster_id, epoch + 1), node_id)
+    let Founding {
+        cluster_id, epoch, ..
+    } = founding(cluster)?;
+    first_member(
+        data,
+        info,
+        &authority(cluster)?,
+        (cluster_id, epoch + 1),
+        node_id,
+    )
 }
 
 /// Creates the key and the certificate of the first member of a cluster in this epoch.
@@ -200,9 +241,14 @@ impl NodeIdentity {
     /// Reads the identity in this data directory. `None` if the node never joined a cluster.
     pub(crate) fn load(data: &Path) -> Result<Option<Self>, Error> {
         let file = data.join(FILE);
-        let Some(stored) = store::read::<store::Stored>(&file)? else { return Ok(None) };
+        let Some(stored) = store::read::<store::Stored>(&file)? else {
+            return Ok(None);
+        };
         let made = Self::new(stored, data);
-        made.map(Some).map_err(|error| Error::Corrupt { file, reason: error.to_string() })
+        made.map(Some).map_err(|error| Error::Corrupt {
+            file,
+            reason: error.to_string(),
+        })
     }
 
     fn new(stored: store::Stored, data: &Path) -> Result<Self, Error> {
@@ -225,7 +271,10 @@ impl NodeIdentity {
         key: &Key,
         reply: cluster_proto::peer::JoinReply,
     ) -> Result<Self, Error> {
-        let members = reply.members.into_iter().map(|member| (NodeId(member.node_id), member.public_key));
+        let members = reply
+            .members
+            .into_iter()
+            .map(|member| (NodeId(member.node_id), member.public_key));
         let stored = store::Stored {
             node_id: NodeId(reply.node_id),
             cluster_id: reply.cluster_id,
@@ -255,7 +304,11 @@ impl NodeIdentity {
     /// Installs and saves a renewed node certificate and its CA certificate. The key is unchanged.
     /// Open connections keep the old node certificate.
     pub(crate) fn renew(&self, certificate_pem: &str, ca_pem: &str) -> Result<(), Error> {
-        let before = self.live.0.swap(Arc::new(Certificate::new(&self.key, certificate_pem, ca_pem)?));
+        let before = self.live.0.swap(Arc::new(Certificate::new(
+            &self.key,
+            certificate_pem,
+            ca_pem,
+        )?));
         self.store().inspect_err(|_| self.live.0.store(before))
     }
 
@@ -287,19 +340,29 @@ impl NodeIdentity {
     /// True if the node's certificate is valid for the node's current addresses.
     pub(crate) fn covers_addresses_of(&self, node: &Node) -> bool {
         let names = ca::names(&self.cluster_id, self.node_id, node);
-        names.into_iter().all(|name| self.live.0.load().is_valid_for(name))
+        names
+            .into_iter()
+            .all(|name| self.live.0.load().is_valid_for(name))
     }
 
     /// The identity of this node in the Raft group. Other members reach it at `address`.
     pub(crate) fn raft_identity(&self, address: String) -> raft::Identity {
         let (node_id, cluster_id, epoch) = (self.node_id, self.cluster_id.clone(), self.epoch);
-        raft::Identity { node_id, cluster_id, epoch, address }
+        raft::Identity {
+            node_id,
+            cluster_id,
+            epoch,
+            address,
+        }
     }
 
     /// TLS 1.3 between members. It verifies that the peer has the private key of its certificate.
     /// The crate `raft` checks to which member the key belongs.
     pub(crate) fn peer_tls(&self) -> Result<raft::PeerTls, Error> {
-        Ok(raft::PeerTls { server: tls::peer_server(&self.live)?, client: tls::peer_client(&self.live)? })
+        Ok(raft::PeerTls {
+            server: tls::peer_server(&self.live)?,
+            client: tls::peer_client(&self.live)?,
+        })
     }
 
     /// TLS of the admin API, with no client certificates.
@@ -316,7 +379,9 @@ pub(crate) fn certificate_sha256(pem: &str) -> Result<[u8; 32], Error> {
 /// Returns the fingerprint of a CA certificate (PEM) for gossip: the first 16 hex digits of its
 /// SHA-256.
 pub(crate) fn ca_fingerprint(pem: &str) -> String {
-    certificate_sha256(pem).map(|digest| hex::encode(&digest[..8])).unwrap_or_default()
+    certificate_sha256(pem)
+        .map(|digest| hex::encode(&digest[..8]))
+        .unwrap_or_default()
 }
 
 /// The CA of a formed cluster, with its key.
@@ -333,14 +398,23 @@ fn founding(cluster: &Cluster) -> Result<&Founding, Error> {
 
 /// Fails if this is not a `host:port` that others can connect to.
 pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
-    let bad = |reason: &str| Err(Error::refused(Code::Invalid, format!("{what} {address:?} {reason}")));
-    let Some((host, port)) = address.rsplit_once(':') else { return bad("is not HOST:PORT") };
+    let bad = |reason: &str| {
+        Err(Error::refused(
+            Code::Invalid,
+            format!("{what} {address:?} {reason}"),
+        ))
+    };
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return bad("is not HOST:PORT");
+    };
     if !port.parse::<u16>().is_ok_and(|port| port != 0) {
         return bad("needs a port between 1 and 65535");
     }
     let bare = base::address::without_brackets(host);
     match bare.parse::<std::net::IpAddr>() {
-        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => bad("can't be reached from other nodes"),
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
+            bad("can't be reached from other nodes")
+        }
         Ok(_) => Ok(()),
         Err(_) if rustls_pki_types::DnsName::try_from(bare).is_ok() => Ok(()),
         Err(_) => bad("needs a DNS name or an IP address before the port"),

@@ -79,7 +79,10 @@ impl Phase {
 #[async_trait::async_trait]
 pub(crate) trait Formation: Send + Sync {
     /// See [`Node::form`].
-    async fn form(self: Arc<Self>, advertise: Option<String>) -> Result<NewCluster, identity::Error>;
+    async fn form(
+        self: Arc<Self>,
+        advertise: Option<String>,
+    ) -> Result<NewCluster, identity::Error>;
 
     /// See [`Node::join`].
     async fn join(
@@ -139,7 +142,11 @@ impl Node {
 
     /// The address at which other members reach this node, or an empty string if it is unknown.
     pub(crate) fn advertised(&self) -> String {
-        self.advertised.get().or(self.settings.advertise.as_ref()).cloned().unwrap_or_default()
+        self.advertised
+            .get()
+            .or(self.settings.advertise.as_ref())
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Cancelled when the node's listeners must close.
@@ -157,12 +164,18 @@ impl Node {
     /// Fails once the node drains.
     pub(crate) fn with_gateway<T>(&self, inspect: impl FnOnce(&Gateway) -> T) -> Result<T, String> {
         let gateway = self.gateway.lock();
-        gateway.as_ref().map(inspect).ok_or_else(|| STOPPING.to_owned())
+        gateway
+            .as_ref()
+            .map(inspect)
+            .ok_or_else(|| STOPPING.to_owned())
     }
 
     /// Forms a single-node cluster. The work continues if the caller gives up, for example on a
     /// slow disk. The next call then returns the result, with the only copy of the admin token.
-    pub(crate) async fn form(&self, advertise: Option<String>) -> Result<NewCluster, identity::Error> {
+    pub(crate) async fn form(
+        &self,
+        advertise: Option<String>,
+    ) -> Result<NewCluster, identity::Error> {
         self.formation()?.form(advertise).await
     }
 
@@ -205,46 +218,67 @@ impl Node {
             return Err("the node has just started, and applies its files".to_owned());
         }
         match self.member.get() {
-            None if matches!(self.settings.bootstrap, Bootstrap::None) => {
-                Err("the node is in no cluster yet: gwctl cluster init, or gwctl cluster join".to_owned())
-            }
+            None if matches!(self.settings.bootstrap, Bootstrap::None) => Err(
+                "the node is in no cluster yet: gwctl cluster init, or gwctl cluster join"
+                    .to_owned(),
+            ),
             // Don't suggest `gwctl cluster init` here, because it would form a second cluster.
-            None => {
-                Err("the node is in no cluster yet, and waits for the others. Its log says why".to_owned())
-            }
-            Some(member) if member.consensus.was_removed_itself() => {
-                Err(format!("the node was removed from its cluster. {REJOIN_ADVICE}"))
-            }
+            None => Err(
+                "the node is in no cluster yet, and waits for the others. Its log says why"
+                    .to_owned(),
+            ),
+            Some(member) if member.consensus.was_removed_itself() => Err(format!(
+                "the node was removed from its cluster. {REJOIN_ADVICE}"
+            )),
             Some(member)
                 if *self.installed.borrow() == Revision::default()
                     && member.consensus.config().borrow().revision > Revision::default() =>
             {
-                Err("the node can't use the cluster's config. Its log contains the reason".to_owned())
+                Err(
+                    "the node can't use the cluster's config. Its log contains the reason"
+                        .to_owned(),
+                )
             }
             // Until then, policies with `on_partition: deny` would refuse requests. But the node
             // can also serve clients without the others, so it does not wait for long.
             Some(member)
-                if self.lease.age().is_none() && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
+                if self.lease.age().is_none()
+                    && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
             {
-                Err("the node has just started, and checks whether its config is the newest".to_owned())
+                Err(
+                    "the node has just started, and checks whether its config is the newest"
+                        .to_owned(),
+                )
             }
             // Until then, changes that wait for all nodes don't wait for this one.
             Some(member)
-                if member.consensus.cluster().borrow().is_stopped(member.identity.node_id)
+                if member
+                    .consensus
+                    .cluster()
+                    .borrow()
+                    .is_stopped(member.identity.node_id)
                     && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
             {
-                Err("the node has just started, and the cluster still lists it as stopped".to_owned())
+                Err(
+                    "the node has just started, and the cluster still lists it as stopped"
+                        .to_owned(),
+                )
             }
             Some(member)
                 if !member.limits.has_caught_up.load(Ordering::Relaxed)
                     && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
             {
-                Err("the node has just started, and asks the others for the counts of rate limits".to_owned())
+                Err(
+                    "the node has just started, and asks the others for the counts of rate limits"
+                        .to_owned(),
+                )
             }
             Some(member) => match member.consensus.outdated() {
                 Some(why) => Err(why.to_string()),
                 None if self.sources.check_ready(member.since.elapsed()) => Ok(()),
-                None => Err("the node has just started, and waits for the addresses of targets".to_owned()),
+                None => Err(
+                    "the node has just started, and waits for the addresses of targets".to_owned(),
+                ),
             },
         }
     }
@@ -254,12 +288,22 @@ impl Node {
         Facts {
             phase: self.phase().as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            applied: member.map(|member| member.consensus.config().borrow().revision).unwrap_or_default(),
+            applied: member
+                .map(|member| member.consensus.config().borrow().revision)
+                .unwrap_or_default(),
             installed: *self.installed.borrow(),
-            certificate_expires_at_ms: member.map_or(0, |member| member.identity.certificate_expires_at_ms()),
-            ca: member.map(|member| identity::ca_fingerprint(&member.identity.ca_pem())).unwrap_or_default(),
+            certificate_expires_at_ms: member
+                .map_or(0, |member| member.identity.certificate_expires_at_ms()),
+            ca: member
+                .map(|member| identity::ca_fingerprint(&member.identity.ca_pem()))
+                .unwrap_or_default(),
             admin_certificate: self.settings.admin_certificate.clone(),
-            policy_types: self.catalog.iter().map(|kind| kind.name).collect::<Vec<_>>().join(" "),
+            policy_types: self
+                .catalog
+                .iter()
+                .map(|kind| kind.name)
+                .collect::<Vec<_>>()
+                .join(" "),
         }
     }
 
@@ -271,7 +315,9 @@ impl Node {
         member.gossip.announce(self.facts(Some(member)));
         for peer in member.gossip.peers().iter() {
             if let (Some(facts), Some(heard)) = (&peer.facts, peer.last_contact) {
-                member.consensus.record_gossip(peer.node_id, facts.installed, heard);
+                member
+                    .consensus
+                    .record_gossip(peer.node_id, facts.installed, heard);
             }
         }
     }

@@ -60,13 +60,21 @@ pub(crate) struct Notifier {
 
 impl Notifier {
     pub(crate) fn new(doctor: Arc<Doctor>, data: &Path) -> Self {
-        Self { ledger: Mutex::new(FILE.load_json(data)), doctor }
+        Self {
+            ledger: Mutex::new(FILE.load_json(data)),
+            doctor,
+        }
     }
 
     /// Exchanges the ledger with all nodes.
     async fn share(&self, member: &Member) {
         let question = ShareLedger(self.ledger.lock().clone());
-        for known in member.ask_within(&question, ANSWER_TIMEOUT).await.answers.into_values() {
+        for known in member
+            .ask_within(&question, ANSWER_TIMEOUT)
+            .await
+            .answers
+            .into_values()
+        {
             self.ledger.lock().merge(known);
         }
     }
@@ -103,25 +111,42 @@ impl Question for Relay {
 }
 
 /// Adds the responders for the questions in this file.
-pub(crate) fn add_responders(responders: &mut Responders, notifier: &Arc<Notifier>, node: &Arc<Node>) {
+pub(crate) fn add_responders(
+    responders: &mut Responders,
+    notifier: &Arc<Notifier>,
+    node: &Arc<Node>,
+) {
     responders.add(node, can_send);
     responders.add(&(notifier.clone(), node.clone()), merge_ledger);
     responders.add(node, relay);
 }
 
 async fn can_send(node: Arc<Node>, _: CanSend) -> Result<bool, String> {
-    let has_webhooks = node.with_gateway(Gateway::webhooks).is_ok_and(|webhooks| !webhooks.is_empty());
-    Ok(has_webhooks && node.member.get().is_some_and(|member| !member.draining.is_cancelled()))
+    let has_webhooks = node
+        .with_gateway(Gateway::webhooks)
+        .is_ok_and(|webhooks| !webhooks.is_empty());
+    Ok(has_webhooks
+        && node
+            .member
+            .get()
+            .is_some_and(|member| !member.draining.is_cancelled()))
 }
 
 async fn merge_ledger(
     (notifier, node): (Arc<Notifier>, Arc<Node>),
     question: ShareLedger,
 ) -> Result<Ledger, String> {
-    let subscribers: Vec<Subscriber> = node.with_gateway(Gateway::webhooks)?.iter().map(subscriber).collect();
+    let subscribers: Vec<Subscriber> = node
+        .with_gateway(Gateway::webhooks)?
+        .iter()
+        .map(subscriber)
+        .collect();
     let mut ledger = notifier.ledger.lock();
     ledger.merge(question.0);
-    ledger.prune(|sink| subscribers.iter().any(|subscriber| subscriber.id == sink), clock::unix_ms());
+    ledger.prune(
+        |sink| subscribers.iter().any(|subscriber| subscriber.id == sink),
+        clock::unix_ms(),
+    );
     Ok(ledger.clone())
 }
 
@@ -131,7 +156,11 @@ async fn relay(node: Arc<Node>, question: Relay) -> Result<Result<(), WebhookFai
 
 fn subscriber(webhook: &Webhook) -> Subscriber {
     let (name, created) = (&webhook.name, webhook.created);
-    Subscriber { id: format!("{name}@{created}"), created, ignore: webhook.spec.ignore.clone() }
+    Subscriber {
+        id: format!("{name}@{created}"),
+        created,
+        ignore: webhook.spec.ignore.clone(),
+    }
 }
 
 /// Runs a round every 10 s while the served config has a webhook.
@@ -148,13 +177,24 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Me
         let webhooks = node.with_gateway(Gateway::webhooks).unwrap_or_default();
         let mut finished = None;
         if !webhooks.is_empty() && !member.consensus.was_removed_itself() {
-            finished = member.draining.run_until_cancelled(Box::pin(sender.round(&member, &webhooks))).await;
+            finished = member
+                .draining
+                .run_until_cancelled(Box::pin(sender.round(&member, &webhooks)))
+                .await;
         }
         if finished.is_none() {
             sender.tracker = Tracker::default();
             sender.notifier.doctor.webhooks.retain(|_| false);
         }
-        tokio::time::sleep_until(begun + if finished.is_some() { INTERVAL } else { IDLE_INTERVAL }).await;
+        tokio::time::sleep_until(
+            begun
+                + if finished.is_some() {
+                    INTERVAL
+                } else {
+                    IDLE_INTERVAL
+                },
+        )
+        .await;
     }
 }
 
@@ -164,7 +204,10 @@ pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
     loop {
         tokio::time::sleep(STORE_INTERVAL).await;
         let ledger = notifier.ledger.lock().clone();
-        if !FILE.update_json(&node.settings.data, ledger, &mut written).await {
+        if !FILE
+            .update_json(&node.settings.data, ledger, &mut written)
+            .await
+        {
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -187,7 +230,8 @@ impl Sender {
             self.notifier.doctor.webhooks.retain(|_| false);
             return;
         }
-        let (mut observation, ()) = tokio::join!(observe(&self.node, member), self.notifier.share(member));
+        let (mut observation, ()) =
+            tokio::join!(observe(&self.node, member), self.notifier.share(member));
         for webhook in webhooks {
             observation
                 .problems
@@ -198,9 +242,15 @@ impl Sender {
             self.busy.remove(&sink);
         }
         let subscribers: Vec<Subscriber> = webhooks.iter().map(subscriber).collect();
-        let due = self.tracker.advance(&observation, &subscribers, &self.notifier.ledger.lock());
+        let due = self
+            .tracker
+            .advance(&observation, &subscribers, &self.notifier.ledger.lock());
         let mut waiting = BTreeSet::new();
-        for (webhook, records) in webhooks.iter().zip(due).filter(|(_, records)| !records.is_empty()) {
+        for (webhook, records) in webhooks
+            .iter()
+            .zip(due)
+            .filter(|(_, records)| !records.is_empty())
+        {
             waiting.insert(&webhook.name);
             if self.busy.insert(webhook.name.clone()) {
                 let notifications: Vec<&Notification> =
@@ -211,7 +261,8 @@ impl Sender {
                     &self.node.settings.name,
                     &notifications,
                 );
-                let (notifier, node, member) = (self.notifier.clone(), self.node.clone(), member.clone());
+                let (notifier, node, member) =
+                    (self.notifier.clone(), self.node.clone(), member.clone());
                 self.deliveries.spawn(Box::pin(deliver(
                     notifier,
                     node,
@@ -222,7 +273,10 @@ impl Sender {
                 )));
             }
         }
-        self.notifier.doctor.webhooks.retain(|sink| waiting.contains(sink));
+        self.notifier
+            .doctor
+            .webhooks
+            .retain(|sink| waiting.contains(sink));
     }
 }
 
@@ -232,11 +286,17 @@ async fn is_sender(member: &Member) -> bool {
     let me = member.identity.node_id;
     let others = member::others(&member.consensus.cluster().borrow(), me);
     let can_send = |id: NodeId| async move {
-        member.ask_one(id, &CanSend, ANSWER_TIMEOUT).await.unwrap_or_else(|_| is_heard(member, id))
+        member
+            .ask_one(id, &CanSend, ANSWER_TIMEOUT)
+            .await
+            .unwrap_or_else(|_| is_heard(member, id))
     };
     let lower: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
     for ids in lower.chunks(ASKED_AT_ONCE) {
-        if join_all(ids.iter().copied().map(can_send)).await.contains(&true) {
+        if join_all(ids.iter().copied().map(can_send))
+            .await
+            .contains(&true)
+        {
             return false;
         }
     }
@@ -245,7 +305,10 @@ async fn is_sender(member: &Member) -> bool {
 
 fn is_heard(member: &Member, id: NodeId) -> bool {
     let peers = member.gossip.peers();
-    let contact = peers.iter().find(|peer| peer.node_id == id).and_then(|peer| peer.last_contact);
+    let contact = peers
+        .iter()
+        .find(|peer| peer.node_id == id)
+        .and_then(|peer| peer.last_contact);
     contact.is_some_and(|at| at.elapsed() <= SILENCE_MAX)
 }
 
@@ -255,10 +318,27 @@ async fn observe(node: &Node, member: &Member) -> Observation {
         message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
     }
     let (now_ms, history) = (clock::unix_ms(), member.consensus.past().history);
-    let recent = history.events().take_while(|event| now_ms.saturating_sub(event.at_ms) < REVERT_AGE_MAX_MS);
-    let reverts = recent.filter_map(|event| event.revision.zip(Notification::reverted(event))).collect();
-    let members = member.consensus.cluster().borrow().nodes.keys().copied().collect();
-    Observation { problems: report.problems, answered: report.nodes, members, reverts, now_ms }
+    let recent = history
+        .events()
+        .take_while(|event| now_ms.saturating_sub(event.at_ms) < REVERT_AGE_MAX_MS);
+    let reverts = recent
+        .filter_map(|event| event.revision.zip(Notification::reverted(event)))
+        .collect();
+    let members = member
+        .consensus
+        .cluster()
+        .borrow()
+        .nodes
+        .keys()
+        .copied()
+        .collect();
+    Observation {
+        problems: report.problems,
+        answered: report.nodes,
+        members,
+        reverts,
+        now_ms,
+    }
 }
 
 /// Sends a body, and tells all nodes if it has arrived. Returns the name of the sink when the
@@ -271,13 +351,28 @@ async fn deliver(
     body: String,
     records: Vec<Record>,
 ) -> Name {
-    let outcome = post_or_relay(&node, &member, &Relay { sink: webhook.name.clone(), body }).await;
-    let backoff = outcome.as_ref().err().and_then(|failure| failure.retry_after).unwrap_or_default();
+    let outcome = post_or_relay(
+        &node,
+        &member,
+        &Relay {
+            sink: webhook.name.clone(),
+            body,
+        },
+    )
+    .await;
+    let backoff = outcome
+        .as_ref()
+        .err()
+        .and_then(|failure| failure.retry_after)
+        .unwrap_or_default();
     let outcome = outcome.map_err(|failure| failure.reason);
     if let Err(reason) = &outcome {
         tracing::warn!(sink = %webhook.name, %reason, "notifications were not delivered, and are sent again");
     } else {
-        notifier.ledger.lock().add(&subscriber(&webhook).id, records);
+        notifier
+            .ledger
+            .lock()
+            .add(&subscriber(&webhook).id, records);
         notifier.share(&member).await;
     }
     notifier.doctor.webhooks.record(&webhook.name, outcome);
@@ -289,38 +384,62 @@ async fn deliver(
 ///
 /// # Errors
 /// The reason, if the receiver has not answered with 2xx.
-pub(crate) async fn send_test(node: &Node, member: &Member, webhook: &Webhook) -> Result<(), String> {
+pub(crate) async fn send_test(
+    node: &Node,
+    member: &Member,
+    webhook: &Webhook,
+) -> Result<(), String> {
     let body = message::body(
         webhook.spec.format,
         &member.identity.cluster_id,
         &node.settings.name,
         &[&Notification::test(&webhook.name)],
     );
-    Box::pin(post_or_relay(node, member, &Relay { sink: webhook.name.clone(), body }))
-        .await
-        .map_err(|failure| failure.reason)
+    Box::pin(post_or_relay(
+        node,
+        member,
+        &Relay {
+            sink: webhook.name.clone(),
+            body,
+        },
+    ))
+    .await
+    .map_err(|failure| failure.reason)
 }
 
 async fn post(node: &Node, request: &Relay) -> Result<(), WebhookFailure> {
-    let posting =
-        node.with_gateway(|gateway| gateway.post_to_webhook(request.sink.clone(), request.body.clone()));
+    let posting = node.with_gateway(|gateway| {
+        gateway.post_to_webhook(request.sink.clone(), request.body.clone())
+    });
     posting.map_err(WebhookFailure::unanswered)?.await
 }
 
 /// Makes the request from this node, and then from others until one gets a response.
-async fn post_or_relay(node: &Node, member: &Member, request: &Relay) -> Result<(), WebhookFailure> {
+async fn post_or_relay(
+    node: &Node,
+    member: &Member,
+    request: &Relay,
+) -> Result<(), WebhookFailure> {
     let own = match post(node, request).await {
         Err(failure) if failure.retry_after.is_none() => failure,
         answered => return answered,
     };
-    let mut relays = member::others(&member.consensus.cluster().borrow(), member.identity.node_id);
+    let mut relays = member::others(
+        &member.consensus.cluster().borrow(),
+        member.identity.node_id,
+    );
     relays.sort_by_cached_key(|id| !is_heard(member, *id));
     for id in relays.into_iter().take(RELAYS_MAX) {
         let asking = Box::pin(member.ask_one(id, request, WEBHOOK_TIMEOUT + ANSWER_TIMEOUT));
         match member.draining.run_until_cancelled(asking).await {
             Some(Ok(Ok(()))) => return Ok(()),
             Some(Ok(Err(failure))) if failure.retry_after.is_some() => {
-                let reason = format!("{}; from node {}, {}", own.reason, member.name_of(id), failure.reason);
+                let reason = format!(
+                    "{}; from node {}, {}",
+                    own.reason,
+                    member.name_of(id),
+                    failure.reason
+                );
                 return Err(WebhookFailure { reason, ..failure });
             }
             _ => {}

@@ -11,9 +11,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns when the process receives SIGTERM or SIGINT.
 pub(crate) async fn shutdown_signal() {
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let (Ok(mut terminate), Ok(mut interrupt)) = (
+        signal(SignalKind::terminate()),
+        signal(SignalKind::interrupt()),
+    ) else {
         return std::future::pending().await;
     };
     tokio::select! {

@@ -12,7 +12,16 @@ use crate::node::Node;
 
 /// Asks the registries for the targets of this node. Needs no quorum.
 pub(crate) async fn follow(node: Arc<Node>) {
-    let Ok(sources) = node.with_gateway(Gateway::sources) else { return };
+    let Ok(sources) = node.with_gateway(Gateway::sources) else {
+        return;
+    };
     let (config, failures) = (node.config.clone(), node.registry_failures.clone());
-    Clients { config, sources, connector: node.settings.options.connector(), failures }.run().await;
+    Clients {
+        config,
+        sources,
+        connector: node.settings.options.connector(),
+        failures,
+    }
+    .run()
+    .await;
 }

@@ -79,7 +79,11 @@ struct Finding {
 impl Rollouts {
     pub(crate) fn new(past: watch::Receiver<Past>) -> Self {
         let served = watch::Sender::new(Arc::new(past.borrow().served_by(None)));
-        Self { past, served, local: Mutex::default() }
+        Self {
+            past,
+            served,
+            local: Mutex::default(),
+        }
     }
 
     /// The configs for the data plane. [`serve`] publishes them.
@@ -89,7 +93,11 @@ impl Rollouts {
 }
 
 /// Adds the responder for the question about rollouts.
-pub(crate) fn add_responders(responders: &mut Responders, rollouts: &Arc<Rollouts>, node: &Arc<Node>) {
+pub(crate) fn add_responders(
+    responders: &mut Responders,
+    rollouts: &Arc<Rollouts>,
+    node: &Arc<Node>,
+) {
     responders.add(&(rollouts.clone(), node.clone()), trials::respond);
 }
 
@@ -102,7 +110,10 @@ pub(crate) async fn lead(
 ) {
     let (rollouts, doctor, node, member) = (&rollouts, &doctor, &*node, &*member);
     let round = |(phase, mut steps): (Option<PhaseWatch>, StepWatches)| async move {
-        let (config, mut findings) = (member.consensus.config().borrow().clone(), Findings::default());
+        let (config, mut findings) = (
+            member.consensus.config().borrow().clone(),
+            Findings::default(),
+        );
         let mut phase = PhaseWatch::current(member, phase);
         steps.follow(&config);
         if phase.is_some() || !steps.is_empty() {
@@ -110,7 +121,10 @@ pub(crate) async fn lead(
             let now_s = clock::unix_ms().saturating_sub(JUDGE_DELAY_MS) / 1_000;
             let reports = Reports::collect(member).await;
             if let Some(phase) = &mut phase {
-                findings.phase = Some((phase.revision, phase.advance(node, member, &reports, now_s).await));
+                findings.phase = Some((
+                    phase.revision,
+                    phase.advance(node, member, &reports, now_s).await,
+                ));
             }
             findings.steps = steps.advance(node, member, &reports, now_s).await;
         }
@@ -124,22 +138,37 @@ pub(crate) async fn lead(
 /// Ends the changes that nobody confirms in time, while this node is the leader.
 pub(crate) async fn end_expired_changes(node: Arc<Node>, member: Arc<Member>) {
     let consensus = member.consensus.clone();
-    consensus.end_expired_changes(|| fallback::find_obstacle_to_revert(&node, &member, None)).await;
+    consensus
+        .end_expired_changes(|| fallback::find_obstacle_to_revert(&node, &member, None))
+        .await;
 }
 
 /// Describes the open change and all canaries, with the traffic of the nodes that answer.
 pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanaryStatus>) {
     let config = member.consensus.config().borrow().clone();
-    let is_judged = member.consensus.unconfirmed().is_some() || canary::running(&config).next().is_some();
-    let reports = if is_judged { Reports::collect(member).await } else { Reports::default() };
-    (guard::describe(member, &reports), canary::describe_all(&config, &reports))
+    let is_judged =
+        member.consensus.unconfirmed().is_some() || canary::running(&config).next().is_some();
+    let reports = if is_judged {
+        Reports::collect(member).await
+    } else {
+        Reports::default()
+    };
+    (
+        guard::describe(member, &reports),
+        canary::describe_all(&config, &reports),
+    )
 }
 
 /// True if a phase or step has lasted for `duration`, and the slices from `from_s` to `now_s` were enough
 /// to judge it.
 fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool {
     let is_judged = now_s >= from_s.saturating_add(JUDGED_MIN_S);
-    began.elapsed() >= if is_judged { duration } else { duration + OVERTIME_MAX }
+    began.elapsed()
+        >= if is_judged {
+            duration
+        } else {
+            duration + OVERTIME_MAX
+        }
 }
 
 /// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no better.

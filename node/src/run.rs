@@ -78,17 +78,40 @@ pub(crate) async fn run(
     rejoin::set_old_data_aside(&settings.data, &settings.name)?;
     let identity = NodeIdentity::load(&settings.data)?;
     let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
-    let ControlFlow::Continue(storage) = opened else { return Ok(()) };
+    let ControlFlow::Continue(storage) = opened else {
+        return Ok(());
+    };
     if let Some(files) = &files {
-        files.check_cluster(&settings.data, &storage.cluster().borrow(), &storage.config().borrow())?;
+        files.check_cluster(
+            &settings.data,
+            &storage.cluster().borrow(),
+            &storage.config().borrow(),
+        )?;
     }
-    let served = files.as_ref().map(|files| files.load_state(&settings.data)).unwrap_or_default();
-    let (runner, collector) =
-        start::start(settings, catalog, registry, descriptors, storage, identity, served).await?;
+    let served = files
+        .as_ref()
+        .map(|files| files.load_state(&settings.data))
+        .unwrap_or_default();
+    let (runner, collector) = start::start(
+        settings,
+        catalog,
+        registry,
+        descriptors,
+        storage,
+        identity,
+        served,
+    )
+    .await?;
     if let Some(files) = files {
-        runner.node.tasks.spawn(restarted(&(runner.node.clone(), files), serve::run));
+        runner
+            .node
+            .tasks
+            .spawn(restarted(&(runner.node.clone(), files), serve::run));
     }
-    runner.node.tasks.spawn(hangup::follow(runner.node.clone(), hangups));
+    runner
+        .node
+        .tasks
+        .spawn(hangup::follow(runner.node.clone(), hangups));
     // Sending blocks while systemd does not read its socket.
     tokio::task::spawn_blocking(|| {
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
@@ -114,8 +137,13 @@ pub(crate) async fn run(
 
 /// Other programs read the token files, so the data key does not encrypt them.
 fn warn_of_plain_tokens(settings: &Settings) {
-    for file in [&settings.join_token_file, &settings.admin_token_file].into_iter().flatten() {
-        let is_inside = file.parent().is_some_and(|folder| data_key::is_inside(folder, &settings.data));
+    for file in [&settings.join_token_file, &settings.admin_token_file]
+        .into_iter()
+        .flatten()
+    {
+        let is_inside = file
+            .parent()
+            .is_some_and(|folder| data_key::is_inside(folder, &settings.data));
         if is_inside && settings.data_key.is_some() {
             tracing::warn!(file = %file.display(), "a token file is not encrypted: move it out of the data directory");
         }
@@ -125,7 +153,10 @@ fn warn_of_plain_tokens(settings: &Settings) {
 /// Runs a step of the shutdown that writes to the disk. If the disk hangs, the node must still hand
 /// over its vote.
 async fn write_to_disk(action: &str, write: impl FnOnce() + Send + 'static) {
-    if tokio::time::timeout(WRITE_TIMEOUT, panics::spawn_blocking(write)).await.is_err() {
+    if tokio::time::timeout(WRITE_TIMEOUT, panics::spawn_blocking(write))
+        .await
+        .is_err()
+    {
         tracing::warn!("the disk is stalled: the stopping node can't {action}");
     }
 }
@@ -141,9 +172,19 @@ impl Runner {
         tracing::error!(why, "this node takes no part in the cluster any more");
         // A restart would not fix a full or broken disk, so keep serving the current config.
         let writable = async {
-            let node_id = self.node.member.get().map_or(model::NodeId(0), |member| member.identity.node_id);
-            let mut writable = pin!(disk::until_writable(self.node.settings.data.clone(), node_id));
-            if tokio::time::timeout(WRITE_TIMEOUT, &mut writable).await.is_err() {
+            let node_id = self
+                .node
+                .member
+                .get()
+                .map_or(model::NodeId(0), |member| member.identity.node_id);
+            let mut writable = pin!(disk::until_writable(
+                self.node.settings.data.clone(),
+                node_id
+            ));
+            if tokio::time::timeout(WRITE_TIMEOUT, &mut writable)
+                .await
+                .is_err()
+            {
                 tracing::error!(
                     "the disk accepts no writes. The node still serves clients, and stops once the disk \
                      accepts writes, so that it can be restarted"
@@ -181,7 +222,10 @@ impl Runner {
         // Boxed, because the future is large.
         tokio::join!(Box::pin(announcing), draining);
         // The last minute is stored once all workers have ended.
-        write_to_disk("save the traffic statistics", move || drop(collector.join())).await;
+        write_to_disk("save the traffic statistics", move || {
+            drop(collector.join())
+        })
+        .await;
         if let Some(member) = node.member.get() {
             traffic::hand_over_before_stop(&node.traffic, &member).await;
         }
@@ -189,7 +233,10 @@ impl Runner {
         let _ = tokio::time::timeout(admin::STOP_GRACE, node.tasks.stop()).await;
         if let Some(member) = node.member.replace(None) {
             let (view, data) = (member.limits.clone(), node.settings.data.clone());
-            write_to_disk("save the counts of rate limits", move || view.save_windows(&data)).await;
+            write_to_disk("save the counts of rate limits", move || {
+                view.save_windows(&data)
+            })
+            .await;
             quotas::report_last(&member.consensus, &member.limits).await;
             let delivered = self.audit_delivered.borrow().clone();
             if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
@@ -199,6 +246,9 @@ impl Runner {
         }
         node.tasks.stop().await;
         let socket = node.socket_path();
-        write_to_disk("remove its socket", move || drop(std::fs::remove_file(socket))).await;
+        write_to_disk("remove its socket", move || {
+            drop(std::fs::remove_file(socket))
+        })
+        .await;
     }
 }

@@ -157,12 +157,16 @@ impl Settings {
         proxy.name.clone_from(&self.name);
         proxy.listen_tls = self.proxy_tls;
         proxy.listen_tcp.clone_from(&self.tcp);
-        proxy.access_log = self.access_log.clone().map(|to| AccessLog { to, json: self.log_json });
+        proxy.access_log = self.access_log.clone().map(|to| AccessLog {
+            to,
+            json: self.log_json,
+        });
         proxy.route_log.json = self.log_json;
         proxy.data = Some(self.data.join("gateway"));
         proxy.options.clone_from(&self.options);
         proxy.limits.clone_from(&self.limits);
-        proxy.limits.connections_max = descriptors.clamp_connections_max(self.limits.connections_max);
+        proxy.limits.connections_max =
+            descriptors.clamp_connections_max(self.limits.connections_max);
         proxy.limits.descriptors_end = descriptors.proxy_end;
         proxy
     }
@@ -172,7 +176,9 @@ impl Settings {
         Voting {
             zone: self.options.zone.clone().unwrap_or_default(),
             never_votes: !self.may_vote,
-            voters_max: self.voters_max.or(self.cluster_size.filter(|size| *size < 5).map(|_| 3)),
+            voters_max: self
+                .voters_max
+                .or(self.cluster_size.filter(|size| *size < 5).map(|_| 3)),
         }
     }
 
@@ -180,13 +186,20 @@ impl Settings {
     fn check(&self, reader: &mut Reader) {
         for (at, (name, _)) in self.tcp.iter().enumerate() {
             if self.tcp[..at].iter().any(|(other, _)| other == name) {
-                reader.reject("tcp", format!("there are two listeners with the name {name}"));
+                reader.reject(
+                    "tcp",
+                    format!("there are two listeners with the name {name}"),
+                );
             }
         }
         if self.cluster_size.is_some() && self.remove_after < Duration::from_secs(5) {
             reader.reject("remove_after", "must be at least 5s");
         }
-        if self.data_key.as_ref().is_some_and(|key| key.is_inside(&self.data)) {
+        if self
+            .data_key
+            .as_ref()
+            .is_some_and(|key| key.is_inside(&self.data))
+        {
             reader.reject(
                 "data_key_file",
                 "must be outside the data directory, or each copy of the data has the key",
@@ -201,9 +214,10 @@ impl Settings {
                     "auto needs join (HOST:PORT of the first nodes) and join_secret_file",
                 );
             }
-            Bootstrap::Join if self.join.is_empty() || (!has_secret && self.join_token_file.is_none()) => {
-                let reason =
-                    "join needs join (a member's HOST:PORT), and join_token_file or join_secret_file";
+            Bootstrap::Join
+                if self.join.is_empty() || (!has_secret && self.join_token_file.is_none()) =>
+            {
+                let reason = "join needs join (a member's HOST:PORT), and join_token_file or join_secret_file";
                 reader.reject("bootstrap", reason);
             }
             Bootstrap::None | Bootstrap::Init if !self.join.is_empty() => {
@@ -217,11 +231,15 @@ impl Settings {
         if self.backup_every < Duration::from_secs(1) {
             reader.reject("backup_every", "must be at least 1s");
         }
-        let has_keys = reader.input.get("backup_encrypt_to").is_some_and(|keys| !keys.is_empty());
+        let has_keys = reader
+            .input
+            .get("backup_encrypt_to")
+            .is_some_and(|keys| !keys.is_empty());
         match (self.backup_dir.is_some(), has_keys) {
-            (true, false) => {
-                reader.reject("backup_encrypt_to", "backup_dir needs a public key from `age-keygen`")
-            }
+            (true, false) => reader.reject(
+                "backup_encrypt_to",
+                "backup_dir needs a public key from `age-keygen`",
+            ),
             (false, true) => reader.reject("backup_encrypt_to", "only works with backup_dir"),
             _ => {}
         }
@@ -237,24 +255,40 @@ impl Settings {
         let (peer, admin) = (self.peer, self.admin);
         if self.advertise.is_none() {
             let is_dialable = !peer.ip().is_unspecified() && peer.port() != 0;
-            let towards_nodes = || self.join.iter().find_map(|node| address_towards(node.parse().ok()?));
-            let address =
-                if is_dialable { Some(peer) } else { towards_nodes().map(|ip| (ip, peer.port()).into()) };
+            let towards_nodes = || {
+                self.join
+                    .iter()
+                    .find_map(|node| address_towards(node.parse().ok()?))
+            };
+            let address = if is_dialable {
+                Some(peer)
+            } else {
+                towards_nodes().map(|ip| (ip, peer.port()).into())
+            };
             self.advertise = address.map(|address| address.to_string());
         }
         if self.admin_advertise.is_empty() {
-            self.admin_advertise =
-                match self.advertise.as_deref().and_then(|address| address.rsplit_once(':')) {
-                    Some((host, _)) if admin.ip().is_unspecified() => format!("{host}:{}", admin.port()),
-                    _ => admin.to_string(),
-                };
+            self.admin_advertise = match self
+                .advertise
+                .as_deref()
+                .and_then(|address| address.rsplit_once(':'))
+            {
+                Some((host, _)) if admin.ip().is_unspecified() => {
+                    format!("{host}:{}", admin.port())
+                }
+                _ => admin.to_string(),
+            };
         }
     }
 }
 
 /// Returns the local IP address that routes to `other`. Sends no packets.
 pub(crate) fn address_towards(other: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if other.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
+    let any: IpAddr = if other.is_ipv4() {
+        [0; 4].into()
+    } else {
+        [0; 16].into()
+    };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(other).ok()?;
     socket.local_addr().ok().map(|own| own.ip())
@@ -263,7 +297,11 @@ pub(crate) fn address_towards(other: SocketAddr) -> Option<IpAddr> {
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
-    if name.is_empty() { "node".to_owned() } else { name.to_owned() }
+    if name.is_empty() {
+        "node".to_owned()
+    } else {
+        name.to_owned()
+    }
 }
 
 #[cfg(test)]

@@ -54,13 +54,19 @@ pub struct Join {
 impl Admin {
     /// Creates a token.
     pub fn generate() -> Self {
-        Self { id: hex::encode(&random::<5>()), secret: hex::encode(&random::<SECRET_BYTES>()) }
+        Self {
+            id: hex::encode(&random::<5>()),
+            secret: hex::encode(&random::<SECRET_BYTES>()),
+        }
     }
 
     /// Reads a token.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "admin", ADMIN)?[..] {
-            [id, secret] => Ok(Self { id: id.to_owned(), secret: secret.to_owned() }),
+            [id, secret] => Ok(Self {
+                id: id.to_owned(),
+                secret: secret.to_owned(),
+            }),
             _ => Err(BadToken::Checksum),
         }
     }
@@ -72,21 +78,33 @@ impl Admin {
 
     /// The part of the token that is stored.
     pub fn stored(&self, role: Role, label: String, expires_at_ms: Option<u64>) -> AdminToken {
-        AdminToken { digest: sha256_hex(self.secret.as_bytes()), role, upstream: None, label, expires_at_ms }
+        AdminToken {
+            digest: sha256_hex(self.secret.as_bytes()),
+            role,
+            upstream: None,
+            label,
+            expires_at_ms,
+        }
     }
 }
 
 impl Join {
     /// Creates a token for the cluster with this CA.
     pub fn generate(ca_sha256: [u8; 32]) -> Self {
-        Self { ca_sha256, id: hex::encode(&random::<5>()), secret: hex::encode(&random::<SECRET_BYTES>()) }
+        Self {
+            ca_sha256,
+            id: hex::encode(&random::<5>()),
+            secret: hex::encode(&random::<SECRET_BYTES>()),
+        }
     }
 
     /// Reads a token.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "join", JOIN)?[..] {
             [ca, id, secret] => Ok(Self {
-                ca_sha256: hex::decode(ca).and_then(|ca| ca.try_into().ok()).ok_or(BadToken::Checksum)?,
+                ca_sha256: hex::decode(ca)
+                    .and_then(|ca| ca.try_into().ok())
+                    .ok_or(BadToken::Checksum)?,
                 id: id.to_owned(),
                 secret: secret.to_owned(),
             }),
@@ -96,7 +114,12 @@ impl Join {
 
     /// The text of the token, which is shown only once.
     pub fn text(&self) -> String {
-        seal(format!("{JOIN}.{}.{}.{}", hex::encode(&self.ca_sha256), self.id, self.secret))
+        seal(format!(
+            "{JOIN}.{}.{}.{}",
+            hex::encode(&self.ca_sha256),
+            self.id,
+            self.secret
+        ))
     }
 
     /// SHA-256 digest of the secret, as 64 hexadecimal digits. It is stored instead of the secret.
@@ -106,7 +129,12 @@ impl Join {
 
     /// The part of the token that is stored.
     pub fn stored(&self, expires_at_ms: u64, uses: u32) -> JoinToken {
-        JoinToken { digest: self.digest(), expires_at_ms, uses_left: uses, used_by: BTreeSet::new() }
+        JoinToken {
+            digest: self.digest(),
+            expires_at_ms,
+            uses_left: uses,
+            used_by: BTreeSet::new(),
+        }
     }
 }
 
@@ -128,7 +156,8 @@ impl JoinSecret {
     /// Reads a secret. Returns `None` if it is too short.
     pub(crate) fn new(text: &str) -> Option<Self> {
         let text = text.trim();
-        (text.len() >= Self::BYTES_MIN).then(|| Self(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())))
+        (text.len() >= Self::BYTES_MIN)
+            .then(|| Self(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())))
     }
 
     fn derive(&self, purpose: &str, ca_sha256: &[u8; 32]) -> String {
@@ -138,7 +167,11 @@ impl JoinSecret {
     /// The join token for the cluster with this CA. It is not valid for other clusters.
     pub(crate) fn token(&self, ca_sha256: [u8; 32]) -> Join {
         let part = |purpose, bytes: usize| self.derive(purpose, &ca_sha256)[..2 * bytes].to_owned();
-        Join { ca_sha256, id: part("phalanx join id ", 5), secret: part("phalanx join token ", SECRET_BYTES) }
+        Join {
+            ca_sha256,
+            id: part("phalanx join id ", 5),
+            secret: part("phalanx join token ", SECRET_BYTES),
+        }
     }
 
     /// Returns the proof that a member of the cluster with this CA has the secret.
@@ -149,11 +182,16 @@ impl JoinSecret {
 
 /// Returns the id and the stored form of the admin token `text`, or `None` if it is invalid at
 /// `now_ms` (milliseconds since the Unix epoch). The secret is compared in constant time.
-pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option<(&'c str, &'c AdminToken)> {
+pub fn verify_admin<'c>(
+    cluster: &'c Cluster,
+    text: &str,
+    now_ms: u64,
+) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
     let (id, known) = cluster.admin_token(&token.id)?;
     let shown = sha256_hex(token.secret.as_bytes());
-    let good = constant_time_eq(&shown, &known.digest) && known.expires_at_ms.is_none_or(|end| now_ms < end);
+    let good = constant_time_eq(&shown, &known.digest)
+        && known.expires_at_ms.is_none_or(|end| now_ms < end);
     good.then_some((id, known))
 }
 
@@ -181,13 +219,21 @@ pub(crate) fn object_id(letter: char) -> Name {
 
 /// The digest of an API key with this pepper. It is stored instead of the key.
 pub(crate) fn key_digest(pepper: &[u8; 32], credential: &str) -> [u8; 32] {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, pepper), credential.as_bytes());
-    tag.as_ref().try_into().expect("a digest of SHA-256 has 32 bytes")
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, pepper),
+        credential.as_bytes(),
+    );
+    tag.as_ref()
+        .try_into()
+        .expect("a digest of SHA-256 has 32 bytes")
 }
 
 /// A new gossip key with this id.
 pub fn gossip_key(id: u8) -> GossipKey {
-    GossipKey { id, secret: secret() }
+    GossipKey {
+        id,
+        secret: secret(),
+    }
 }
 
 /// 256 random bits: 64 hexadecimal digits.
@@ -218,13 +264,20 @@ fn seal(text: String) -> String {
 }
 
 /// The parts between prefix and checksum, after both were checked.
-fn split<'t>(text: &'t str, sort: &'static str, prefix: &'static str) -> Result<Vec<&'t str>, BadToken> {
+fn split<'t>(
+    text: &'t str,
+    sort: &'static str,
+    prefix: &'static str,
+) -> Result<Vec<&'t str>, BadToken> {
     let text = text.trim();
-    let rest = text.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('.'));
+    let rest = text
+        .strip_prefix(prefix)
+        .and_then(|rest| rest.strip_prefix('.'));
     let rest = rest.ok_or(BadToken::Prefix { sort, prefix })?;
     let (parts, sum) = rest.rsplit_once('.').ok_or(BadToken::Checksum)?;
     let sealed = &text[..text.len() - sum.len() - 1];
-    if text.len() > TOKEN_BYTES_MAX || sum != format!("{:08x}", crc32fast::hash(sealed.as_bytes())) {
+    if text.len() > TOKEN_BYTES_MAX || sum != format!("{:08x}", crc32fast::hash(sealed.as_bytes()))
+    {
         return Err(BadToken::Checksum);
     }
     Ok(parts.split('.').collect())
@@ -240,14 +293,21 @@ mod tests {
         assert!(Join::parse(&format!(" {}\n", join.text())) == Ok(join.clone()));
         assert_eq!(
             Admin::parse(&join.text()).err(),
-            Some(BadToken::Prefix { sort: "admin", prefix: "gwa1" })
+            Some(BadToken::Prefix {
+                sort: "admin",
+                prefix: "gwa1"
+            })
         );
         let text = join.text();
         for at in 5..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] = if bytes[at] == b'0' { b'1' } else { b'0' };
             let wrong = String::from_utf8(bytes).unwrap();
-            assert_eq!(Join::parse(&wrong).err(), Some(BadToken::Checksum), "{wrong}");
+            assert_eq!(
+                Join::parse(&wrong).err(),
+                Some(BadToken::Checksum),
+                "{wrong}"
+            );
         }
         assert_eq!(Join::parse("gwj1.").err(), Some(BadToken::Checksum));
         assert_eq!(
@@ -267,7 +327,10 @@ mod tests {
             Some((&*token.id, &cluster.admin_tokens[&token.id]))
         );
         assert_eq!(verify_admin(&cluster, &token.text(), 1_000), None);
-        let forged = Admin { secret: hex::encode(&[1; SECRET_BYTES]), ..token.clone() };
+        let forged = Admin {
+            secret: hex::encode(&[1; SECRET_BYTES]),
+            ..token.clone()
+        };
         assert_eq!(verify_admin(&cluster, &forged.text(), 0), None);
         assert_eq!(verify_admin(&cluster, &Admin::generate().text(), 0), None);
     }

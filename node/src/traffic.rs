@@ -38,7 +38,8 @@ use crate::cluster::{clocks::Clocks, member::Membership, questions::Responders};
 
 pub(crate) use former::copy_own_days;
 pub(crate) use report::{
-    Received, Span, StepFilter, Steps, TrafficQuestion, add_up, ask, ask_for, installed_at, summaries,
+    Received, Span, StepFilter, Steps, TrafficQuestion, add_up, ask, ask_for, installed_at,
+    summaries,
 };
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
 pub(crate) use steps::STEP_S;
@@ -86,7 +87,10 @@ struct CurrentStep {
 
 impl CurrentStep {
     fn new(from_s: u64) -> Self {
-        Self { from_s, counts: Counts::default() }
+        Self {
+            from_s,
+            counts: Counts::default(),
+        }
     }
 }
 
@@ -102,8 +106,10 @@ impl Traffic {
         clocks: watch::Receiver<Clocks>,
         registry: &gateway_proxy::Registry,
     ) -> Result<Arc<Self>, prometheus::Error> {
-        let disk_bytes =
-            IntGauge::new("phalanx_traffic_disk_bytes", "Size of the stored traffic statistics.")?;
+        let disk_bytes = IntGauge::new(
+            "phalanx_traffic_disk_bytes",
+            "Size of the stored traffic statistics.",
+        )?;
         registry.register(Box::new(disk_bytes.clone()))?;
         let traffic = Self {
             samples: Arc::default(),
@@ -141,8 +147,10 @@ impl Traffic {
     /// Limits the local summaries to the disk space that the copies leave, and updates the metric.
     fn share_disk(&self) {
         let copies = self.copies.bytes();
-        self.store.set_bytes_max(self.bytes_max.saturating_sub(copies));
-        self.disk_bytes.set(i64::try_from(self.store.bytes() + copies).unwrap_or(i64::MAX));
+        self.store
+            .set_bytes_max(self.bytes_max.saturating_sub(copies));
+        self.disk_bytes
+            .set(i64::try_from(self.store.bytes() + copies).unwrap_or(i64::MAX));
     }
 
     /// Aggregates the workers' batches until all workers have exited.
@@ -156,11 +164,15 @@ impl Traffic {
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
             let newest = installed.borrow_and_update().revision;
             // Several revisions can be installed within one tick.
-            let first =
-                std::mem::replace(&mut revision, newest).0.max(newest.0.saturating_sub(REVISIONS_MAX)) + 1;
+            let first = std::mem::replace(&mut revision, newest)
+                .0
+                .max(newest.0.saturating_sub(REVISIONS_MAX))
+                + 1;
             // Catch panics, because the values come from clients. A panic loses some counts, and is
             // reported on drop.
-            drop(panics::catch(|| self.count(received.ok().as_ref(), first..=newest.0, has_ended)));
+            drop(panics::catch(|| {
+                self.count(received.ok().as_ref(), first..=newest.0, has_ended)
+            }));
             // All minutes before the current step are stored.
             let now_s = self.current.lock().from_s;
             if closed_hour != Some(now_s / HOUR_S) && self.clocks.borrow().is_reliable() {
@@ -207,16 +219,26 @@ impl Traffic {
     fn restore_history(&self) {
         let now_s = clock::unix_s();
         for length_s in [10 * MINUTE_S, DAY_S] {
-            let parts = Parts { consumers: true, ..Parts::ROUTES };
+            let parts = Parts {
+                consumers: true,
+                ..Parts::ROUTES
+            };
             let (counts, first_s) = self.sum(&(now_s.saturating_sub(length_s)..now_s), parts);
-            self.history().restore(&counts, now_s.saturating_sub(first_s.unwrap_or(now_s)), now_s);
+            self.history().restore(
+                &counts,
+                now_s.saturating_sub(first_s.unwrap_or(now_s)),
+                now_s,
+            );
         }
     }
 
     /// Returns the number of requests in about the last minute.
     pub(crate) fn recent_requests(&self) -> u64 {
         let now_s = clock::unix_s();
-        let (counts, _) = self.sum(&(now_s.saturating_sub(MINUTE_S)..now_s + 1), Parts::default());
+        let (counts, _) = self.sum(
+            &(now_s.saturating_sub(MINUTE_S)..now_s + 1),
+            Parts::default(),
+        );
         counts.totals().stats.tally.requests
     }
 
@@ -264,9 +286,17 @@ impl Traffic {
 
     /// Calls `each` with non-overlapping summaries of at most `length_max_s` that cover `times_s`.
     /// The first step or minute is included in full.
-    fn read(&self, length_max_s: u64, times_s: &Range<u64>, parts: Parts, each: &mut dyn FnMut(&Summary)) {
+    fn read(
+        &self,
+        length_max_s: u64,
+        times_s: &Range<u64>,
+        parts: Parts,
+        each: &mut dyn FnMut(&Summary),
+    ) {
         let steps = self.steps.read();
-        let is_recent = steps.first_s().is_some_and(|first_s| first_s <= times_s.start);
+        let is_recent = steps
+            .first_s()
+            .is_some_and(|first_s| first_s <= times_s.start);
         let needs_disk = !is_recent && length_max_s >= MINUTE_S;
         if needs_disk {
             self.store.read(length_max_s, times_s.clone(), parts, each);
@@ -283,7 +313,11 @@ impl Traffic {
 }
 
 /// Adds the responders for the questions about traffic.
-pub(crate) fn add_responders(responders: &mut Responders, traffic: &Arc<Traffic>, membership: &Membership) {
+pub(crate) fn add_responders(
+    responders: &mut Responders,
+    traffic: &Arc<Traffic>,
+    membership: &Membership,
+) {
     responders.add(traffic, report::respond);
     let handles = (traffic.clone(), membership.clone());
     responders.add(&handles, sharing::list_days);
@@ -327,7 +361,11 @@ mod tests {
             traffic.end_step(FIRST_S + now_s, false);
         }
         traffic.close_hours(FIRST_S + DAY_S);
-        assert_eq!(traffic.store.days(), [(20_000, 4)], "only one step has the wrong time");
+        assert_eq!(
+            traffic.store.days(),
+            [(20_000, 4)],
+            "only one step has the wrong time"
+        );
     }
 
     #[test]
@@ -344,8 +382,12 @@ mod tests {
         }
         traffic.current.lock().counts.count(&Record::default());
         let since = |traffic: &Traffic, start_s: u64| {
-            let (counts, from_s) = traffic.sum(&(FIRST_S + start_s..FIRST_S + 640), Parts::default());
-            (counts.totals().stats.tally.requests, from_s.unwrap() - FIRST_S)
+            let (counts, from_s) =
+                traffic.sum(&(FIRST_S + start_s..FIRST_S + 640), Parts::default());
+            (
+                counts.totals().stats.tally.requests,
+                from_s.unwrap() - FIRST_S,
+            )
         };
         assert_eq!(since(&traffic, 0), (64, 0));
         assert_eq!(since(&traffic, 95), (58, 60));

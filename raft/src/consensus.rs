@@ -55,7 +55,9 @@ pub use self::{
     settings::Settings,
     status::{Role, Status},
 };
-use self::{failover::Contact, incoming::Incoming, levels::Levels, proposer::Proposer, service::Service};
+use self::{
+    failover::Contact, incoming::Incoming, levels::Levels, proposer::Proposer, service::Service,
+};
 use crate::{
     Error,
     peer::{
@@ -75,7 +77,8 @@ use crate::{
         types::{PeerNode, Types},
     },
     storage::{
-        Storage, backup::Backup, log::Log, snapshot::Snapshots, state_machine::StateMachine, sync::SyncCounts,
+        Storage, backup::Backup, log::Log, snapshot::Snapshots, state_machine::StateMachine,
+        sync::SyncCounts,
     },
 };
 
@@ -132,7 +135,15 @@ impl Consensus {
         let addresses = Addresses::default();
         let (known, book) = (directory.clone(), addresses.clone());
         let dial = Arc::new(TlsDial::new(&identity.cluster_id, &tls.client, known, book));
-        Self::start_over(storage, identity, dial, (directory, addresses), admission, settings).await
+        Self::start_over(
+            storage,
+            identity,
+            dial,
+            (directory, addresses),
+            admission,
+            settings,
+        )
+        .await
     }
 
     /// Like [`Consensus::start`], but over a network other than TLS.
@@ -156,9 +167,15 @@ impl Consensus {
             cluster,
             callers: callers.clone(),
         };
-        let raft = Raft::new(identity.node_id.0, config, network, storage.log, storage.state_machine)
-            .await
-            .map_err(|error| Error::Fatal(error.to_string()))?;
+        let raft = Raft::new(
+            identity.node_id.0,
+            config,
+            network,
+            storage.log,
+            storage.state_machine,
+        )
+        .await
+        .map_err(|error| Error::Fatal(error.to_string()))?;
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let levels = Levels::new(identity.node_id, settings.feature_level);
@@ -195,7 +212,9 @@ impl Consensus {
             health: health::Health::new(storage.disk, storage.syncer),
             dismissed: watch::Sender::default(),
         };
-        let consensus = Self { inner: Arc::new(inner) };
+        let consensus = Self {
+            inner: Arc::new(inner),
+        };
         let running = [
             member_probe::repeat(consensus.clone()).boxed(),
             failover::watch_leader(consensus.clone()).boxed(),
@@ -223,13 +242,27 @@ impl Consensus {
         shutdown: CancellationToken,
     ) {
         let services = self.services(extra, on_refusal);
-        serve::serve(listener, tls, services, self.inner.settings.descriptors_end, shutdown).await;
+        serve::serve(
+            listener,
+            tls,
+            services,
+            self.inner.settings.descriptors_end,
+            shutdown,
+        )
+        .await;
     }
 
     /// The services of the peer port: the Raft calls, and the services in `extra`.
-    pub(crate) fn services(&self, extra: tonic::service::Routes, on_refusal: OnRefusal) -> Authorized {
-        let service =
-            Service { consensus: self.clone(), incoming: Incoming::default(), budgets: Arc::default() };
+    pub(crate) fn services(
+        &self,
+        extra: tonic::service::Routes,
+        on_refusal: OnRefusal,
+    ) -> Authorized {
+        let service = Service {
+            consensus: self.clone(),
+            incoming: Incoming::default(),
+            budgets: Arc::default(),
+        };
         let budgets = service.budgets.clone();
         let routes = extra
             .add_service(
@@ -259,21 +292,41 @@ impl Consensus {
     /// `change`. A repeated call resumes where the previous one stopped.
     pub async fn form(&self, address: &str, change: ClusterChange) -> Result<(), Error> {
         let fatal = |error: &dyn std::fmt::Display| Error::Fatal(error.to_string());
-        if !self.inner.raft.is_initialized().await.map_err(|error| fatal(&error))? {
-            let me = (self.identity().node_id.0, PeerNode { address: address.to_owned() });
+        if !self
+            .inner
+            .raft
+            .is_initialized()
+            .await
+            .map_err(|error| fatal(&error))?
+        {
+            let me = (
+                self.identity().node_id.0,
+                PeerNode {
+                    address: address.to_owned(),
+                },
+            );
             let members = std::collections::BTreeMap::from([me]);
-            self.inner.raft.initialize(members).await.map_err(|error| fatal(&error))?;
+            self.inner
+                .raft
+                .initialize(members)
+                .await
+                .map_err(|error| fatal(&error))?;
         }
         // On a slow disk, even a node alone needs a while to commit an entry.
         let until = Instant::now() + FORM_TIMEOUT;
         let outcome = loop {
-            match self.cluster_change(change.clone(), "init", None, Duration::from_secs(30)).await {
+            match self
+                .cluster_change(change.clone(), "init", None, Duration::from_secs(30))
+                .await
+            {
                 Err(Error::NoQuorum | Error::TimedOut(_)) if Instant::now() < until => {}
                 outcome => break outcome?,
             }
         };
         match outcome {
-            ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
+            ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => {
+                Ok(())
+            }
             ClusterOutcome::Refused { .. } if self.is_formed() => Ok(()),
             ClusterOutcome::Refused { code, reason } => Err(Error::Refused { code, reason }),
         }
@@ -281,7 +334,10 @@ impl Consensus {
 
     fn is_formed(&self) -> bool {
         let cluster = self.cluster().borrow().clone();
-        cluster.founding.as_ref().is_some_and(|founding| founding.cluster_id == self.identity().cluster_id)
+        cluster
+            .founding
+            .as_ref()
+            .is_some_and(|founding| founding.cluster_id == self.identity().cluster_id)
     }
 
     /// Returns the mTLS channel to a member. It connects lazily, on the first call.
@@ -300,11 +356,20 @@ impl Consensus {
     }
 
     fn address_of(&self, node: NodeId) -> Result<String, Error> {
-        let address = self.cluster().borrow().nodes.get(&node).map(|node| node.address.clone());
+        let address = self
+            .cluster()
+            .borrow()
+            .nodes
+            .get(&node)
+            .map(|node| node.address.clone());
         let address = address.or_else(|| {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
-            metrics.membership_config.membership().get_node(&node.0).map(|node| node.address.clone())
+            metrics
+                .membership_config
+                .membership()
+                .get_node(&node.0)
+                .map(|node| node.address.clone())
         });
         let address = address.or_else(|| self.inner.addresses.own(node));
         address.ok_or_else(|| Error::Refused {
@@ -352,7 +417,10 @@ impl Consensus {
     /// The open change, and the time that is left for its confirmation.
     pub fn unconfirmed(&self) -> Option<(Unconfirmed, Duration)> {
         let waiting = self.inner.state_machine.waiting();
-        waiting.borrow().as_ref().map(|waiting| (waiting.change.clone(), waiting.left()))
+        waiting
+            .borrow()
+            .as_ref()
+            .map(|waiting| (waiting.change.clone(), waiting.left()))
     }
 
     /// Writes a backup of the state that is applied on this node.
@@ -368,11 +436,16 @@ impl Consensus {
     /// node reaches them.
     pub fn known_members(&self) -> Vec<cluster_proto::common::KnownMember> {
         let cluster = self.cluster().borrow().clone();
-        let member = |(id, node): (&NodeId, &model::cluster::Node)| cluster_proto::common::KnownMember {
-            node_id: id.0,
-            public_key: node.public_key.clone(),
-            address: self.inner.addresses.own(*id).unwrap_or_else(|| node.address.clone()),
-        };
+        let member =
+            |(id, node): (&NodeId, &model::cluster::Node)| cluster_proto::common::KnownMember {
+                node_id: id.0,
+                public_key: node.public_key.clone(),
+                address: self
+                    .inner
+                    .addresses
+                    .own(*id)
+                    .unwrap_or_else(|| node.address.clone()),
+            };
         cluster.nodes.iter().map(member).collect()
     }
 
@@ -387,9 +460,16 @@ impl Consensus {
     /// # Errors
     /// An address is not `host:port`, or there are too many.
     pub async fn reconnect(&self, addresses: Vec<String>) -> Result<Vec<NodeId>, Error> {
-        let invalid = |reason| Err(Error::Refused { code: model::Code::Invalid, reason });
+        let invalid = |reason| {
+            Err(Error::Refused {
+                code: model::Code::Invalid,
+                reason,
+            })
+        };
         if addresses.len() > SUGGESTED_MAX {
-            return invalid(format!("give at most {SUGGESTED_MAX} addresses: members pass on the others"));
+            return invalid(format!(
+                "give at most {SUGGESTED_MAX} addresses: members pass on the others"
+            ));
         }
         if let Some(bad) = addresses.iter().find(|address| !is_host_port(address)) {
             return invalid(format!("{bad:?} is not an address such as 10.0.0.2:7000"));

@@ -68,9 +68,11 @@ impl Error {
     /// The code for the admin API.
     pub fn code(&self) -> Code {
         match self {
-            Self::Storage { .. } | Self::TooOld(_) | Self::Io { .. } | Self::NoQuorum | Self::Fatal(_) => {
-                Code::Unavailable
-            }
+            Self::Storage { .. }
+            | Self::TooOld(_)
+            | Self::Io { .. }
+            | Self::NoQuorum
+            | Self::Fatal(_) => Code::Unavailable,
             Self::TimedOut(_) => Code::Timeout,
             Self::Invalid(_) => Code::Invalid,
             Self::Conflict { .. } | Self::Unconfirmed(_) => Code::Conflict,
@@ -79,7 +81,10 @@ impl Error {
     }
 
     pub(crate) fn io(file: impl Into<PathBuf>, error: &io::Error) -> Self {
-        Self::Io { file: file.into(), reason: error.to_string() }
+        Self::Io {
+            file: file.into(),
+            reason: error.to_string(),
+        }
     }
 
     /// Returns the error for a record in `file` that can't be read.
@@ -99,14 +104,26 @@ impl Error {
         location: impl Into<String>,
         reason: impl Into<String>,
     ) -> Self {
-        Self::Storage { file: file.into(), location: location.into(), reason: reason.into() }
+        Self::Storage {
+            file: file.into(),
+            location: location.into(),
+            reason: reason.into(),
+        }
     }
 }
 
 impl From<journal::Error> for Error {
     fn from(error: journal::Error) -> Self {
         match error {
-            journal::Error::Damaged { file, location, reason } => Self::Storage { file, location, reason },
+            journal::Error::Damaged {
+                file,
+                location,
+                reason,
+            } => Self::Storage {
+                file,
+                location,
+                reason,
+            },
             journal::Error::Io { file, reason } => Self::Io { file, reason },
             journal::Error::TooLarge { ref file, .. } => {
                 Self::damaged(file, "a new record", error.to_string())

@@ -14,7 +14,9 @@ use crate::{
     peer::directory::PeerCertificate,
     state::{
         State,
-        record::{self, AppliedRecord, EntryV1, LogIdRecord, ObjectRecord, OutcomeRecord, VoteRecord},
+        record::{
+            self, AppliedRecord, EntryV1, LogIdRecord, ObjectRecord, OutcomeRecord, VoteRecord,
+        },
         wire,
     },
     storage::{
@@ -59,7 +61,9 @@ pub const MESSAGES: u8 = 6;
 /// If it can't be read.
 pub fn message_again(sort: u8, bytes: &[u8]) -> Result<Vec<u8>, String> {
     fn again<M: Message + Default>(bytes: &[u8]) -> Result<Vec<u8>, String> {
-        M::decode(bytes).map(|message| message.encode_to_vec()).map_err(text)
+        M::decode(bytes)
+            .map(|message| message.encode_to_vec())
+            .map_err(text)
     }
     match sort % MESSAGES {
         0 => again::<VoteRecord>(bytes),
@@ -76,7 +80,14 @@ pub fn message_again(sort: u8, bytes: &[u8]) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If it is too large.
 pub fn log_entry(term: u64, index: u64, kind: u8, body: &[u8]) -> Result<Vec<u8>, String> {
-    EntryV1 { term, index, kind, body: body.to_vec() }.encode().map_err(text)
+    EntryV1 {
+        term,
+        index,
+        kind,
+        body: body.to_vec(),
+    }
+    .encode()
+    .map_err(text)
 }
 
 /// Decodes a stored log entry and encodes it again.
@@ -84,7 +95,10 @@ pub fn log_entry(term: u64, index: u64, kind: u8, body: &[u8]) -> Result<Vec<u8>
 /// # Errors
 /// If it can't be read.
 pub fn log_entry_again(bytes: &[u8]) -> Result<Vec<u8>, String> {
-    EntryV1::decode(bytes).and_then(log::open).and_then(|entry| log::seal(&entry).encode()).map_err(text)
+    EntryV1::decode(bytes)
+        .and_then(log::open)
+        .and_then(|entry| log::seal(&entry).encode())
+        .map_err(text)
 }
 
 /// Decodes a log entry from a Raft message and encodes it again.
@@ -92,15 +106,21 @@ pub fn log_entry_again(bytes: &[u8]) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If it can't be read.
 pub fn wire_entry_again(message: proto::Entry) -> Result<proto::Entry, String> {
-    wire::read_entry(message).map(|entry| wire::entry(&entry)).map_err(text)
+    wire::read_entry(message)
+        .map(|entry| wire::entry(&entry))
+        .map_err(text)
 }
 
 /// Decodes a membership from a Raft message and encodes it again.
 ///
 /// # Errors
 /// If it can't be read.
-pub fn wire_membership_again(message: proto::StoredMembership) -> Result<proto::StoredMembership, String> {
-    wire::read_stored_membership(message).map(|stored| wire::stored_membership(&stored)).map_err(text)
+pub fn wire_membership_again(
+    message: proto::StoredMembership,
+) -> Result<proto::StoredMembership, String> {
+    wire::read_stored_membership(message)
+        .map(|stored| wire::stored_membership(&stored))
+        .map_err(text)
 }
 
 /// Decodes a vote from a Raft message and encodes it again.
@@ -156,7 +176,10 @@ impl Machine {
     /// # Errors
     /// If the store is damaged.
     pub fn restarted(self) -> Result<Self, String> {
-        Ok(Self { state: store::load(&self.store).map_err(text)?, store: self.store })
+        Ok(Self {
+            state: store::load(&self.store).map_err(text)?,
+            store: self.store,
+        })
     }
 
     /// Returns a snapshot of the state.
@@ -181,8 +204,14 @@ impl Machine {
         let file = snapshots.current().ok_or("there is no snapshot")?;
         let read = file.read().map_err(text);
         // Snapshots are verified before they are read, so `check` must accept every readable one.
-        assert!(read.is_err() || file.check().is_ok(), "a snapshot could be read, but failed the check");
-        Ok(Self { state: read?, store: MemoryStore::default() })
+        assert!(
+            read.is_err() || file.check().is_ok(),
+            "a snapshot could be read, but failed the check"
+        );
+        Ok(Self {
+            state: read?,
+            store: MemoryStore::default(),
+        })
     }
 }
 
@@ -204,13 +233,22 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
     if before.sequence == u64::MAX || term == u64::MAX {
         return Err("no higher number exists".into());
     }
-    let vote = Some(VoteRecord { term: term + 1, ..VoteRecord::default() });
-    let raised = Mark { vote, ..before.clone() };
+    let vote = Some(VoteRecord {
+        term: term + 1,
+        ..VoteRecord::default()
+    });
+    let raised = Mark {
+        vote,
+        ..before.clone()
+    };
     file.write(raised.clone()).map_err(text)?;
     let read = HighWater::open(&files, path, false).map_err(text)?;
     assert_eq!(
         *read.mark(),
-        Mark { sequence: before.sequence + 1, ..raised },
+        Mark {
+            sequence: before.sequence + 1,
+            ..raised
+        },
         "the raised mark was not read back"
     );
     Ok(files.bytes(path))

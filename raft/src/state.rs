@@ -104,8 +104,12 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
 
 /// The kind with this byte.
 pub(crate) fn kind_from_byte(byte: u8) -> Result<Kind, BadRecord> {
-    let kind = Kind::ALL.into_iter().find(|known| kind_byte(*known) == byte);
-    kind.ok_or_else(|| BadRecord::Payload("an object of a kind that this version does not know".to_owned()))
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|known| kind_byte(*known) == byte);
+    kind.ok_or_else(|| {
+        BadRecord::Payload("an object of a kind that this version does not know".to_owned())
+    })
 }
 
 /// Returns the key suffix of an object, which follows the first byte.
@@ -149,10 +153,16 @@ impl State {
     fn request(&mut self, request: &Request, index: u64, steps: &mut Vec<Step>) -> Response {
         // Builds below this level can't read the log from this entry on, whatever its outcome is.
         if request.feature_level.level > self.cluster.feature_level.level {
-            self.change_cluster(steps, |cluster| cluster.feature_level = request.feature_level.clone());
+            self.change_cluster(steps, |cluster| {
+                cluster.feature_level = request.feature_level.clone()
+            });
         }
         let fingerprint = outcomes::fingerprint(&request.command);
-        if let Some(known) = request.idempotency_key.as_ref().and_then(|key| self.outcome(key, fingerprint)) {
+        if let Some(known) = request
+            .idempotency_key
+            .as_ref()
+            .and_then(|key| self.outcome(key, fingerprint))
+        {
             return known.unwrap_or(Response::None);
         }
         let mut touched = Vec::new();
@@ -204,7 +214,8 @@ impl State {
                 }
                 Response::Cluster(ClusterOutcome::Done)
             }
-            Command::Usage(report) | Command::Cluster(ClusterChange::ResetUsage { keys: report }) => {
+            Command::Usage(report)
+            | Command::Cluster(ClusterChange::ResetUsage { keys: report }) => {
                 for key in self.usage.apply(report) {
                     steps.push(self.usage_step(key));
                 }
@@ -212,14 +223,23 @@ impl State {
             }
             Command::Cluster(change) if has_long_id(change) => {
                 let reason = "the id of a token, a wait or a drain is too long".to_owned();
-                Response::Cluster(ClusterOutcome::Refused { code: Code::Invalid, reason })
+                Response::Cluster(ClusterOutcome::Refused {
+                    code: Code::Invalid,
+                    reason,
+                })
             }
             Command::Cluster(ClusterChange::LogIn { login, .. }) if !self.config.upholds(login) => {
                 let reason = format!("the sso {} has just changed: log in again", login.sso);
-                Response::Cluster(ClusterOutcome::Refused { code: Code::Unauthenticated, reason })
+                Response::Cluster(ClusterOutcome::Refused {
+                    code: Code::Unauthenticated,
+                    reason,
+                })
             }
             Command::Cluster(change) if let Err(reason) = self.check_rollout(change, request) => {
-                Response::Cluster(ClusterOutcome::Refused { code: Code::Conflict, reason })
+                Response::Cluster(ClusterOutcome::Refused {
+                    code: Code::Conflict,
+                    reason,
+                })
             }
             Command::Cluster(change) => {
                 let keys = self.config.keys.clone();
@@ -238,7 +258,8 @@ impl State {
             }
         };
         self.update_canaries(&request.command, steps);
-        if let (Command::Cluster(change), Response::Cluster(outcome)) = (&request.command, &response)
+        if let (Command::Cluster(change), Response::Cluster(outcome)) =
+            (&request.command, &response)
             && !matches!(outcome, ClusterOutcome::Refused { .. })
             && request.action.is_some()
         {
@@ -246,7 +267,12 @@ impl State {
             let total = subjects.len();
             subjects.truncate(OBJECTS_MAX);
             subjects.shrink_to_fit();
-            self.history.add_event(&applied(request, &self.cluster), (subjects, total), None, &mut touched);
+            self.history.add_event(
+                &applied(request, &self.cluster),
+                (subjects, total),
+                None,
+                &mut touched,
+            );
         }
         steps.extend(touched.iter().map(|key| self.history_step(key)));
         // The outcome of a revision conflict is not stored, because the edit is checked and
@@ -254,7 +280,11 @@ impl State {
         if !matches!(response, Response::Change(Outcome::Conflict(_)))
             && let Some(key) = &request.idempotency_key
         {
-            let outcome = StoredOutcome { key: key.clone(), fingerprint, response: response.clone() };
+            let outcome = StoredOutcome {
+                key: key.clone(),
+                fingerprint,
+                response: response.clone(),
+            };
             self.store_outcome(index, outcome, steps);
         }
         response
@@ -264,13 +294,18 @@ impl State {
     fn end_logins(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
         if ops.iter().any(|op| op.target().0 == Kind::Sso) {
             let config = self.config.clone();
-            self.change_cluster(steps, |cluster| cluster.logins.retain(|login| config.upholds(login)));
+            self.change_cluster(steps, |cluster| {
+                cluster.logins.retain(|login| config.upholds(login))
+            });
         }
     }
 
     /// Returns the config with its history.
     pub(crate) fn past(&self) -> Past {
-        Past { config: self.config.clone(), history: self.history.clone() }
+        Past {
+            config: self.config.clone(),
+            history: self.history.clone(),
+        }
     }
 
     fn history_step(&self, part: &HistoryKey) -> Step {
@@ -285,7 +320,10 @@ impl State {
 
     fn store_outcome(&mut self, index: u64, outcome: StoredOutcome, steps: &mut Vec<Step>) {
         let at = |index: u64| key(OUTCOME, &index.to_be_bytes());
-        steps.push(Step::set(at(index), Some(OutcomeRecord::from(&outcome).encode_to_vec())));
+        steps.push(Step::set(
+            at(index),
+            Some(OutcomeRecord::from(&outcome).encode_to_vec()),
+        ));
         self.outcomes.insert(index, outcome);
         while let Some(oldest) = self.outcomes.evict() {
             steps.push(Step::Delete(at(oldest)));
@@ -293,17 +331,26 @@ impl State {
     }
 
     fn usage_step(&self, usage_key: u64) -> Step {
-        let payload =
-            self.usage.get(usage_key).map(|used| command::QuotaUsage::from(&**used).encode_to_vec());
+        let payload = self
+            .usage
+            .get(usage_key)
+            .map(|used| command::QuotaUsage::from(&**used).encode_to_vec());
         Step::set(key(USAGE, &usage_key.to_be_bytes()), payload)
     }
 
     fn purge_step(&self, number: u64) -> Step {
-        Step::set(key(PURGE, &number.to_be_bytes()), self.purges.get(number).map(json))
+        Step::set(
+            key(PURGE, &number.to_be_bytes()),
+            self.purges.get(number).map(json),
+        )
     }
 
     /// Changes the cluster state, and adds the records that have changed to `steps`.
-    fn change_cluster<T>(&mut self, steps: &mut Vec<Step>, change: impl FnOnce(&mut Cluster) -> T) -> T {
+    fn change_cluster<T>(
+        &mut self,
+        steps: &mut Vec<Step>,
+        change: impl FnOnce(&mut Cluster) -> T,
+    ) -> T {
         let (before, logins) = (cluster_parts(&self.cluster), self.cluster.logins.clone());
         let leases = self.cluster.leases.clone();
         let changed = change(Arc::make_mut(&mut self.cluster));
@@ -325,7 +372,10 @@ impl State {
             }
         }
         for lease @ (upstream, address, _) in self.cluster.leases.difference(&leases) {
-            steps.push(Step::set(key(CLUSTER, &lease_part(upstream, address)), Some(json(&lease))));
+            steps.push(Step::set(
+                key(CLUSTER, &lease_part(upstream, address)),
+                Some(json(&lease)),
+            ));
         }
         changed
     }
@@ -334,7 +384,12 @@ impl State {
 /// Extracts the request fields that its history event needs.
 fn applied<'a>(request: &'a Request, cluster: &Cluster) -> Applied<'a> {
     let level = cluster.feature_level.level;
-    Applied { at_ms: request.at_ms, author: &request.author, action: request.action.as_ref(), level }
+    Applied {
+        at_ms: request.at_ms,
+        author: &request.author,
+        action: request.action.as_ref(),
+        level,
+    }
 }
 
 #[cfg(test)]
@@ -354,8 +409,14 @@ mod tests {
     fn the_level_in_an_entry_raises_the_level_of_the_cluster_and_never_lowers_it() {
         let mut state = State::default();
         for (index, level, expected) in [(1, 1, 1), (2, 3, 3), (3, 2, 3)] {
-            let feature_level = FeatureLevel { level, version: String::new() };
-            let request = Request { feature_level, ..Request::new("test", Command::Usage(Vec::new())) };
+            let feature_level = FeatureLevel {
+                level,
+                version: String::new(),
+            };
+            let request = Request {
+                feature_level,
+                ..Request::new("test", Command::Usage(Vec::new()))
+            };
             state.request(&request, index, &mut Vec::new());
             assert_eq!(state.cluster.feature_level.level, expected);
         }
@@ -363,7 +424,13 @@ mod tests {
 
     #[test]
     fn the_event_of_a_large_reset_names_only_its_first_keys() {
-        let keys = (1..=1_000).map(|key| QuotaUsage { key, resets: 1, ..QuotaUsage::default() }).collect();
+        let keys = (1..=1_000)
+            .map(|key| QuotaUsage {
+                key,
+                resets: 1,
+                ..QuotaUsage::default()
+            })
+            .collect();
         let request = Request {
             action: Some(Action::of_cluster("POST /v1/usage/reset", String::new())),
             ..Request::new("test", Command::Cluster(ClusterChange::ResetUsage { keys }))
@@ -371,7 +438,10 @@ mod tests {
         let mut state = State::default();
         state.request(&request, 1, &mut Vec::new());
         let event = state.history.events().next().unwrap();
-        assert_eq!((event.objects.len(), event.objects_total), (OBJECTS_MAX, 1_000));
+        assert_eq!(
+            (event.objects.len(), event.objects_total),
+            (OBJECTS_MAX, 1_000)
+        );
     }
 
     #[test]
@@ -379,14 +449,37 @@ mod tests {
         let name = |text: &str| Name::new(text).unwrap();
         let put = |sso: &str, issuer: &str| {
             let doc = format!(r#"{{"issuer":"{issuer}","grants":[]}}"#);
-            Op::Put { kind: Kind::Sso, name: name(sso), doc: doc.as_bytes().into() }
+            Op::Put {
+                kind: Kind::Sso,
+                name: name(sso),
+                doc: doc.as_bytes().into(),
+            }
         };
-        let change = |base, ops| Command::Change(Change { base: Revision(base), ops });
+        let change = |base, ops| {
+            Command::Change(Change {
+                base: Revision(base),
+                ops,
+            })
+        };
         let log_in = |id: &str, sso: &str| {
             let (digest, label) = (String::new(), id.to_owned());
-            let token = AdminToken { digest, role: Role::Admin, upstream: None, label, expires_at_ms: None };
-            let login = Login { token, sso: name(sso), sso_changed: Revision(1), number: 0 };
-            Command::Cluster(ClusterChange::LogIn { id: id.to_owned(), login })
+            let token = AdminToken {
+                digest,
+                role: Role::Admin,
+                upstream: None,
+                label,
+                expires_at_ms: None,
+            };
+            let login = Login {
+                token,
+                sso: name(sso),
+                sso_changed: Revision(1),
+                number: 0,
+            };
+            Command::Cluster(ClusterChange::LogIn {
+                id: id.to_owned(),
+                login,
+            })
         };
         let (mut state, mut steps) = (State::default(), Vec::new());
         for (command, ids) in [
@@ -395,38 +488,79 @@ mod tests {
             (log_in("2", "b"), "12"),
             (change(1, vec![put("a", "two")]), "2"),
             (log_in("3", "a"), "2"),
-            (change(2, vec![Op::Delete { kind: Kind::Sso, name: name("b") }]), ""),
+            (
+                change(
+                    2,
+                    vec![Op::Delete {
+                        kind: Kind::Sso,
+                        name: name("b"),
+                    }],
+                ),
+                "",
+            ),
             (log_in("4", "b"), ""),
         ] {
             state.request(&Request::new("test", command), 1, &mut steps);
             let mut loaded = State::default();
-            state.records(|space, rest, payload| loaded.load(space, rest, payload)).unwrap();
-            assert_eq!(loaded.cluster.all_admin_tokens().map(|(id, _)| id.as_str()).collect::<String>(), ids);
+            state
+                .records(|space, rest, payload| loaded.load(space, rest, payload))
+                .unwrap();
+            assert_eq!(
+                loaded
+                    .cluster
+                    .all_admin_tokens()
+                    .map(|(id, _)| id.as_str())
+                    .collect::<String>(),
+                ids
+            );
         }
         let record = key(CLUSTER, &login_part("1"));
-        assert!(steps.iter().any(|step| matches!(step, Step::Delete(deleted) if *deleted == record)));
+        assert!(
+            steps
+                .iter()
+                .any(|step| matches!(step, Step::Delete(deleted) if *deleted == record))
+        );
     }
 
     #[test]
     fn an_id_that_no_snapshot_can_store_is_refused() {
         let mut state = State::default();
         for (index, bytes) in [(1, 64), (2, 70_000)] {
-            let change = OrderChange::Wait { key: "a".repeat(bytes), until_s: base::clock::unix_s() + 600 };
+            let change = OrderChange::Wait {
+                key: "a".repeat(bytes),
+                until_s: base::clock::unix_s() + 600,
+            };
             let request = Request::new("test", Command::Cluster(ClusterChange::Order { change }));
             state.request(&request, index, &mut Vec::new());
         }
-        assert_eq!(state.cluster.orders.waits.keys().map(String::len).collect::<Vec<_>>(), [64]);
+        assert_eq!(
+            state
+                .cluster
+                .orders
+                .waits
+                .keys()
+                .map(String::len)
+                .collect::<Vec<_>>(),
+            [64]
+        );
     }
 
     #[test]
     fn the_first_record_of_a_newer_build_says_which_version_to_install() {
         let mut state = State::default();
-        let newer = FeatureLevel { level: FEATURE_LEVEL + 1, version: "7.2.0".into() };
+        let newer = FeatureLevel {
+            level: FEATURE_LEVEL + 1,
+            version: "7.2.0".into(),
+        };
         Arc::make_mut(&mut state.cluster).feature_level = newer;
-        let first = state.records(|space, rest, payload| Err((space, rest.to_vec(), payload.to_vec())));
+        let first =
+            state.records(|space, rest, payload| Err((space, rest.to_vec(), payload.to_vec())));
         let (space, rest, payload) = first.unwrap_err();
         assert_eq!(space, SPACES[0]);
-        let error = State::default().load(space, &rest, &payload).unwrap_err().to_string();
+        let error = State::default()
+            .load(space, &rest, &payload)
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with("install version 7.2.0 or newer"), "{error}");
     }
 }

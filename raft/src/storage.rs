@@ -84,7 +84,11 @@ impl Storage {
         if log.exists() {
             return Ok(());
         }
-        Err(Error::damaged(log, "the whole folder", "it is missing, but this node is a member of a cluster"))
+        Err(Error::damaged(
+            log,
+            "the whole folder",
+            "it is missing, but this node is a member of a cluster",
+        ))
     }
 
     /// Deletes the storage in `dir` if it exists and has never had a log entry. Returns whether it did.
@@ -95,10 +99,14 @@ impl Storage {
         if !dir.join("log").is_dir() || Self::salvage(dir)?.applied.is_some() {
             return Ok(false);
         }
-        let paths = ["store", "store-boot", "snapshots", "high-water", "log"].map(|name| dir.join(name));
+        let paths =
+            ["store", "store-boot", "snapshots", "high-water", "log"].map(|name| dir.join(name));
         for path in paths.iter().filter(|path| path.exists()) {
-            let removed =
-                if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+            let removed = if path.is_dir() {
+                std::fs::remove_dir_all(path)
+            } else {
+                std::fs::remove_file(path)
+            };
             removed.map_err(|error| Error::io(path, &error))?;
         }
         Ok(true)
@@ -114,7 +122,9 @@ impl Storage {
         if store.exists() {
             std::fs::remove_dir_all(&store).map_err(|error| Error::io(&store, &error))?;
         }
-        SystemFiles.sync_folder(dir).map_err(|error| Error::io(dir, &error))
+        SystemFiles
+            .sync_folder(dir)
+            .map_err(|error| Error::io(dir, &error))
     }
 
     /// Opens the storage in this directory, or creates it. Only one process may use it at a
@@ -126,15 +136,25 @@ impl Storage {
     pub fn open(dir: &Path) -> Result<Self, Error> {
         if !dir.exists() {
             std::fs::create_dir_all(dir).map_err(|error| Error::io(dir, &error))?;
-            let parent =
-                dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            SystemFiles.sync_folder(parent).map_err(|error| Error::io(parent, &error))?;
+            let parent = dir
+                .parent()
+                .filter(|parent| !parent.as_os_str().is_empty())
+                .unwrap_or(Path::new("."));
+            SystemFiles
+                .sync_folder(parent)
+                .map_err(|error| Error::io(parent, &error))?;
         }
         let disk = DiskWatch::default();
         let backend = Backend {
-            files: Arc::new(WatchedFiles { files: SystemFiles, watch: disk.clone() }),
+            files: Arc::new(WatchedFiles {
+                files: SystemFiles,
+                watch: disk.clone(),
+            }),
             cipher: Cipher::for_path(dir),
-            stores: Arc::new(SledStores { dir: dir.join("store"), watch: disk.clone() }),
+            stores: Arc::new(SledStores {
+                dir: dir.join("store"),
+                watch: disk.clone(),
+            }),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
             store_limits: StoreLimits::default(),
@@ -150,7 +170,9 @@ impl Storage {
     /// # Errors
     /// The same as for [`Storage::open`].
     pub(crate) fn salvage(dir: &Path) -> Result<State, Error> {
-        Self::read(dir, |journal, mark| journal.last().map(|last| last.index).max(mark.applied))
+        Self::read(dir, |journal, mark| {
+            journal.last().map(|last| last.index).max(mark.applied)
+        })
     }
 
     /// The config that a new process of this node serves. Writes nothing, so this also works on a full disk.
@@ -168,17 +190,29 @@ impl Storage {
         let files = encryption::layer(Arc::new(SystemFiles), Cipher::for_path(dir));
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
         let journal = Journal::open(files, dir.join("log"), SEGMENT_BYTES)?;
-        let high_water = HighWater::open(&SystemFiles, &dir.join("high-water"), journal.is_empty())?;
+        let high_water =
+            HighWater::open(&SystemFiles, &dir.join("high-water"), journal.is_empty())?;
         check_end(&journal, high_water.mark())?;
         let upto = upto(&journal, high_water.mark());
-        let current = StateLoader { journal: &journal, snapshots: &snapshots, upto };
+        let current = StateLoader {
+            journal: &journal,
+            snapshots: &snapshots,
+            upto,
+        };
         current.replay(current.load_from_snapshot()?, None)
     }
 
     /// Opens the storage like [`Storage::open`], on this `backend`. Also returns the worker that
     /// makes writes durable.
     pub(crate) fn open_over(backend: Backend, dir: &Path) -> Result<(Self, Worker), Error> {
-        let Backend { files, cipher, stores, boot, segment_bytes, store_limits } = backend;
+        let Backend {
+            files,
+            cipher,
+            stores,
+            boot,
+            segment_bytes,
+            store_limits,
+        } = backend;
         // The high-water mark stays plain: it has only numbers, and is overwritten in place.
         let encrypted = encryption::layer(files.clone(), cipher);
         let snapshots = Snapshots::open(encrypted.clone(), dir.join("snapshots"))?;
@@ -186,8 +220,17 @@ impl Storage {
         let mut high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
         let mark = high_water.mark().clone();
         check_end(&journal, &mark)?;
-        let store = StoreWriter::new(stores, Boot::new(files, dir.join("store-boot")), boot, store_limits);
-        let current = StateLoader { journal: &journal, snapshots: &snapshots, upto: mark.applied };
+        let store = StoreWriter::new(
+            stores,
+            Boot::new(files, dir.join("store-boot")),
+            boot,
+            store_limits,
+        );
+        let current = StateLoader {
+            journal: &journal,
+            snapshots: &snapshots,
+            upto: mark.applied,
+        };
         let state = match store.load(snapshots.last())? {
             Some(state) => {
                 journal.begin()?;
@@ -206,12 +249,26 @@ impl Storage {
         };
         // Raise the mark: the log may be ahead of it, and from now on peers can see these entries.
         let applied = state.applied.as_ref().map(|id| id.index);
-        high_water.write(Mark { vote: journal.vote(), last: journal.last(), applied, ..Mark::default() })?;
+        high_water.write(Mark {
+            vote: journal.vote(),
+            last: journal.last(),
+            applied,
+            ..Mark::default()
+        })?;
         let (syncer, worker) = Syncer::new(journal.clone(), high_water);
         let log = Log::new(journal.clone(), syncer.clone());
         cover_purged_entries(&journal, &state, &snapshots)?;
         let state_machine = StateMachine::new(store, syncer.clone(), snapshots.clone(), state);
-        Ok((Self { log, state_machine, snapshots, syncer, disk: DiskWatch::default() }, worker))
+        Ok((
+            Self {
+                log,
+                state_machine,
+                snapshots,
+                syncer,
+                disk: DiskWatch::default(),
+            },
+            worker,
+        ))
     }
 
     /// The applied config, from the moment of opening on.
@@ -250,13 +307,20 @@ struct StateLoader<'a> {
 
 impl StateLoader<'_> {
     fn load_from_snapshot(&self) -> Result<State, Error> {
-        self.snapshots.current().map_or_else(|| Ok(State::default()), |snapshot| snapshot.read())
+        self.snapshots
+            .current()
+            .map_or_else(|| Ok(State::default()), |snapshot| snapshot.read())
     }
 
     /// Applies the missing entries of the log to this state, and to the store if there is one.
     fn replay(&self, mut state: State, store: Option<&StoreWriter>) -> Result<State, Error> {
-        let Some(upto) = self.upto else { return Ok(state) };
-        let mut next = state.applied.as_ref().map_or(0, |applied| applied.index + 1);
+        let Some(upto) = self.upto else {
+            return Ok(state);
+        };
+        let mut next = state
+            .applied
+            .as_ref()
+            .map_or(0, |applied| applied.index + 1);
         let mut steps = Vec::new();
         log::read(self.journal, next, upto.saturating_add(1), |entry| {
             if entry.log_id.index != next {
@@ -274,9 +338,12 @@ impl StateLoader<'_> {
             Ok(())
         })?;
         if next <= upto {
-            let reason =
-                "it is missing. This node had applied it, but neither the snapshot nor the store contains it";
-            return Err(Error::damaged(self.journal.folder(), format!("log entry {next}"), reason));
+            let reason = "it is missing. This node had applied it, but neither the snapshot nor the store contains it";
+            return Err(Error::damaged(
+                self.journal.folder(),
+                format!("log entry {next}"),
+                reason,
+            ));
         }
         Ok(state)
     }
@@ -290,14 +357,26 @@ fn abstain_from_reserved_terms(journal: &Journal, mark: &Mark) -> Result<(), Err
         return Ok(());
     }
     // No node has the id 0.
-    journal.write(&[Record::Vote(VoteRecord { term, node_id: 0, committed: false })])?;
+    journal.write(&[Record::Vote(VoteRecord {
+        term,
+        node_id: 0,
+        committed: false,
+    })])?;
     journal.barrier()
 }
 
 /// Writes a snapshot if the log has purged entries that no snapshot covers.
-fn cover_purged_entries(journal: &Journal, state: &State, snapshots: &Snapshots) -> Result<(), Error> {
+fn cover_purged_entries(
+    journal: &Journal,
+    state: &State,
+    snapshots: &Snapshots,
+) -> Result<(), Error> {
     let id = |record: Option<_>| record.map(wire::read_log_id);
-    let lacked = if state.applied > id(journal.last()) { state.applied } else { id(journal.purged()) };
+    let lacked = if state.applied > id(journal.last()) {
+        state.applied
+    } else {
+        id(journal.purged())
+    };
     if lacked > snapshots.last() {
         snapshots.write(state)?;
     }
@@ -309,21 +388,27 @@ fn cover_purged_entries(journal: &Journal, state: &State, snapshots: &Snapshots)
 fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
     let behind = |what: String| {
         let (file, location) = journal.end();
-        let reason =
-            format!("{what}: it lost writes that this node acknowledged, which high-water beside it shows");
+        let reason = format!(
+            "{what}: it lost writes that this node acknowledged, which high-water beside it shows"
+        );
         Err(Error::damaged(file, location, reason))
     };
     if let Some(want) = &mark.vote {
         let have = journal.vote().unwrap_or_default();
         if (have.term, have.committed) < (want.term, want.committed) {
-            return behind(format!("the vote is of term {}, and was of term {}", have.term, want.term));
+            return behind(format!(
+                "the vote is of term {}, and was of term {}",
+                have.term, want.term
+            ));
         }
     }
     if let Some(want) = &mark.last {
         let last = journal.last();
         let (have_term, have) = last.map_or((0, None), |last| (last.term, Some(last.index)));
         if have < Some(want.index) || have_term < want.term {
-            let have = have.map_or("is empty".to_owned(), |index| format!("ends at entry {index}"));
+            let have = have.map_or("is empty".to_owned(), |index| {
+                format!("ends at entry {index}")
+            });
             return behind(format!("the log {have}, and ended at {}", want.index));
         }
     }

@@ -26,7 +26,10 @@ pub struct Admin {
 impl Admin {
     /// Returns a client for the node with this data directory.
     pub fn at(data: &Path) -> Self {
-        Self { socket: data.join("admin.sock"), timeout: http::TIMEOUT }
+        Self {
+            socket: data.join("admin.sock"),
+            timeout: http::TIMEOUT,
+        }
     }
 
     /// The path of the node's admin socket.
@@ -36,7 +39,10 @@ impl Admin {
 
     /// Returns a copy of this client with another timeout.
     pub fn within(&self, timeout: Duration) -> Self {
-        Self { socket: self.socket.clone(), timeout }
+        Self {
+            socket: self.socket.clone(),
+            timeout,
+        }
     }
 
     /// Sends a request.
@@ -60,7 +66,11 @@ impl Admin {
         {
             let document = yaml::from_str(text).expect("the node accepted the document as YAML");
             let checked = schema::check(&document);
-            assert_eq!(checked, Ok(()), "the node accepts a document that violates its schema: {text}");
+            assert_eq!(
+                checked,
+                Ok(()),
+                "the node accepts a document that violates its schema: {text}"
+            );
         }
         Ok(answer)
     }
@@ -69,30 +79,45 @@ impl Admin {
     pub fn must(&self, method: &str, target: &str, body: &Value) -> Value {
         let answer = self.ask(method, target, body).expect("the node answers");
         let text = String::from_utf8_lossy(&answer.body);
-        assert!((200..300).contains(&answer.status), "{method} {target}: {} {text}", answer.status);
+        assert!(
+            (200..300).contains(&answer.status),
+            "{method} {target}: {} {text}",
+            answer.status
+        );
         answer.json()
     }
 
     /// Returns the cluster status as this node sees it, or null if the node does not respond.
     pub fn status(&self) -> Value {
-        self.ask("GET", "/v1/cluster", &Value::Null).map(|answer| answer.json()).unwrap_or_default()
+        self.ask("GET", "/v1/cluster", &Value::Null)
+            .map(|answer| answer.json())
+            .unwrap_or_default()
     }
 
     /// Returns the id of the node.
     pub fn id(&self) -> u64 {
-        self.status()["node_id"].as_u64().expect("the node is in a cluster")
+        self.status()["node_id"]
+            .as_u64()
+            .expect("the node is in a cluster")
     }
 
     /// Returns true if a load balancer may send clients to the node.
     pub fn is_ready(&self) -> bool {
-        self.ask("GET", "/readyz", &Value::Null).is_ok_and(|answer| answer.status == 200)
+        self.ask("GET", "/readyz", &Value::Null)
+            .is_ok_and(|answer| answer.status == 200)
     }
 
     /// Tries to create a route for `/name` with that name, with this timeout, and returns the
     /// response.
     pub fn put_route(&self, name: &str, timeout: &str) -> Answer {
-        let spec = json!({"match": [{"path": {"exact": format!("/{name}")}}], "respond": {"status": 200}});
-        self.ask("PUT", &format!("/v1/routes/{name}?timeout={timeout}"), &spec).expect("the node answers")
+        let spec =
+            json!({"match": [{"path": {"exact": format!("/{name}")}}], "respond": {"status": 200}});
+        self.ask(
+            "PUT",
+            &format!("/v1/routes/{name}?timeout={timeout}"),
+            &spec,
+        )
+        .expect("the node answers")
     }
 
     /// Routes all requests to this origin, and waits until all nodes have the route.
@@ -102,7 +127,11 @@ impl Admin {
             "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
             "routes": {"all": {"upstream": "origin"}},
         });
-        let applied = self.must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+        let applied = self.must(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document.to_string()}),
+        );
         assert_eq!(applied["lagging"], Value::Null, "{applied}");
     }
 
@@ -115,10 +144,23 @@ impl Admin {
     /// Returns the revision of the cluster and its routes by name. The read is linearizable: it
     /// includes every write that was acknowledged before.
     pub fn routes(&self) -> (u64, BTreeMap<String, Value>) {
-        let list = self.must("GET", "/v1/routes?limit=10000&consistency=linearizable", &Value::Null);
-        assert_eq!(list["next"], Value::Null, "more routes than fit on one page");
+        let list = self.must(
+            "GET",
+            "/v1/routes?limit=10000&consistency=linearizable",
+            &Value::Null,
+        );
+        assert_eq!(
+            list["next"],
+            Value::Null,
+            "more routes than fit on one page"
+        );
         let route = |item: &Value| Some((item["name"].as_str()?.to_owned(), item["spec"].clone()));
-        let routes = list["items"].as_array().into_iter().flatten().filter_map(route).collect();
+        let routes = list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(route)
+            .collect();
         (list["revision"].as_u64().expect("a revision"), routes)
     }
 }

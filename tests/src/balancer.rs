@@ -44,7 +44,9 @@ impl Balancer {
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 for backend in &*polled {
-                    backend.ready.store(backend.admin.is_ready(), Ordering::Relaxed);
+                    backend
+                        .ready
+                        .store(backend.admin.is_ready(), Ordering::Relaxed);
                 }
                 thread::park_timeout(POLL_INTERVAL);
             }
@@ -55,7 +57,11 @@ impl Balancer {
     /// Returns a client whose first request goes to the backend after this one.
     pub(crate) fn client(&self, backend: usize) -> Client {
         let idle = self.backends.iter().map(|_| None).collect();
-        Client { backends: self.backends.clone(), idle_connections: idle, current: backend }
+        Client {
+            backends: self.backends.clone(),
+            idle_connections: idle,
+            current: backend,
+        }
     }
 }
 
@@ -85,8 +91,8 @@ impl Client {
             match http::get_on(connection, backend.proxy, target) {
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
-                    let is_safe =
-                        error.kind() == ErrorKind::ConnectionRefused || was_idle && is_closed(&error);
+                    let is_safe = error.kind() == ErrorKind::ConnectionRefused
+                        || was_idle && is_closed(&error);
                     failures.push(format!("{}: {error}", backend.proxy));
                     if !is_safe {
                         break;
@@ -100,5 +106,8 @@ impl Client {
 
 /// Returns true if the connection was closed before a response began.
 fn is_closed(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+    matches!(
+        error.kind(),
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+    )
 }

@@ -24,8 +24,9 @@ use crate::{
 /// `cargo xtask` sets. Without it, the first call builds both programs, so that no test uses an old
 /// build.
 pub fn gwnode() -> PathBuf {
-    static PATH: LazyLock<PathBuf> =
-        LazyLock::new(|| std::env::var_os("PHALANX_GWNODE").map_or_else(build_programs, PathBuf::from));
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
+        std::env::var_os("PHALANX_GWNODE").map_or_else(build_programs, PathBuf::from)
+    });
     PATH.clone()
 }
 
@@ -34,14 +35,29 @@ fn build_programs() -> PathBuf {
     let program = std::env::current_exe().expect("the path of this program");
     let folder = program.parent().expect("the program is in a folder");
     // Tests are in target/PROFILE/deps, and other programs in target/PROFILE.
-    let folder = if folder.ends_with("deps") { folder.parent() } else { Some(folder) };
+    let folder = if folder.ends_with("deps") {
+        folder.parent()
+    } else {
+        Some(folder)
+    };
     let folder = folder.expect("the program is in target/PROFILE");
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // With the whole workspace, dependencies get the features of the demo, and are not built again.
-    build.args(["build", "--quiet", "--workspace", "--bin", "gwnode", "--bin", "gwctl"]);
+    build.args([
+        "build",
+        "--quiet",
+        "--workspace",
+        "--bin",
+        "gwnode",
+        "--bin",
+        "gwctl",
+    ]);
     build.args(folder.ends_with("release").then_some("--release"));
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    assert!(build.status().expect("cargo runs").success(), "gwnode does not build");
+    assert!(
+        build.status().expect("cargo runs").success(),
+        "gwnode does not build"
+    );
     folder.join("gwnode")
 }
 
@@ -54,9 +70,16 @@ fn gwctl_command(gwnode: &Path, contexts: &Path) -> Command {
 
 /// Runs `gwctl`, and returns its output.
 fn run_gwctl(gwnode: &Path, contexts: &Path, arguments: &[&str]) -> String {
-    let ran = gwctl_command(gwnode, contexts).args(arguments).output().expect("gwctl runs");
+    let ran = gwctl_command(gwnode, contexts)
+        .args(arguments)
+        .output()
+        .expect("gwctl runs");
     let output = String::from_utf8_lossy(&ran.stdout).into_owned();
-    assert!(ran.status.success(), "{arguments:?}: {output}{}", String::from_utf8_lossy(&ran.stderr));
+    assert!(
+        ran.status.success(),
+        "{arguments:?}: {output}{}",
+        String::from_utf8_lossy(&ran.stderr)
+    );
     output
 }
 
@@ -64,8 +87,17 @@ fn run_gwctl(gwnode: &Path, contexts: &Path, arguments: &[&str]) -> String {
 /// The original cluster keeps running. Returns the state before and after.
 pub fn back_up_and_restore(admin: &Admin) -> Restored {
     let dir = TempDir::new().expect("a temporary directory");
-    let (file, socket) = (dir.path().join("backup"), admin.socket().display().to_string());
-    let words = ["--socket", &socket, "cluster", "backup", &file.display().to_string()];
+    let (file, socket) = (
+        dir.path().join("backup"),
+        admin.socket().display().to_string(),
+    );
+    let words = [
+        "--socket",
+        &socket,
+        "cluster",
+        "backup",
+        &file.display().to_string(),
+    ];
     let before = until("the config does not change during the backup", || {
         let before = State::read(admin);
         let _ = std::fs::remove_file(&file);
@@ -73,8 +105,13 @@ pub fn back_up_and_restore(admin: &Admin) -> Restored {
         (State::read(admin).config == before.config).then_some(before)
     });
     let restored = Cluster::restored(&file);
-    until("the restored node leads", || restored.admin(0).is_ready().then_some(()));
-    Restored { before, after: State::read(restored.admin(0)) }
+    until("the restored node leads", || {
+        restored.admin(0).is_ready().then_some(())
+    });
+    Restored {
+        before,
+        after: State::read(restored.admin(0)),
+    }
 }
 
 /// A cluster of `gwnode` processes.
@@ -128,12 +165,20 @@ impl Cluster {
 
     /// Forms a cluster whose nodes have the names `node1`, `node2` and so on. In other clusters, all
     /// nodes have the name of the host.
-    pub fn form_named(count: usize, environment: BTreeMap<String, String>, links: Option<Links>) -> Self {
+    pub fn form_named(
+        count: usize,
+        environment: BTreeMap<String, String>,
+        links: Option<Links>,
+    ) -> Self {
         let mut cluster = Self::empty(gwnode(), environment, links, Vec::new());
-        cluster.environment.insert("PHALANX_NAME".to_owned(), "node1".to_owned());
+        cluster
+            .environment
+            .insert("PHALANX_NAME".to_owned(), "node1".to_owned());
         let mut cluster = cluster.grow(1);
         for number in 2..=count {
-            cluster.environment.insert("PHALANX_NAME".to_owned(), format!("node{number}"));
+            cluster
+                .environment
+                .insert("PHALANX_NAME".to_owned(), format!("node{number}"));
             cluster.join();
         }
         cluster
@@ -150,13 +195,24 @@ impl Cluster {
         folders: Vec<PathBuf>,
     ) -> Self {
         let dir = TempDir::new().expect("a temporary directory");
-        Self { nodes: Vec::new(), formed: Value::Null, links, folders, program, environment, dir }
+        Self {
+            nodes: Vec::new(),
+            formed: Value::Null,
+            links,
+            folders,
+            program,
+            environment,
+            dir,
+        }
     }
 
     /// Forms the cluster with its first `count` nodes.
     fn grow(mut self, count: usize) -> Self {
         let cluster = &mut self;
-        cluster.formed = cluster.add().admin.must("POST", "/v1/cluster/init", &json!({}));
+        cluster.formed = cluster
+            .add()
+            .admin
+            .must("POST", "/v1/cluster/init", &json!({}));
         for _ in 1..count {
             cluster.join();
         }
@@ -174,16 +230,36 @@ impl Cluster {
         let (program, dir) = (gwnode(), TempDir::new().expect("a temporary directory"));
         let mut node = Node::new(&program, dir.path().join("node1"), None);
         let restored = node.restore_with(source, options);
-        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        assert!(
+            restored.status.success(),
+            "{}",
+            String::from_utf8_lossy(&restored.stderr)
+        );
         node.start();
         let (nodes, folders, environment) = (vec![node], Vec::new(), BTreeMap::new());
-        Self { nodes, formed: Value::Null, links: None, folders, program, environment, dir }
+        Self {
+            nodes,
+            formed: Value::Null,
+            links: None,
+            folders,
+            program,
+            environment,
+            dir,
+        }
     }
 
     /// Starts one more node, which is not in a cluster yet.
     pub fn add(&mut self) -> &mut Node {
-        let default = || self.dir.path().join(format!("node{}", self.nodes.len() + 1));
-        let data = self.folders.get(self.nodes.len()).cloned().unwrap_or_else(default);
+        let default = || {
+            self.dir
+                .path()
+                .join(format!("node{}", self.nodes.len() + 1))
+        };
+        let data = self
+            .folders
+            .get(self.nodes.len())
+            .cloned()
+            .unwrap_or_else(default);
         let mut node = Node::new(&self.program, data, self.links.as_ref());
         node.environment.clone_from(&self.environment);
         node.start();
@@ -203,7 +279,9 @@ impl Cluster {
 
     /// The relays between the nodes. The cluster must have been formed with links.
     pub fn links(&self) -> &Links {
-        self.links.as_ref().expect("the cluster was formed with links")
+        self.links
+            .as_ref()
+            .expect("the cluster was formed with links")
     }
 
     /// Cuts a node off from all other nodes. Clients and the test still reach it.
@@ -226,28 +304,41 @@ impl Cluster {
 
     /// Creates a join token for one node, on the first node.
     pub fn token(&self) -> String {
-        let made = self.nodes[0].admin.must("POST", "/v1/cluster/tokens", &json!({}));
+        let made = self.nodes[0]
+            .admin
+            .must("POST", "/v1/cluster/tokens", &json!({}));
         made["token"].as_str().expect("a token").to_owned()
     }
 
     /// Adds a node to the cluster, waits until it has its role, and returns its id.
     pub fn join(&mut self) -> u64 {
         let (token, address) = (self.token(), self.nodes[0].peer.to_string());
-        let joined =
-            self.add().admin.must("POST", "/v1/cluster/join", &json!({"address": address, "token": token}));
+        let joined = self.add().admin.must(
+            "POST",
+            "/v1/cluster/join",
+            &json!({"address": address, "token": token}),
+        );
         let id = joined["node_id"].as_u64().expect("an id");
-        until("all nodes see the new node as a healthy voter or non-voter", || {
-            let seen = |node: &Node| {
-                let status = node.admin.status();
-                let members = status["members"].as_array()?;
-                let added = members.iter().find(|member| member["id"] == id)?;
-                let count = |role: &str| members.iter().filter(|member| member["role"] == role).count();
-                let is_settled = added["health"] == "healthy" && count("learner") == 0;
-                // The cluster tolerates fewer failures while its voters change.
-                (is_settled && status["tolerates"] == count("voter") / 2).then_some(())
-            };
-            self.nodes.iter().map(seen).collect::<Option<Vec<()>>>()
-        });
+        until(
+            "all nodes see the new node as a healthy voter or non-voter",
+            || {
+                let seen = |node: &Node| {
+                    let status = node.admin.status();
+                    let members = status["members"].as_array()?;
+                    let added = members.iter().find(|member| member["id"] == id)?;
+                    let count = |role: &str| {
+                        members
+                            .iter()
+                            .filter(|member| member["role"] == role)
+                            .count()
+                    };
+                    let is_settled = added["health"] == "healthy" && count("learner") == 0;
+                    // The cluster tolerates fewer failures while its voters change.
+                    (is_settled && status["tolerates"] == count("voter") / 2).then_some(())
+                };
+                self.nodes.iter().map(seen).collect::<Option<Vec<()>>>()
+            },
+        );
         id
     }
 
@@ -264,12 +355,17 @@ impl Cluster {
 
     /// The indexes of all other nodes.
     pub fn others(&self, index: usize) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|other| *other != index).collect()
+        (0..self.nodes.len())
+            .filter(|other| *other != index)
+            .collect()
     }
 
     /// The proxy addresses of these nodes.
     pub fn proxies(&self, indexes: &[usize]) -> Vec<SocketAddr> {
-        indexes.iter().map(|index| self.nodes[*index].proxy).collect()
+        indexes
+            .iter()
+            .map(|index| self.nodes[*index].proxy)
+            .collect()
     }
 
     /// Returns a command that runs `gwctl`.
@@ -279,19 +375,29 @@ impl Cluster {
 
     /// Runs `gwctl`, which must succeed, and returns its output.
     pub fn gwctl(&self, arguments: &[&str]) -> String {
-        run_gwctl(&self.program, &self.dir.path().join("contexts.toml"), arguments)
+        run_gwctl(
+            &self.program,
+            &self.dir.path().join("contexts.toml"),
+            arguments,
+        )
     }
 
     /// Waits until the leader is among these nodes, and returns its index.
     pub fn leader_among(&self, indexes: &[usize]) -> usize {
         until("there is a leader", || {
-            indexes.iter().copied().find(|index| is_leader(&self.nodes[*index].admin.status()))
+            indexes
+                .iter()
+                .copied()
+                .find(|index| is_leader(&self.nodes[*index].admin.status()))
         })
     }
 
     /// Returns the newest Raft term known to a node.
     pub fn term(&self) -> u64 {
-        let terms = self.nodes.iter().filter_map(|node| node.admin.status()["term"].as_u64());
+        let terms = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.admin.status()["term"].as_u64());
         terms.max().expect("a node is in the cluster")
     }
 

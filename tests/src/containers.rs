@@ -37,7 +37,12 @@ impl Containers {
         let project = leftovers::name();
         // Processes start with different networks, to avoid conflicts.
         let net = std::process::id().to_le_bytes()[0];
-        let mut containers = Self { _guard: Guard::new(&project), project, nodes: Vec::new(), net };
+        let mut containers = Self {
+            _guard: Guard::new(&project),
+            project,
+            nodes: Vec::new(),
+            net,
+        };
         containers.start_in_free_network();
         let id = |name: &&str| must(containers.compose().args(["ps", "-q", name]));
         containers.nodes = NODES.iter().map(id).collect();
@@ -61,7 +66,9 @@ impl Containers {
         command.env("CLIENTS_NET", format!("10.215.{}", self.net));
         // Docker chooses free ports.
         for node in ["NODE1", "NODE2", "NODE3"] {
-            command.env(format!("{node}_PROXY_PORT"), "0").env(format!("{node}_ADMIN_PORT"), "0");
+            command
+                .env(format!("{node}_PROXY_PORT"), "0")
+                .env(format!("{node}_ADMIN_PORT"), "0");
         }
         command
     }
@@ -69,7 +76,8 @@ impl Containers {
     /// Returns the proxy address of a node. Its port changes when the container restarts.
     pub fn proxy(&self, index: usize) -> SocketAddr {
         let port = docker(&["port", &self.nodes[index], "8080/tcp"]);
-        port.parse().unwrap_or_else(|error| panic!("{port:?}: {error}"))
+        port.parse()
+            .unwrap_or_else(|error| panic!("{port:?}: {error}"))
     }
 
     /// An address that the announcers allow as a floating IP.
@@ -81,9 +89,10 @@ impl Containers {
     /// of that node.
     pub fn holder(&self) -> usize {
         let pids: Vec<_> = self.nodes.iter().map(|id| docker::pid(id)).collect();
-        until("exactly one node has the floating IP, and the address answers", || {
-            FloatingIpState::observe(self.floating_ip(), &pids).serving_holder()
-        })
+        until(
+            "exactly one node has the floating IP, and the address answers",
+            || FloatingIpState::observe(self.floating_ip(), &pids).serving_holder(),
+        )
     }
 
     /// Runs `gwctl` in the container of a node.
@@ -100,18 +109,26 @@ impl Containers {
     /// Waits until each node sees three healthy voters, and docker reports healthy containers.
     pub fn wait_until_whole(&self) {
         until("each node sees three healthy voters", || {
-            (0..NODES.len()).all(|index| is_whole(&self.status(index), NODES.len())).then_some(())
+            (0..NODES.len())
+                .all(|index| is_whole(&self.status(index), NODES.len()))
+                .then_some(())
         });
         until("docker reports healthy nodes", || {
-            let is_healthy =
-                |id: &String| docker(&["inspect", "-f", "{{.State.Health.Status}}", id]) == "healthy";
+            let is_healthy = |id: &String| {
+                docker(&["inspect", "-f", "{{.State.Health.Status}}", id]) == "healthy"
+            };
             self.nodes.iter().all(is_healthy).then_some(())
         });
     }
 
     /// Waits until the leader is among these nodes, and returns its index.
     pub fn leader_among(&self, indexes: &[usize]) -> usize {
-        until("there is a leader", || indexes.iter().copied().find(|index| is_leader(&self.status(*index))))
+        until("there is a leader", || {
+            indexes
+                .iter()
+                .copied()
+                .find(|index| is_leader(&self.status(*index)))
+        })
     }
 
     /// Kills a node with SIGKILL.
@@ -142,7 +159,14 @@ impl Containers {
     /// Reconnects a node that was disconnected. Its IP address may change.
     pub fn reconnect(&self, index: usize) {
         let alias = format!("{}.peers", NODES[index]);
-        docker(&["network", "connect", "--alias", &alias, &self.peers(), &self.nodes[index]]);
+        docker(&[
+            "network",
+            "connect",
+            "--alias",
+            &alias,
+            &self.peers(),
+            &self.nodes[index],
+        ]);
     }
 
     fn peers(&self) -> String {
@@ -153,9 +177,15 @@ impl Containers {
 impl Drop for Containers {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let logs = self.compose().args(["logs", "--no-color", "--tail", "60"]).output();
+            let logs = self
+                .compose()
+                .args(["logs", "--no-color", "--tail", "60"])
+                .output();
             let logs = logs.map(|output| output.stdout).unwrap_or_default();
-            eprintln!("--- the end of the containers' logs\n{}", String::from_utf8_lossy(&logs));
+            eprintln!(
+                "--- the end of the containers' logs\n{}",
+                String::from_utf8_lossy(&logs)
+            );
         }
     }
 }

@@ -53,7 +53,10 @@ impl Dns {
     pub fn start() -> Self {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has a free port");
         let address = socket.local_addr().expect("the socket is bound");
-        let shared = Arc::new(Shared { ttl_s: AtomicU16::new(1), ..Shared::default() });
+        let shared = Arc::new(Shared {
+            ttl_s: AtomicU16::new(1),
+            ..Shared::default()
+        });
         let serving = shared.clone();
         thread::spawn(move || {
             let mut query = [0; 512];
@@ -77,7 +80,9 @@ impl Dns {
 
     /// Sets the records of a name.
     pub fn set(&self, name: &str, records: &[Record]) {
-        self.shared.names().insert(name.to_owned(), records.to_vec());
+        self.shared
+            .names()
+            .insert(name.to_owned(), records.to_vec());
     }
 
     /// Sets the addresses of a name.
@@ -119,8 +124,12 @@ impl Shared {
         let question = query.get(12..at + 4)?;
         let names = self.names();
         let records = names.get(name.trim_end_matches('.'));
-        let answers: Vec<(u16, Vec<u8>)> = records.into_iter().flatten().map(Record::data).collect();
-        let answers: Vec<_> = answers.into_iter().filter(|(kind, _)| *kind == query_type).collect();
+        let answers: Vec<(u16, Vec<u8>)> =
+            records.into_iter().flatten().map(Record::data).collect();
+        let answers: Vec<_> = answers
+            .into_iter()
+            .filter(|(kind, _)| *kind == query_type)
+            .collect();
         // A response with "recursion desired" and "recursion available". Code 3 means that the name
         // does not exist.
         let code: u16 = if records.is_some() { 0x8180 } else { 0x8183 };
@@ -148,9 +157,16 @@ impl Record {
         match self {
             Self::Address(IpAddr::V4(address)) => (A, address.octets().to_vec()),
             Self::Address(IpAddr::V6(address)) => (AAAA, address.octets().to_vec()),
-            Self::Service { priority, weight, port, host } => {
-                let mut data: Vec<u8> =
-                    [priority, weight, port].into_iter().flat_map(|number| number.to_be_bytes()).collect();
+            Self::Service {
+                priority,
+                weight,
+                port,
+                host,
+            } => {
+                let mut data: Vec<u8> = [priority, weight, port]
+                    .into_iter()
+                    .flat_map(|number| number.to_be_bytes())
+                    .collect();
                 for label in host.split('.') {
                     data.push(u8::try_from(label.len()).expect("a label is short"));
                     data.extend(label.as_bytes());

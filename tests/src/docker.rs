@@ -9,7 +9,9 @@ use crate::gwctl::GwctlOutput;
 
 /// Runs a command until it ends.
 fn run(command: &mut Command) -> Output {
-    command.output().unwrap_or_else(|error| panic!("run {command:?}: {error}"))
+    command
+        .output()
+        .unwrap_or_else(|error| panic!("run {command:?}: {error}"))
 }
 
 /// Runs a command that must succeed, and returns its output.
@@ -34,16 +36,27 @@ pub fn docker(words: &[&str]) -> String {
 
 /// Returns the process id of a container on this machine, or `None` if it is not running.
 pub fn pid(container: &str) -> Option<u32> {
-    docker(&["inspect", "-f", "{{.State.Pid}}", container]).parse().ok().filter(|pid| *pid != 0)
+    docker(&["inspect", "-f", "{{.State.Pid}}", container])
+        .parse()
+        .ok()
+        .filter(|pid| *pid != 0)
 }
 
 /// Runs `gwctl` in this container.
 pub fn gwctl(container: &str, words: &[&str]) -> GwctlOutput {
     let mut command = Command::new("docker");
     command.args(["exec", container, "/gwctl"]).args(words);
-    let Output { status, stdout, stderr } = run(&mut command);
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = run(&mut command);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    GwctlOutput { code: status.code().unwrap_or(-1), out: text(&stdout), err: text(&stderr) }
+    GwctlOutput {
+        code: status.code().unwrap_or(-1),
+        out: text(&stdout),
+        err: text(&stderr),
+    }
 }
 
 /// Returns a docker-compose command for this project of `docker-compose.cluster.yml`. `overrides`
@@ -52,7 +65,11 @@ pub fn gwctl(container: &str, words: &[&str]) -> GwctlOutput {
 pub fn compose(project: &str, overrides: &[&str]) -> Command {
     static HAS_PLUGIN: LazyLock<bool> =
         LazyLock::new(|| try_run(Command::new("docker").args(["compose", "version"])).is_ok());
-    let mut command = Command::new(if *HAS_PLUGIN { "docker" } else { "docker-compose" });
+    let mut command = Command::new(if *HAS_PLUGIN {
+        "docker"
+    } else {
+        "docker-compose"
+    });
     command.args(HAS_PLUGIN.then_some("compose"));
     // Version 1 is written in Python, and fails with the newer `requests` that the SDKs bring.
     command.env_remove("PYTHONPATH");

@@ -34,7 +34,11 @@ impl FloatingIpState {
             Err(error) => Some(error.to_string()),
         };
         let is_holder = |index: &usize| pids[*index].is_some_and(|pid| has_address(pid, ip));
-        Self { proxy, holders: (0..pids.len()).filter(is_holder).collect(), failure }
+        Self {
+            proxy,
+            holders: (0..pids.len()).filter(is_holder).collect(),
+            failure,
+        }
     }
 
     /// Returns the holder, if exactly one node has the address and the address answers.

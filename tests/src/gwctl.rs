@@ -32,17 +32,27 @@ pub struct GwctlOutput {
 impl Gwctl {
     /// Uses the context file in this folder.
     pub fn new(dir: &Path) -> Self {
-        Self { program: gwnode().with_file_name("gwctl"), contexts: dir.join("contexts.toml") }
+        Self {
+            program: gwnode().with_file_name("gwctl"),
+            contexts: dir.join("contexts.toml"),
+        }
     }
 
     /// Returns a `gwctl` command with these arguments, without settings from the environment of the
     /// test.
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(line.split_whitespace()).env("PHALANX_CONTEXT", &self.contexts);
-        for name in
-            ["PHALANX_ADDRESS", "PHALANX_TOKEN", "PHALANX_CA", "PHALANX_JOIN_TOKEN", "COLUMNS", "SUDO_USER"]
-        {
+        command
+            .args(line.split_whitespace())
+            .env("PHALANX_CONTEXT", &self.contexts);
+        for name in [
+            "PHALANX_ADDRESS",
+            "PHALANX_TOKEN",
+            "PHALANX_CA",
+            "PHALANX_JOIN_TOKEN",
+            "COLUMNS",
+            "SUDO_USER",
+        ] {
             command.env_remove(name);
         }
         command
@@ -66,10 +76,17 @@ impl Gwctl {
     }
 
     fn finish(mut command: Command, input: &str) -> GwctlOutput {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().expect("gwctl runs");
         // A command that needs no input may end before it is written.
-        let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
+        let _ = child
+            .stdin
+            .take()
+            .expect("it is piped")
+            .write_all(input.as_bytes());
         let output = child.wait_with_output().expect("gwctl ends");
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output is UTF-8");
         GwctlOutput {

@@ -127,16 +127,18 @@ impl Operation {
     /// Returns the revision that a write created, or that a read of all routes returned.
     pub fn revision(&self) -> Option<u64> {
         match (&self.action, &self.outcome) {
-            (_, Outcome::Committed(revision)) | (Action::ReadAll, Outcome::Returned(_, Some(revision))) => {
-                Some(*revision)
-            }
+            (_, Outcome::Committed(revision))
+            | (Action::ReadAll, Outcome::Returned(_, Some(revision))) => Some(*revision),
             _ => None,
         }
     }
 
     /// Returns true for a write whose outcome is unknown.
     pub fn has_unknown_outcome(&self) -> bool {
-        matches!((&self.action, &self.outcome), (Action::Write { .. }, Outcome::Unknown(_)))
+        matches!(
+            (&self.action, &self.outcome),
+            (Action::Write { .. }, Outcome::Unknown(_))
+        )
     }
 }
 

@@ -27,7 +27,10 @@ pub struct Answer {
 impl Answer {
     /// Returns the value of the first header with this name.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Returns the body after decoding its `Content-Encoding`.
@@ -66,19 +69,27 @@ pub fn exchange<S: Read + Write>(
     if !body.is_empty() {
         head.push_str(&format!("content-length: {}\r\n", body.len()));
     }
-    if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host")) {
+    if !headers
+        .iter()
+        .any(|(name, _)| name.eq_ignore_ascii_case("host"))
+    {
         head.push_str("host: localhost\r\n");
     }
     for (name, value) in headers {
         head.push_str(&format!("{name}: {value}\r\n"));
     }
     head.push_str("\r\n");
-    stream.get_mut().write_all(&[head.as_bytes(), body].concat())?;
+    stream
+        .get_mut()
+        .write_all(&[head.as_bytes(), body].concat())?;
     let mut line = String::new();
     if stream.read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
+    let status = line
+        .split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok());
     let mut answer = Answer {
         status: status.ok_or_else(|| invalid(&format!("no status in {line:?}")))?,
         headers: Vec::new(),
@@ -91,16 +102,24 @@ pub fn exchange<S: Read + Write>(
         if line.is_empty() {
             break;
         }
-        let (name, value) = line.split_once(':').ok_or_else(|| invalid("a header without a colon"))?;
-        answer.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+        let (name, value) = line
+            .split_once(':')
+            .ok_or_else(|| invalid("a header without a colon"))?;
+        answer
+            .headers
+            .push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
     if method == "HEAD" || matches!(answer.status, 204 | 304) {
         return Ok(answer);
     }
     if let Some(length) = answer.header("content-length") {
-        let length: usize = length.parse().map_err(|_| invalid("a bad Content-Length"))?;
+        let length: usize = length
+            .parse()
+            .map_err(|_| invalid("a bad Content-Length"))?;
         answer.body.resize(length, 0);
-        stream.read_exact(&mut answer.body).map_err(|_| invalid("an incomplete response"))?;
+        stream
+            .read_exact(&mut answer.body)
+            .map_err(|_| invalid("an incomplete response"))?;
     } else if answer.header("transfer-encoding").is_some() {
         answer.body = chunks(stream)?;
     }
@@ -113,9 +132,12 @@ fn chunks<S: Read>(stream: &mut BufReader<S>) -> io::Result<Vec<u8>> {
     loop {
         let mut line = String::new();
         stream.read_line(&mut line)?;
-        let length = usize::from_str_radix(line.trim_end(), 16).map_err(|_| invalid("a bad chunk"))?;
+        let length =
+            usize::from_str_radix(line.trim_end(), 16).map_err(|_| invalid("a bad chunk"))?;
         let mut chunk = vec![0; length + 2];
-        stream.read_exact(&mut chunk).map_err(|_| invalid("an incomplete response"))?;
+        stream
+            .read_exact(&mut chunk)
+            .map_err(|_| invalid("an incomplete response"))?;
         if length == 0 {
             return Ok(body);
         }
@@ -147,7 +169,13 @@ pub fn get_within(
     target: &str,
     headers: &[(&str, &str)],
 ) -> io::Result<Answer> {
-    exchange(&mut connect_within(timeout, proxy)?, "GET", target, headers, b"")
+    exchange(
+        &mut connect_within(timeout, proxy)?,
+        "GET",
+        target,
+        headers,
+        b"",
+    )
 }
 
 /// Sends a GET request on `connection`. Connects first if there is no connection, and keeps it
@@ -162,7 +190,10 @@ pub fn get_on(
         None => connect(proxy)?,
     };
     let answer = exchange(&mut stream, "GET", target, &[], b"")?;
-    if answer.header("connection").is_none_or(|value| !value.eq_ignore_ascii_case("close")) {
+    if answer
+        .header("connection")
+        .is_none_or(|value| !value.eq_ignore_ascii_case("close"))
+    {
         *connection = Some(stream);
     }
     Ok(answer)
@@ -179,6 +210,10 @@ pub fn local(
 ) -> io::Result<Answer> {
     let stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(timeout))?;
-    let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+    let body = if body.is_null() {
+        Vec::new()
+    } else {
+        body.to_string().into_bytes()
+    };
     exchange(&mut BufReader::new(stream), method, target, headers, &body)
 }

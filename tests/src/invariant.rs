@@ -100,14 +100,20 @@ pub struct Observed {
 impl Observed {
     /// Returns the periods with this impairment.
     fn periods_with(&self, impairment: Impairment) -> impl Iterator<Item = &ImpairedPeriod> {
-        self.impaired_periods.iter().filter(move |period| period.impairment == impairment)
+        self.impaired_periods
+            .iter()
+            .filter(move |period| period.impairment == impairment)
     }
 
     /// Returns the failed requests to nodes that should have served them.
     pub fn unexpected_failures(&self) -> impl Iterator<Item = &Failure> {
-        let excused =
-            |failure: &Failure| self.periods_with(Impairment::Down).any(|period| period.overlaps(failure));
-        self.failures.iter().filter(move |failure| !excused(failure))
+        let excused = |failure: &Failure| {
+            self.periods_with(Impairment::Down)
+                .any(|period| period.overlaps(failure))
+        };
+        self.failures
+            .iter()
+            .filter(move |failure| !excused(failure))
     }
 
     /// Returns the number of acknowledged writes that are missing at the end.
@@ -119,7 +125,10 @@ impl Observed {
     pub fn violations(&self) -> Vec<Violation> {
         let mut violations = Vec::new();
         for (invariant, check) in CHECKS {
-            violations.extend(check(self).into_iter().map(|what| Violation { invariant: *invariant, what }));
+            violations.extend(check(self).into_iter().map(|what| Violation {
+                invariant: *invariant,
+                what,
+            }));
         }
         violations
     }
@@ -128,13 +137,17 @@ impl Observed {
 impl ImpairedPeriod {
     /// Returns true if the request overlaps with this period.
     fn overlaps(&self, failure: &Failure) -> bool {
-        self.node == failure.node && failure.began_us <= self.to_us && self.from_us <= failure.ended_us
+        self.node == failure.node
+            && failure.began_us <= self.to_us
+            && self.from_us <= failure.ended_us
     }
 
     /// Returns the failed requests that lie entirely in this period.
     fn failures<'a>(&'a self, observed: &'a Observed) -> impl Iterator<Item = &'a Failure> {
         let within = |failure: &&Failure| {
-            failure.node == self.node && self.from_us <= failure.began_us && failure.ended_us <= self.to_us
+            failure.node == self.node
+                && self.from_us <= failure.began_us
+                && failure.ended_us <= self.to_us
         };
         // The node may also have been stopped in this period.
         observed.unexpected_failures().filter(within)
@@ -146,7 +159,12 @@ type Check = fn(&Observed) -> Vec<String>;
 /// The checks by the number of their promise. 0 is the consistency of the history, which several
 /// promises need.
 const CHECKS: &[(u8, Check)] = &[
-    (0, |observed| judge(&observed.history).into_iter().map(|violation| violation.0).collect()),
+    (0, |observed| {
+        judge(&observed.history)
+            .into_iter()
+            .map(|violation| violation.0)
+            .collect()
+    }),
     (1, durability::check),
     (2, prefix::check),
     (3, atomic::check),

@@ -75,19 +75,29 @@ impl Keys {
                 "match": [{"path": {"prefix": PATH}}], "policies": ["keys"], "respond": {"status": 200},
             }},
         });
-        admin.must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+        admin.must(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document.to_string()}),
+        );
     }
 
     /// Starts to issue keys at these nodes. [`Keys::create_route`] must have been called. Times are
     /// relative to `began`.
     pub fn start(members: &[Member], began: Instant, seed: u64) -> Self {
         let (members, stop) = (Mutex::new(members.to_vec()), AtomicBool::new(false));
-        let shared = Arc::new(Shared { began, members, stop });
+        let shared = Arc::new(Shared {
+            began,
+            members,
+            stop,
+        });
         let (worker, mut rng) = (shared.clone(), Rng::new(seed, CLIENT.into()));
         let thread = thread::spawn(move || {
             let (mut recording, mut keys) = (KeyRecording::default(), Vec::new());
             while !worker.stop.load(Ordering::Relaxed) {
-                if let Some((revoked, key)) = worker.issue_and_revoke(&mut rng, &mut recording.operations) {
+                if let Some((revoked, key)) =
+                    worker.issue_and_revoke(&mut rng, &mut recording.operations)
+                {
                     recording.revoked.push(revoked);
                     keys.push(key);
                 }
@@ -108,14 +118,22 @@ impl Keys {
     pub fn stop(self, last: &[Member]) -> KeyRecording {
         self.shared.stop.store(true, Ordering::Relaxed);
         let (mut recording, keys) = self.thread.join().expect("the thread does not panic");
-        let newest = recording.revoked.iter().filter_map(|revoked| revoked.revision).max();
+        let newest = recording
+            .revoked
+            .iter()
+            .filter_map(|revoked| revoked.revision)
+            .max();
         for member in last {
             until("a healthy node has the newest revocation", || {
                 (installed(&member.admin.status()) >= newest).then_some(())
             });
         }
         for (revoked, key) in recording.revoked.iter_mut().zip(&keys) {
-            let check = |member| until("a node responds at the end", || self.shared.check_key(member, key));
+            let check = |member| {
+                until("a node responds at the end", || {
+                    self.shared.check_key(member, key)
+                })
+            };
             revoked.last = last.iter().map(check).collect();
         }
         recording
@@ -139,11 +157,20 @@ impl Shared {
         operations: &mut Vec<Operation>,
     ) -> Option<(RevokedKey, String)> {
         let members = self.members().clone();
-        let issued = self.change(rng, "POST", "/v1/keys", &json!({"consumer": "ann"}), 1, operations)?;
+        let issued = self.change(
+            rng,
+            "POST",
+            "/v1/keys",
+            &json!({"consumer": "ann"}),
+            1,
+            operations,
+        )?;
         let body = issued.answer.json();
         let (id, key) = (body["id"].as_str()?, body["key"].as_str()?.to_owned());
-        let mut checks: Vec<KeyCheck> =
-            members.iter().filter_map(|member| self.check_key(member, &key)).collect();
+        let mut checks: Vec<KeyCheck> = members
+            .iter()
+            .filter_map(|member| self.check_key(member, &key))
+            .collect();
         let target = format!("/v1/keys/{id}");
         let AcknowledgedChange { revision, .. } =
             self.change(rng, "DELETE", &target, &Value::Null, TRIES, operations)?;
@@ -151,12 +178,25 @@ impl Shared {
         // In parallel, so that a paused node does not delay the others.
         let after: Vec<Vec<KeyCheck>> = thread::scope(|scope| {
             let key = &key;
-            let start = |member| scope.spawn(move || self.check_until_rejected(member, key, revoked_at));
+            let start =
+                |member| scope.spawn(move || self.check_until_rejected(member, key, revoked_at));
             let threads: Vec<_> = members.iter().map(start).collect();
-            threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).collect()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().expect("the thread does not panic"))
+                .collect()
         });
         checks.extend(after.into_iter().flatten());
-        Some((RevokedKey { id: id.to_owned(), revision, revoked_us, checks, last: Vec::new() }, key))
+        Some((
+            RevokedKey {
+                id: id.to_owned(),
+                revision,
+                revoked_us,
+                checks,
+                last: Vec::new(),
+            },
+            key,
+        ))
     }
 
     /// Makes a change through random nodes, with up to `tries` attempts, and records it. Returns
@@ -181,11 +221,17 @@ impl Shared {
             node = member.name;
             match answer.map(|answer| (outcome_of(&answer), answer)) {
                 Ok((Outcome::Committed(revision), answer)) => {
-                    acknowledged = Some(AcknowledgedChange { revision: Some(revision), answer })
+                    acknowledged = Some(AcknowledgedChange {
+                        revision: Some(revision),
+                        answer,
+                    })
                 }
                 // The key does not exist: an earlier attempt has revoked it.
                 Ok((Outcome::NotFound, answer)) => {
-                    acknowledged = Some(AcknowledgedChange { revision: None, answer })
+                    acknowledged = Some(AcknowledgedChange {
+                        revision: None,
+                        answer,
+                    })
                 }
                 Ok((other, _)) => first = first.or(Some(other)),
                 Err(error) => first = first.or(Some(Outcome::Unknown(error.to_string()))),
@@ -195,12 +241,21 @@ impl Shared {
             }
         }
         let outcome = match (&acknowledged, first) {
-            (Some(AcknowledgedChange { revision: Some(revision), .. }), _) => Outcome::Committed(*revision),
+            (
+                Some(AcknowledgedChange {
+                    revision: Some(revision),
+                    ..
+                }),
+                _,
+            ) => Outcome::Committed(*revision),
             // A rejection is about one attempt only.
             (None, Some(Outcome::Rejected(why))) if tries == 1 => Outcome::Rejected(why),
             _ => Outcome::Unknown("no response has the revision of the change".to_owned()),
         };
-        let action = Action::Write { values: Values::new(), only_if: Condition::Always };
+        let action = Action::Write {
+            values: Values::new(),
+            only_if: Condition::Always,
+        };
         operations.push(Operation {
             client: CLIENT,
             node,
@@ -213,10 +268,17 @@ impl Shared {
     }
 
     /// Sends requests with a revoked key until the node rejects it or does not respond.
-    fn check_until_rejected(&self, member: &Member, key: &str, revoked_at: Instant) -> Vec<KeyCheck> {
+    fn check_until_rejected(
+        &self,
+        member: &Member,
+        key: &str,
+        revoked_at: Instant,
+    ) -> Vec<KeyCheck> {
         let mut checks = Vec::new();
         while revoked_at.elapsed() < REJECTION_TIMEOUT {
-            let Some(now) = self.check_key(member, key) else { break };
+            let Some(now) = self.check_key(member, key) else {
+                break;
+            };
             let is_rejected = now.is_rejected();
             checks.push(now);
             if is_rejected {
@@ -229,17 +291,33 @@ impl Shared {
     /// Sends a request with a key, and returns `None` if the node does not respond.
     fn check_key(&self, member: &Member, key: &str) -> Option<KeyCheck> {
         let began_us = self.now_us();
-        let answer = http::get_within(REQUEST_TIMEOUT, member.proxy, PATH, &[("x-api-key", key)]).ok()?;
+        let answer =
+            http::get_within(REQUEST_TIMEOUT, member.proxy, PATH, &[("x-api-key", key)]).ok()?;
         let (node, ended_us) = (member.name.clone(), self.now_us());
-        Some(KeyCheck { node, began_us, ended_us, status: answer.status })
+        Some(KeyCheck {
+            node,
+            began_us,
+            ended_us,
+            status: answer.status,
+        })
     }
 }
 
 /// Returns the outcome of a change.
 fn outcome_of(answer: &Answer) -> Outcome {
     let body = answer.json();
-    let text = || format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-    match (answer.status, body["revision"].as_u64(), body["code"].as_str()) {
+    let text = || {
+        format!(
+            "{} {}",
+            answer.status,
+            String::from_utf8_lossy(&answer.body)
+        )
+    };
+    match (
+        answer.status,
+        body["revision"].as_u64(),
+        body["code"].as_str(),
+    ) {
         (200..300, Some(revision), _) => Outcome::Committed(revision),
         (404, _, Some("not_found")) => Outcome::NotFound,
         (503, _, Some("no_quorum" | "disk" | "draining" | "not_formed" | "removed")) => {

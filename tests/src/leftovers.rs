@@ -28,7 +28,11 @@ rm -rf "$2"
 /// Returns an unused project name.
 pub fn name() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(1);
-    format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!(
+        "{PREFIX}{}-{}",
+        std::process::id(),
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    )
 }
 
 /// The folder of a project.
@@ -38,7 +42,10 @@ pub fn dir(project: &str) -> PathBuf {
 
 fn remove(project: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", REMOVE, "sh", project]).arg(dir(project)).stdout(Stdio::null());
+    command
+        .args(["-c", REMOVE, "sh", project])
+        .arg(dir(project))
+        .stdout(Stdio::null());
     command
 }
 
@@ -52,7 +59,10 @@ impl Guard {
     /// Starts the process that removes this project.
     pub fn new(project: &str) -> Self {
         // A separate process group does not receive Ctrl-C.
-        let child = remove(project).stdin(Stdio::piped()).process_group(0).spawn();
+        let child = remove(project)
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn();
         let mut child = child.unwrap_or_else(|error| panic!("run sh: {error}"));
         let stdin = child.stdin.take();
         Self { child, stdin }
@@ -74,21 +84,35 @@ pub fn sweep() -> BTreeSet<String> {
     let label = "label=com.docker.compose.project";
     let format = r#"{{.Label "com.docker.compose.project"}}"#;
     let lists = [&["ps", "-a"][..], &["network", "ls"], &["volume", "ls"]];
-    let listed = lists.map(|list| docker(&[list, &["--filter", label, "--format", format]].concat()));
-    let names = listed.iter().flat_map(|list| list.lines()).map(str::to_owned).chain(folders());
-    let left: BTreeSet<String> =
-        names.filter(|name| process_id(name).is_some_and(|pid| !runs(pid))).collect();
+    let listed =
+        lists.map(|list| docker(&[list, &["--filter", label, "--format", format]].concat()));
+    let names = listed
+        .iter()
+        .flat_map(|list| list.lines())
+        .map(str::to_owned)
+        .chain(folders());
+    let left: BTreeSet<String> = names
+        .filter(|name| process_id(name).is_some_and(|pid| !runs(pid)))
+        .collect();
     for project in &left {
         // This fails if the guard of the project is removing it at the same time.
-        let _: io::Result<_> = remove(project).stdin(Stdio::null()).stderr(Stdio::null()).status();
+        let _: io::Result<_> = remove(project)
+            .stdin(Stdio::null())
+            .stderr(Stdio::null())
+            .status();
     }
     left
 }
 
 /// The names of all files in the folder for temporary files.
 fn folders() -> Vec<String> {
-    let entries = std::fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    let entries = std::fs::read_dir(std::env::temp_dir())
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect()
 }
 
 /// Returns the process id in the name of a project, or `None` if it is not such a name.
@@ -110,7 +134,12 @@ mod tests {
     fn a_project_name_contains_the_process_id() {
         assert_eq!(process_id(&name()), Some(std::process::id()));
         assert!(runs(std::process::id()));
-        for other in ["phalanx-other-1-1", "phalanx-test-", "phalanx-test-1", "phalanx-test-1-x"] {
+        for other in [
+            "phalanx-other-1-1",
+            "phalanx-test-",
+            "phalanx-test-1",
+            "phalanx-test-1-x",
+        ] {
             assert_eq!(process_id(other), None, "{other}");
         }
     }

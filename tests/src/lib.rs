@@ -56,7 +56,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Waits until `condition` returns a value, and returns that value. `what` describes the condition
 /// in the error message.
 pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    try_until(condition).unwrap_or_else(|| panic!("timed out after {PATIENCE:?} while waiting until {what}"))
+    try_until(condition)
+        .unwrap_or_else(|| panic!("timed out after {PATIENCE:?} while waiting until {what}"))
 }
 
 /// Like [`until`], but returns `None` after the timeout.
@@ -68,7 +69,8 @@ pub fn try_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
             return value;
         }
         // Most conditions ask a node, so frequent polling would take the CPU from the nodes.
-        let backoff = (begun.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(200));
+        let backoff =
+            (begun.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(200));
         std::thread::park_timeout(backoff);
     }
 }

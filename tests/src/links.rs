@@ -60,14 +60,20 @@ struct State {
 
 impl State {
     fn quality(&self, protocol: Protocol, link: Link) -> NetworkQuality {
-        self.quality.get(&(protocol, link)).unwrap_or(&self.default_quality).clone()
+        self.quality
+            .get(&(protocol, link))
+            .unwrap_or(&self.default_quality)
+            .clone()
     }
 
     /// Adds bytes to the queue of a link, and returns when they have passed it.
     fn enqueue(&mut self, link: Link, bytes: usize) -> Instant {
         let now = Instant::now();
-        let Some((bytes_per_s, empty_at)) = self.queues.get_mut(&link) else { return now };
-        *empty_at = now.max(*empty_at) + Duration::from_micros(bytes as u64 * 1_000_000 / *bytes_per_s);
+        let Some((bytes_per_s, empty_at)) = self.queues.get_mut(&link) else {
+            return now;
+        };
+        *empty_at =
+            now.max(*empty_at) + Duration::from_micros(bytes as u64 * 1_000_000 / *bytes_per_s);
         *empty_at
     }
 }
@@ -95,7 +101,12 @@ impl Links {
             rng: Rng::new(seed, 0),
             closed: false,
         };
-        Self { shared: Arc::new(Shared { state: Mutex::new(state), healed: Condvar::new() }) }
+        Self {
+            shared: Arc::new(Shared {
+                state: Mutex::new(state),
+                healed: Condvar::new(),
+            }),
+        }
     }
 
     /// Starts a relay to the next node, which listens at `address`, and returns the address of the
@@ -136,7 +147,10 @@ impl Links {
 
     /// Reopens the link from one node to another.
     pub fn restore(&self, from: usize, to: usize) {
-        self.shared.lock().cut.retain(|(_, link)| *link != [from, to]);
+        self.shared
+            .lock()
+            .cut
+            .retain(|(_, link)| *link != [from, to]);
         self.shared.healed.notify_all();
     }
 
@@ -148,14 +162,26 @@ impl Links {
     }
 
     /// Sets the quality of one link for one protocol.
-    pub fn set_link_quality(&self, protocol: Protocol, from: usize, to: usize, quality: &NetworkQuality) {
-        self.shared.lock().quality.insert((protocol, [from, to]), quality.clone());
+    pub fn set_link_quality(
+        &self,
+        protocol: Protocol,
+        from: usize,
+        to: usize,
+        quality: &NetworkQuality,
+    ) {
+        self.shared
+            .lock()
+            .quality
+            .insert((protocol, [from, to]), quality.clone());
     }
 
     /// Limits the bandwidth of a link. All its connections and datagrams share one queue, which
     /// holds megabytes. `bytes_per_s` must be above 0.
     pub fn set_bandwidth(&self, from: usize, to: usize, bytes_per_s: u64) {
-        self.shared.lock().queues.insert([from, to], (bytes_per_s, Instant::now()));
+        self.shared
+            .lock()
+            .queues
+            .insert([from, to], (bytes_per_s, Instant::now()));
     }
 
     /// Reopens all links, and restores their quality and bandwidth.
@@ -191,10 +217,16 @@ impl Shared {
     /// can.
     fn wait_until_open(&self, links: &[Link], timeout: Option<Duration>) -> bool {
         let is_cut = |state: &mut State| {
-            !state.closed && links.iter().any(|link| state.cut.contains(&(Protocol::Tcp, *link)))
+            !state.closed
+                && links
+                    .iter()
+                    .any(|link| state.cut.contains(&(Protocol::Tcp, *link)))
         };
         let mut state = match timeout {
-            None => self.healed.wait_while(self.lock(), is_cut).unwrap_or_else(PoisonError::into_inner),
+            None => self
+                .healed
+                .wait_while(self.lock(), is_cut)
+                .unwrap_or_else(PoisonError::into_inner),
             Some(timeout) => {
                 let waited = self.healed.wait_timeout_while(self.lock(), timeout, is_cut);
                 waited.unwrap_or_else(PoisonError::into_inner).0
@@ -206,7 +238,8 @@ impl Shared {
 
 fn bind_both(address: SocketAddr) -> (TcpListener, UdpSocket) {
     loop {
-        let tcp = TcpListener::bind(address).unwrap_or_else(|error| panic!("relay at {address}: {error}"));
+        let tcp = TcpListener::bind(address)
+            .unwrap_or_else(|error| panic!("relay at {address}: {error}"));
         match UdpSocket::bind(tcp.local_addr().expect("the socket is bound")) {
             Ok(udp) => return (tcp, udp),
             Err(error) => assert!(address.port() == 0, "relay datagrams at {address}: {error}"),

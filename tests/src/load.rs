@@ -31,10 +31,14 @@ impl Load {
             let (mut connection, target) = (None, target.to_owned());
             Box::new(move || {
                 let answer = http::get_on(&mut connection, proxy, &target);
-                answer.map_err(|error| format!("{proxy}: {error}")).and_then(|answer| must_be_ok(&answer))
+                answer
+                    .map_err(|error| format!("{proxy}: {error}"))
+                    .and_then(|answer| must_be_ok(&answer))
             }) as Client
         };
-        let proxies = proxies.iter().flat_map(|proxy| std::iter::repeat_n(*proxy, clients));
+        let proxies = proxies
+            .iter()
+            .flat_map(|proxy| std::iter::repeat_n(*proxy, clients));
         Self::start_clients(proxies.map(client).collect(), rate)
     }
 
@@ -56,16 +60,23 @@ impl Load {
     }
 
     fn run(stop: Arc<AtomicBool>, clients: Vec<Client>, rate: u32) -> Self {
-        let (done, failures) = (Arc::<AtomicUsize>::default(), Arc::<Mutex<Vec<String>>>::default());
-        let pause =
-            Duration::from_secs(1) * u32::try_from(clients.len()).expect("a handful of clients") / rate;
+        let (done, failures) = (
+            Arc::<AtomicUsize>::default(),
+            Arc::<Mutex<Vec<String>>>::default(),
+        );
+        let pause = Duration::from_secs(1)
+            * u32::try_from(clients.len()).expect("a handful of clients")
+            / rate;
         let clients = clients.into_iter().map(|mut client| {
             let (stop, done, failures) = (stop.clone(), done.clone(), failures.clone());
             thread::spawn(move || {
                 let mut due = Instant::now();
                 while !stop.load(Ordering::Relaxed) {
                     if let Err(failure) = client() {
-                        failures.lock().unwrap_or_else(PoisonError::into_inner).push(failure);
+                        failures
+                            .lock()
+                            .unwrap_or_else(PoisonError::into_inner)
+                            .push(failure);
                     }
                     done.fetch_add(1, Ordering::Relaxed);
                     due += pause;
@@ -74,7 +85,12 @@ impl Load {
             })
         });
         let clients = clients.collect();
-        Self { stop, done, failures, clients }
+        Self {
+            stop,
+            done,
+            failures,
+            clients,
+        }
     }
 
     /// Returns the number of requests sent.
@@ -85,7 +101,9 @@ impl Load {
     /// Waits until `more` more requests have been sent.
     pub fn wait_for_requests(&self, more: usize) {
         let so_far = self.done();
-        until("more requests are sent", || (self.done() >= so_far + more).then_some(()));
+        until("more requests are sent", || {
+            (self.done() >= so_far + more).then_some(())
+        });
     }
 
     /// Stops the clients, and returns the number of requests and the failures.
@@ -94,7 +112,8 @@ impl Load {
         for client in self.clients {
             client.join().expect("a client does not panic");
         }
-        let failures = std::mem::take(&mut *self.failures.lock().unwrap_or_else(PoisonError::into_inner));
+        let failures =
+            std::mem::take(&mut *self.failures.lock().unwrap_or_else(PoisonError::into_inner));
         (self.done.load(Ordering::Relaxed), failures)
     }
 
@@ -102,10 +121,18 @@ impl Load {
     pub fn stop_without_failure(self) {
         let (done, failures) = self.stop();
         let first = &failures[..failures.len().min(5)];
-        assert!(failures.is_empty(), "{} of {done} failed: {first:#?}", failures.len());
+        assert!(
+            failures.is_empty(),
+            "{} of {done} failed: {first:#?}",
+            failures.len()
+        );
     }
 }
 
 fn must_be_ok(answer: &http::Answer) -> Result<(), String> {
-    if answer.status == 200 { Ok(()) } else { Err(format!("status {}", answer.status)) }
+    if answer.status == 200 {
+        Ok(())
+    } else {
+        Err(format!("status {}", answer.status))
+    }
 }

@@ -29,7 +29,10 @@ pub fn is_whole(status: &Value, count: usize) -> bool {
 /// Returns the config revision that the node with this status has installed, or `None` if it is not
 /// a member.
 pub fn installed(status: &Value) -> Option<u64> {
-    let own = status["members"].as_array()?.iter().find(|member| member["id"] == status["node_id"]);
+    let own = status["members"]
+        .as_array()?
+        .iter()
+        .find(|member| member["id"] == status["node_id"]);
     own.and_then(|member| member["installed"].as_u64())
 }
 

@@ -20,13 +20,27 @@ pub fn in_own_network(name: &str, test: fn()) {
         return;
     }
     let mut again = Command::new("setpriv");
-    again.args(["--pdeathsig", "KILL", "unshare", "--map-root-user", "--net", "--pid", "--mount-proc"]);
+    again.args([
+        "--pdeathsig",
+        "KILL",
+        "unshare",
+        "--map-root-user",
+        "--net",
+        "--pid",
+        "--mount-proc",
+    ]);
     again.args(["--kill-child", "sh", "-c", PREPARE]);
     again.arg(env::current_exe().expect("the path of this program"));
-    again.args(["--ignored", "--exact", name]).env(MARK, "1").env("TMPDIR", "/dev/shm");
+    again
+        .args(["--ignored", "--exact", name])
+        .env(MARK, "1")
+        .env("TMPDIR", "/dev/shm");
     // A build inside would have no network.
     again.env("PHALANX_GWNODE", gwnode());
     let output = again.output().expect("setpriv is in PATH");
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
+    assert!(
+        output.status.success() && printed.contains(" 1 passed"),
+        "{printed}"
+    );
 }

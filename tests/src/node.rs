@@ -46,12 +46,17 @@ fn reserve_ports() -> Range<u16> {
     const BLOCK: u16 = 100;
     let lock = |first: u16| {
         let name = unix::SocketAddr::from_abstract_name(format!("phalanx-test-ports-{first}"));
-        UnixListener::bind_addr(&name.ok()?).ok().map(|lock| (first, lock))
+        UnixListener::bind_addr(&name.ok()?)
+            .ok()
+            .map(|lock| (first, lock))
     };
     // The start varies, so that a new test rarely gets the ports of a test that has just ended.
     let blocks = (20_000..32_000).step_by(BLOCK.into());
     let count = blocks.len();
-    let mut blocks = blocks.cycle().skip(std::process::id() as usize % count).take(count);
+    let mut blocks = blocks
+        .cycle()
+        .skip(std::process::id() as usize % count)
+        .take(count);
     let (first, lock) = blocks.find_map(lock).expect("a block of ports is free");
     std::mem::forget(lock);
     first..first + BLOCK
@@ -93,7 +98,11 @@ impl Node {
         let admin = Admin::at(&data);
         let pid = Arc::<AtomicU32>::default();
         let peer = links.map_or(listens, |links| {
-            links.add_relay(SocketAddr::from(([127, 0, 0, 1], 0)), listens, Some(pid.clone()))
+            links.add_relay(
+                SocketAddr::from(([127, 0, 0, 1], 0)),
+                listens,
+                Some(pid.clone()),
+            )
         });
         let (program, environment) = (program.to_owned(), BTreeMap::new());
         Self {
@@ -133,27 +142,43 @@ impl Node {
     /// Creates a node with other addresses and a copy of this node's data. Neither node is running
     /// afterwards.
     pub fn copy_to(&self, data: PathBuf) -> Self {
-        let copied = Command::new("cp").arg("-a").arg(&self.data).arg(&data).status();
-        assert!(copied.is_ok_and(|copied| copied.success()), "copying {} failed", self.data.display());
+        let copied = Command::new("cp")
+            .arg("-a")
+            .arg(&self.data)
+            .arg(&data)
+            .status();
+        assert!(
+            copied.is_ok_and(|copied| copied.success()),
+            "copying {} failed",
+            self.data.display()
+        );
         Self::new(&self.program, data, None)
     }
 
     /// Runs the node under strace with these options, from the next start.
     pub fn use_strace(&mut self, options: &[&str]) {
         // With `--daemonize`, the child process is the node itself.
-        let words = ["strace", "--daemonize", "--follow-forks"].iter().chain(options);
+        let words = ["strace", "--daemonize", "--follow-forks"]
+            .iter()
+            .chain(options);
         self.prefix = words.map(|word| (*word).to_owned()).collect();
     }
 
     fn command(&self) -> Command {
-        let Some((first, options)) = self.prefix.split_first() else { return Command::new(&self.program) };
+        let Some((first, options)) = self.prefix.split_first() else {
+            return Command::new(&self.program);
+        };
         let mut command = Command::new(first);
         command.args(options).arg(&self.program);
         command
     }
 
     fn spawn(&self) -> Child {
-        let log = File::options().create(true).append(true).open(self.log()).expect("the log can be written");
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .expect("the log can be written");
         let child = self
             .command()
             .args(&self.subcommand)
@@ -167,8 +192,18 @@ impl Node {
                 "--data",
             ])
             .arg(&self.data)
-            .args(["--proxy", &self.proxy.to_string(), "--admin", &self.admin_tls.to_string()])
-            .args(["--peer", &self.listens.to_string(), "--advertise", &self.peer.to_string()])
+            .args([
+                "--proxy",
+                &self.proxy.to_string(),
+                "--admin",
+                &self.admin_tls.to_string(),
+            ])
+            .args([
+                "--peer",
+                &self.listens.to_string(),
+                "--advertise",
+                &self.peer.to_string(),
+            ])
             .envs(&self.environment)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -186,7 +221,8 @@ impl Node {
     /// Returns the log of the node. It is empty if a test has replaced the file with a pipe.
     pub fn log_text(&self) -> String {
         let file = Some(self.log()).filter(|log| log.is_file());
-        file.and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default()
+        file.and_then(|log| std::fs::read_to_string(log).ok())
+            .unwrap_or_default()
     }
 
     /// Runs `gwnode restore` with a backup, or with the data directory of a member. The node must
@@ -202,7 +238,12 @@ impl Node {
             .arg(source)
             .arg("--data")
             .arg(&self.data)
-            .args(["--peer", &self.listens.to_string(), "--advertise", &self.peer.to_string()])
+            .args([
+                "--peer",
+                &self.listens.to_string(),
+                "--advertise",
+                &self.peer.to_string(),
+            ])
             .args(["--admin", &self.admin_tls.to_string()])
             .args(options)
             .output()
@@ -212,7 +253,11 @@ impl Node {
     /// Starts the node, and waits until its admin socket responds.
     pub fn start(&mut self) {
         let started = self.try_start();
-        assert!(started.is_ok(), "the node ended: {started:?}\n{}", self.log_text());
+        assert!(
+            started.is_ok(),
+            "the node ended: {started:?}\n{}",
+            self.log_text()
+        );
     }
 
     /// Starts the node, and waits until its admin socket responds or the process exits.
@@ -221,10 +266,17 @@ impl Node {
     /// Returns the exit status if the process exited.
     pub fn try_start(&mut self) -> Result<(), ExitStatus> {
         let mut child = self.spawn();
-        until("the admin socket responds or the node exits", || match child.try_wait() {
-            Ok(Some(ended)) => Some(Err(ended)),
-            _ => self.admin.ask("GET", "/healthz", &Value::Null).ok().map(|_| Ok(())),
-        })?;
+        until(
+            "the admin socket responds or the node exits",
+            || match child.try_wait() {
+                Ok(Some(ended)) => Some(Err(ended)),
+                _ => self
+                    .admin
+                    .ask("GET", "/healthz", &Value::Null)
+                    .ok()
+                    .map(|_| Ok(())),
+            },
+        )?;
         self.child = Some(child);
         Ok(())
     }
@@ -287,7 +339,9 @@ impl Node {
     /// Waits until the process exits.
     pub fn wait_for_exit(&mut self) -> ExitStatus {
         let child = self.child.as_mut().expect("the node runs");
-        let status = until("the node exits", || child.try_wait().expect("wait for the process"));
+        let status = until("the node exits", || {
+            child.try_wait().expect("wait for the process")
+        });
         self.child = None;
         status
     }
@@ -300,7 +354,11 @@ impl Drop for Node {
             let log = self.log_text();
             let lines: Vec<&str> = log.lines().collect();
             let last = &lines[lines.len().saturating_sub(40)..];
-            eprintln!("--- the end of {}\n{}", self.log().display(), last.join("\n"));
+            eprintln!(
+                "--- the end of {}\n{}",
+                self.log().display(),
+                last.join("\n")
+            );
         }
     }
 }

@@ -80,12 +80,20 @@ impl Origin {
 
     /// Returns the number of delayed requests.
     pub fn held(&self) -> usize {
-        *self.shared.held.lock().unwrap_or_else(PoisonError::into_inner)
+        *self
+            .shared
+            .held
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Responds to all delayed requests.
     pub fn release(&self) {
-        *self.shared.held.lock().unwrap_or_else(PoisonError::into_inner) = 0;
+        *self
+            .shared
+            .held
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = 0;
         self.shared.released.notify_all();
     }
 }
@@ -96,7 +104,9 @@ impl Shared {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         *held += 1;
         loop {
-            let waited = self.released.wait_timeout_while(held, CHECK_INTERVAL, |held| *held > 0);
+            let waited = self
+                .released
+                .wait_timeout_while(held, CHECK_INTERVAL, |held| *held > 0);
             let (guard, waited) = waited.unwrap_or_else(PoisonError::into_inner);
             held = guard;
             if !waited.timed_out() {
@@ -113,9 +123,15 @@ impl Shared {
 
 /// Returns true if the client has closed the connection. It must not be sending data.
 fn has_disconnected(client: &TcpStream) -> bool {
-    let peeked = client.set_nonblocking(true).and_then(|()| client.peek(&mut [0]));
+    let peeked = client
+        .set_nonblocking(true)
+        .and_then(|()| client.peek(&mut [0]));
     let restored = client.set_nonblocking(false);
-    restored.is_err() || peeked.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |bytes| bytes == 0)
+    restored.is_err()
+        || peeked.map_or_else(
+            |error| error.kind() != ErrorKind::WouldBlock,
+            |bytes| bytes == 0,
+        )
 }
 
 /// Responds to each request with its own head as the body. Requests must not have bodies.
@@ -129,12 +145,16 @@ fn serve(stream: TcpStream, shared: &Shared) {
                 Ok(_) => {}
             }
         }
-        let is_held = head.split(' ').nth(1) == Some(HELD) && !shared.holds_none.load(Ordering::Relaxed);
+        let is_held =
+            head.split(' ').nth(1) == Some(HELD) && !shared.holds_none.load(Ordering::Relaxed);
         if is_held && !shared.hold(stream.get_ref()) {
             return;
         }
         shared.served.fetch_add(1, Ordering::Relaxed);
-        let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{head}", head.len());
+        let answer = format!(
+            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{head}",
+            head.len()
+        );
         if stream.get_mut().write_all(answer.as_bytes()).is_err() {
             return;
         }

@@ -21,9 +21,19 @@ impl Preload {
         let library = folder.join("preload.so");
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/preload.c");
         let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"]).arg(&library).arg(source).arg("-ldl");
-        assert!(cc.status().expect("cc runs").success(), "{source} does not compile");
-        Self { library, sync_file: folder.join("sync-ms"), full_file: folder.join("full") }
+        cc.args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"])
+            .arg(&library)
+            .arg(source)
+            .arg("-ldl");
+        assert!(
+            cc.status().expect("cc runs").success(),
+            "{source} does not compile"
+        );
+        Self {
+            library,
+            sync_file: folder.join("sync-ms"),
+            full_file: folder.join("full"),
+        }
     }
 
     /// Returns the value for `LD_PRELOAD`. A program with it aborts if it calls `getaddrinfo`.
@@ -35,33 +45,49 @@ impl Preload {
     pub fn load(&self, node: &mut Node, clock_ahead_s: i64) {
         self.set_clock(node, clock_ahead_s);
         let clock_file = self.clock_file(node);
-        let mut set = |name: &str, value: String| drop(node.environment.insert(name.to_owned(), value));
+        let mut set =
+            |name: &str, value: String| drop(node.environment.insert(name.to_owned(), value));
         set("LD_PRELOAD", self.library());
         set("PHALANX_TEST_CLOCK_FILE", clock_file.display().to_string());
-        set("PHALANX_TEST_SYNC_FILE", self.sync_file.display().to_string());
-        set("PHALANX_TEST_FULL_FILE", self.full_file.display().to_string());
+        set(
+            "PHALANX_TEST_SYNC_FILE",
+            self.sync_file.display().to_string(),
+        );
+        set(
+            "PHALANX_TEST_FULL_FILE",
+            self.full_file.display().to_string(),
+        );
     }
 
     /// Sets the system clock of one of these nodes this many seconds ahead, with immediate effect.
     pub fn set_clock(&self, node: &Node, ahead_s: i64) {
-        let (file, new) = (self.clock_file(node), self.library.with_file_name("new-clock"));
-        let written = std::fs::write(&new, ahead_s.to_string()).and_then(|()| std::fs::rename(new, file));
+        let (file, new) = (
+            self.clock_file(node),
+            self.library.with_file_name("new-clock"),
+        );
+        let written =
+            std::fs::write(&new, ahead_s.to_string()).and_then(|()| std::fs::rename(new, file));
         written.expect("the file can be written");
     }
 
     fn clock_file(&self, node: &Node) -> PathBuf {
-        self.library.with_file_name(format!("clock-{}", node.proxy.port()))
+        self.library
+            .with_file_name(format!("clock-{}", node.proxy.port()))
     }
 
     /// Makes the disk of these nodes full or usable again, with immediate effect.
     pub fn set_full(&self, is_full: bool) {
-        let set =
-            if is_full { std::fs::write(&self.full_file, "") } else { std::fs::remove_file(&self.full_file) };
+        let set = if is_full {
+            std::fs::write(&self.full_file, "")
+        } else {
+            std::fs::remove_file(&self.full_file)
+        };
         set.expect("the file can be written");
     }
 
     /// Makes every sync of these nodes take this long, with immediate effect.
     pub fn set_sync_time(&self, time: Duration) {
-        std::fs::write(&self.sync_file, time.as_millis().to_string()).expect("the file can be written");
+        std::fs::write(&self.sync_file, time.as_millis().to_string())
+            .expect("the file can be written");
     }
 }

@@ -160,13 +160,17 @@ impl Scenario {
     /// Reads a scenario. An error names the position in the text.
     pub fn read(text: &str) -> Result<Self, String> {
         let read: Self = yaml::from_str(text).map_err(|error| error.to_string())?;
-        Ok(Self { text: text.to_owned(), ..read })
+        Ok(Self {
+            text: text.to_owned(),
+            ..read
+        })
     }
 
     /// Replaces placeholders, given as pairs of placeholder and value.
     fn with_values(&self, values: &[(String, String)]) -> Result<Self, String> {
-        let replace =
-            |text: String, (placeholder, value): &(String, String)| text.replace(placeholder, value);
+        let replace = |text: String, (placeholder, value): &(String, String)| {
+            text.replace(placeholder, value)
+        };
         Self::read(&values.iter().fold(self.text.clone(), replace))
     }
 
@@ -174,10 +178,17 @@ impl Scenario {
     pub fn read_all(folder: &Path) -> Vec<(String, Result<Self, String>)> {
         let entries = std::fs::read_dir(folder).expect("the folder of scenarios");
         let mut files: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-        files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
+        files.retain(|file| {
+            file.extension()
+                .is_some_and(|extension| extension == "yaml")
+        });
         files.sort();
         let read = |file: &Path| {
-            let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let name = file
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned();
             let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
             (name, text.and_then(|text| Self::read(&text)))
         };

@@ -17,10 +17,16 @@ pub fn check(document: &Value) -> Result<(), String> {
     static COMPILED: LazyLock<(Schemas, SchemaIndex)> = LazyLock::new(|| {
         let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
         let schema = serde_json::from_str(TEXT).expect("the schema is JSON");
-        compiler.add_resource("config.schema.json", schema).expect("a name for the schema");
-        let index = compiler.compile("config.schema.json", &mut schemas).expect("a valid schema");
+        compiler
+            .add_resource("config.schema.json", schema)
+            .expect("a name for the schema");
+        let index = compiler
+            .compile("config.schema.json", &mut schemas)
+            .expect("a valid schema");
         (schemas, index)
     });
     let (schemas, index) = &*COMPILED;
-    schemas.validate(document, *index).map_err(|error| error.to_string())
+    schemas
+        .validate(document, *index)
+        .map_err(|error| error.to_string())
 }

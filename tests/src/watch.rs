@@ -76,8 +76,16 @@ impl Watch {
     /// recorded.
     pub fn new(began: Instant, prefix: &str) -> Self {
         let (reports, stop) = (Mutex::default(), AtomicBool::new(false));
-        let shared = Shared { began, prefix: prefix.to_owned(), reports, stop };
-        Self { shared: Arc::new(shared), threads: Vec::new() }
+        let shared = Shared {
+            began,
+            prefix: prefix.to_owned(),
+            reports,
+            stop,
+        };
+        Self {
+            shared: Arc::new(shared),
+            threads: Vec::new(),
+        }
     }
 
     /// Starts to poll this node.
@@ -122,14 +130,24 @@ impl Shared {
         if let Some(sample) = sample(&member.name, &admin.status()) {
             // The time is taken while holding the lock, so that samples of a node are in order.
             let mut reports = self.lock();
-            reports.samples.push(Sample { at_us: self.now_us(), ..sample });
+            reports.samples.push(Sample {
+                at_us: self.now_us(),
+                ..sample
+            });
         }
         let called_us = self.now_us();
         if view && let Ok(answer) = admin.ask("GET", "/v1/routes?limit=10000", &Value::Null) {
             let outcome = response::outcome(&Action::ReadAll, &answer, &self.prefix);
             let (returned_us, node) = (self.now_us(), member.name.clone());
             let action = Action::ReadAll;
-            self.lock().views.push(Operation { client: 0, node, called_us, returned_us, action, outcome });
+            self.lock().views.push(Operation {
+                client: 0,
+                node,
+                called_us,
+                returned_us,
+                action,
+                outcome,
+            });
         }
     }
 }
@@ -147,7 +165,10 @@ fn sample(node: &str, status: &Value) -> Option<Sample> {
         // A removed node is not in its own list of members.
         installed: installed(status).unwrap_or_default(),
         quorum: status["quorum"].as_bool()?,
-        members: members.iter().filter_map(|member| member["id"].as_u64()).collect(),
+        members: members
+            .iter()
+            .filter_map(|member| member["id"].as_u64())
+            .collect(),
     })
 }
 
@@ -162,5 +183,12 @@ pub fn last_read(member: &Member, began: Instant, prefix: &str) -> Operation {
         let outcome = response::outcome(&Action::ReadAll, &answer, prefix);
         matches!(outcome, Outcome::Returned(..)).then_some(outcome)
     });
-    Operation { client: 0, node, called_us, returned_us: now_us(), action: Action::ReadAll, outcome }
+    Operation {
+        client: 0,
+        node,
+        called_us,
+        returned_us: now_us(),
+        action: Action::ReadAll,
+        outcome,
+    }
 }

@@ -32,7 +32,8 @@ impl Written {
         let body = answer.json();
         match (answer.status, body["code"].as_str()) {
             (200, _) => {
-                self.acknowledged.insert(name, body["revision"].as_u64().expect("a revision"));
+                self.acknowledged
+                    .insert(name, body["revision"].as_u64().expect("a revision"));
             }
             (503, Some("no_quorum" | "disk")) => self.unchanged.push(name),
             (504, Some("unknown_outcome")) => self.unknown.push(name),
@@ -45,11 +46,27 @@ impl Written {
     /// this node. Returns the number of routes that exist.
     pub fn check(&self, admin: &Admin) -> usize {
         let (_, routes) = admin.routes();
-        let lost: Vec<_> = self.acknowledged.keys().filter(|name| !routes.contains_key(*name)).collect();
+        let lost: Vec<_> = self
+            .acknowledged
+            .keys()
+            .filter(|name| !routes.contains_key(*name))
+            .collect();
         assert!(lost.is_empty(), "acknowledged routes are missing: {lost:?}");
-        let unexpected: Vec<_> = self.unchanged.iter().filter(|name| routes.contains_key(*name)).collect();
-        assert!(unexpected.is_empty(), "rejected routes exist: {unexpected:?}");
-        self.acknowledged.len() + self.unknown.iter().filter(|name| routes.contains_key(*name)).count()
+        let unexpected: Vec<_> = self
+            .unchanged
+            .iter()
+            .filter(|name| routes.contains_key(*name))
+            .collect();
+        assert!(
+            unexpected.is_empty(),
+            "rejected routes exist: {unexpected:?}"
+        );
+        self.acknowledged.len()
+            + self
+                .unknown
+                .iter()
+                .filter(|name| routes.contains_key(*name))
+                .count()
     }
 }
 
@@ -69,13 +86,16 @@ impl ChangedRoute {
             "match": [{"path": {"exact": format!("/{}", self.name)}}],
             "respond": {"status": 200, "body": number.to_string()},
         });
-        let (target, key) =
-            (format!("/v1/routes/{}?timeout=1s", self.name), format!("{}-{number}", self.name));
+        let (target, key) = (
+            format!("/v1/routes/{}?timeout=1s", self.name),
+            format!("{}-{number}", self.name),
+        );
         let answer = until("a change is acknowledged", || {
             let answer = admin.ask_with("PUT", &target, &[("idempotency-key", &key)], &spec);
             answer.ok().filter(|answer| answer.status == 200)
         });
-        self.revisions.push(answer.json()["revision"].as_u64().expect("a revision"));
+        self.revisions
+            .push(answer.json()["revision"].as_u64().expect("a revision"));
     }
 }
 
@@ -101,15 +121,26 @@ impl Writers {
             changing: Vec::new(),
         };
         for (at, admin) in nodes.iter().enumerate() {
-            writers.creating.push(writers.repeat(admin, Written::default(), move |written, admin| {
-                let made = written.acknowledged.len() + written.unchanged.len() + written.unknown.len();
-                written.write(admin, format!("made-{at}-{made}"), "10s")
-            }));
-            let changed = ChangedRoute { name: format!("changed-{at}"), revisions: Vec::new() };
-            writers.changing.push(writers.repeat(admin, changed, |changed, admin| {
-                changed.change(admin);
-                true
-            }));
+            writers.creating.push(writers.repeat(
+                admin,
+                Written::default(),
+                move |written, admin| {
+                    let made = written.acknowledged.len()
+                        + written.unchanged.len()
+                        + written.unknown.len();
+                    written.write(admin, format!("made-{at}-{made}"), "10s")
+                },
+            ));
+            let changed = ChangedRoute {
+                name: format!("changed-{at}"),
+                revisions: Vec::new(),
+            };
+            writers
+                .changing
+                .push(writers.repeat(admin, changed, |changed, admin| {
+                    changed.change(admin);
+                    true
+                }));
         }
         writers
     }
@@ -121,7 +152,8 @@ impl Writers {
         mut state: T,
         write: impl Fn(&mut T, &Admin) -> bool + Send + 'static,
     ) -> JoinHandle<T> {
-        let (admin, stop, acknowledged) = (admin.clone(), self.stop.clone(), self.acknowledged.clone());
+        let (admin, stop, acknowledged) =
+            (admin.clone(), self.stop.clone(), self.acknowledged.clone());
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 let is_acknowledged = write(&mut state, &admin);
@@ -145,14 +177,27 @@ impl Writers {
     pub fn stop_and_check(self, admin: &Admin) {
         self.stop.store(true, Ordering::Relaxed);
         let ended = "a writer does not panic";
-        let created: Vec<Written> = self.creating.into_iter().map(|it| it.join().expect(ended)).collect();
-        let changed: Vec<ChangedRoute> =
-            self.changing.into_iter().map(|it| it.join().expect(ended)).collect();
+        let created: Vec<Written> = self
+            .creating
+            .into_iter()
+            .map(|it| it.join().expect(ended))
+            .collect();
+        let changed: Vec<ChangedRoute> = self
+            .changing
+            .into_iter()
+            .map(|it| it.join().expect(ended))
+            .collect();
         let made: usize = created.iter().map(|written| written.check(admin)).sum();
         let (revision, routes) = admin.routes();
-        let mut revisions: Vec<u64> =
-            created.iter().flat_map(|it| it.acknowledged.values().copied()).collect();
-        for ChangedRoute { name, revisions: reported } in &changed {
+        let mut revisions: Vec<u64> = created
+            .iter()
+            .flat_map(|it| it.acknowledged.values().copied())
+            .collect();
+        for ChangedRoute {
+            name,
+            revisions: reported,
+        } in &changed
+        {
             let last = &routes[name]["respond"]["body"];
             assert_eq!(
                 *last,
@@ -164,7 +209,11 @@ impl Writers {
         let reported = revisions.len();
         revisions.sort_unstable();
         revisions.dedup();
-        assert_eq!(revisions.len(), reported, "two responses report the same revision");
+        assert_eq!(
+            revisions.len(),
+            reported,
+            "two responses report the same revision"
+        );
         let changes: usize = changed.iter().map(|it| it.revisions.len()).sum();
         assert_eq!(
             revision - self.before,

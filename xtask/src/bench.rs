@@ -94,7 +94,9 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     let benchmark = find_all(sh)?
         .into_iter()
         .find(|benchmark| benchmark.name == *name)
-        .with_context(|| format!("there is no benchmark `{name}`; `cargo xtask bench` lists all of them"))?;
+        .with_context(|| {
+            format!("there is no benchmark `{name}`; `cargo xtask bench` lists all of them")
+        })?;
     let has_option = |option: &str| arguments.iter().any(|argument| argument == option);
     if has_option("--help") {
         print_help(sh, &benchmark)
@@ -118,11 +120,23 @@ fn find_all(sh: &Shell) -> Result<Vec<Benchmark>> {
         (Language::Rust, "tests/bench/micro/src/cases", ".rs"),
     ] {
         for path in sh.read_dir(folder)? {
-            let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(suffix));
-            let Some(name) = name.filter(|name| !name.starts_with('_')) else { continue };
+            let name = path
+                .file_name()
+                .and_then(|name| name.to_str()?.strip_suffix(suffix));
+            let Some(name) = name.filter(|name| !name.starts_with('_')) else {
+                continue;
+            };
             let description = read_description(&sh.read_file(&path)?, language);
-            ensure!(!description.is_empty(), "{} must begin with a description", path.display());
-            benchmarks.push(Benchmark { name: name.to_owned(), language, description });
+            ensure!(
+                !description.is_empty(),
+                "{} must begin with a description",
+                path.display()
+            );
+            benchmarks.push(Benchmark {
+                name: name.to_owned(),
+                language,
+                description,
+            });
         }
     }
     Ok(benchmarks)
@@ -134,15 +148,26 @@ fn read_description(source: &str, language: Language) -> String {
             let lines = source.lines().map_while(|line| line.strip_prefix("//!"));
             lines.map(str::trim).collect::<Vec<_>>().join("\n")
         }
-        Language::Python => source.split("\"\"\"").nth(1).unwrap_or_default().trim().to_owned(),
+        Language::Python => source
+            .split("\"\"\"")
+            .nth(1)
+            .unwrap_or_default()
+            .trim()
+            .to_owned(),
     }
 }
 
 fn list(sh: &Shell) -> Result<()> {
     let mut benchmarks = find_all(sh)?;
     benchmarks.sort_by(|a, b| a.name.cmp(&b.name));
-    for Benchmark { name, description, .. } in benchmarks {
-        println!("{name:18}{}", description.lines().next().unwrap_or_default());
+    for Benchmark {
+        name, description, ..
+    } in benchmarks
+    {
+        println!(
+            "{name:18}{}",
+            description.lines().next().unwrap_or_default()
+        );
     }
     Ok(())
 }
@@ -152,7 +177,11 @@ fn print_help(sh: &Shell, benchmark: &Benchmark) -> Result<()> {
         Language::Rust => println!("{}", benchmark.description),
         Language::Python => {
             tools::install(sh, &[Tool::Python])?;
-            benchmark.command(sh, &crate::target_dir()).arg("--help").quiet().run()?;
+            benchmark
+                .command(sh, &crate::target_dir())
+                .arg("--help")
+                .quiet()
+                .run()?;
         }
     }
     Ok(())
@@ -168,7 +197,11 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
     }
     if is_python || RUST_ON_NODES.contains(&benchmark.name.as_str()) {
         if sh.var_os("PHALANX_GWNODE").is_none() {
-            cmd!(sh, "cargo build --release --locked --package gwnode --package ctl").run()?;
+            cmd!(
+                sh,
+                "cargo build --release --locked --package gwnode --package ctl"
+            )
+            .run()?;
             sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
         }
         if !is_python {
@@ -182,18 +215,31 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
 }
 
 fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Result<()> {
-    if benchmarks.iter().any(|benchmark| benchmark.language == Language::Python) {
+    if benchmarks
+        .iter()
+        .any(|benchmark| benchmark.language == Language::Python)
+    {
         tools::install(sh, &TOOLS)?;
     }
     let binaries = build::binaries(sh)?;
     let mut jobs = Vec::new();
     for benchmark in benchmarks {
-        if !benchmark.conda_tools().iter().all(|tool| tools::can_install(sh, *tool)) {
-            println!("{}: Skipped all parts: installing its tools needs micromamba.", benchmark.name);
+        if !benchmark
+            .conda_tools()
+            .iter()
+            .all(|tool| tools::can_install(sh, *tool))
+        {
+            println!(
+                "{}: Skipped all parts: installing its tools needs micromamba.",
+                benchmark.name
+            );
             continue;
         }
         tools::install(sh, benchmark.conda_tools())?;
-        let command = benchmark.command(sh, &binaries).arg("--smoke").args(arguments);
+        let command = benchmark
+            .command(sh, &binaries)
+            .arg("--smoke")
+            .args(arguments);
         let command = command.env("PHALANX_GWNODE", binaries.join("gwnode"));
         jobs.push((benchmark.name.as_str(), Command::from(command)));
     }
@@ -212,7 +258,11 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
         }
     });
     let failures = failures.into_inner();
-    ensure!(failures == 0, "{failures} of {} benchmarks failed", benchmarks.len());
+    ensure!(
+        failures == 0,
+        "{failures} of {} benchmarks failed",
+        benchmarks.len()
+    );
     Ok(())
 }
 
@@ -230,8 +280,10 @@ fn run_job(name: &str, mut command: Command) -> bool {
             None
         }
         Ok(output) => {
-            let (stdout, stderr) =
-                (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            let (stdout, stderr) = (
+                String::from_utf8_lossy(&output.stdout),
+                String::from_utf8_lossy(&output.stderr),
+            );
             Some(format!("{}\n{stdout}{stderr}", output.status))
         }
         Err(error) => Some(format!("can't start it: {error}")),

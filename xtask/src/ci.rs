@@ -47,7 +47,11 @@ enum Check {
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     let mut checks = args.checks.clone();
     if checks.is_empty() {
-        checks.extend(Check::value_variants().iter().filter(|check| **check != Check::Advisories));
+        checks.extend(
+            Check::value_variants()
+                .iter()
+                .filter(|check| **check != Check::Advisories),
+        );
         if !tools::can_install(sh, Tool::Helm) {
             checks.retain(|check| *check != Check::Chart);
             eprintln!("SKIPPED chart: neither helm nor micromamba is in PATH");
@@ -86,7 +90,9 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
         Check::Doc => {
             let rustdoc = crate::root().join("xtask/check-docs");
             let check = cmd!(sh, "cargo test --locked --workspace --doc").env("RUSTDOC", rustdoc);
-            check.env("PHALANX_DOCS", crate::target_dir().join("doc")).run()?;
+            check
+                .env("PHALANX_DOCS", crate::target_dir().join("doc"))
+                .run()?;
         }
         Check::Sanitizer => io_uring::run_sanitizer(sh)?,
         Check::Test => test::run(sh, &test::Args::default())?,

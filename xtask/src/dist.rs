@@ -122,7 +122,11 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         None => release(sh, args, &dist),
         Some(Step::Programs { no_pgo, output }) => {
             let output = absolute(output.clone().unwrap_or_else(|| dist.join("programs")))?;
-            let built = if *no_pgo { programs::build(sh)? } else { programs::build_with_pgo(sh)? };
+            let built = if *no_pgo {
+                programs::build(sh)?
+            } else {
+                programs::build_with_pgo(sh)?
+            };
             programs::copy(sh, &built, &output)?;
             licenses::write(sh, &output)?;
             println!("The binaries are in {}.", output.display());
@@ -133,14 +137,29 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
             checksums::write(sh, &dist, None)
         }
         Some(Step::Gwctl) => gwctl::build(sh, &dist.join("gwctl")),
-        Some(Step::Image { tag, debug: true, .. }) => debug_image(sh, &crate::build::binaries(sh)?, tag),
-        Some(Step::Image { tag, programs: folder, debug: false }) => {
-            image::release_image(sh, &find_or_build_binaries(sh, folder.as_deref())?, tag)
-        }
+        Some(Step::Image {
+            tag, debug: true, ..
+        }) => debug_image(sh, &crate::build::binaries(sh)?, tag),
+        Some(Step::Image {
+            tag,
+            programs: folder,
+            debug: false,
+        }) => image::release_image(sh, &find_or_build_binaries(sh, folder.as_deref())?, tag),
         Some(Step::Chart) => check_chart(sh),
-        Some(Step::Test { suites, image: tag, chart: path }) => {
-            let suites = if suites.is_empty() { Suite::value_variants() } else { suites.as_slice() };
-            let path = absolute(path.clone().unwrap_or_else(|| crate::root().join(chart::CHART)))?;
+        Some(Step::Test {
+            suites,
+            image: tag,
+            chart: path,
+        }) => {
+            let suites = if suites.is_empty() {
+                Suite::value_variants()
+            } else {
+                suites.as_slice()
+            };
+            let path = absolute(
+                path.clone()
+                    .unwrap_or_else(|| crate::root().join(chart::CHART)),
+            )?;
             run_tests(sh, suites, &dist, tag, &path)
         }
     }
@@ -164,10 +183,18 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
     if let Some(key) = &key {
         checksums::check_key(sh, key)?;
     }
-    cmd!(sh, "docker info").quiet().ignore_stdout().run().context("a release needs Docker")?;
+    cmd!(sh, "docker info")
+        .quiet()
+        .ignore_stdout()
+        .run()
+        .context("a release needs Docker")?;
     check_chart(sh)?;
 
-    let folder = absolute(args.programs.clone().unwrap_or_else(|| dist.join("programs")))?;
+    let folder = absolute(
+        args.programs
+            .clone()
+            .unwrap_or_else(|| dist.join("programs")),
+    )?;
     if args.programs.is_none() {
         programs::copy(sh, &programs::build_with_pgo(sh)?, &folder)?;
     }
@@ -175,7 +202,11 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
     image::release_image(sh, &folder, DEFAULT_TAG)?;
     let (tag, arch) = (format!("phalanx:{VERSION}"), std::env::consts::ARCH);
     cmd!(sh, "docker tag {DEFAULT_TAG} {tag}").run()?;
-    cmd!(sh, "docker save --output {dist}/phalanx-{VERSION}-image-{arch}.tar {tag}").run()?;
+    cmd!(
+        sh,
+        "docker save --output {dist}/phalanx-{VERSION}-image-{arch}.tar {tag}"
+    )
+    .run()?;
     let packaged_chart = chart::package(sh, dist)?;
     checksums::write(sh, dist, key.as_deref())?;
     run_tests(sh, Suite::value_variants(), dist, &tag, &packaged_chart)
@@ -187,7 +218,9 @@ fn check_git_tag(tag: &str, changelog: &str) -> Result<()> {
         tag.strip_prefix('v') == Some(VERSION),
         "the tag is {tag}, but Cargo.toml has version {VERSION}: see RELEASING.md"
     );
-    let mut headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
+    let mut headings = changelog
+        .lines()
+        .filter_map(|line| line.strip_prefix("## "));
     ensure!(
         headings.any(|heading| heading.split(' ').next() == Some(VERSION)),
         "CHANGELOG.md has no heading `## {VERSION}`: see RELEASING.md"
@@ -221,7 +254,10 @@ mod tests {
 
     #[test]
     fn a_tag_must_agree_with_the_version_and_the_changelog() {
-        let (tag, changelog) = (format!("v{VERSION}"), format!("# Changelog\n\n## {VERSION} (2030-01-31)\n"));
+        let (tag, changelog) = (
+            format!("v{VERSION}"),
+            format!("# Changelog\n\n## {VERSION} (2030-01-31)\n"),
+        );
         assert!(check_git_tag(&tag, &changelog).is_ok());
         assert!(check_git_tag(&format!("{tag}1"), &changelog).is_err());
         assert!(check_git_tag(&tag, &format!("## Unreleased\n## {VERSION}-rc.1\n")).is_err());

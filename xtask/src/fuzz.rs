@@ -44,9 +44,13 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         return Ok(());
     };
     targets.retain(|target| wanted == "all" || target == wanted);
-    ensure!(!targets.is_empty(), "there is no fuzz target `{wanted}`; `cargo xtask fuzz` lists them");
+    ensure!(
+        !targets.is_empty(),
+        "there is no fuzz target `{wanted}`; `cargo xtask fuzz` lists them"
+    );
     let compiler = cmd!(sh, "c++ --version").quiet().ignore_stdout().run();
-    compiler.context("libFuzzer needs a C++ compiler: install one, such as Debian's package g++")?;
+    compiler
+        .context("libFuzzer needs a C++ compiler: install one, such as Debian's package g++")?;
     for target in &targets {
         let fuzzer = build(sh, target, args.sanitizer.as_deref())?;
         run_fuzzer(sh, &fuzzer, target, args)?;
@@ -58,18 +62,27 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
 /// targets.
 fn list_targets(sh: &Shell) -> Result<Vec<String>> {
     let folders = sh.read_dir("tests/fuzz/corpus")?;
-    Ok(folders.iter().filter_map(|folder| folder.file_name()?.to_str()).map(str::to_owned).collect())
+    Ok(folders
+        .iter()
+        .filter_map(|folder| folder.file_name()?.to_str())
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Builds the fuzzer for a target, and returns its path. Switching targets only relinks.
 fn build(sh: &Shell, target: &str, sanitizer: Option<&str>) -> Result<PathBuf> {
     // With `--target`, the flags don't apply to build scripts and procedural macros.
     let host = cmd!(sh, "rustc --print host-tuple").read()?;
-    let folder = crate::target_dir().join("fuzz").join(sanitizer.unwrap_or("libfuzzer"));
-    let mut cargo = cmd!(sh, "cargo build --locked --package fuzz --features libfuzzer --profile fuzz")
-        .args(["--target", host.as_str(), "--target-dir"])
-        .arg(&folder)
-        .env("PHALANX_FUZZ_TARGET", target);
+    let folder = crate::target_dir()
+        .join("fuzz")
+        .join(sanitizer.unwrap_or("libfuzzer"));
+    let mut cargo = cmd!(
+        sh,
+        "cargo build --locked --package fuzz --features libfuzzer --profile fuzz"
+    )
+    .args(["--target", host.as_str(), "--target-dir"])
+    .arg(&folder)
+    .env("PHALANX_FUZZ_TARGET", target);
     let mut flags = COVERAGE_FLAGS.join(" ");
     if let Some(sanitizer) = sanitizer {
         flags = format!("{flags} -Zsanitizer={sanitizer}");
@@ -97,5 +110,8 @@ fn run_fuzzer(sh: &Shell, fuzzer: &Path, target: &str, args: &Args) -> Result<()
         // The fuzzer runs in the checkout root, which may not be the user's working directory.
         command = command.arg(path::absolute(file)?);
     }
-    command.args(&args.options).run().with_context(|| format!("the fuzz target `{target}` has failed"))
+    command
+        .args(&args.options)
+        .run()
+        .with_context(|| format!("the fuzz target `{target}` has failed"))
 }

@@ -70,9 +70,15 @@ fn generate(sh: &Shell) -> Result<Vec<Generated>> {
     let binaries = crate::build::binaries(sh)?;
     let description = describe(sh, &binaries.join("gwnode"))?;
     let schema = format!("{:#}\n", description["schema"]);
-    let mut files = vec![Generated { path: "ctl/config.schema.json".into(), text: schema }];
+    let mut files = vec![Generated {
+        path: "ctl/config.schema.json".into(),
+        text: schema,
+    }];
     let types = typescript::types(&description["openapi"]);
-    files.push(Generated { path: "node/console/types.d.ts".into(), text: types });
+    files.push(Generated {
+        path: "node/console/types.d.ts".into(),
+        text: types,
+    });
     files.extend(tables::fill_pages(sh, &description)?);
     // gwctl contains the old schema until its next build, but `gwctl import` does not use it.
     files.extend(import_cases(sh, &binaries.join("gwctl"))?);
@@ -93,9 +99,17 @@ fn import_cases(sh: &Shell, gwctl: &Path) -> Result<Vec<Generated>> {
     let mut files = Vec::new();
     for (config, arguments) in IMPORT_CASES {
         let import = cmd!(sh, "{gwctl} --output yaml import {arguments...} {config}");
-        let document = import.ignore_stderr().read().with_context(|| format!("in {IMPORT_FOLDER}"))?;
-        let path = Path::new(IMPORT_FOLDER).join(config).with_extension("document.yaml");
-        files.push(Generated { path, text: document + "\n" });
+        let document = import
+            .ignore_stderr()
+            .read()
+            .with_context(|| format!("in {IMPORT_FOLDER}"))?;
+        let path = Path::new(IMPORT_FOLDER)
+            .join(config)
+            .with_extension("document.yaml");
+        files.push(Generated {
+            path,
+            text: document + "\n",
+        });
     }
     Ok(files)
 }
@@ -112,7 +126,9 @@ fn first_difference(current: &str, expected: &str) -> Option<String> {
             (is, should_be) if is == should_be => {}
             (is, should_be) => {
                 let [is, should_be] = [is, should_be].map(|line| line.unwrap_or("(end of file)"));
-                return Some(format!("{number}\n  is:        {is}\n  should be: {should_be}"));
+                return Some(format!(
+                    "{number}\n  is:        {is}\n  should be: {should_be}"
+                ));
             }
         }
     }
@@ -125,7 +141,14 @@ mod tests {
     #[test]
     fn the_first_line_that_differs_is_reported() {
         assert_eq!(first_difference("a\nb\n", "a\nb\n"), None);
-        assert_eq!(first_difference("a\nb\nc", "a\nx\ny").unwrap(), "2\n  is:        b\n  should be: x");
-        assert!(first_difference("a", "a\n").unwrap().contains("(end of file)"));
+        assert_eq!(
+            first_difference("a\nb\nc", "a\nx\ny").unwrap(),
+            "2\n  is:        b\n  should be: x"
+        );
+        assert!(
+            first_difference("a", "a\n")
+                .unwrap()
+                .contains("(end of file)")
+        );
     }
 }

@@ -22,14 +22,17 @@ pub(crate) fn run_sanitizer(sh: &Shell) -> Result<()> {
     // With `--target`, the flags don't apply to build scripts.
     let host = cmd!(sh, "rustc --print host-tuple").read()?;
     let folder = crate::target_dir().join("sanitizer");
-    cmd!(sh, "cargo test --locked --package send-batch --lib --target {host} --target-dir {folder}")
-        .args(["--", "--include-ignored"])
-        .env("RUSTFLAGS", "-Zsanitizer=address")
-        // Makes the stable toolchain accept a sanitizer.
-        .env("RUSTC_BOOTSTRAP", "1")
-        // A batch leaks its buffer on purpose when its ring fails.
-        .env("ASAN_OPTIONS", "detect_leaks=0")
-        .env_remove("RUSTC_WORKSPACE_WRAPPER")
-        .run()?;
+    cmd!(
+        sh,
+        "cargo test --locked --package send-batch --lib --target {host} --target-dir {folder}"
+    )
+    .args(["--", "--include-ignored"])
+    .env("RUSTFLAGS", "-Zsanitizer=address")
+    // Makes the stable toolchain accept a sanitizer.
+    .env("RUSTC_BOOTSTRAP", "1")
+    // A batch leaks its buffer on purpose when its ring fails.
+    .env("ASAN_OPTIONS", "detect_leaks=0")
+    .env_remove("RUSTC_WORKSPACE_WRAPPER")
+    .run()?;
     Ok(())
 }

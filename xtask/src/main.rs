@@ -64,13 +64,21 @@ fn run(command: &Command) -> anyhow::Result<()> {
 /// Returns the root of the checkout.
 fn root() -> PathBuf {
     // Cargo does not compile xtask again when the checkout is copied, so `env!` could be stale.
-    let xtask = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    Path::new(&xtask).parent().expect("xtask is in the checkout").to_owned()
+    let xtask =
+        std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    Path::new(&xtask)
+        .parent()
+        .expect("xtask is in the checkout")
+        .to_owned()
 }
 
 /// Returns the absolute path of cargo's target directory.
 fn target_dir() -> PathBuf {
     // The executable is TARGET/debug/xtask, even with `CARGO_TARGET_DIR` or `build.target-dir`.
     let program = std::env::current_exe().expect("the path of this program");
-    program.ancestors().nth(2).expect("cargo runs xtask from its target directory").to_owned()
+    program
+        .ancestors()
+        .nth(2)
+        .expect("cargo runs xtask from its target directory")
+        .to_owned()
 }

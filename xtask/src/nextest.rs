@@ -12,12 +12,18 @@ use crate::{
 pub(crate) const CONTAINER_TESTS: &str = "test(containers::)";
 
 pub(crate) fn nextest<'a>(sh: &'a Shell, command: &str, filter: &str) -> Cmd<'a> {
-    cmd!(sh, "cargo nextest {command} --locked --workspace --run-ignored all --filterset {filter}")
+    cmd!(
+        sh,
+        "cargo nextest {command} --locked --workspace --run-ignored all --filterset {filter}"
+    )
 }
 
 /// Runs the tests in containers with this image.
 pub(crate) fn run_in_containers(sh: &Shell, image: &str) -> Result<()> {
     tools::install(sh, &[Tool::Nextest, Tool::Curl])?;
     let gwnode = build::debug(sh)?.join("gwnode");
-    Ok(nextest(sh, "run", CONTAINER_TESTS).env("PHALANX_GWNODE", gwnode).env("PHALANX_IMAGE", image).run()?)
+    Ok(nextest(sh, "run", CONTAINER_TESTS)
+        .env("PHALANX_GWNODE", gwnode)
+        .env("PHALANX_IMAGE", image)
+        .run()?)
 }

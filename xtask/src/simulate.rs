@@ -20,11 +20,14 @@ pub(crate) struct Args {
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     // tokio only accepts a seed with this flag. No other build uses the flag, so this build has its
     // own target directory.
-    let tests = cmd!(sh, "cargo test --quiet --locked --package raft --lib --profile simulate")
-        .env("RUSTFLAGS", "--cfg tokio_unstable")
-        .arg("--target-dir")
-        .arg(crate::target_dir().join("simulate"))
-        .args(["--", "--nocapture", "seeds_run_without_violations"]);
+    let tests = cmd!(
+        sh,
+        "cargo test --quiet --locked --package raft --lib --profile simulate"
+    )
+    .env("RUSTFLAGS", "--cfg tokio_unstable")
+    .arg("--target-dir")
+    .arg(crate::target_dir().join("simulate"))
+    .args(["--", "--nocapture", "seeds_run_without_violations"]);
     let tests = match args.seed {
         Some(seed) => tests.env("PHALANX_SEED", seed.to_string()),
         None => tests

@@ -38,7 +38,8 @@ const TOOLS: [Tool; 18] = [
 ];
 
 /// The tests in containers that cut links with iptables, in the network namespace of a node.
-const IPTABLES_TESTS: &str = "package(chaos) & test(/links_without_relays|isolating_the_container/)";
+const IPTABLES_TESTS: &str =
+    "package(chaos) & test(/links_without_relays|isolating_the_container/)";
 /// The tests that mount a FUSE file system, to simulate disks.
 const FUSE_TESTS: &str = "package(chaos) & test(/^(disk::tests|full|power|slow)::/)";
 /// The tests that run a node under strace.
@@ -81,23 +82,36 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
-    if args.quick { run_quick(sh, args) } else { run_all(sh, args) }
+    if args.quick {
+        run_quick(sh, args)
+    } else {
+        run_all(sh, args)
+    }
 }
 
 /// Runs the tests that the profile `quick` in `.config/nextest.toml` selects.
 fn run_quick(sh: &Shell, args: &Args) -> Result<()> {
     prepare(sh, &[Tool::Nextest])?;
     let nextest = cmd!(sh, "cargo nextest run --locked --workspace --profile quick");
-    Ok(nextest.args(&args.names).args(&args.nextest_options).run()?)
+    Ok(nextest
+        .args(&args.names)
+        .args(&args.nextest_options)
+        .run()?)
 }
 
 fn run_all(sh: &Shell, args: &Args) -> Result<()> {
-    let available: Vec<Tool> = TOOLS.into_iter().filter(|tool| tools::can_install(sh, *tool)).collect();
-    let no_conda =
-        (available.len() < TOOLS.len()).then_some("installing kube-apiserver and consul needs micromamba");
+    let available: Vec<Tool> = TOOLS
+        .into_iter()
+        .filter(|tool| tools::can_install(sh, *tool))
+        .collect();
+    let no_conda = (available.len() < TOOLS.len())
+        .then_some("installing kube-apiserver and consul needs micromamba");
     let binaries = prepare(sh, &available)?;
     let no_containers = why_no_containers(sh, args);
-    let no_iptables = no_containers.is_none().then(|| why_no_iptables(sh)).flatten();
+    let no_iptables = no_containers
+        .is_none()
+        .then(|| why_no_iptables(sh))
+        .flatten();
     let skips = [
         (CONDA_TESTS, no_conda),
         (FUSE_TESTS, why_no_fuse()),
@@ -107,11 +121,20 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
         (CONTAINER_TESTS, no_containers),
         (IPTABLES_TESTS, no_iptables),
     ];
-    let skips: Vec<_> = skips.into_iter().filter_map(|(filter, reason)| Some((filter, reason?))).collect();
-    let not_skipped: String = skips.iter().map(|(filter, _)| format!(" & not ({filter})")).collect();
-    let has_containers = !list(sh, &format!("{CONTAINER_TESTS}{not_skipped}"), &args.names)?.is_empty();
+    let skips: Vec<_> = skips
+        .into_iter()
+        .filter_map(|(filter, reason)| Some((filter, reason?)))
+        .collect();
+    let not_skipped: String = skips
+        .iter()
+        .map(|(filter, _)| format!(" & not ({filter})"))
+        .collect();
+    let has_containers =
+        !list(sh, &format!("{CONTAINER_TESTS}{not_skipped}"), &args.names)?.is_empty();
     let needs_image = has_containers && sh.var_os("PHALANX_IMAGE").is_none();
-    let _image = needs_image.then(|| DebugImage::build(sh, &binaries)).transpose()?;
+    let _image = needs_image
+        .then(|| DebugImage::build(sh, &binaries))
+        .transpose()?;
 
     let tests = nextest(sh, "run", &format!("all(){not_skipped}"));
     let mut results = vec![tests.args(&args.names).args(&args.nextest_options).run()];
@@ -121,7 +144,9 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     }
 
     for (filter, reason) in skips {
-        list(sh, filter, &args.names)?.iter().for_each(|test| eprintln!("SKIPPED {test}: {reason}"));
+        list(sh, filter, &args.names)?
+            .iter()
+            .for_each(|test| eprintln!("SKIPPED {test}: {reason}"));
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
 }
@@ -138,13 +163,19 @@ fn prepare(sh: &Shell, tools: &[Tool]) -> Result<PathBuf> {
 
 /// Returns the names of the tests that match a filterset, and any of `names` unless that is empty.
 fn list(sh: &Shell, filter: &str, names: &[String]) -> Result<Vec<String>> {
-    let listed =
-        nextest(sh, "list", filter).args(["--cargo-quiet", "--message-format", "oneline"]).args(names);
+    let listed = nextest(sh, "list", filter)
+        .args(["--cargo-quiet", "--message-format", "oneline"])
+        .args(names);
     Ok(listed.read()?.lines().map(str::to_owned).collect())
 }
 
 fn works(command: Cmd<'_>) -> bool {
-    command.quiet().ignore_stdout().ignore_stderr().run().is_ok()
+    command
+        .quiet()
+        .ignore_stdout()
+        .ignore_stderr()
+        .run()
+        .is_ok()
 }
 
 fn why_no_containers(sh: &Shell, args: &Args) -> Option<&'static str> {
@@ -152,7 +183,9 @@ fn why_no_containers(sh: &Shell, args: &Args) -> Option<&'static str> {
         Some("--no-containers")
     } else if !works(cmd!(sh, "docker info")) {
         Some("no Docker daemon answers")
-    } else if !works(cmd!(sh, "docker compose version")) && !works(cmd!(sh, "docker-compose version")) {
+    } else if !works(cmd!(sh, "docker compose version"))
+        && !works(cmd!(sh, "docker-compose version"))
+    {
         Some("Docker Compose is not installed")
     } else {
         None
@@ -160,10 +193,14 @@ fn why_no_containers(sh: &Shell, args: &Args) -> Option<&'static str> {
 }
 
 fn why_no_iptables(sh: &Shell) -> Option<&'static str> {
-    let can_enter =
-        if has_sys_admin() { cmd!(sh, "iptables --version") } else { cmd!(sh, "sudo -n iptables --version") };
-    (!works(can_enter))
-        .then_some("changing a network namespace needs iptables, and root or sudo without a password")
+    let can_enter = if has_sys_admin() {
+        cmd!(sh, "iptables --version")
+    } else {
+        cmd!(sh, "sudo -n iptables --version")
+    };
+    (!works(can_enter)).then_some(
+        "changing a network namespace needs iptables, and root or sudo without a password",
+    )
 }
 
 fn why_no_strace(sh: &Shell) -> Option<&'static str> {
@@ -171,14 +208,22 @@ fn why_no_strace(sh: &Shell) -> Option<&'static str> {
 }
 
 fn why_no_unshare(sh: &Shell) -> Option<&'static str> {
-    let unshare = cmd!(sh, "unshare --map-root-user --net --pid --mount-proc --fork true");
+    let unshare = cmd!(
+        sh,
+        "unshare --map-root-user --net --pid --mount-proc --fork true"
+    );
     (!works(unshare)).then_some("user namespaces are forbidden, or can't mount /proc")
 }
 
 fn why_no_fuse() -> Option<&'static str> {
     // Only the installed fusermount3 is setuid, and it comes with this file.
     let config = fs::read_to_string("/etc/fuse.conf").unwrap_or_default();
-    if File::options().read(true).write(true).open("/dev/fuse").is_err() {
+    if File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/fuse")
+        .is_err()
+    {
         Some("/dev/fuse can't be opened")
     } else if !has_sys_admin() && !config.lines().any(|line| line.trim() == "user_allow_other") {
         Some("mounting FUSE needs root, or `user_allow_other` in /etc/fuse.conf")
@@ -191,8 +236,9 @@ fn why_no_fuse() -> Option<&'static str> {
 fn has_sys_admin() -> bool {
     const CAP_SYS_ADMIN: u64 = 1 << 21;
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let effective = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
     effective.is_some_and(|capabilities| capabilities & CAP_SYS_ADMIN != 0)
 }
 
@@ -215,6 +261,9 @@ impl Drop for DebugImage<'_> {
     fn drop(&mut self) {
         let Self { sh, tag } = self;
         // Docker prints the reason if this fails.
-        let _ = cmd!(sh, "docker image rm --force {tag}").quiet().ignore_stdout().run();
+        let _ = cmd!(sh, "docker image rm --force {tag}")
+            .quiet()
+            .ignore_stdout()
+            .run();
     }
 }

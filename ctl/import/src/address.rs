@@ -24,14 +24,23 @@ impl Address {
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let default = if is_tls(&scheme) { 443 } else { 80 };
         let (host, port) = split_port(authority, default)?;
-        Some(Self { scheme, host: host.to_ascii_lowercase(), port, path: path.to_owned() })
+        Some(Self {
+            scheme,
+            host: host.to_ascii_lowercase(),
+            port,
+            path: path.to_owned(),
+        })
     }
 
     /// Returns an upstream for this server. `verifies` is true if it checks the server's certificate.
     pub(crate) fn upstream(&self, verifies: bool) -> Value {
         let mut upstream = json!({"targets": [{"address": self.target()}]});
         if is_tls(&self.scheme) {
-            upstream["tls"] = if verifies { json!({}) } else { json!({"verify": false}) };
+            upstream["tls"] = if verifies {
+                json!({})
+            } else {
+                json!({"verify": false})
+            };
         }
         if matches!(self.scheme.as_str(), "grpc" | "grpcs" | "h2c") {
             upstream["protocol"] = json!("http2");
@@ -47,18 +56,26 @@ impl Address {
     /// Returns the `Host` header for this server, omitting a default port.
     pub(crate) fn authority(&self) -> String {
         let default = if is_tls(&self.scheme) { 443 } else { 80 };
-        if self.port == default { self.host.clone() } else { self.target() }
+        if self.port == default {
+            self.host.clone()
+        } else {
+            self.target()
+        }
     }
 }
 
 /// Splits `host:port`. Returns `None` if this is not an address.
 pub(crate) fn split_port(authority: &str, default: u16) -> Option<(&str, u16)> {
     let (host, port) = match authority.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok().filter(|port| *port > 0)?),
+        Some((host, port)) if !port.ends_with(']') => {
+            (host, port.parse().ok().filter(|port| *port > 0)?)
+        }
         _ => (authority, default),
     };
     let is_host = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
-    let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let address = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'));
     let is_valid = match address {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => !host.is_empty() && host.chars().all(is_host),
@@ -89,9 +106,14 @@ mod tests {
                 (target, authority, path)
             );
         }
-        for bad in
-            ["a:80", "http://", "http://$backend", "http://unix:/run/a.sock", "http://a:0", "http://a:x"]
-        {
+        for bad in [
+            "a:80",
+            "http://",
+            "http://$backend",
+            "http://unix:/run/a.sock",
+            "http://a:0",
+            "http://a:x",
+        ] {
             assert_eq!(Address::parse(bad), None, "{bad}");
         }
     }

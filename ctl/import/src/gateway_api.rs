@@ -34,12 +34,15 @@ struct Manifests<'m> {
 pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
     // `kubectl get -o yaml` prints a list.
-    let objects = documents.iter().flat_map(|document| match document.text("kind") {
-        Some("List") => document.list("items").iter().collect(),
-        _ => vec![document],
-    });
-    let objects: Vec<(&str, &Node)> =
-        objects.filter_map(|object| Some((object.text("kind")?, object))).collect();
+    let objects = documents
+        .iter()
+        .flat_map(|document| match document.text("kind") {
+            Some("List") => document.list("items").iter().collect(),
+            _ => vec![document],
+        });
+    let objects: Vec<(&str, &Node)> = objects
+        .filter_map(|object| Some((object.text("kind")?, object)))
+        .collect();
     if !objects.iter().any(|(kind, _)| kind.ends_with("Route")) {
         let message = match objects.iter().any(|(kind, _)| *kind == "Ingress") {
             true => {
@@ -49,7 +52,10 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
         };
         return Err(Error::in_file(file, message));
     }
-    let mut manifests = Manifests { objects, output: Output::new(file, options) };
+    let mut manifests = Manifests {
+        objects,
+        output: Output::new(file, options),
+    };
     manifests.report_gateways();
     let mut rules = Vec::new();
     for (kind, route) in manifests.objects.clone() {
@@ -61,7 +67,11 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
                 let text = "convert the Ingress to the Gateway API with `ingress2gateway print`";
                 manifests.output.skip(&route.position, name(route), text);
             }
-            "UDPRoute" => manifests.output.skip(&route.position, name(route), "UDP is not supported"),
+            "UDPRoute" => {
+                manifests
+                    .output
+                    .skip(&route.position, name(route), "UDP is not supported")
+            }
             _ => {}
         }
     }
@@ -77,27 +87,39 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
 }
 
 fn name(object: &Node) -> &str {
-    object.at(&["metadata", "name"]).and_then(Node::as_text).unwrap_or("route")
+    object
+        .at(&["metadata", "name"])
+        .and_then(Node::as_text)
+        .unwrap_or("route")
 }
 
 fn namespace(object: &Node) -> Option<&str> {
-    object.at(&["metadata", "namespace"]).and_then(Node::as_text)
+    object
+        .at(&["metadata", "namespace"])
+        .and_then(Node::as_text)
 }
 
 /// True if `reference`, which is in the object `from`, points to the object `to`.
 fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
     let wanted = reference.text("namespace").or_else(|| namespace(from));
     let namespaces = wanted.zip(namespace(to));
-    reference.text("name") == Some(name(to)) && namespaces.is_none_or(|(wanted, actual)| wanted == actual)
+    reference.text("name") == Some(name(to))
+        && namespaces.is_none_or(|(wanted, actual)| wanted == actual)
 }
 
 impl<'m> Manifests<'m> {
     /// Returns a rule for each match of a route.
     fn route(&mut self, kind: ResourceKind, route: &'m Node) -> Vec<Rule> {
-        let Some(spec) = route.get("spec") else { return Vec::new() };
-        let Some(listeners) = self.listeners(route, spec) else { return Vec::new() };
-        let protocols: Vec<&str> =
-            listeners.iter().filter_map(|listener| listener.text("protocol")).collect();
+        let Some(spec) = route.get("spec") else {
+            return Vec::new();
+        };
+        let Some(listeners) = self.listeners(route, spec) else {
+            return Vec::new();
+        };
+        let protocols: Vec<&str> = listeners
+            .iter()
+            .filter_map(|listener| listener.text("protocol"))
+            .collect();
         let scheme = match (protocols.contains(&"HTTP"), protocols.contains(&"HTTPS")) {
             (true, false) => Some("http"),
             (false, true) => Some("https"),
@@ -107,22 +129,43 @@ impl<'m> Manifests<'m> {
         let all = spec.list("rules");
         let mut rules = Vec::new();
         for (at, node) in all.iter().enumerate() {
-            let named =
-                || if all.len() > 1 { format!("{}-{}", name(route), at + 1) } else { name(route).to_owned() };
-            let name = node.text("name").map_or_else(named, |rule| format!("{}-{rule}", name(route)));
+            let named = || {
+                if all.len() > 1 {
+                    format!("{}-{}", name(route), at + 1)
+                } else {
+                    name(route).to_owned()
+                }
+            };
+            let name = node
+                .text("name")
+                .map_or_else(named, |rule| format!("{}-{rule}", name(route)));
             let mut rule = Rule::new(&name, &node.position);
             let Some(hosts) = &hosts else {
                 self.output.skip(&route.position, &name, NO_COMMON_HOST);
                 continue;
             };
             rule.hosts.clone_from(hosts);
-            Translator { output: &mut self.output, route, node, rule: &mut rule }.translate(kind);
+            Translator {
+                output: &mut self.output,
+                route,
+                node,
+                rule: &mut rule,
+            }
+            .translate(kind);
             self.check_attached(route, node, &listeners, &mut rule);
             for (index, condition) in std::mem::take(&mut rule.conditions).into_iter().enumerate() {
-                let conditions = vec![Condition { scheme, ..condition }];
-                rules.push(Rule { is_synthetic: index > 0, conditions, ..rule.clone() });
+                let conditions = vec![Condition {
+                    scheme,
+                    ..condition
+                }];
+                rules.push(Rule {
+                    is_synthetic: index > 0,
+                    conditions,
+                    ..rule.clone()
+                });
             }
-            self.output.report_unread("the rule", node, &[], &[rule.origin()]);
+            self.output
+                .report_unread("the rule", node, &[], &[rule.origin()]);
         }
         rules
     }
@@ -130,10 +173,17 @@ impl<'m> Manifests<'m> {
 
 /// Returns the hosts that match both the route and its listeners. Returns `None` if there are none.
 fn hosts(spec: &Node, listeners: &[&Node]) -> Option<Vec<String>> {
-    let own: Vec<String> = spec.texts("hostnames").iter().map(|host| host::normalize(host)).collect();
-    let names =
-        listeners.iter().map(|listener| host::normalize(listener.text("hostname").unwrap_or_default()));
+    let own: Vec<String> = spec
+        .texts("hostnames")
+        .iter()
+        .map(|host| host::normalize(host))
+        .collect();
+    let names = listeners
+        .iter()
+        .map(|listener| host::normalize(listener.text("hostname").unwrap_or_default()));
     // If the file lacks the gateway, nothing restricts the hosts.
-    let names: Vec<String> = names.chain(listeners.is_empty().then(String::new)).collect();
+    let names: Vec<String> = names
+        .chain(listeners.is_empty().then(String::new))
+        .collect();
     hostname::route_hosts(&own, &Vec::from_iter(names.iter().map(String::as_str)))
 }

@@ -23,13 +23,24 @@ pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
 
 /// Returns the precedence of a host pattern in Phalanx routing. Higher ranks win.
 pub(crate) fn rank(pattern: &str) -> (bool, usize) {
-    (!pattern.starts_with('*'), if pattern.starts_with('*') { pattern.len() } else { 0 })
+    (
+        !pattern.starts_with('*'),
+        if pattern.starts_with('*') {
+            pattern.len()
+        } else {
+            0
+        },
+    )
 }
 
 /// Converts a host to lower case and strips the port.
 pub(crate) fn normalize(host: &str) -> String {
     let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') => name,
+        Some((name, port))
+            if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') =>
+        {
+            name
+        }
         _ => host,
     };
     name.trim_end_matches('.').to_ascii_lowercase()
@@ -43,9 +54,12 @@ pub(crate) fn is_valid(host: &str) -> bool {
             && label.len() <= 63
             && !label.starts_with('-')
             && !label.ends_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    host.len() <= 253 && (name.split('.').all(is_label) || name.starts_with('[') && name.ends_with(']'))
+    host.len() <= 253
+        && (name.split('.').all(is_label) || name.starts_with('[') && name.ends_with(']'))
 }
 
 #[cfg(test)]
@@ -64,7 +78,11 @@ mod tests {
             ("a.example", "b.example", None),
             ("*.a.example", "*.b.example", None),
         ] {
-            assert_eq!((intersect(one, other), intersect(other, one)), (both, both), "{one} {other}");
+            assert_eq!(
+                (intersect(one, other), intersect(other, one)),
+                (both, both),
+                "{one} {other}"
+            );
         }
         assert!(rank("a") > rank("*.b.example") && rank("*.b.example") > rank("*.example"));
         assert!(rank("*.a") > rank(ANY));
@@ -72,9 +90,15 @@ mod tests {
 
     #[test]
     fn ports_are_removed() {
-        for (host, want) in [("A.Example:8443", "a.example"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]")] {
+        for (host, want) in [
+            ("A.Example:8443", "a.example"),
+            ("[::1]:80", "[::1]"),
+            ("[::1]", "[::1]"),
+        ] {
             assert_eq!(normalize(host), want);
         }
-        assert!(is_valid("*.a_b.example") && !is_valid("a.*") && !is_valid("$host") && !is_valid(""));
+        assert!(
+            is_valid("*.a_b.example") && !is_valid("a.*") && !is_valid("$host") && !is_valid("")
+        );
     }
 }

@@ -48,7 +48,9 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     let is_config = |node: &&Node| sections.iter().any(|key| node.get(key).is_some());
     let message = "this is no config of Kong: it has neither services nor routes. Export one with \
                    `deck gateway dump` or `kong config db_export`";
-    let root = Node::single(&documents)?.filter(is_config).ok_or_else(|| Error::in_file(file, message))?;
+    let root = Node::single(&documents)?
+        .filter(is_config)
+        .ok_or_else(|| Error::in_file(file, message))?;
     let mut kong = Kong {
         root,
         plugins: plugin::collect(root),
@@ -62,18 +64,32 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
     for service in root.list("services") {
         let is_own = |route: &&Node| is_named(service, reference(route, "service"));
-        for route in service.list("routes").iter().chain(root.list("routes").iter().filter(is_own)) {
+        for route in service
+            .list("routes")
+            .iter()
+            .chain(root.list("routes").iter().filter(is_own))
+        {
             rules.extend(kong.route(route, Some(service)));
         }
     }
-    let has_service =
-        |route: &Node| root.list("services").iter().any(|one| is_named(one, reference(route, "service")));
-    for route in root.list("routes").iter().filter(|route| !has_service(route)) {
+    let has_service = |route: &Node| {
+        root.list("services")
+            .iter()
+            .any(|one| is_named(one, reference(route, "service")))
+    };
+    for route in root
+        .list("routes")
+        .iter()
+        .filter(|route| !has_service(route))
+    {
         rules.extend(kong.route(route, None));
     }
     // A stable sort, because Kong prefers the oldest of equal routes.
     rules.sort_by(|(one, _), (other, _)| other.cmp(one));
-    let rules = order::settle(rules.into_iter().map(|(_, rule)| rule).collect(), &mut kong.output);
+    let rules = order::settle(
+        rules.into_iter().map(|(_, rule)| rule).collect(),
+        &mut kong.output,
+    );
     kong.output.add_rules(rules, Source::Kong);
     kong.apply_consumer_plugins();
     kong.certificates();
@@ -84,13 +100,21 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
 /// Returns the name or id that a field refers to. The field is a string or a map.
 fn reference<'n>(node: &'n Node, key: &str) -> Option<&'n str> {
     let value = node.get(key)?;
-    let of_map = || ["name", "username", "id"].iter().find_map(|key| value.text(key));
+    let of_map = || {
+        ["name", "username", "id"]
+            .iter()
+            .find_map(|key| value.text(key))
+    };
     value.as_text().or_else(of_map)
 }
 
 /// True if the object has this name or id.
 fn is_named(node: &Node, name: Option<&str>) -> bool {
-    name.is_some_and(|name| ["name", "username", "id"].iter().any(|key| node.text(key) == Some(name)))
+    name.is_some_and(|name| {
+        ["name", "username", "id"]
+            .iter()
+            .any(|key| node.text(key) == Some(name))
+    })
 }
 
 /// Identifies a node by its memory address. Line numbers are not unique in single-line JSON.
@@ -101,35 +125,67 @@ fn identity(node: &Node) -> usize {
 impl Kong<'_> {
     /// Records that a rule uses an object, so that reports on the object can name the route.
     fn record_use(&mut self, object: &Node, rule: &Rule) {
-        self.users.entry(identity(object)).or_default().push(rule.origin());
+        self.users
+            .entry(identity(object))
+            .or_default()
+            .push(rule.origin());
     }
 
     /// Reports the options of services, routes, upstreams and plugins that were not translated.
     fn report_unread(&mut self) {
         // These don't affect requests, or are objects with a report of their own.
-        const IGNORED: [&str; 9] =
-            ["id", "name", "tags", "created_at", "updated_at", "ws_id", "service", "routes", "plugins"];
+        const IGNORED: [&str; 9] = [
+            "id",
+            "name",
+            "tags",
+            "created_at",
+            "updated_at",
+            "ws_id",
+            "service",
+            "routes",
+            "plugins",
+        ];
         let root = self.root;
         let services = root.list("services");
-        let routes = services.iter().flat_map(|service| service.list("routes")).chain(root.list("routes"));
+        let routes = services
+            .iter()
+            .flat_map(|service| service.list("routes"))
+            .chain(root.list("routes"));
         let objects = services.iter().map(|service| ("the service", service));
         let objects = objects.chain(routes.map(|route| ("the route", route)));
-        let objects = objects.chain(root.list("upstreams").iter().map(|upstream| ("the upstream", upstream)));
-        let users = |object: &Node| self.users.get(&identity(object)).cloned().unwrap_or_default();
+        let objects = objects.chain(
+            root.list("upstreams")
+                .iter()
+                .map(|upstream| ("the upstream", upstream)),
+        );
+        let users = |object: &Node| {
+            self.users
+                .get(&identity(object))
+                .cloned()
+                .unwrap_or_default()
+        };
         for (what, object) in objects {
-            self.output.report_unread(what, object, &IGNORED, &users(object));
+            self.output
+                .report_unread(what, object, &IGNORED, &users(object));
         }
         for plugin in &self.plugins {
             // Plugins without a translation are reported as a whole.
-            if let Some(config) = plugin.node.get("config").filter(|config| config.is_searched()) {
+            if let Some(config) = plugin
+                .node
+                .get("config")
+                .filter(|config| config.is_searched())
+            {
                 let what = format!("the plugin `{}`", plugin.name);
-                self.output.report_unread(&what, config, &[], &users(plugin.node));
+                self.output
+                    .report_unread(&what, config, &[], &users(plugin.node));
             }
         }
     }
 
     /// True if regex paths must begin with `~`, as in Kong 3 and later.
     fn expects_tilde(&self) -> bool {
-        self.root.text("_format_version").is_none_or(|version| !version.starts_with(['1', '2']))
+        self.root
+            .text("_format_version")
+            .is_none_or(|version| !version.starts_with(['1', '2']))
     }
 }

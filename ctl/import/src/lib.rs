@@ -86,6 +86,12 @@ pub struct Error {
 impl Error {
     /// Creates an error that concerns a whole file.
     fn in_file(file: &str, message: &str) -> Self {
-        Self { position: SourcePosition { file: file.into(), line: 1 }, message: message.to_owned() }
+        Self {
+            position: SourcePosition {
+                file: file.into(),
+                line: 1,
+            },
+            message: message.to_owned(),
+        }
     }
 }

@@ -35,22 +35,45 @@ impl Listener {
     /// Parses `host:port`, `host`, `:port` or `port`. Text that is none of these counts as local.
     pub(crate) fn parse(address: &str) -> Self {
         let port = address.trim_start_matches(['*', ':']).parse::<u16>().ok();
-        let parts = port.map(|port| ("0.0.0.0", port)).or_else(|| split_port(address, 80));
-        let (host, port) = if address == "*" { ("0.0.0.0", 80) } else { parts.unwrap_or(("localhost", 80)) };
-        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+        let parts = port
+            .map(|port| ("0.0.0.0", port))
+            .or_else(|| split_port(address, 80));
+        let (host, port) = if address == "*" {
+            ("0.0.0.0", 80)
+        } else {
+            parts.unwrap_or(("localhost", 80))
+        };
+        let ip = host
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .ok()
+            .map(|ip| ip.to_canonical());
         // 100.64.0.0/10 (RFC 6598) is common in VPNs.
         let is_shared = |[first, second, ..]: [u8; 4]| first == 100 && (64..128).contains(&second);
         let reach = match ip {
             _ if host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) => Reach::Local,
-            Some(IpAddr::V4(ip)) if ip.is_private() || ip.is_link_local() || is_shared(ip.octets()) => {
+            Some(IpAddr::V4(ip))
+                if ip.is_private() || ip.is_link_local() || is_shared(ip.octets()) =>
+            {
                 Reach::Private
             }
-            Some(IpAddr::V6(ip)) if ip.is_unique_local() || ip.is_unicast_link_local() => Reach::Private,
+            Some(IpAddr::V6(ip)) if ip.is_unique_local() || ip.is_unicast_link_local() => {
+                Reach::Private
+            }
             Some(_) => Reach::Public,
             None => Reach::Private,
         };
-        let host = if ip.is_some_and(|ip| ip.is_unspecified()) { "" } else { host };
-        Self { host: host.to_owned(), reach, port, is_tls: port == 443 }
+        let host = if ip.is_some_and(|ip| ip.is_unspecified()) {
+            ""
+        } else {
+            host
+        };
+        Self {
+            host: host.to_owned(),
+            reach,
+            port,
+            is_tls: port == 443,
+        }
     }
 
     /// True if this listener is known to be at least as public as `other`. Two private addresses or
@@ -72,12 +95,17 @@ impl Listener {
     /// True if another listener of the same site is more public.
     pub(crate) fn is_outranked(&self, all: &[Self]) -> bool {
         // HTTP and HTTPS need two ports, so only the address tells them apart.
-        let mut rivals = all.iter().filter(|other| other.is_tls == self.is_tls || other.reach > self.reach);
+        let mut rivals = all
+            .iter()
+            .filter(|other| other.is_tls == self.is_tls || other.reach > self.reach);
         rivals.any(|other| other.covers(self) && !self.covers(other))
     }
 }
 
 /// True if the clients of some listener in `all` may have been unable to reach any listener in `own`.
 pub(crate) fn is_internal(own: &[Listener], all: &[Listener]) -> bool {
-    !own.is_empty() && all.iter().any(|other| !own.iter().any(|listener| listener.covers(other)))
+    !own.is_empty()
+        && all
+            .iter()
+            .any(|other| !own.iter().any(|listener| listener.covers(other)))
 }

@@ -43,31 +43,54 @@ struct Nginx<'n> {
 /// # Errors
 ///
 /// Fails if the text or an included file is not such a config.
-pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Result<Imported, Error> {
+pub fn nginx(
+    file: &str,
+    text: &str,
+    files: &Files<'_>,
+    options: &Options,
+) -> Result<Imported, Error> {
     let directives = include::read(file, text, files)?;
     let is_http = |directive: &&Directive| directive.name == "http";
     // Files in `conf.d` have no enclosing `http` block.
-    let mut http: Vec<Directive> = match directives.iter().any(|directive| directive.name == "http") {
-        true => directives.iter().filter(is_http).flat_map(|http| http.block.clone()).collect(),
+    let mut http: Vec<Directive> = match directives.iter().any(|directive| directive.name == "http")
+    {
+        true => directives
+            .iter()
+            .filter(is_http)
+            .flat_map(|http| http.block.clone())
+            .collect(),
         false => directives.clone(),
     };
     if !http.iter().any(|directive| directive.name == "server") {
         let message = "this config has no `server`. To import everything: `nginx -T > all.conf`";
         return Err(Error::in_file(file, message));
     }
-    for server in http.iter_mut().filter(|directive| directive.name == "server") {
+    for server in http
+        .iter_mut()
+        .filter(|directive| directive.name == "server")
+    {
         listen::keep_most_public(server);
         server::replace_own_name(server);
         rewrite::number_groups(server);
     }
-    let mut nginx = Nginx { http: &http, files, output: Output::new(file, options), map_routes: 0 };
+    let mut nginx = Nginx {
+        http: &http,
+        files,
+        output: Output::new(file, options),
+        map_routes: 0,
+    };
     for missing in http.iter().filter(|directive| directive.name == "include") {
-        let text =
-            format!("the file `{}` is missing. To import everything: `nginx -T > all.conf`", missing.first());
+        let text = format!(
+            "the file `{}` is missing. To import everything: `nginx -T > all.conf`",
+            missing.first()
+        );
         nginx.output.report_change(&missing.position, text);
     }
     include::report_missing(&http, &mut nginx.output);
-    for stream in directives.iter().filter(|directive| directive.name == "stream") {
+    for stream in directives
+        .iter()
+        .filter(|directive| directive.name == "stream")
+    {
         for server in stream.all("server") {
             let text = "TCP needs a listener on each node, which must be no more public than `listen`: see \
                         `gwctl tcp-route add`";
@@ -93,7 +116,10 @@ impl Nginx<'_> {
             let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`";
             self.output.report_step(&first.position, text);
         }
-        let mut directives = self.http.iter().chain(self.http.iter().flat_map(|server| &server.block));
+        let mut directives = self
+            .http
+            .iter()
+            .chain(self.http.iter().flat_map(|server| &server.block));
         let forwarding = directives.find(|directive| {
             matches!(
                 (directive.name.as_str(), directive.first()),

@@ -57,26 +57,46 @@ impl Node {
         if let Some(root) = Source::new(file, text).parse_json() {
             return Ok(vec![root?]);
         }
-        let mut converter = YamlConverter { file: file.into(), ..YamlConverter::default() };
+        let mut converter = YamlConverter {
+            file: file.into(),
+            ..YamlConverter::default()
+        };
         let documents = yaml::parse_documents(text).map_err(|error| Error {
-            position: SourcePosition { file: file.into(), line: error.line().unwrap_or(1) },
+            position: SourcePosition {
+                file: file.into(),
+                line: error.line().unwrap_or(1),
+            },
             message: format!("the text is not valid YAML: {}", error.message),
         })?;
-        documents.iter().map(|document| converter.convert(document)).collect()
+        documents
+            .iter()
+            .map(|document| converter.convert(document))
+            .collect()
     }
 
     /// Returns the only document that has fields. Fails at a second one.
     pub(crate) fn single(documents: &[Self]) -> Result<Option<&Self>, Error> {
-        let mut documents = documents.iter().filter(|document| document.fields().next().is_some());
+        let mut documents = documents
+            .iter()
+            .filter(|document| document.fields().next().is_some());
         let first = documents.next();
-        let Some(second) = documents.next() else { return Ok(first) };
+        let Some(second) = documents.next() else {
+            return Ok(first);
+        };
         let message = "a second YAML document begins here. Merge it into the first, or remove it";
-        Err(Error { position: second.position.clone(), message: message.to_owned() })
+        Err(Error {
+            position: second.position.clone(),
+            message: message.to_owned(),
+        })
     }
 
     /// A node without content, for missing values.
     pub(crate) fn null(position: &SourcePosition) -> Self {
-        Self { position: position.clone(), content: Content::Null, usage: Rc::default() }
+        Self {
+            position: position.clone(),
+            content: Content::Null,
+            usage: Rc::default(),
+        }
     }
 
     /// Returns a field of a map. Returns `None` if it is missing or null.
@@ -126,19 +146,29 @@ impl Node {
 
     /// Returns the fields of a map. Other values have none.
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &Self)> {
-        let fields = if let Content::Map(fields) = &self.content { &fields[..] } else { &[] };
+        let fields = if let Content::Map(fields) = &self.content {
+            &fields[..]
+        } else {
+            &[]
+        };
         fields.iter().map(|(name, value)| (name.as_str(), value))
     }
 
     /// Returns the fields of a map in a field.
-    pub(crate) fn entries<'n>(&'n self, key: &str) -> impl Iterator<Item = (&'n str, &'n Self)> + use<'n> {
+    pub(crate) fn entries<'n>(
+        &'n self,
+        key: &str,
+    ) -> impl Iterator<Item = (&'n str, &'n Self)> + use<'n> {
         self.get(key).into_iter().flat_map(Self::fields)
     }
 
     /// Returns the items of a list in a field. A single value counts as a list with one item.
     pub(crate) fn list(&self, key: &str) -> &[Self] {
         match self.get(key) {
-            Some(Self { content: Content::List(items), .. }) => items,
+            Some(Self {
+                content: Content::List(items),
+                ..
+            }) => items,
             Some(single) => std::slice::from_ref(single),
             None => &[],
         }
@@ -146,7 +176,11 @@ impl Node {
 
     /// Returns the text of a scalar.
     pub(crate) fn as_text(&self) -> Option<&str> {
-        if let Content::Scalar(text) = &self.content { Some(text) } else { None }
+        if let Content::Scalar(text) = &self.content {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// Returns a field as a string.
@@ -156,13 +190,19 @@ impl Node {
 
     /// Returns a field as a list of strings.
     pub(crate) fn texts(&self, key: &str) -> Vec<String> {
-        self.list(key).iter().filter_map(Self::as_text).map(str::to_owned).collect()
+        self.list(key)
+            .iter()
+            .filter_map(Self::as_text)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns a field as a number.
     pub(crate) fn number(&self, key: &str) -> Option<u64> {
         let text = self.text(key)?;
-        text.parse().ok().or_else(|| text.strip_suffix(".0")?.parse().ok())
+        text.parse()
+            .ok()
+            .or_else(|| text.strip_suffix(".0")?.parse().ok())
     }
 
     /// Returns a field as a boolean. Also accepts the YAML 1.1 spellings.
@@ -181,7 +221,8 @@ impl Node {
 
     /// True if the node is the scalar `false`.
     pub(crate) fn is_false(&self) -> bool {
-        self.as_text().is_some_and(|text| text.eq_ignore_ascii_case("false"))
+        self.as_text()
+            .is_some_and(|text| text.eq_ignore_ascii_case("false"))
     }
 
     /// True if both nodes are equal apart from their positions and the order of their keys.
@@ -190,11 +231,16 @@ impl Node {
             (Content::Null, Content::Null) => true,
             (Content::Scalar(one), Content::Scalar(two)) => one == two,
             (Content::List(one), Content::List(two)) => {
-                one.len() == two.len() && one.iter().zip(two).all(|(one, two)| one.has_same_value(two))
+                one.len() == two.len()
+                    && one
+                        .iter()
+                        .zip(two)
+                        .all(|(one, two)| one.has_same_value(two))
             }
             (Content::Map(one), Content::Map(two)) => {
                 let is_in_both = |(key, value): &(String, Self)| {
-                    two.iter().any(|(name, other)| name == key && value.has_same_value(other))
+                    two.iter()
+                        .any(|(name, other)| name == key && value.has_same_value(other))
                 };
                 one.len() == two.len() && one.iter().all(is_in_both)
             }
@@ -204,7 +250,11 @@ impl Node {
 
     /// Creates a scalar node.
     pub(crate) fn scalar(position: &SourcePosition, text: &str) -> Self {
-        Self { position: position.clone(), content: Content::Scalar(text.to_owned()), usage: Rc::default() }
+        Self {
+            position: position.clone(),
+            content: Content::Scalar(text.to_owned()),
+            usage: Rc::default(),
+        }
     }
 
     /// Sets the value at a path of keys, creating missing maps. A scalar does not replace a map,
@@ -219,21 +269,29 @@ impl Node {
         if !matches!(self.content, Content::Map(_)) {
             self.content = Content::Map(Vec::new());
         }
-        let Content::Map(fields) = &mut self.content else { return };
-        let at = fields.iter().position(|(name, _)| name == key).unwrap_or_else(|| {
-            fields.push(((*key).to_owned(), Self::null(&value.position)));
-            fields.len() - 1
-        });
+        let Content::Map(fields) = &mut self.content else {
+            return;
+        };
+        let at = fields
+            .iter()
+            .position(|(name, _)| name == key)
+            .unwrap_or_else(|| {
+                fields.push(((*key).to_owned(), Self::null(&value.position)));
+                fields.len() - 1
+            });
         fields[at].1.insert(rest, value);
     }
 
     /// Converts all keys to lower case.
     pub(crate) fn with_lower_keys(mut self) -> Self {
         self.content = match self.content {
-            Content::List(items) => Content::List(items.into_iter().map(Self::with_lower_keys).collect()),
+            Content::List(items) => {
+                Content::List(items.into_iter().map(Self::with_lower_keys).collect())
+            }
             Content::Map(fields) => {
-                let lower =
-                    |(key, value): (String, Self)| (key.to_ascii_lowercase(), value.with_lower_keys());
+                let lower = |(key, value): (String, Self)| {
+                    (key.to_ascii_lowercase(), value.with_lower_keys())
+                };
                 Content::Map(fields.into_iter().map(lower).collect())
             }
             other => other,
@@ -253,17 +311,28 @@ struct YamlConverter {
 
 impl YamlConverter {
     fn convert(&mut self, node: &yaml::Node) -> Result<Node, Error> {
-        let position = SourcePosition { file: self.file.clone(), line: node.line() };
+        let position = SourcePosition {
+            file: self.file.clone(),
+            line: node.line(),
+        };
         self.values += 1 + node.text().map_or(0, str::len) / VALUE_BYTES;
         if self.values > VALUES_MAX {
-            return Err(Error { position, message: "the file has too many values".to_owned() });
+            return Err(Error {
+                position,
+                message: "the file has too many values".to_owned(),
+            });
         }
         let content = match &node.content {
             _ if node.is_null() => Content::Null,
-            yaml::Content::Plain(text) | yaml::Content::String(text) => Content::Scalar(text.to_string()),
-            yaml::Content::List(items) => {
-                Content::List(items.iter().map(|item| self.convert(item)).collect::<Result<_, _>>()?)
+            yaml::Content::Plain(text) | yaml::Content::String(text) => {
+                Content::Scalar(text.to_string())
             }
+            yaml::Content::List(items) => Content::List(
+                items
+                    .iter()
+                    .map(|item| self.convert(item))
+                    .collect::<Result<_, _>>()?,
+            ),
             yaml::Content::Map(children) => {
                 let mut fields = Vec::new();
                 for [key, value] in children.as_chunks::<2>().0 {
@@ -274,7 +343,11 @@ impl YamlConverter {
                 Content::Map(fields)
             }
         };
-        Ok(Node { position, content, usage: self.usages.entry(node.id()).or_default().clone() })
+        Ok(Node {
+            position,
+            content,
+            usage: self.usages.entry(node.id()).or_default().clone(),
+        })
     }
 }
 
@@ -282,7 +355,11 @@ impl YamlConverter {
 fn merge(fields: &mut Vec<(String, Node)>) {
     while let Some(at) = fields.iter().position(|(key, _)| key == "<<") {
         let (_, merged) = fields.remove(at);
-        let maps = if let Content::List(maps) = merged.content { maps } else { vec![merged] };
+        let maps = if let Content::List(maps) = merged.content {
+            maps
+        } else {
+            vec![merged]
+        };
         for (key, value) in maps.into_iter().flat_map(|map| match map.content {
             Content::Map(fields) => fields,
             _ => Vec::new(),
@@ -310,10 +387,20 @@ mod tests {
         assert_eq!(nodes.len(), 2);
         let items = nodes[0].list("b");
         assert_eq!((items[0].position.line, items[1].position.line), (3, 4));
-        assert_eq!((items[0].flag("c"), nodes[0].number("a")), (Some(false), Some(1)));
+        assert_eq!(
+            (items[0].flag("c"), nodes[0].number("a")),
+            (Some(false), Some(1))
+        );
         assert!(nodes[1].get("e").is_none() && nodes[1].position.line == 6);
         assert_eq!(parse("a: 1\nb: [").unwrap_err().position.line, 2);
-        assert_eq!(parse("{\"a\": {\"b\": [1, true]}}").unwrap()[0].at(&["a"]).unwrap().list("b").len(), 2);
+        assert_eq!(
+            parse("{\"a\": {\"b\": [1, true]}}").unwrap()[0]
+                .at(&["a"])
+                .unwrap()
+                .list("b")
+                .len(),
+            2
+        );
     }
 
     #[test]
@@ -324,21 +411,43 @@ mod tests {
         let mut bomb = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
         for level in 1..12 {
             let last = level - 1;
-            bomb.push_str(&format!("a{level}: &a{level} [{}]\n", format!("*a{last},").repeat(10)));
+            bomb.push_str(&format!(
+                "a{level}: &a{level} [{}]\n",
+                format!("*a{last},").repeat(10)
+            ));
         }
         assert!(parse(&bomb).unwrap_err().message.contains("too large"));
         assert!(parse(&"[".repeat(1_000)).is_err());
-        let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(2_000));
-        assert!(parse(&long).unwrap_err().message.contains("too many values"));
-        let deep: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
-        assert!(parse(&format!("a0: &a0 x\n{deep}")).unwrap_err().message.contains("nested"));
+        let long = format!(
+            "a: &a {}\nb: [{}]",
+            "x".repeat(100_000),
+            "*a,".repeat(2_000)
+        );
+        assert!(
+            parse(&long)
+                .unwrap_err()
+                .message
+                .contains("too many values")
+        );
+        let deep: String = (1..200)
+            .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
+            .collect();
+        assert!(
+            parse(&format!("a0: &a0 x\n{deep}"))
+                .unwrap_err()
+                .message
+                .contains("nested")
+        );
     }
 
     #[test]
     fn an_anchor_counts_as_read_if_its_alias_is() {
         let nodes = parse("shared: &s {x: 1}\nused: *s\nother: {x: 1}").unwrap();
         assert!(nodes[0].at(&["used", "x"]).is_some());
-        assert_eq!(Vec::from_iter(nodes[0].unread(&[]).into_iter().map(|(path, _)| path)), ["other"]);
+        assert_eq!(
+            Vec::from_iter(nodes[0].unread(&[]).into_iter().map(|(path, _)| path)),
+            ["other"]
+        );
     }
 
     proptest! {

@@ -15,7 +15,9 @@ use crate::{
     text,
 };
 
-const METHODS: [&str; 8] = ["get", "head", "post", "put", "patch", "delete", "options", "trace"];
+const METHODS: [&str; 8] = [
+    "get", "head", "post", "put", "patch", "delete", "options", "trace",
+];
 
 /// Translates an OpenAPI document. All routes forward to `upstream`, which is not part of the result.
 /// `file` is the name of the document for messages.
@@ -23,11 +25,18 @@ const METHODS: [&str; 8] = ["get", "head", "post", "put", "patch", "delete", "op
 /// # Errors
 ///
 /// Fails if the text is not an OpenAPI document.
-pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Result<Imported, Error> {
+pub fn openapi(
+    file: &str,
+    text: &str,
+    upstream: &Name,
+    options: &Options,
+) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
     let is_api = |node: &&Node| node.get("openapi").is_some() || node.get("swagger").is_some();
     let message = "this is no OpenAPI document: it has no field `openapi`";
-    let root = Node::single(&documents)?.filter(is_api).ok_or_else(|| Error::in_file(file, message))?;
+    let root = Node::single(&documents)?
+        .filter(is_api)
+        .ok_or_else(|| Error::in_file(file, message))?;
     let mut output = Output::new(file, options);
     output.refer(Kind::Upstream, upstream.as_str());
     let all_servers = servers(root, &mut output);
@@ -36,7 +45,10 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
         if !template.starts_with('/') {
             continue;
         }
-        let methods: Vec<&str> = METHODS.into_iter().filter(|method| item.get(method).is_some()).collect();
+        let methods: Vec<&str> = METHODS
+            .into_iter()
+            .filter(|method| item.get(method).is_some())
+            .collect();
         if methods.is_empty() {
             if item.get("$ref").is_some() {
                 output.skip(
@@ -51,22 +63,39 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
         let described = template;
         let template = template.split(['#', '?']).next().unwrap_or(template);
         if !path::is_normal(template) {
-            output.skip(&item.position, described, "no request has this path after it was normalised");
+            output.skip(
+                &item.position,
+                described,
+                "no request has this path after it was normalised",
+            );
             continue;
         }
         for (own, methods) in group_by_servers(item, &methods, &all_servers, &mut output) {
-            let operation = |method: &&str| item.at(&[method, "operationId"]).and_then(Node::as_text);
+            let operation =
+                |method: &&str| item.at(&[method, "operationId"]).and_then(Node::as_text);
             let name = match &methods[..] {
                 [method] => operation(method).unwrap_or(described),
                 _ => described,
             };
-            let mut rule = Rule::new(if text::name(name).is_empty() { "root" } else { name }, &item.position);
+            let mut rule = Rule::new(
+                if text::name(name).is_empty() {
+                    "root"
+                } else {
+                    name
+                },
+                &item.position,
+            );
             rule.is_draft = true;
-            rule.treatment.action.insert("upstream".to_owned(), json!(upstream.as_str()));
+            rule.treatment
+                .action
+                .insert("upstream".to_owned(), json!(upstream.as_str()));
             for server in &own {
                 let path = format!("{}{template}", server.path);
                 let condition = Condition {
-                    methods: methods.iter().map(|method| method.to_ascii_uppercase()).collect(),
+                    methods: methods
+                        .iter()
+                        .map(|method| method.to_ascii_uppercase())
+                        .collect(),
                     ..Condition::new(condition(&path))
                 };
                 if !rule.conditions.contains(&condition) {
@@ -83,7 +112,10 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
         }
     }
     rules.sort_by(|(one, _), (other, _)| one.cmp(other));
-    let rules = order::settle(rules.into_iter().map(|(_, rule)| rule).collect(), &mut output);
+    let rules = order::settle(
+        rules.into_iter().map(|(_, rule)| rule).collect(),
+        &mut output,
+    );
     output.add_rules(rules, Source::OpenApi);
     report_security(root, &mut output);
     Ok(output.finish())
@@ -120,7 +152,11 @@ fn group_by_servers<'m>(
 ) -> Vec<(Vec<Server>, Vec<&'m str>)> {
     let mut groups: Vec<(Vec<Server>, Vec<&'m str>)> = Vec::new();
     for &method in methods {
-        let owner = item.get(method).into_iter().chain([item]).find(|node| !node.list("servers").is_empty());
+        let owner = item
+            .get(method)
+            .into_iter()
+            .chain([item])
+            .find(|node| !node.list("servers").is_empty());
         let own = owner.map_or_else(|| of_document.to_vec(), |node| servers(node, output));
         match groups.iter_mut().find(|(known, _)| *known == own) {
             Some((_, group)) => group.push(method),
@@ -132,25 +168,41 @@ fn group_by_servers<'m>(
 
 fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
     if node.get("swagger").is_some() {
-        let path = node.text("basePath").unwrap_or_default().trim_end_matches('/').to_owned();
-        return vec![Server { host: node.text("host").map(host::normalize), path }];
+        let path = node
+            .text("basePath")
+            .unwrap_or_default()
+            .trim_end_matches('/')
+            .to_owned();
+        return vec![Server {
+            host: node.text("host").map(host::normalize),
+            path,
+        }];
     }
     let mut servers = Vec::new();
     for server in node.list("servers") {
         let mut url = server.text("url").unwrap_or_default().to_owned();
         for (name, variable) in server.entries("variables") {
-            url = url.replace(&format!("{{{name}}}"), variable.text("default").unwrap_or_default());
+            url = url.replace(
+                &format!("{{{name}}}"),
+                variable.text("default").unwrap_or_default(),
+            );
         }
         match Server::parse(&url) {
             Some(server) => servers.push(server),
             None => {
-                let text = format!("the URL `{url}` can't be read, so its host is missing in `hosts`");
-                output.findings.add(Effect::Breaking, &server.position, text);
+                let text =
+                    format!("the URL `{url}` can't be read, so its host is missing in `hosts`");
+                output
+                    .findings
+                    .add(Effect::Breaking, &server.position, text);
             }
         }
     }
     if servers.is_empty() {
-        servers.push(Server { host: None, path: String::new() });
+        servers.push(Server {
+            host: None,
+            path: String::new(),
+        });
     }
     servers
 }
@@ -161,7 +213,9 @@ fn condition(template: &str) -> Path {
         return Path::Exact(template.to_owned());
     }
     let is_whole = |segment: &str| {
-        let variable = segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        let variable = segment
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'));
         !segment.contains(['{', '}']) || variable.is_some_and(|name| !name.contains(['{', '}']))
     };
     if !template.split('/').all(is_whole) {
@@ -169,8 +223,20 @@ fn condition(template: &str) -> Path {
     }
     let segment = |segment: &str| match segment.strip_prefix('{') {
         Some(name) => {
-            let valid = |char: char| if char.is_ascii_alphanumeric() { char } else { '_' };
-            format!("{{{}}}", name.trim_end_matches('}').chars().map(valid).collect::<String>())
+            let valid = |char: char| {
+                if char.is_ascii_alphanumeric() {
+                    char
+                } else {
+                    '_'
+                }
+            };
+            format!(
+                "{{{}}}",
+                name.trim_end_matches('}')
+                    .chars()
+                    .map(valid)
+                    .collect::<String>()
+            )
         }
         None => segment.to_owned(),
     };
@@ -208,7 +274,9 @@ fn specificity(template: &str) -> Vec<u8> {
 
 /// Reports which credentials the API expects. The gateway does not check them by itself.
 fn report_security(root: &Node, output: &mut Output) {
-    let schemes = root.at(&["components", "securitySchemes"]).or_else(|| root.get("securityDefinitions"));
+    let schemes = root
+        .at(&["components", "securitySchemes"])
+        .or_else(|| root.get("securityDefinitions"));
     for (name, scheme) in schemes.into_iter().flat_map(Node::fields) {
         let policy = match (scheme.text("type"), scheme.text("scheme")) {
             (Some("apiKey"), _) => "`api-key`",

@@ -75,8 +75,10 @@ fn merge(rules: Vec<Rule>) -> Vec<Rule> {
         match merged.iter_mut().find(is_same) {
             Some(other) => {
                 other.is_synthetic &= rule.is_synthetic;
-                let new =
-                    rule.conditions.into_iter().filter(|condition| !other.conditions.contains(condition));
+                let new = rule
+                    .conditions
+                    .into_iter()
+                    .filter(|condition| !other.conditions.contains(condition));
                 let new: Vec<Condition> = new.collect();
                 other.conditions.extend(new);
                 other.notes.extend(rule.notes);
@@ -103,12 +105,24 @@ struct Conflict {
 impl Conflict {
     fn find(rules: &[Rule], winner: usize, loser: usize, solved: &HashSet<String>) -> Option<Self> {
         let (one, other) = (&rules[winner], &rules[loser]);
-        if winner == loser || one.rank >= other.rank && other.excluded.is_empty() || one.treats_alike(other) {
+        if winner == loser
+            || one.rank >= other.rank && other.excluded.is_empty()
+            || one.treats_alike(other)
+        {
             return None;
         }
-        let hosts = one.patterns().flat_map(|a| other.patterns().map(move |b| (a, b)));
-        let hosts: Vec<_> = hosts.filter_map(|(a, b)| Some((a, b, host::intersect(a, b)?))).collect();
-        for (at, condition) in one.conditions.iter().enumerate().filter(|_| !hosts.is_empty()) {
+        let hosts = one
+            .patterns()
+            .flat_map(|a| other.patterns().map(move |b| (a, b)));
+        let hosts: Vec<_> = hosts
+            .filter_map(|(a, b)| Some((a, b, host::intersect(a, b)?)))
+            .collect();
+        for (at, condition) in one
+            .conditions
+            .iter()
+            .enumerate()
+            .filter(|_| !hosts.is_empty())
+        {
             for (other_at, other_condition) in other.conditions.iter().enumerate() {
                 // A rule never wins on the paths that it excludes, regardless of its rank.
                 let wins = match one.rank < other.rank {
@@ -138,12 +152,18 @@ impl Conflict {
     }
 
     fn conditions<'r>(&self, rules: &'r [Rule]) -> (&'r Condition, &'r Condition) {
-        (&rules[self.winner].conditions[self.conditions.0], &rules[self.loser].conditions[self.conditions.1])
+        (
+            &rules[self.winner].conditions[self.conditions.0],
+            &rules[self.loser].conditions[self.conditions.1],
+        )
     }
 
     fn key(&self, rules: &[Rule]) -> String {
         let (one, other) = self.conditions(rules);
-        format!("{} {} {} {} {one:?} {other:?}", rules[self.winner].rank, self.loser, self.host, self.by_host)
+        format!(
+            "{} {} {} {} {one:?} {other:?}",
+            rules[self.winner].rank, self.loser, self.host, self.by_host
+        )
     }
 
     fn solve(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
@@ -177,7 +197,10 @@ impl Conflict {
             && winner.equals_except_path(&loser)
         {
             // Phalanx sees the same prefix in both, so the loser keeps only the exact path.
-            let exact = Condition { path: Path::Exact(below.clone()), ..loser.clone() };
+            let exact = Condition {
+                path: Path::Exact(below.clone()),
+                ..loser.clone()
+            };
             rules[self.loser].conditions.remove(self.conditions.1);
             if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
                 copy.is_synthetic =
@@ -191,15 +214,24 @@ impl Conflict {
             Some(condition) if condition.rank() > loser.rank() => {
                 match narrow(&rules[self.winner], &winner, condition) {
                     Some(mut copy) => {
-                        copy.hosts =
-                            if self.host == host::ANY { Vec::new() } else { vec![self.host.clone()] };
+                        copy.hosts = if self.host == host::ANY {
+                            Vec::new()
+                        } else {
+                            vec![self.host.clone()]
+                        };
                         rules.push(copy);
                     }
                     None => self.refuse(rules, &winner, findings),
                 }
             }
             // Both list methods, so they tie in Phalanx. Remove the shared methods from the loser.
-            Some(condition) if condition == (Condition { methods: condition.methods.clone(), ..loser }) => {
+            Some(condition)
+                if condition
+                    == (Condition {
+                        methods: condition.methods.clone(),
+                        ..loser
+                    }) =>
+            {
                 let methods = &mut rules[self.loser].conditions[self.conditions.1].methods;
                 methods.retain(|method| !condition.methods.contains(method));
             }
@@ -211,7 +243,10 @@ impl Conflict {
     fn remove(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let condition = rules[self.loser].conditions.remove(self.conditions.1);
         let (winner, loser) = (&rules[self.winner], &rules[self.loser]);
-        let mut rest = Rule { conditions: vec![condition], ..loser.clone() };
+        let mut rest = Rule {
+            conditions: vec![condition],
+            ..loser.clone()
+        };
         rest.hosts.retain(|host| *host != self.host);
         if !rest.hosts.is_empty() {
             rest.is_synthetic |= !loser.conditions.is_empty();
@@ -251,26 +286,36 @@ fn is_preferred(one: &Condition, other: &Condition) -> bool {
 }
 
 fn copy(rule: &Rule) -> Rule {
-    Rule { is_synthetic: true, ..rule.clone() }
+    Rule {
+        is_synthetic: true,
+        ..rule.clone()
+    }
 }
 
 /// Returns a copy of the rule with the condition `to`, which is more specific than `from`. Returns
 /// `None` if the copy can't preserve the path rewrite.
 fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     let mut copy = copy(rule);
-    let needs_path = matches!(rule.rewrite(), Rewrite::Parts(_)) || rule.rewrites_prefix_for_one_upstream();
+    let needs_path =
+        matches!(rule.rewrite(), Rewrite::Parts(_)) || rule.rewrites_prefix_for_one_upstream();
     if needs_path && to.path != from.path {
         return None;
     }
     if let Rewrite::Prefix(prefix) = rule.rewrite() {
-        let (Path::Below(old) | Path::Inside(old)) = &from.path else { return None };
+        let (Path::Below(old) | Path::Inside(old)) = &from.path else {
+            return None;
+        };
         copy.treatment.rewrite = match &to.path {
             Path::Below(path) | Path::Inside(path) => {
                 Rewrite::Prefix(prefix.clone() + path.strip_prefix(old)?)
             }
             Path::Exact(path) => {
                 let full = prefix.clone() + path.strip_prefix(old)?;
-                Rewrite::Full(if full.is_empty() { "/".to_owned() } else { full })
+                Rewrite::Full(if full.is_empty() {
+                    "/".to_owned()
+                } else {
+                    full
+                })
             }
             _ => return None,
         };
@@ -296,12 +341,19 @@ fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Cond
     if both.methods.is_empty() {
         both.methods.clone_from(&winner.methods);
     } else if !winner.methods.is_empty() {
-        both.methods.retain(|method| winner.methods.contains(method));
+        both.methods
+            .retain(|method| winner.methods.contains(method));
     }
     both.scheme = both.scheme.or(winner.scheme);
-    for (from, to) in [(&winner.headers, &mut both.headers), (&winner.query, &mut both.query)] {
+    for (from, to) in [
+        (&winner.headers, &mut both.headers),
+        (&winner.query, &mut both.query),
+    ] {
         for (name, value) in from {
-            if to.insert(name.clone(), value.clone()).is_some_and(|old| old != *value) {
+            if to
+                .insert(name.clone(), value.clone())
+                .is_some_and(|old| old != *value)
+            {
                 return None;
             }
         }

@@ -20,8 +20,14 @@ use crate::{
 };
 
 /// The kinds of objects in their order in the document. Certificates are only in the script.
-const KINDS: [Kind; 6] =
-    [Kind::Upstream, Kind::Policy, Kind::Group, Kind::Consumer, Kind::Route, Kind::TcpRoute];
+const KINDS: [Kind; 6] = [
+    Kind::Upstream,
+    Kind::Policy,
+    Kind::Group,
+    Kind::Consumer,
+    Kind::Route,
+    Kind::TcpRoute,
+];
 
 /// An object with the comment above it.
 #[derive(Debug)]
@@ -52,8 +58,15 @@ pub(crate) struct Output {
 impl Output {
     /// Begins the document for a file.
     pub(crate) fn new(file: &str, options: &Options) -> Self {
-        let start = SourcePosition { file: file.into(), line: 1 };
-        Self { start, options: options.clone(), ..Self::default() }
+        let start = SourcePosition {
+            file: file.into(),
+            line: 1,
+        };
+        Self {
+            start,
+            options: options.clone(),
+            ..Self::default()
+        }
     }
 
     /// Returns a name that no object of this kind has yet.
@@ -64,7 +77,10 @@ impl Output {
         };
         let is_free = |name: &String| !self.objects.contains_key(&(kind, name.clone()));
         let more = (2..).map(|number| format!("{name}-{number}"));
-        std::iter::once(name.clone()).chain(more).find(is_free).unwrap_or(name)
+        std::iter::once(name.clone())
+            .chain(more)
+            .find(is_free)
+            .unwrap_or(name)
     }
 
     /// Adds an object and returns its name. A name that is taken gets a numeric suffix.
@@ -76,19 +92,37 @@ impl Output {
         comments: Vec<String>,
     ) -> String {
         let name = self.unique_name(kind, preferred_name);
-        self.objects.insert((kind, name.clone()), Object { value, comments });
+        self.objects
+            .insert((kind, name.clone()), Object { value, comments });
         name
     }
 
     /// Adds a TCP route, and includes it in the route count.
-    pub(crate) fn add_tcp_route(&mut self, preferred_name: &str, value: Value, position: &SourcePosition) {
+    pub(crate) fn add_tcp_route(
+        &mut self,
+        preferred_name: &str,
+        value: Value,
+        position: &SourcePosition,
+    ) {
         self.routes += 1;
-        self.add(Kind::TcpRoute, preferred_name, value, vec![position.to_string()]);
+        self.add(
+            Kind::TcpRoute,
+            preferred_name,
+            value,
+            vec![position.to_string()],
+        );
     }
 
     /// Reports something about all routes that are made from a rule.
-    pub(crate) fn report(&mut self, effect: Effect, position: &SourcePosition, text: &str, rule: &Rule) {
-        self.findings.add_rule(effect, position, text, rule.origin());
+    pub(crate) fn report(
+        &mut self,
+        effect: Effect,
+        position: &SourcePosition,
+        text: &str,
+        rule: &Rule,
+    ) {
+        self.findings
+            .add_rule(effect, position, text, rule.origin());
     }
 
     /// Reports something that works differently than in the old gateway.
@@ -109,7 +143,9 @@ impl Output {
         policy: Value,
         position: &SourcePosition,
     ) {
-        rule.treatment.policies.push(self.share(Kind::Policy, preferred_name, policy, position));
+        rule.treatment
+            .policies
+            .push(self.share(Kind::Policy, preferred_name, policy, position));
     }
 
     /// Adds an object, or reuses an equal one with the same base name. Returns the name of the
@@ -152,22 +188,40 @@ impl Output {
 
     /// Returns an object.
     pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Value> {
-        self.objects.get(&(kind, name.to_owned())).map(|object| &object.value)
+        self.objects
+            .get(&(kind, name.to_owned()))
+            .map(|object| &object.value)
     }
 
     /// True if the document has a policy with this name and type.
     pub(crate) fn has_policy(&self, name: &str, policy_type: &str) -> bool {
-        self.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == policy_type)
+        self.get(Kind::Policy, name)
+            .is_some_and(|policy| policy["type"] == policy_type)
     }
 
     /// True if `rule` lacks a check that `than` has.
     pub(crate) fn is_weaker(&self, rule: &Rule, than: &Rule) -> bool {
-        let harmless = ["cors", "compress", "error-pages", "request-id", "grpc-web", "transform"];
+        let harmless = [
+            "cors",
+            "compress",
+            "error-pages",
+            "request-id",
+            "grpc-web",
+            "transform",
+        ];
         let is_check = |name: &&String| !harmless.iter().any(|kind| self.has_policy(name, kind));
         let is_missing = |name: &String| !rule.treatment.policies.contains(name);
-        let refuses =
-            |rule: &Rule| !rule.problems.is_empty() || rule.treatment.action.contains_key("respond");
-        !refuses(rule) && (refuses(than) || than.treatment.policies.iter().filter(is_check).any(is_missing))
+        let refuses = |rule: &Rule| {
+            !rule.problems.is_empty() || rule.treatment.action.contains_key("respond")
+        };
+        !refuses(rule)
+            && (refuses(than)
+                || than
+                    .treatment
+                    .policies
+                    .iter()
+                    .filter(is_check)
+                    .any(is_missing))
     }
 
     /// Records a reference to an object outside the document.
@@ -177,15 +231,22 @@ impl Output {
 
     /// True if the document already refers to this outside object.
     pub(crate) fn refers_to(&self, kind: Kind, name: &str) -> bool {
-        self.outside.iter().any(|(of, known)| *of == kind && known == name)
+        self.outside
+            .iter()
+            .any(|(of, known)| *of == kind && known == name)
     }
 
     /// Adds a command to the script that stores credentials. `input` is its standard input.
     pub(crate) fn add_credential(&mut self, command: &str, input: &str) {
         // A quoted heredoc prevents expansion. Pick a delimiter that does not occur in the input.
-        let end = (0..).map(|number| format!("END{number}")).find(|end| !input.contains(end.as_str()));
+        let end = (0..)
+            .map(|number| format!("END{number}"))
+            .find(|end| !input.contains(end.as_str()));
         let end = end.unwrap_or_default();
-        self.script.push(format!("{command} <<'{end}'\n{}\n{end}", input.trim_end_matches('\n')));
+        self.script.push(format!(
+            "{command} <<'{end}'\n{}\n{end}",
+            input.trim_end_matches('\n')
+        ));
     }
 
     /// Completes the document and checks it.
@@ -197,7 +258,11 @@ impl Output {
             let text = format!("`gwctl apply` refuses {violation}");
             self.findings.add(Effect::Invalid, &position, text);
         }
-        let count = self.script.iter().filter(|command| command.starts_with("gwctl ")).count();
+        let count = self
+            .script
+            .iter()
+            .filter(|command| command.starts_with("gwctl "))
+            .count();
         if count > 0 {
             let step = match &self.options.credentials_file {
                 Some(file) => format!("run `sh {}`", text::shell(file)),
@@ -210,9 +275,15 @@ impl Output {
         }
         let findings = std::mem::take(&mut self.findings).into_sorted();
         let mut document = String::new();
-        let title = format!("Imported from {}. To see the changes: gwctl plan -f FILE", self.start.file);
+        let title = format!(
+            "Imported from {}. To see the changes: gwctl plan -f FILE",
+            self.start.file
+        );
         write_comment("", &title, &mut document);
-        for finding in findings.iter().filter(|finding| finding.effect != Effect::Closed) {
+        for finding in findings
+            .iter()
+            .filter(|finding| finding.effect != Effect::Closed)
+        {
             write_comment("", &format!("- {finding:#}"), &mut document);
         }
         document.push_str("version: 1\n");
@@ -230,14 +301,27 @@ impl Output {
             credentials.push_str(
                 "#!/bin/sh\n# Stores keys and certificates. Run this after `gwctl apply`.\nset -eu\n",
             );
-            self.script.iter().for_each(|line| credentials.push_str(&format!("{line}\n")));
+            self.script
+                .iter()
+                .for_each(|line| credentials.push_str(&format!("{line}\n")));
         }
-        Imported { document, value, routes: self.routes, closed: self.closed, findings, credentials }
+        Imported {
+            document,
+            value,
+            routes: self.routes,
+            closed: self.closed,
+            findings,
+            credentials,
+        }
     }
 
     fn value(&self) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), json!(1))]);
-        for ((kind, name), object) in self.objects.iter().filter(|((kind, _), _)| KINDS.contains(kind)) {
+        for ((kind, name), object) in self
+            .objects
+            .iter()
+            .filter(|((kind, _), _)| KINDS.contains(kind))
+        {
             let kind = top.entry(kind.plural()).or_insert_with(|| json!({}));
             kind[name.as_str()] = object.value.clone();
         }
@@ -253,10 +337,21 @@ impl Output {
                 Kind::Upstream => json!({"targets": [{"address": "outside:80"}]}),
                 _ => json!({"value": "outside"}),
             };
-            Some(Op::Put { kind: *kind, name: Name::new(name).ok()?, doc: document::canonical(&doc) })
+            Some(Op::Put {
+                kind: *kind,
+                name: Name::new(name).ok()?,
+                doc: document::canonical(&doc),
+            })
         });
-        config.apply(&Change { base: Revision::default(), ops: outside.collect() });
-        violations.extend(check::check(&config, &document.change(&config, false), &NoPolicyTypes));
+        config.apply(&Change {
+            base: Revision::default(),
+            ops: outside.collect(),
+        });
+        violations.extend(check::check(
+            &config,
+            &document.change(&config, false),
+            &NoPolicyTypes,
+        ));
         violations
     }
 
@@ -267,10 +362,15 @@ impl Output {
             path.strip_prefix(&object)
                 .is_some_and(|rest| !rest.starts_with(|char: char| char.is_alphanumeric()))
         });
-        let comment = objects.filter_map(|(_, object)| object.comments.first()).next_back();
+        let comment = objects
+            .filter_map(|(_, object)| object.comments.first())
+            .next_back();
         let position = comment.and_then(|comment| {
             let (file, line) = comment.rsplit_once(':')?;
-            Some(SourcePosition { file: file.into(), line: line.parse().ok()? })
+            Some(SourcePosition {
+                file: file.into(),
+                line: line.parse().ok()?,
+            })
         });
         position.unwrap_or_else(|| self.start.clone())
     }
@@ -278,8 +378,9 @@ impl Output {
 
 /// Writes a YAML comment. It may quote the old config, so it must not inject new lines.
 fn write_comment(indent: &str, comment: &str, document: &mut String) {
-    let is_unsafe =
-        |char: char| char.is_control() || matches!(char, '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}');
+    let is_unsafe = |char: char| {
+        char.is_control() || matches!(char, '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}')
+    };
     document.push_str(format!("{indent}# {}", comment.replace(is_unsafe, " ")).trim_end());
     document.push('\n');
 }

@@ -38,7 +38,9 @@ impl Path {
     pub(crate) fn to_json(&self) -> Option<Value> {
         match self {
             Self::Below(path) if path.is_empty() => None,
-            Self::Below(path) | Self::Inside(path) | Self::Start(path) => Some(json!({"prefix": path})),
+            Self::Below(path) | Self::Inside(path) | Self::Start(path) => {
+                Some(json!({"prefix": path}))
+            }
             Self::Exact(path) => Some(json!({"exact": path})),
             Self::Template(path) => Some(json!({"template": path})),
             Self::Longer(_) | Self::Regex(_) => Some(json!({"regex": self.to_regex()})),
@@ -72,7 +74,10 @@ impl Path {
             Self::Below(path) if path.is_empty() => None,
             Self::Exact(path) => Some(format!("request.path == {}", literal(path))),
             Self::Start(path) => Some(format!("request.path.startsWith({})", literal(path))),
-            _ => Some(format!("request.path.matches({})", literal(&format!("^(?:{})$", self.to_regex())))),
+            _ => Some(format!(
+                "request.path.matches({})",
+                literal(&format!("^(?:{})$", self.to_regex()))
+            )),
         }
     }
 
@@ -83,16 +88,22 @@ impl Path {
 
     /// True if the path matches.
     pub(crate) fn matches(&self, path: &str) -> bool {
-        let rest =
-            |start: &str| path.strip_prefix(start).map(|rest| (rest.is_empty(), rest.starts_with('/')));
+        let rest = |start: &str| {
+            path.strip_prefix(start)
+                .map(|rest| (rest.is_empty(), rest.starts_with('/')))
+        };
         match self {
             Self::Exact(exact) => exact == path,
             Self::Start(start) => path.starts_with(start),
-            Self::Below(start) => rest(start).is_some_and(|(is_equal, is_below)| is_equal || is_below),
+            Self::Below(start) => {
+                rest(start).is_some_and(|(is_equal, is_below)| is_equal || is_below)
+            }
             Self::Inside(start) => rest(start) == Some((false, true)),
             Self::Longer(start) => rest(start) == Some((false, false)),
-            Self::Template(_) | Self::Regex(_) => regex::Regex::new(&format!(r"\A(?:{})\z", self.to_regex()))
-                .is_ok_and(|regex| regex.is_match(path)),
+            Self::Template(_) | Self::Regex(_) => {
+                regex::Regex::new(&format!(r"\A(?:{})\z", self.to_regex()))
+                    .is_ok_and(|regex| regex.is_match(path))
+            }
         }
     }
 
@@ -113,7 +124,9 @@ impl Path {
     /// Returns a literal prefix of all matching paths.
     pub(crate) fn start(&self) -> String {
         match self {
-            Self::Exact(path) | Self::Start(path) | Self::Below(path) | Self::Longer(path) => path.clone(),
+            Self::Exact(path) | Self::Start(path) | Self::Below(path) | Self::Longer(path) => {
+                path.clone()
+            }
             Self::Inside(path) => format!("{path}/"),
             Self::Template(path) => path.split('{').next().unwrap_or_default().to_owned(),
             Self::Regex(pattern) => pattern::literal_start(pattern),
@@ -139,7 +152,9 @@ impl Path {
         let (one, two) = (self.plain_start(), other.plain_start());
         match (self, other) {
             _ if !one.starts_with(two) && !two.starts_with(one) => false,
-            (Self::Exact(path), condition) | (condition, Self::Exact(path)) => condition.matches(path),
+            (Self::Exact(path), condition) | (condition, Self::Exact(path)) => {
+                condition.matches(path)
+            }
             (Self::Below(one) | Self::Inside(one), Self::Below(two) | Self::Inside(two)) => {
                 Self::Below(one.clone()).matches(two) || Self::Below(two.clone()).matches(one)
             }
@@ -160,12 +175,14 @@ impl Path {
         match self {
             Self::Exact(_) => Rank::Exact,
             Self::Template(_) => Rank::Template,
-            Self::Below(path) | Self::Inside(path) | Self::Start(path) => {
-                Rank::Prefix { len: path.len(), is_regex: false }
-            }
-            Self::Longer(_) | Self::Regex(_) => {
-                Rank::Prefix { len: regex_prefix(&self.to_regex()).len(), is_regex: true }
-            }
+            Self::Below(path) | Self::Inside(path) | Self::Start(path) => Rank::Prefix {
+                len: path.len(),
+                is_regex: false,
+            },
+            Self::Longer(_) | Self::Regex(_) => Rank::Prefix {
+                len: regex_prefix(&self.to_regex()).len(),
+                is_regex: true,
+            },
         }
     }
 }
@@ -184,14 +201,19 @@ pub(crate) enum Rank {
 
 impl Rank {
     /// The rank of a regex without a literal beginning. Only the prefix `/` ranks lower.
-    pub(crate) const LOWEST_REGEX: Self = Self::Prefix { len: 0, is_regex: true };
+    pub(crate) const LOWEST_REGEX: Self = Self::Prefix {
+        len: 0,
+        is_regex: true,
+    };
 }
 
 /// True if path normalization leaves this path unchanged.
 pub(crate) fn is_normal(path: &str) -> bool {
     path.starts_with('/')
         && !path.contains("//")
-        && path.chars().all(|char| char.is_ascii_graphic() && !"?#\\\"<>^`|".contains(char))
+        && path
+            .chars()
+            .all(|char| char.is_ascii_graphic() && !"?#\\\"<>^`|".contains(char))
         && !path.split('/').any(|segment| matches!(segment, "." | ".."))
 }
 

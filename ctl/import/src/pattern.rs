@@ -16,20 +16,39 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
         None => (".*", found),
     };
     let is_end = rest.ends_with('$') && !is_escaped(rest, rest.len() - 1);
-    let (rest, end) = if is_end { (&rest[..rest.len() - 1], "") } else { (rest, ".*") };
+    let (rest, end) = if is_end {
+        (&rest[..rest.len() - 1], "")
+    } else {
+        (rest, ".*")
+    };
     // One `.*` at each end is enough.
     let is_whole = |shorter: &&str| regex::Regex::new(shorter).is_ok() && !shorter.ends_with('\\');
-    let rest = if start.is_empty() { rest } else { rest.strip_prefix(".*").filter(is_whole).unwrap_or(rest) };
-    let rest = if end.is_empty() { rest } else { rest.strip_suffix(".*").filter(is_whole).unwrap_or(rest) };
+    let rest = if start.is_empty() {
+        rest
+    } else {
+        rest.strip_prefix(".*").filter(is_whole).unwrap_or(rest)
+    };
+    let rest = if end.is_empty() {
+        rest
+    } else {
+        rest.strip_suffix(".*").filter(is_whole).unwrap_or(rest)
+    };
     let text = format!("{flags}{start}{rest}{end}");
     regex::Regex::new(&text).is_ok().then_some(text)
 }
 
 /// Like `whole`, for a regex that is anchored only at the start, as in Kong.
 pub(crate) fn from_start(found: &str) -> Option<String> {
-    let anchored =
-        if found.starts_with('^') { Cow::Borrowed(found) } else { Cow::Owned(format!("^{found}")) };
-    if has_alternation(found) { whole(&format!("^(?:{found})"), false) } else { whole(&anchored, false) }
+    let anchored = if found.starts_with('^') {
+        Cow::Borrowed(found)
+    } else {
+        Cow::Owned(format!("^{found}"))
+    };
+    if has_alternation(found) {
+        whole(&format!("^(?:{found})"), false)
+    } else {
+        whole(&anchored, false)
+    }
 }
 
 /// True if the expression has a `|` outside of groups and classes.
@@ -53,7 +72,13 @@ fn has_alternation(pattern: &str) -> bool {
 
 /// True if the byte at `at` follows an odd number of backslashes.
 fn is_escaped(text: &str, at: usize) -> bool {
-    text[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
+    text[..at]
+        .bytes()
+        .rev()
+        .take_while(|byte| *byte == b'\\')
+        .count()
+        % 2
+        == 1
 }
 
 /// Removes the leading `^` and `^?`, which only change the rank of a regex.
@@ -63,7 +88,9 @@ fn without_padding(pattern: &str) -> &str {
 
 /// Returns a literal prefix of all matching strings. It may be empty.
 pub(crate) fn literal_start(pattern: &str) -> String {
-    let Ok(hir) = regex_syntax::parse(without_padding(pattern)) else { return String::new() };
+    let Ok(hir) = regex_syntax::parse(without_padding(pattern)) else {
+        return String::new();
+    };
     let mut start = String::new();
     append_literals(&hir, &mut start);
     start
@@ -72,8 +99,9 @@ pub(crate) fn literal_start(pattern: &str) -> String {
 /// Like [`literal_start`], but without parsing, so it ends at the first special character.
 pub(crate) fn plain_start(pattern: &str) -> &str {
     let text = without_padding(pattern);
-    let end =
-        text.find(|char: char| !char.is_ascii_alphanumeric() && !"/_-".contains(char)).unwrap_or(text.len());
+    let end = text
+        .find(|char: char| !char.is_ascii_alphanumeric() && !"/_-".contains(char))
+        .unwrap_or(text.len());
     match text.as_bytes().get(end) {
         _ if text.contains('|') => "",
         // A quantifier applies to the preceding character, so drop that character too.
@@ -101,7 +129,11 @@ fn append_literals(hir: &regex_syntax::hir::Hir, to: &mut String) -> bool {
 /// if the result is still unsupported.
 pub(crate) fn without_look_around(pattern: &str) -> Option<String> {
     let mut rest = pattern.to_owned();
-    while let Some(start) = ["(?=", "(?!", "(?<=", "(?<!"].iter().filter_map(|look| rest.find(look)).min() {
+    while let Some(start) = ["(?=", "(?!", "(?<=", "(?<!"]
+        .iter()
+        .filter_map(|look| rest.find(look))
+        .min()
+    {
         let mut depth = 0_usize;
         let end = rest[start..].char_indices().find_map(|(at, char)| {
             match char {
@@ -142,7 +174,10 @@ mod tests {
 
     #[test]
     fn look_around_is_removed() {
-        assert_eq!(without_look_around(r"^/(?!(a|b)/)c(?=d)").as_deref(), Some("^/c"));
+        assert_eq!(
+            without_look_around(r"^/(?!(a|b)/)c(?=d)").as_deref(),
+            Some("^/c")
+        );
         assert_eq!(without_look_around(r"(a)\1"), None);
     }
 

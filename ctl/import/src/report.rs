@@ -69,17 +69,37 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn add(&mut self, effect: Effect, position: &SourcePosition, text: impl Into<String>) {
+    pub(crate) fn add(
+        &mut self,
+        effect: Effect,
+        position: &SourcePosition,
+        text: impl Into<String>,
+    ) {
         self.entry(effect, position, text.into());
     }
 
     /// Adds a finding about a route that has its final name, or that is left out.
-    pub(crate) fn add_route(&mut self, effect: Effect, position: &SourcePosition, text: &str, route: &str) {
-        self.entry(effect, position, text.to_owned()).0.routes.push(route.to_owned());
+    pub(crate) fn add_route(
+        &mut self,
+        effect: Effect,
+        position: &SourcePosition,
+        text: &str,
+        route: &str,
+    ) {
+        self.entry(effect, position, text.to_owned())
+            .0
+            .routes
+            .push(route.to_owned());
     }
 
     /// Adds a finding about all routes that are made from a rule.
-    pub(crate) fn add_rule(&mut self, effect: Effect, position: &SourcePosition, text: &str, rule: Origin) {
+    pub(crate) fn add_rule(
+        &mut self,
+        effect: Effect,
+        position: &SourcePosition,
+        text: &str,
+        rule: Origin,
+    ) {
         self.entry(effect, position, text.to_owned()).1.push(rule);
     }
 
@@ -94,10 +114,20 @@ impl Report {
         position: &SourcePosition,
         text: String,
     ) -> &mut (Finding, Vec<Origin>) {
-        let known = self.findings.iter().position(|(other, _)| other.effect == effect && other.text == text);
+        let known = self
+            .findings
+            .iter()
+            .position(|(other, _)| other.effect == effect && other.text == text);
         let at = known.unwrap_or_else(|| {
-            self.findings
-                .push((Finding { effect, text, positions: Vec::new(), routes: Vec::new() }, Vec::new()));
+            self.findings.push((
+                Finding {
+                    effect,
+                    text,
+                    positions: Vec::new(),
+                    routes: Vec::new(),
+                },
+                Vec::new(),
+            ));
             self.findings.len() - 1
         });
         let entry = &mut self.findings[at];
@@ -123,7 +153,9 @@ impl Report {
             finding.positions.sort();
             findings.push(finding);
         }
-        findings.sort_by(|one, other| (one.effect, &one.positions).cmp(&(other.effect, &other.positions)));
+        findings.sort_by(|one, other| {
+            (one.effect, &one.positions).cmp(&(other.effect, &other.positions))
+        });
         findings
     }
 }

@@ -121,12 +121,19 @@ impl Treatment {
 impl Rule {
     /// Creates a route for all requests.
     pub(crate) fn new(name: &str, position: &SourcePosition) -> Self {
-        Self { name: name.to_owned(), position: position.clone(), ..Self::default() }
+        Self {
+            name: name.to_owned(),
+            position: position.clone(),
+            ..Self::default()
+        }
     }
 
     /// Returns the key by which findings refer to this rule and its copies.
     pub(crate) fn origin(&self) -> Origin {
-        Origin { name: self.name.clone(), position: self.position.clone() }
+        Origin {
+            name: self.name.clone(),
+            position: self.position.clone(),
+        }
     }
 
     /// Closes the route until the user has solved a problem.
@@ -147,13 +154,19 @@ impl Rule {
     pub(crate) fn check_path(&mut self, path: &str) -> bool {
         let is_normal = crate::path::is_normal(path);
         if !is_normal {
-            self.close_itself(format!("no request has the path `{path}` after it was normalised"));
+            self.close_itself(format!(
+                "no request has the path `{path}` after it was normalised"
+            ));
         }
         is_normal
     }
 
     /// Closes the route without falling back to the old gateway.
-    pub(crate) fn close_without_fallback(&mut self, position: &SourcePosition, text: impl Into<String>) {
+    pub(crate) fn close_without_fallback(
+        &mut self,
+        position: &SourcePosition,
+        text: impl Into<String>,
+    ) {
         self.problems.push(Problem {
             position: position.clone(),
             text: text.into(),
@@ -170,12 +183,19 @@ impl Rule {
 
     /// Returns the host patterns, or the wildcard if there are none.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &str> {
-        self.hosts.iter().map(String::as_str).chain(self.hosts.is_empty().then_some(host::ANY))
+        self.hosts
+            .iter()
+            .map(String::as_str)
+            .chain(self.hosts.is_empty().then_some(host::ANY))
     }
 
     /// True if some host matches both rules.
     pub(crate) fn shares_host(&self, other: &Self) -> bool {
-        self.patterns().any(|one| other.patterns().any(|two| host::intersect(one, two).is_some()))
+        self.patterns().any(|one| {
+            other
+                .patterns()
+                .any(|two| host::intersect(one, two).is_some())
+        })
     }
 
     /// Returns the path rewrite. Closed routes and direct responses have none.
@@ -189,8 +209,15 @@ impl Rule {
 
     /// True if an entry of `upstreams` replaces the matched prefix.
     pub(crate) fn rewrites_prefix_for_one_upstream(&self) -> bool {
-        let entries = self.treatment.action.get("upstreams").and_then(Value::as_array);
-        entries.into_iter().flatten().any(|entry| entry["request"]["path"]["prefix"].is_string())
+        let entries = self
+            .treatment
+            .action
+            .get("upstreams")
+            .and_then(Value::as_array);
+        entries
+            .into_iter()
+            .flatten()
+            .any(|entry| entry["request"]["path"]["prefix"].is_string())
     }
 
     /// True if a negated condition of the old route excludes all of these paths.
@@ -212,7 +239,13 @@ impl Rule {
 
 impl Condition {
     pub(crate) fn new(path: Path) -> Self {
-        Self { path, methods: Vec::new(), scheme: None, headers: BTreeMap::new(), query: BTreeMap::new() }
+        Self {
+            path,
+            methods: Vec::new(),
+            scheme: None,
+            headers: BTreeMap::new(),
+            query: BTreeMap::new(),
+        }
     }
 
     /// The match of a route.
@@ -229,15 +262,21 @@ impl Condition {
     /// The same condition in the expression language.
     pub(crate) fn to_expression(&self) -> String {
         let mut parts: Vec<String> = self.path.to_expression().into_iter().collect();
-        parts.extend(self.scheme.map(|scheme| format!("request.scheme == '{scheme}'")));
+        parts.extend(
+            self.scheme
+                .map(|scheme| format!("request.scheme == '{scheme}'")),
+        );
         if !self.methods.is_empty() {
             let methods: Vec<String> = self.methods.iter().map(|method| literal(method)).collect();
             parts.push(format!("request.method in [{}]", methods.join(", ")));
         }
         for (position, values) in [("headers", &self.headers), ("query", &self.query)] {
             for (name, value) in values {
-                let name =
-                    literal(&if position == "headers" { name.to_ascii_lowercase() } else { name.clone() });
+                let name = literal(&if position == "headers" {
+                    name.to_ascii_lowercase()
+                } else {
+                    name.clone()
+                });
                 let actual = format!("request.{position}[?{name}].orValue('')");
                 parts.push(match (value["exact"].as_str(), value["regex"].as_str()) {
                     (Some(text), _) => format!("{actual} == {}", literal(text)),
@@ -249,24 +288,38 @@ impl Condition {
                 });
             }
         }
-        if parts.is_empty() { "true".to_owned() } else { parts.join(" && ") }
+        if parts.is_empty() {
+            "true".to_owned()
+        } else {
+            parts.join(" && ")
+        }
     }
 
     /// True if both have the same conditions apart from the path.
     pub(crate) fn equals_except_path(&self, other: &Self) -> bool {
-        Self { path: Path::ANY, ..self.clone() } == Self { path: Path::ANY, ..other.clone() }
+        Self {
+            path: Path::ANY,
+            ..self.clone()
+        } == Self {
+            path: Path::ANY,
+            ..other.clone()
+        }
     }
 
     /// False if no request matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         let methods = self.methods.is_empty()
             || other.methods.is_empty()
-            || self.methods.iter().any(|method| other.methods.contains(method));
+            || self
+                .methods
+                .iter()
+                .any(|method| other.methods.contains(method));
         let differ = |one: &BTreeMap<String, Value>, two: &BTreeMap<String, Value>| {
             one.iter().any(|(name, value)| {
                 let exact = |value: &Value| value["exact"].as_str().map(str::to_owned);
-                two.get(name)
-                    .is_some_and(|other| exact(value).is_some() && exact(other).is_some() && value != other)
+                two.get(name).is_some_and(|other| {
+                    exact(value).is_some() && exact(other).is_some() && value != other
+                })
             })
         };
         methods
@@ -278,7 +331,12 @@ impl Condition {
 
     /// The rank by which Phalanx chooses among routes for the same host. Higher ranks win.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
-        let others = (self.scheme.is_some(), !self.methods.is_empty(), self.headers.len(), self.query.len());
+        let others = (
+            self.scheme.is_some(),
+            !self.methods.is_empty(),
+            self.headers.len(),
+            self.query.len(),
+        );
         (self.path.rank(), others)
     }
 }
@@ -287,9 +345,14 @@ impl Headers {
     /// Sets the headers with the client's address and port that Kong and Traefik add by themselves,
     /// unless the config changes them.
     pub(crate) fn describe_client(&mut self) {
-        for (name, value) in [("x-real-ip", "{request.address}"), ("x-forwarded-port", "{request.port}")] {
+        for (name, value) in [
+            ("x-real-ip", "{request.address}"),
+            ("x-forwarded-port", "{request.port}"),
+        ] {
             if !self.remove.iter().any(|removed| removed == name) {
-                self.set.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+                self.set
+                    .entry(name.to_owned())
+                    .or_insert_with(|| value.to_owned());
             }
         }
     }

@@ -105,6 +105,9 @@ mod tests {
         ] {
             assert_eq!(literal(text), want);
         }
-        assert_eq!((shell("/a/b.pem"), shell("a'; rm")), ("/a/b.pem".to_owned(), r"'a'\''; rm'".to_owned()));
+        assert_eq!(
+            (shell("/a/b.pem"), shell("a'; rm")),
+            ("/a/b.pem".to_owned(), r"'a'\''; rm'".to_owned())
+        );
     }
 }

@@ -79,26 +79,40 @@ pub fn traefik(
     environment: &dyn Fn(&str) -> Option<String>,
     options: &Options,
 ) -> Result<Imported, Error> {
-    let file = files.iter().map(|(file, _)| *file).find(|file| !variables::is_env_file(file));
+    let file = files
+        .iter()
+        .map(|(file, _)| *file)
+        .find(|file| !variables::is_env_file(file));
     let file = file.unwrap_or("the folder");
     let mut output = Output::new(file, options);
     let sources = Sources::read(files, environment, &mut output)?;
     let routers = sources.http.entries("routers");
-    let routers: Vec<_> =
-        routers.map(|(name, router)| (name, router, Exposure::new(router, &sources.settings))).collect();
+    let routers: Vec<_> = routers
+        .map(|(name, router)| (name, router, Exposure::new(router, &sources.settings)))
+        .collect();
     let has_plain = routers.iter().any(|(.., exposure)| exposure.accepts_http());
-    let is_internal = |router: &Node| entry_point::is_internal(router, &sources.http, &sources.settings);
-    let has_public =
-        routers.iter().any(|(_, router, exposure)| !exposure.entry_points.is_empty() && !is_internal(router));
+    let is_internal =
+        |router: &Node| entry_point::is_internal(router, &sources.http, &sources.settings);
+    let has_public = routers
+        .iter()
+        .any(|(_, router, exposure)| !exposure.entry_points.is_empty() && !is_internal(router));
     if has_public {
         entry_point::report_redirections(&sources.settings, &mut output);
     }
-    let mut traefik = Traefik { sources: &sources, output };
+    let mut traefik = Traefik {
+        sources: &sources,
+        output,
+    };
     let mut rules: Vec<(i64, Rule)> = Vec::new();
     for (name, router, mut exposure) in routers {
         if exposure.is_redirected {
             let text = "the router is not needed, because its entry point redirects all requests";
-            traefik.output.findings.add_route(Effect::Changed, &router.position, text, unqualified(name));
+            traefik.output.findings.add_route(
+                Effect::Changed,
+                &router.position,
+                text,
+                unqualified(name),
+            );
             continue;
         }
         if exposure.entry_points.is_empty() && !has_public {
@@ -109,13 +123,18 @@ pub fn traefik(
                 "this router {INTERNAL}. To open it, import a static config in which its entry point has \
                  the address `:80` or `:443`. Add `ipAllowList` unless it is for all clients"
             );
-            traefik.output.skip(&router.position, unqualified(name), &text);
+            traefik
+                .output
+                .skip(&router.position, unqualified(name), &text);
             continue;
         }
         let length = router.text("rule").map_or(0, str::len);
-        let priority = router.text("priority").and_then(|number| number.parse::<i64>().ok());
-        let priority =
-            priority.filter(|priority| *priority != 0).unwrap_or(i64::try_from(length).unwrap_or(0));
+        let priority = router
+            .text("priority")
+            .and_then(|number| number.parse::<i64>().ok());
+        let priority = priority
+            .filter(|priority| *priority != 0)
+            .unwrap_or(i64::try_from(length).unwrap_or(0));
         let translated = traefik.router(name, router, &exposure, has_plain);
         rules.extend(translated.into_iter().map(|rule| (priority, rule)));
     }
@@ -125,7 +144,10 @@ pub fn traefik(
     traefik.output.add_rules(rules, Source::Traefik);
     let imported = traefik.output.finish();
     if imported.routes == 0 && imported.findings.is_empty() {
-        return Err(Error::in_file(file, "this config has no routers in `http`, and no labels of Traefik"));
+        return Err(Error::in_file(
+            file,
+            "this config has no routers in `http`, and no labels of Traefik",
+        ));
     }
     Ok(imported)
 }
@@ -135,7 +157,9 @@ fn unset_variable(object: &Node) -> Option<(&SourcePosition, String)> {
     let variable = object.get(UNSET)?;
     let name = variable.as_text()?;
     let text = if name.starts_with(variables::RESERVED_PREFIX) {
-        format!("the variable `{name}` is not read, because its name is reserved for Phalanx. Rename it")
+        format!(
+            "the variable `{name}` is not read, because its name is reserved for Phalanx. Rename it"
+        )
     } else {
         format!("the variable `{name}` is not set. Set it in the environment or in `.env`")
     };
@@ -145,7 +169,10 @@ fn unset_variable(object: &Node) -> Option<(&SourcePosition, String)> {
 /// Returns a list of strings. In labels, lists are comma-separated.
 fn texts(node: &Node, key: &str) -> Vec<String> {
     let texts = node.texts(key);
-    let parts = texts.iter().flat_map(|text| text.split(',')).map(|text| text.trim().to_owned());
+    let parts = texts
+        .iter()
+        .flat_map(|text| text.split(','))
+        .map(|text| text.trim().to_owned());
     parts.filter(|text| !text.is_empty()).collect()
 }
 
@@ -153,9 +180,14 @@ impl<'t> Traefik<'t> {
     /// Reports each option of an object that was not read. An unknown option counts as breaking.
     fn report_unread(&mut self, what: &str, object: &Node, ignored: &[&str], rule: &Rule) {
         for (path, option) in object.unread(ignored) {
-            let is_harmless =
-                path.split('.').any(|name| HARMLESS.contains(&name) || name.starts_with("domains"));
-            let effect = if is_harmless { Effect::Changed } else { Effect::Breaking };
+            let is_harmless = path
+                .split('.')
+                .any(|name| HARMLESS.contains(&name) || name.starts_with("domains"));
+            let effect = if is_harmless {
+                Effect::Changed
+            } else {
+                Effect::Breaking
+            };
             let text = format!("an option of {what} is left out: `{path}`");
             self.output.report(effect, &option.position, &text, rule);
         }
@@ -165,7 +197,9 @@ impl<'t> Traefik<'t> {
     /// object is missing or uses a variable that is not set.
     fn find(&self, kind: &str, name: &str, rule: &mut Rule) -> Option<&'t Node> {
         let Some(object) = self.sources.http.at(&[kind, name]) else {
-            rule.close_itself(format!("`{name}` is not among the `{kind}`. {MISSING_ADVICE}"));
+            rule.close_itself(format!(
+                "`{name}` is not among the `{kind}`. {MISSING_ADVICE}"
+            ));
             return None;
         };
         if let Some((position, text)) = unset_variable(object) {
@@ -176,7 +210,13 @@ impl<'t> Traefik<'t> {
     }
 
     /// Returns a rule for each alternative of a router. `name` includes the provider.
-    fn router(&mut self, name: &str, router: &Node, exposure: &Exposure<'_>, has_plain: bool) -> Vec<Rule> {
+    fn router(
+        &mut self,
+        name: &str,
+        router: &Node,
+        exposure: &Exposure<'_>,
+        has_plain: bool,
+    ) -> Vec<Rule> {
         let mut base = Rule::new(unqualified(name), &router.position);
         let unset = unset_variable(router);
         let alternatives = match rule::parse(router.text("rule").unwrap_or_default()) {
@@ -209,31 +249,55 @@ impl<'t> Traefik<'t> {
         if exposure.tls.is_empty() && exposure.scheme != Some("http") {
             self.check_tls(name, &Node::null(&router.position), &mut base);
         }
-        let mut defaults: Vec<_> = exposure.entry_points.iter().map(EntryPoint::middlewares).collect();
+        let mut defaults: Vec<_> = exposure
+            .entry_points
+            .iter()
+            .map(EntryPoint::middlewares)
+            .collect();
         defaults.dedup();
         if defaults.len() > 1 {
-            let text = "the `middlewares` of all entry points of the router apply to both HTTP and HTTPS";
-            self.output.report(Effect::Breaking, &router.position, text, &base);
+            let text =
+                "the `middlewares` of all entry points of the router apply to both HTTP and HTTPS";
+            self.output
+                .report(Effect::Breaking, &router.position, text, &base);
         }
-        let middlewares = defaults.concat().into_iter().chain(texts(router, "middlewares"));
-        let middlewares: Vec<String> = middlewares.map(|middleware| qualify(&middleware, name)).collect();
+        let middlewares = defaults
+            .concat()
+            .into_iter()
+            .chain(texts(router, "middlewares"));
+        let middlewares: Vec<String> = middlewares
+            .map(|middleware| qualify(&middleware, name))
+            .collect();
         let mut rules: Vec<Rule> = Vec::new();
         for alternative in alternatives {
-            let condition = Condition { scheme, ..alternative.condition };
-            let mut rule = Rule { hosts: alternative.hosts, is_synthetic: !rules.is_empty(), ..base.clone() };
+            let condition = Condition {
+                scheme,
+                ..alternative.condition
+            };
+            let mut rule = Rule {
+                hosts: alternative.hosts,
+                is_synthetic: !rules.is_empty(),
+                ..base.clone()
+            };
             rule.conditions = vec![condition];
-            if exposure.tls.iter().any(|tls| tls.text("certresolver").is_some_and(|name| !name.is_empty())) {
+            if exposure.tls.iter().any(|tls| {
+                tls.text("certresolver")
+                    .is_some_and(|name| !name.is_empty())
+            }) {
                 self.output.order_certificate(&rule.hosts, &router.position);
             }
             for path in alternative.excluded {
                 rule.refused.extend(path.to_expression());
                 rule.excluded.push(path);
-                let text = "paths that the rule excludes with `!` get 403, unless a route names them";
-                self.output.report(Effect::Changed, &router.position, text, &rule);
+                let text =
+                    "paths that the rule excludes with `!` get 403, unless a route names them";
+                self.output
+                    .report(Effect::Changed, &router.position, text, &rule);
             }
             if rule.hosts.iter().any(|host| host.contains('*')) {
                 let text = "`HostRegexp` has become a wildcard, which takes all subdomains";
-                self.output.report(Effect::Changed, &router.position, text, &rule);
+                self.output
+                    .report(Effect::Changed, &router.position, text, &rule);
             }
             if !alternative.addresses.is_empty() {
                 let text = "`ClientIP` in the rule of the router: use the policy `ip`";
@@ -251,7 +315,8 @@ impl<'t> Traefik<'t> {
             }
             if rule.treatment.https_redirect {
                 let text = "requests over HTTP are redirected to HTTPS with status 308";
-                self.output.report(Effect::Changed, &router.position, text, &rule);
+                self.output
+                    .report(Effect::Changed, &router.position, text, &rule);
             }
             if rule.treatment.action.is_empty() && rule.problems.is_empty() {
                 rule.close(&router.position, "the router has no service");
@@ -259,12 +324,17 @@ impl<'t> Traefik<'t> {
             if !rule.treatment.responds_directly() {
                 rule.treatment.request.describe_client();
                 let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
-                self.output.report(Effect::Changed, &router.position, text, &rule);
+                self.output
+                    .report(Effect::Changed, &router.position, text, &rule);
             }
             rules.push(rule);
         }
         self.report_unread("the router", router, &[], &base);
-        for config in exposure.entry_points.iter().filter_map(|entry_point| entry_point.config) {
+        for config in exposure
+            .entry_points
+            .iter()
+            .filter_map(|entry_point| entry_point.config)
+        {
             self.report_unread("the entry point", config, &["asdefault", "tls"], &base);
         }
         rules
@@ -300,7 +370,9 @@ impl<'t> Traefik<'t> {
             }
             return;
         }
-        let Some(service) = self.find("services", name, rule) else { return };
+        let Some(service) = self.find("services", name, rule) else {
+            return;
+        };
         if let Some(weighted) = service.get("weighted") {
             let upstreams = weighted.list("services").iter().filter_map(|part| {
                 let name = qualify(part.text("name").unwrap_or_default(), name);
@@ -309,10 +381,14 @@ impl<'t> Traefik<'t> {
                 Some(json!({"upstream": self.upstream(&name, service, rule)?, "weight": weight}))
             });
             let upstreams = Value::Array(upstreams.collect());
-            rule.treatment.action.insert("upstreams".to_owned(), upstreams);
+            rule.treatment
+                .action
+                .insert("upstreams".to_owned(), upstreams);
             self.report_unread("the service", service, &[], rule);
         } else if let Some(upstream) = self.upstream(name, service, rule) {
-            rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
+            rule.treatment
+                .action
+                .insert("upstream".to_owned(), json!(upstream));
         }
     }
 
@@ -326,9 +402,12 @@ impl<'t> Traefik<'t> {
             return None;
         };
         let servers = balancer.list("servers").iter();
-        let addresses: Vec<Address> =
-            servers.filter_map(|server| Address::parse(server.text("url")?)).collect();
-        let Some(first) = addresses.first().filter(|_| addresses.len() == balancer.list("servers").len())
+        let addresses: Vec<Address> = servers
+            .filter_map(|server| Address::parse(server.text("url")?))
+            .collect();
+        let Some(first) = addresses
+            .first()
+            .filter(|_| addresses.len() == balancer.list("servers").len())
         else {
             rule.close(
                 &balancer.position,
@@ -336,7 +415,10 @@ impl<'t> Traefik<'t> {
             );
             return None;
         };
-        let transport = match balancer.text("serverstransport").filter(|name| *name != "default@internal") {
+        let transport = match balancer
+            .text("serverstransport")
+            .filter(|name| *name != "default@internal")
+        {
             Some(transport) => self.find("serverstransports", &qualify(transport, name), rule),
             None => self.sources.settings.get("serverstransport"),
         };
@@ -346,7 +428,11 @@ impl<'t> Traefik<'t> {
             Some(weight) => json!({"address": address.target(), "weight": weight}),
             None => json!({"address": address.target()}),
         };
-        upstream["targets"] = addresses.iter().zip(balancer.list("servers")).map(target).collect();
+        upstream["targets"] = addresses
+            .iter()
+            .zip(balancer.list("servers"))
+            .map(target)
+            .collect();
         upstream["timeout"] = json!({"response": RESPONSE_TIMEOUT});
         if let Some(transport) = transport {
             self.report_unread("`serversTransport`", transport, &[], rule);
@@ -354,9 +440,13 @@ impl<'t> Traefik<'t> {
         if let Some(check) = balancer.get("healthcheck") {
             let mut active = json!({"http": {"path": check.text("path").unwrap_or("/")}});
             for field in ["interval", "timeout"] {
-                if let Some(time) = check.text(field).and_then(|time| model::duration::parse(time).ok()) {
-                    active[field] =
-                        json!(milliseconds(u64::try_from(time.as_millis()).unwrap_or(5_000).max(100)));
+                if let Some(time) = check
+                    .text(field)
+                    .and_then(|time| model::duration::parse(time).ok())
+                {
+                    active[field] = json!(milliseconds(
+                        u64::try_from(time.as_millis()).unwrap_or(5_000).max(100)
+                    ));
                 }
             }
             upstream["health"] = json!({"active": active});
@@ -369,13 +459,22 @@ impl<'t> Traefik<'t> {
             rule.treatment.host = Some(first.authority());
         }
         // Without this option, Traefik ignores the path in a URL.
-        if balancer.list("servers").iter().any(|server| server.is_on("preservepath")) {
+        if balancer
+            .list("servers")
+            .iter()
+            .any(|server| server.is_on("preservepath"))
+        {
             rule.close(
                 &balancer.position,
                 "`preservePath` has no equivalent. Use `request.path` of the route",
             );
         }
         self.report_unread("the service", service, &[], rule);
-        Some(self.output.share(Kind::Upstream, unqualified(name), upstream, &service.position))
+        Some(self.output.share(
+            Kind::Upstream,
+            unqualified(name),
+            upstream,
+            &service.position,
+        ))
     }
 }

@@ -26,7 +26,9 @@ const CLUSTER_OPTIONS: [&str; 3] = ["--context", "--socket", "--address"];
 
 /// Prints the suggestions and exits, if a completion script started this process.
 pub(crate) fn complete_if_requested() {
-    CompleteEnv::with_factory(|| add_name_completion(Cli::command(), None)).var(VARIABLE).complete();
+    CompleteEnv::with_factory(|| add_name_completion(Cli::command(), None))
+        .var(VARIABLE)
+        .complete();
 }
 
 /// Returns the completion script for this shell.
@@ -37,7 +39,11 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, Failure> {
         Some(completer) => completer
             .write_registration(VARIABLE, "gwctl", "gwctl", "gwctl", &mut script)
             .map_err(|error| Failure::refused(error.to_string()))?,
-        None => return Err(Failure::usage(format!("there is no completion for {shell}"))),
+        None => {
+            return Err(Failure::usage(format!(
+                "there is no completion for {shell}"
+            )));
+        }
     }
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
@@ -45,7 +51,10 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, Failure> {
 /// Adds completion to all arguments that are names of objects. `kind` is the kind of the enclosing
 /// command, for example routes for subcommands of `route`.
 fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
-    let kind = Kind::ALL.into_iter().find(|kind| command_name(*kind) == command.get_name()).or(kind);
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|kind| command_name(*kind) == command.get_name())
+        .or(kind);
     // `add` takes a new name, so existing names are not suggested.
     let kind = kind.filter(|_| command.get_name() != "add");
     let named = move |argument: &str| match argument {
@@ -58,9 +67,9 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
     };
     command
         .mut_args(|argument| match named(argument.get_id().as_str()) {
-            Some(kind) => {
-                argument.add(ArgValueCompleter::new(move |start: &OsStr| fetch_name_candidates(kind, start)))
-            }
+            Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| {
+                fetch_name_candidates(kind, start)
+            })),
             None => argument,
         })
         .mut_subcommands(|command| add_name_completion(command, kind))
@@ -68,24 +77,43 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
 
 /// Returns the names of objects that begin with `start`. Returns nothing if no node responds.
 fn fetch_name_candidates(kind: Kind, start: &OsStr) -> Vec<CompletionCandidate> {
-    let Some(start) = start.to_str() else { return Vec::new() };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let Some(start) = start.to_str() else {
+        return Vec::new();
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
     let page = runtime.ok().and_then(|runtime| {
         // Names are sorted, so all names with this prefix directly follow it.
-        let page =
-            ListObjects { limit: Some(NAMES_MAX), after: Some(start.to_owned()), ..ListObjects::new(kind) };
+        let page = ListObjects {
+            limit: Some(NAMES_MAX),
+            after: Some(start.to_owned()),
+            ..ListObjects::new(kind)
+        };
         let client = client().ok()?;
         runtime.block_on(client.call(&page)).ok()
     });
-    let names = page.into_iter().flat_map(|page| page.items).map(|item| item.name.to_string());
-    names.take_while(|name| name.starts_with(start)).map(CompletionCandidate::new).collect()
+    let names = page
+        .into_iter()
+        .flat_map(|page| page.items)
+        .map(|item| item.name.to_string());
+    names
+        .take_while(|name| name.starts_with(start))
+        .map(CompletionCandidate::new)
+        .collect()
 }
 
 /// Returns a client for the cluster that the incomplete command line selects.
 fn client() -> Result<Client, Failure> {
     let words: Vec<String> = std::env::args().collect();
-    let pairs = words.windows(2).filter(|pair| CLUSTER_OPTIONS.contains(&pair[0].as_str())).flatten();
-    let line = ["gwctl", "version"].map(str::to_owned).into_iter().chain(pairs.cloned());
+    let pairs = words
+        .windows(2)
+        .filter(|pair| CLUSTER_OPTIONS.contains(&pair[0].as_str()))
+        .flatten();
+    let line = ["gwctl", "version"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(pairs.cloned());
     let cli = Cli::from_line(line).map_err(|error| Failure::usage(error.to_string()))?;
     let mut global = cli.global;
     global.timeout = TIMEOUT;
@@ -100,8 +128,13 @@ mod tests {
     fn existing_names_are_completed() {
         let root = add_name_completion(Cli::command(), None);
         let completes = |path: &[&str], argument: &str| {
-            let command = path.iter().fold(&root, |command, name| command.find_subcommand(name).unwrap());
-            let argument = command.get_arguments().find(|found| found.get_id() == argument).unwrap();
+            let command = path.iter().fold(&root, |command, name| {
+                command.find_subcommand(name).unwrap()
+            });
+            let argument = command
+                .get_arguments()
+                .find(|found| found.get_id() == argument)
+                .unwrap();
             argument.get::<ArgValueCompleter>().is_some()
         };
         assert!(completes(&["route", "get"], "name"));
@@ -113,7 +146,11 @@ mod tests {
 
     #[test]
     fn each_shell_has_a_script() {
-        for shell in [clap_complete::Shell::Bash, clap_complete::Shell::Zsh, clap_complete::Shell::Fish] {
+        for shell in [
+            clap_complete::Shell::Bash,
+            clap_complete::Shell::Zsh,
+            clap_complete::Shell::Fish,
+        ] {
             assert!(script(shell).unwrap().contains(VARIABLE));
         }
     }

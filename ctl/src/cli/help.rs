@@ -12,11 +12,23 @@ use crate::{command::schema::guide, text::wrap};
 
 /// The headings of the help, each with its commands. All other commands follow at the end.
 const GROUPS: [(&str, &str); 5] = [
-    ("Diagnosis", "doctor top traffic request requests tap targets limits usage cache waf console"),
-    ("Routing", "route tcp-route upstream registry policy requirement certificate schema rule-set sink"),
+    (
+        "Diagnosis",
+        "doctor top traffic request requests tap targets limits usage cache waf console",
+    ),
+    (
+        "Routing",
+        "route tcp-route upstream registry policy requirement certificate schema rule-set sink",
+    ),
     ("Access", "consumer group key secret revocation issuer"),
-    ("Config", "plan apply export edit import history diff revert rollback confirm rollout"),
-    ("Cluster", "cluster floating-ip token sso login logout context audit"),
+    (
+        "Config",
+        "plan apply export edit import history diff revert rollback confirm rollout",
+    ),
+    (
+        "Cluster",
+        "cluster floating-ip token sso login logout context audit",
+    ),
 ];
 /// The commands that users mean with the words of other tools.
 const SYNONYMS: [(&str, &[&str]); 4] = [
@@ -45,7 +57,10 @@ const ABOUT_WIDTH: usize = 78 - NAME_WIDTH;
 
 /// Lists the commands in groups in the help. clap has only one heading for all commands.
 pub(super) fn with_groups(root: Command) -> Command {
-    let mut rest: Vec<&Command> = root.get_subcommands().filter(|command| !command.is_hide_set()).collect();
+    let mut rest: Vec<&Command> = root
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+        .collect();
     let mut groups = String::new();
     for (heading, names) in GROUPS {
         let commands = names.split(' ').filter_map(|name| {
@@ -56,23 +71,38 @@ pub(super) fn with_groups(root: Command) -> Command {
     }
     groups.push_str(&format_group("Other", rest.into_iter()));
     let head = "{before-help}{about-with-newline}\n{usage-heading} {usage}";
-    root.help_template(format!("{head}\n\n{groups}Global options:\n{{options}}{{after-help}}"))
+    root.help_template(format!(
+        "{head}\n\n{groups}Global options:\n{{options}}{{after-help}}"
+    ))
 }
 
 /// Adds the types to the help of `add` and `set` of policies and sinks, or only the `chosen` type.
 /// This parses the config's schema, so call it only if the help may be shown.
 pub(super) fn with_types(mut root: Command, chosen: Option<&str>) -> Command {
-    for (kind, verb) in [Kind::Policy, Kind::Sink].into_iter().flat_map(|kind| [(kind, "add"), (kind, "set")])
+    for (kind, verb) in [Kind::Policy, Kind::Sink]
+        .into_iter()
+        .flat_map(|kind| [(kind, "add"), (kind, "set")])
     {
-        let extend = |command: Command| match chosen.and_then(|name| guide::describe_type(kind, name)) {
-            // Unlike sinks, policies have no options for their fields.
-            Some(text) if kind == Kind::Policy => command.override_help(format!("{text}\n{POLICY_FOOTER}")),
-            text => {
-                let own = command.get_before_help().map(|own| format!("{own}\n\n")).unwrap_or_default();
-                command.before_help(format!("{own}{}", text.unwrap_or_else(|| guide::list_types(kind))))
-            }
-        };
-        root = root.mut_subcommand(kind.singular(), |parent| parent.mut_subcommand(verb, extend));
+        let extend =
+            |command: Command| match chosen.and_then(|name| guide::describe_type(kind, name)) {
+                // Unlike sinks, policies have no options for their fields.
+                Some(text) if kind == Kind::Policy => {
+                    command.override_help(format!("{text}\n{POLICY_FOOTER}"))
+                }
+                text => {
+                    let own = command
+                        .get_before_help()
+                        .map(|own| format!("{own}\n\n"))
+                        .unwrap_or_default();
+                    command.before_help(format!(
+                        "{own}{}",
+                        text.unwrap_or_else(|| guide::list_types(kind))
+                    ))
+                }
+            };
+        root = root.mut_subcommand(kind.singular(), |parent| {
+            parent.mut_subcommand(verb, extend)
+        });
     }
     root
 }
@@ -89,8 +119,11 @@ pub(super) fn with_aliases(parent: Command) -> Command {
     let mut free = ALIASES.to_vec();
     free.retain(|(alias, _)| parent.find_subcommand(alias).is_none());
     parent.mut_subcommands(|command| {
-        let aliases: Vec<&str> =
-            free.iter().filter(|(_, verb)| *verb == command.get_name()).map(|(alias, _)| *alias).collect();
+        let aliases: Vec<&str> = free
+            .iter()
+            .filter(|(_, verb)| *verb == command.get_name())
+            .map(|(alias, _)| *alias)
+            .collect();
         with_aliases(command.aliases(aliases))
     })
 }
@@ -98,7 +131,10 @@ pub(super) fn with_aliases(parent: Command) -> Command {
 fn format_group<'c>(heading: &str, commands: impl Iterator<Item = &'c Command>) -> String {
     let mut text = format!("{heading} commands:\n");
     for command in commands {
-        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let about = command
+            .get_about()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         for (number, line) in wrap(&about, ABOUT_WIDTH).into_iter().enumerate() {
             let name = if number == 0 { command.get_name() } else { "" };
             text.push_str(&format!("  {name:<NAME_WIDTH$}{line}\n"));
@@ -113,24 +149,39 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
     if error.kind() == ErrorKind::UnknownArgument {
         return suggest_field(root, words, error);
     }
-    let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand).cloned() else {
+    let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand).cloned()
+    else {
         return error;
     };
-    let mut before = words.iter().skip(1).take_while(|word| word.to_str() != Some(unknown.as_str()));
+    let mut before = words
+        .iter()
+        .skip(1)
+        .take_while(|word| word.to_str() != Some(unknown.as_str()));
     if before.any(|word| root.find_subcommand(word).is_some()) {
         return error;
     }
-    let meant: Vec<String> =
-        match SYNONYMS.iter().find(|(known, _)| known.split(' ').any(|one| one == unknown)) {
-            Some((_, commands)) => commands.iter().map(|command| (*command).to_owned()).collect(),
-            None => {
-                let parents =
-                    root.get_subcommands().filter(|parent| parent.find_subcommand(&unknown).is_some());
-                parents.map(|parent| format!("{} {unknown}", parent.get_name())).collect()
-            }
-        };
+    let meant: Vec<String> = match SYNONYMS
+        .iter()
+        .find(|(known, _)| known.split(' ').any(|one| one == unknown))
+    {
+        Some((_, commands)) => commands
+            .iter()
+            .map(|command| (*command).to_owned())
+            .collect(),
+        None => {
+            let parents = root
+                .get_subcommands()
+                .filter(|parent| parent.find_subcommand(&unknown).is_some());
+            parents
+                .map(|parent| format!("{} {unknown}", parent.get_name()))
+                .collect()
+        }
+    };
     if !meant.is_empty() {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
+        error.insert(
+            ContextKind::SuggestedSubcommand,
+            ContextValue::Strings(meant),
+        );
     }
     error
 }
@@ -138,15 +189,26 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
 /// Suggests `--set` for an unknown option of a command that changes an object. A similar global
 /// option, such as `--ca` for `--cache`, is not suggested.
 fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error {
-    let command = words.iter().fold(root, |command, word| command.find_subcommand(word).unwrap_or(command));
-    let has = |option: &str| command.get_arguments().any(|own| own.get_long() == option.strip_prefix("--"));
-    let is_own = error.get(ContextKind::SuggestedArg).is_some_and(|similar| has(&similar.to_string()));
+    let command = words.iter().fold(root, |command, word| {
+        command.find_subcommand(word).unwrap_or(command)
+    });
+    let has = |option: &str| {
+        command
+            .get_arguments()
+            .any(|own| own.get_long() == option.strip_prefix("--"))
+    };
+    let is_own = error
+        .get(ContextKind::SuggestedArg)
+        .is_some_and(|similar| has(&similar.to_string()));
     if has("--set") && !is_own {
         error.remove(ContextKind::SuggestedArg);
         // The usage line repeats the similar option.
         error.remove(ContextKind::Usage);
         let tip = "a field without an option of its own is set with '--set FIELD=VALUE'";
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
     }
     error
 }
@@ -162,18 +224,39 @@ mod tests {
     #[test]
     fn each_command_is_in_a_group() {
         let help = output("gwctl --help");
-        assert!(help.contains("Diagnosis commands:\n  doctor ") && help.contains("--timeout"), "{help}");
-        let other = help.split_once("Other commands:\n").unwrap().1.split_once("\n\n").unwrap().0;
+        assert!(
+            help.contains("Diagnosis commands:\n  doctor ") && help.contains("--timeout"),
+            "{help}"
+        );
+        let other = help
+            .split_once("Other commands:\n")
+            .unwrap()
+            .1
+            .split_once("\n\n")
+            .unwrap()
+            .0;
         let entries = other.lines().filter(|line| !line.starts_with("   "));
-        let names: Vec<&str> = entries.filter_map(|line| line.split_whitespace().next()).collect();
+        let names: Vec<&str> = entries
+            .filter_map(|line| line.split_whitespace().next())
+            .collect();
         assert_eq!(names, ["completions", "version"]);
     }
 
     #[test]
     fn the_help_of_policy_add_lists_the_types() {
-        for line in ["gwctl policy add --help", "gwctl policy add -h", "gwctl help policy add"] {
+        for line in [
+            "gwctl policy add --help",
+            "gwctl policy add -h",
+            "gwctl help policy add",
+        ] {
             let help = output(line);
-            assert!(help.split("\nOptions:").next().unwrap().contains("\n  api-key  "), "{line}");
+            assert!(
+                help.split("\nOptions:")
+                    .next()
+                    .unwrap()
+                    .contains("\n  api-key  "),
+                "{line}"
+            );
         }
         assert!(output("gwctl policy set --type nonsense --help").contains("\n  api-key  "));
         assert!(output("gwctl sink add --help").contains("\n  syslog  "));
@@ -181,36 +264,62 @@ mod tests {
 
     #[test]
     fn the_help_with_a_type_shows_only_that_type() {
-        for line in ["gwctl policy add --type jwt --help", "gwctl policy set a -h --type=jwt"] {
+        for line in [
+            "gwctl policy add --type jwt --help",
+            "gwctl policy set a -h --type=jwt",
+        ] {
             let help = output(line);
-            for part in ["gwctl policy add my-jwt --type jwt", "      type: jwt\n", "  audience (list"] {
+            for part in [
+                "gwctl policy add my-jwt --type jwt",
+                "      type: jwt\n",
+                "  audience (list",
+            ] {
                 assert!(help.contains(part), "{part} is missing in:\n{help}");
             }
             assert!(!help.contains("rate-limit"), "{help}");
         }
-        assert!(output("gwctl sink add --type syslog --help").contains("  upstream (text; required)"));
+        assert!(
+            output("gwctl sink add --type syslog --help").contains("  upstream (text; required)")
+        );
     }
 
     #[test]
     fn the_help_leads_to_canaries_llms_and_mcp() {
-        assert!(output("gwctl rollout --help").starts_with("Examples:\n  gwctl route set orders --canary "));
-        assert!(["LLM", "MCP"].iter().all(|word| output("gwctl --help").contains(word)));
+        assert!(
+            output("gwctl rollout --help")
+                .starts_with("Examples:\n  gwctl route set orders --canary ")
+        );
+        assert!(
+            ["LLM", "MCP"]
+                .iter()
+                .all(|word| output("gwctl --help").contains(word))
+        );
     }
 
     #[test]
     fn the_verbs_of_other_tools_work() {
         super::with_aliases(<Cli as clap::CommandFactory>::command()).debug_assert();
-        for line in
-            ["route ls", "policy create a", "upstream show a", "consumer rm a", "key add --consumer a"]
-        {
-            assert!(Cli::from_line(format!("gwctl {line}").split(' ')).is_ok(), "{line}");
+        for line in [
+            "route ls",
+            "policy create a",
+            "upstream show a",
+            "consumer rm a",
+            "key add --consumer a",
+        ] {
+            assert!(
+                Cli::from_line(format!("gwctl {line}").split(' ')).is_ok(),
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn unknown_options_lead_to_fields_and_not_to_global_options() {
         let error = output("gwctl policy add a --cache 1");
-        assert!(error.contains("--set FIELD=VALUE") && !error.contains("'--ca'"), "{error}");
+        assert!(
+            error.contains("--set FIELD=VALUE") && !error.contains("'--ca'"),
+            "{error}"
+        );
         assert!(output("gwctl route add a --hosts b").contains("'--host'"));
     }
 

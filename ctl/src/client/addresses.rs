@@ -19,7 +19,12 @@ struct State {
 
 impl Addresses {
     pub(super) fn new(order: Vec<String>) -> Self {
-        Self { state: RefCell::new(State { order, lost: Vec::new() }) }
+        Self {
+            state: RefCell::new(State {
+                order,
+                lost: Vec::new(),
+            }),
+        }
     }
 
     pub(crate) fn order(&self) -> Vec<String> {
@@ -42,7 +47,10 @@ impl Addresses {
     /// Moves the address of a leaving node to the end, and marks it for removal from contexts.
     pub(crate) fn avoid(&self, address: &str) {
         self.record_failure(address);
-        self.state.borrow_mut().order.sort_by_key(|known| known == address);
+        self.state
+            .borrow_mut()
+            .order
+            .sort_by_key(|known| known == address);
     }
 
     /// Moves the first address to the end, so that the next request goes to another node.
@@ -54,7 +62,9 @@ impl Addresses {
 
     /// Removes the address that responded most recently. Returns false if it is the only one.
     pub(crate) fn skip_current(&self) -> bool {
-        self.order().first().is_some_and(|current| self.skip(current))
+        self.order()
+            .first()
+            .is_some_and(|current| self.skip(current))
     }
 
     /// Removes this address. Returns false, and keeps the address, if there is no other.
@@ -75,9 +85,17 @@ impl Addresses {
     /// because they may belong to a tunnel or load balancer.
     pub(crate) fn updated(&self, known: &[String], status: &ClusterStatus) -> Vec<String> {
         let state = self.state.borrow();
-        let members = || status.members.iter().map(|member| &member.admin).filter(|admin| !admin.is_empty());
-        let first =
-            state.order.first().filter(|address| known.contains(address) && !state.lost.contains(address));
+        let members = || {
+            status
+                .members
+                .iter()
+                .map(|member| &member.admin)
+                .filter(|admin| !admin.is_empty())
+        };
+        let first = state
+            .order
+            .first()
+            .filter(|address| known.contains(address) && !state.lost.contains(address));
         let kept = known
             .iter()
             .filter(|known| !state.lost.contains(known) || members().any(|admin| admin == *known));
@@ -109,10 +127,17 @@ mod tests {
         addresses.record_failure("old:9000");
         addresses.record_failure("n1:9000");
         addresses.record_success("n2:9000");
-        assert_eq!(addresses.order(), ["n2:9000", "old:9000", "n1:9000", "tunnel:1"]);
+        assert_eq!(
+            addresses.order(),
+            ["n2:9000", "old:9000", "n1:9000", "tunnel:1"]
+        );
         let learned = addresses.updated(&known, &status);
         assert_eq!(learned, ["n2:9000", "n1:9000", "tunnel:1", "n3:9000"]);
-        assert_eq!(addresses.updated(&learned, &status), learned, "nothing changes the second time");
+        assert_eq!(
+            addresses.updated(&learned, &status),
+            learned,
+            "nothing changes the second time"
+        );
     }
 
     #[test]

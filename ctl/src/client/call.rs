@@ -32,11 +32,21 @@ impl<T> Call<T> {
         body: &O::Body,
         common: &CommonParameters,
     ) -> Self {
-        let Declaration { method, statuses, .. } = O::declaration();
+        let Declaration {
+            method, statuses, ..
+        } = O::declaration();
         let (path, body) = (api::request_target(operation, common), body.write());
-        let headers = body.iter().map(|_| (header::CONTENT_TYPE, "application/json".to_owned())).collect();
+        let headers = body
+            .iter()
+            .map(|_| (header::CONTENT_TYPE, "application/json".to_owned()))
+            .collect();
         Self {
-            raw: RawCall { method, path, headers, body: body.unwrap_or_default().into() },
+            raw: RawCall {
+                method,
+                path,
+                headers,
+                body: body.unwrap_or_default().into(),
+            },
             has_content: statuses != [204],
             response: PhantomData,
         }
@@ -44,13 +54,17 @@ impl<T> Call<T> {
 
     /// Makes the request conditional on the revision of the config or object (`If-Match`).
     pub(crate) fn if_match(mut self, revision: Option<u64>) -> Self {
-        self.raw.headers.extend(revision.map(|revision| (header::IF_MATCH, format!("\"{revision}\""))));
+        self.raw
+            .headers
+            .extend(revision.map(|revision| (header::IF_MATCH, format!("\"{revision}\""))));
         self
     }
 
     /// Makes the request conditional on the object not existing.
     pub(crate) fn if_missing(mut self) -> Self {
-        self.raw.headers.push((header::IF_NONE_MATCH, "*".to_owned()));
+        self.raw
+            .headers
+            .push((header::IF_NONE_MATCH, "*".to_owned()));
         self
     }
 }

@@ -13,7 +13,9 @@ impl From<Error> for Failure {
         let text = error.to_string();
         match error {
             Error::NoPath => Self::usage(text).hint("set PHALANX_CONTEXT"),
-            Error::NotPrivate(path) => Self::refused(text).hint(format!("chmod 600 {}", path.display())),
+            Error::NotPrivate(path) => {
+                Self::refused(text).hint(format!("chmod 600 {}", path.display()))
+            }
             Error::File(..) => Self::refused(text),
         }
     }
@@ -37,9 +39,12 @@ pub(crate) fn select<'c>(
         ))
     })?;
     let found = contexts.contexts.get_key_value(name);
-    found.map(|(name, context)| (name.as_str(), context)).ok_or_else(|| {
-        Failure::not_found(format!("there is no context {name:?}")).hint("`gwctl context list` shows them")
-    })
+    found
+        .map(|(name, context)| (name.as_str(), context))
+        .ok_or_else(|| {
+            Failure::not_found(format!("there is no context {name:?}"))
+                .hint("`gwctl context list` shows them")
+        })
 }
 
 #[cfg(test)]
@@ -49,9 +54,14 @@ mod tests {
     #[test]
     fn the_current_context_is_selected_unless_another_is_named() {
         let mut contexts = Contexts::default();
-        contexts.contexts.insert("a.b c".to_owned(), Context::default());
+        contexts
+            .contexts
+            .insert("a.b c".to_owned(), Context::default());
         contexts.current = Some("a.b c".to_owned());
         assert_eq!(select(&contexts, None).unwrap().0, "a.b c");
-        assert_eq!(select(&contexts, Some("x")).unwrap_err().exit, crate::failure::NOT_FOUND);
+        assert_eq!(
+            select(&contexts, Some("x")).unwrap_err().exit,
+            crate::failure::NOT_FOUND
+        );
     }
 }

@@ -10,16 +10,24 @@ pub(super) const NO_ADMIN_PORT: &str = "this is not an admin port; the default a
 
 /// Returns the reason why a TLS connection failed.
 pub(super) fn connection_error(error: &std::io::Error) -> String {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => NO_ADMIN_PORT.to_owned(),
+    match error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>())
+    {
+        Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => {
+            NO_ADMIN_PORT.to_owned()
+        }
         _ => error.to_string(),
     }
 }
 
 /// Adds a hint to an error response. `is_local` is true if the request used the local socket.
 pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: bool) -> Failure {
-    let object = path.strip_prefix("/v1/").and_then(|path| path.split_once('/'));
-    let kind = object.and_then(|(plural, _)| Kind::ALL.into_iter().find(|kind| kind.plural() == plural));
+    let object = path
+        .strip_prefix("/v1/")
+        .and_then(|path| path.split_once('/'));
+    let kind =
+        object.and_then(|(plural, _)| Kind::ALL.into_iter().find(|kind| kind.plural() == plural));
     match (&*failure.code, kind) {
         ("no_quorum", _) => {
             failure.hint("a majority of the voters must be running: `gwctl cluster status` shows the others")
@@ -45,7 +53,11 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
 /// Returns the error for a request that reached no node, with the reasons for each address.
 pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     let failure = Failure::unavailable("no node can be reached");
-    let says = |words: &[&str]| reasons.iter().any(|reason| words.iter().any(|word| reason.contains(word)));
+    let says = |words: &[&str]| {
+        reasons
+            .iter()
+            .any(|reason| words.iter().any(|word| reason.contains(word)))
+    };
     if is_local {
         return failure.hint(match says(&["Permission denied"]) {
             true => "run gwctl with sudo, or as the user that runs gwnode",
@@ -61,8 +73,9 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
         );
     }
     if says(&["not valid for name"]) {
-        return failure
-            .hint("use an address that the node advertises, or set this name in its admin_advertise");
+        return failure.hint(
+            "use an address that the node advertises, or set this name in its admin_advertise",
+        );
     }
     // These messages already explain what to change.
     if says(&[NO_ADMIN_PORT, "certificate"]) {
@@ -78,18 +91,37 @@ mod tests {
     #[test]
     fn only_errors_with_a_known_solution_have_a_hint() {
         let hint = |status: u16, code: &str, method: Method, path: &str, is_local: bool| {
-            let body =
-                serde_json::json!({"type": "", "title": "", "status": status, "detail": "", "code": code});
+            let body = serde_json::json!({"type": "", "title": "", "status": status, "detail": "", "code": code});
             let failure = Failure::from_response(status, body.to_string().as_bytes());
             refused(failure, &method, path, is_local).hint
         };
-        for (status, code) in
-            [(403, "denied"), (409, "conflict"), (503, "not_formed"), (503, "removed"), (400, "invalid")]
-        {
-            assert_eq!(hint(status, code, Method::POST, "/v1/cluster/join", true), None, "{code}");
+        for (status, code) in [
+            (403, "denied"),
+            (409, "conflict"),
+            (503, "not_formed"),
+            (503, "removed"),
+            (400, "invalid"),
+        ] {
+            assert_eq!(
+                hint(status, code, Method::POST, "/v1/cluster/join", true),
+                None,
+                "{code}"
+            );
         }
-        assert_eq!(hint(401, "unauthenticated", Method::POST, "/v1/cluster/join", true), None);
-        assert_eq!(hint(504, "timeout", Method::GET, "/v1/cluster", false), None);
+        assert_eq!(
+            hint(
+                401,
+                "unauthenticated",
+                Method::POST,
+                "/v1/cluster/join",
+                true
+            ),
+            None
+        );
+        assert_eq!(
+            hint(504, "timeout", Method::GET, "/v1/cluster", false),
+            None
+        );
         let list = hint(404, "not_found", Method::GET, "/v1/tcp_routes/a", false).unwrap();
         assert!(list.contains("gwctl tcp-route list"), "{list}");
     }
@@ -97,18 +129,30 @@ mod tests {
     #[test]
     fn an_unknown_target_gets_no_hint_about_upstreams() {
         let text = "upstream demo has no target a:1: `gwctl targets --upstream demo` lists them";
-        let failure = Failure { code: "not_found".to_owned(), ..Failure::not_found(text) };
-        assert_eq!(refused(failure, &Method::POST, "/v1/upstreams/demo/drain", false).hint, None);
+        let failure = Failure {
+            code: "not_found".to_owned(),
+            ..Failure::not_found(text)
+        };
+        assert_eq!(
+            refused(failure, &Method::POST, "/v1/upstreams/demo/drain", false).hint,
+            None
+        );
     }
 
     #[test]
     fn reasons_with_a_solution_need_no_hint() {
         let hint = |reason: &str, is_local: bool| {
-            unreachable(&[reason.to_owned()], is_local).hint.unwrap_or_default()
+            unreachable(&[reason.to_owned()], is_local)
+                .hint
+                .unwrap_or_default()
         };
         assert_eq!(hint(&format!("a:1: {NO_ADMIN_PORT}"), false), "");
-        assert!(hint("a:1: certificate not valid for name \"b\"", false).contains("admin_advertise"));
-        assert!(hint("a:1: invalid peer certificate: UnknownIssuer", false).contains("context trust"));
+        assert!(
+            hint("a:1: certificate not valid for name \"b\"", false).contains("admin_advertise")
+        );
+        assert!(
+            hint("a:1: invalid peer certificate: UnknownIssuer", false).contains("context trust")
+        );
         assert!(hint("a:1: Connection refused", false).contains("--address"));
         assert!(hint("admin.sock: Permission denied", true).contains("the user"));
     }

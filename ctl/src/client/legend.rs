@@ -20,7 +20,12 @@ impl Client {
         if format != Format::Table {
             return Legend::default();
         }
-        Legend(Box::pin(self.call(&ListReasons {})).await.map(|list| list.items).unwrap_or_default())
+        Legend(
+            Box::pin(self.call(&ListReasons {}))
+                .await
+                .map(|list| list.items)
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -29,8 +34,19 @@ impl Legend {
     pub(crate) fn explain(&mut self, reasons: impl IntoIterator<Item: AsRef<str>>) -> String {
         let mut text = String::new();
         for reason in reasons {
-            let Some(at) = self.0.iter().position(|help| help.reason == reason.as_ref()) else { continue };
-            let ReasonHelp { reason, meaning, next, .. } = self.0.swap_remove(at);
+            let Some(at) = self
+                .0
+                .iter()
+                .position(|help| help.reason == reason.as_ref())
+            else {
+                continue;
+            };
+            let ReasonHelp {
+                reason,
+                meaning,
+                next,
+                ..
+            } = self.0.swap_remove(at);
             text.push('\n');
             text += &paragraph("", &format!("{reason}: {meaning}"), line_width());
             text += &paragraph("    ", &format!("Next: {next}"), line_width());
@@ -52,7 +68,10 @@ mod tests {
             next: "Hurry.".to_owned(),
         };
         let mut legend = Legend(vec![help("a"), help("b")]);
-        assert_eq!(legend.explain(["b", "(target)", "b"]), "\nb: It is late.\n    Next: Hurry.\n");
+        assert_eq!(
+            legend.explain(["b", "(target)", "b"]),
+            "\nb: It is late.\n    Next: Hurry.\n"
+        );
         assert_eq!(legend.explain(["b"]), "");
     }
 }

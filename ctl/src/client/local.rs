@@ -13,25 +13,34 @@ const DEFAULT_DATA_DIR: &str = "./phalanx-data";
 
 /// Returns the data directory from `PHALANX_DATA`, which containers set.
 fn from_environment() -> Option<PathBuf> {
-    std::env::var_os("PHALANX_DATA").filter(|data| !data.is_empty()).map(PathBuf::from)
+    std::env::var_os("PHALANX_DATA")
+        .filter(|data| !data.is_empty())
+        .map(PathBuf::from)
 }
 
 /// Returns the most likely data directory of the node on this machine.
 pub(crate) fn data() -> PathBuf {
     let exists = |folder: &&str| Path::new(folder).exists();
     from_environment().unwrap_or_else(|| {
-        [DEFAULT_DATA_DIR, SERVICE_DIR].into_iter().find(exists).unwrap_or(DEFAULT_DATA_DIR).into()
+        [DEFAULT_DATA_DIR, SERVICE_DIR]
+            .into_iter()
+            .find(exists)
+            .unwrap_or(DEFAULT_DATA_DIR)
+            .into()
     })
 }
 
 /// Returns the path of the admin socket of a node that runs as a service or in a container.
 fn socket_path() -> PathBuf {
-    from_environment().unwrap_or_else(|| SERVICE_DIR.into()).join("admin.sock")
+    from_environment()
+        .unwrap_or_else(|| SERVICE_DIR.into())
+        .join("admin.sock")
 }
 
 /// True if this user has no access to the admin socket of the local node, or to its directory.
 pub(crate) fn is_socket_denied() -> bool {
-    UnixStream::connect(socket_path()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    UnixStream::connect(socket_path())
+        .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Returns the admin socket of the local node, if this user can connect. Never searches the working

@@ -24,10 +24,18 @@ async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<
     let path = path()?;
     let mut contexts = Contexts::load(&path)?;
     let before = contexts.clone();
-    for context in contexts.contexts.values_mut().filter(|context| is_same_ca(&context.ca, &ca)) {
+    for context in contexts
+        .contexts
+        .values_mut()
+        .filter(|context| is_same_ca(&context.ca, &ca))
+    {
         context.addresses = client.addresses.updated(&context.addresses, status);
     }
-    if contexts == before { Ok(()) } else { Ok(contexts.save(&path)?) }
+    if contexts == before {
+        Ok(())
+    } else {
+        Ok(contexts.save(&path)?)
+    }
 }
 
 /// Returns the CA that selects the contexts to update. Over the network, this is the CA that the

@@ -29,28 +29,44 @@ impl Client {
     pub(crate) async fn node_names(&self) -> NodeNames {
         match Box::pin(self.call(&GetCluster {})).await {
             Ok(status) => NodeNames::from(&status),
-            Err(failure) => NodeNames { failure: Some(failure), ..NodeNames::default() },
+            Err(failure) => NodeNames {
+                failure: Some(failure),
+                ..NodeNames::default()
+            },
         }
     }
 }
 
 impl From<&ClusterStatus> for NodeNames {
     fn from(status: &ClusterStatus) -> Self {
-        status.members.iter().map(|member| (member.id, member.name.as_str())).collect()
+        status
+            .members
+            .iter()
+            .map(|member| (member.id, member.name.as_str()))
+            .collect()
     }
 }
 
 impl<'n> FromIterator<(NodeId, &'n str)> for NodeNames {
     fn from_iter<I: IntoIterator<Item = (NodeId, &'n str)>>(members: I) -> Self {
         let named = members.into_iter().filter(|(_, name)| !name.is_empty());
-        Self { names: named.map(|(id, name)| (id, sanitize(name))).collect(), ..Self::default() }
+        Self {
+            names: named.map(|(id, name)| (id, sanitize(name))).collect(),
+            ..Self::default()
+        }
     }
 }
 
 impl NodeNames {
     /// Adds the names of former members.
     pub(crate) fn with_former(self, former: &[FormerNode]) -> Self {
-        Self { former: former.iter().map(|node| (node.id, sanitize(&node.name))).collect(), ..self }
+        Self {
+            former: former
+                .iter()
+                .map(|node| (node.id, sanitize(&node.name)))
+                .collect(),
+            ..self
+        }
     }
 
     /// Returns the name of a node, or its id if the name is unknown. An ambiguous name and the name
@@ -59,7 +75,10 @@ impl NodeNames {
         match self.names.get(&id) {
             Some(name) if self.matching(name).len() > 1 => format!("{name}#{id}"),
             Some(name) => name.clone(),
-            None => self.former.get(&id).map_or_else(|| id.to_string(), |name| format!("{name}#{id}")),
+            None => self
+                .former
+                .get(&id)
+                .map_or_else(|| id.to_string(), |name| format!("{name}#{id}")),
         }
     }
 
@@ -70,18 +89,28 @@ impl NodeNames {
 
     /// Returns a line for each node that did not respond.
     pub(crate) fn silent_lines(&self, ids: &[NodeId]) -> String {
-        ids.iter().map(|id| format!("node {}: no response\n", self.name(*id))).collect()
+        ids.iter()
+            .map(|id| format!("node {}: no response\n", self.name(*id)))
+            .collect()
     }
 
     /// The length of the longest name.
     pub(crate) fn width(&self) -> usize {
-        self.names.keys().map(|id| self.name(*id).chars().count()).max().unwrap_or(0)
+        self.names
+            .keys()
+            .map(|id| self.name(*id).chars().count())
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the node with this name or id. A former member needs its id, or `NAME#ID`.
     pub(crate) fn id(&self, text: &str) -> Result<NodeId, Failure> {
         let number = text.rsplit_once('#').map_or(text, |(_, number)| number);
-        match (&self.matching(text)[..], number.parse::<u64>(), &self.failure) {
+        match (
+            &self.matching(text)[..],
+            number.parse::<u64>(),
+            &self.failure,
+        ) {
             ([id], ..) => Ok(*id),
             ([], Ok(id), _) if !self.names.contains_key(&NodeId(id)) => Ok(NodeId(id)),
             ([], _, Some(failure)) => Err(failure.clone()),
@@ -91,9 +120,14 @@ impl NodeNames {
                     .hint("`gwctl cluster members` shows the nodes"))
             }
             (several, ..) => {
-                let choices = join(several.iter().map(|id| format!("{}#{id}", self.names[id])), ", ");
-                Err(Failure::usage(format!("{text} matches {} nodes", several.len()))
-                    .hint(format!("use one of these: {choices}")))
+                let choices = join(
+                    several.iter().map(|id| format!("{}#{id}", self.names[id])),
+                    ", ",
+                );
+                Err(
+                    Failure::usage(format!("{text} matches {} nodes", several.len()))
+                        .hint(format!("use one of these: {choices}")),
+                )
             }
         }
     }
@@ -103,7 +137,11 @@ impl NodeNames {
         let is_match = |id: &NodeId, name: &str| {
             text == name || text == id.to_string() || text == format!("{name}#{id}")
         };
-        self.names.iter().filter(|(id, name)| is_match(id, name)).map(|(id, _)| *id).collect()
+        self.names
+            .iter()
+            .filter(|(id, name)| is_match(id, name))
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
@@ -115,10 +153,19 @@ mod tests {
     #[test]
     fn each_printed_name_selects_its_node_and_other_names_are_errors() {
         let members = [(1, "gw-1"), (4, "twin"), (6, "twin"), (8, "1"), (9, "")];
-        let names: NodeNames = members.into_iter().map(|(id, name)| (NodeId(id), name)).collect();
-        let names = names.with_former(&[FormerNode { id: NodeId(2), name: "gw-1".to_owned() }]);
+        let names: NodeNames = members
+            .into_iter()
+            .map(|(id, name)| (NodeId(id), name))
+            .collect();
+        let names = names.with_former(&[FormerNode {
+            id: NodeId(2),
+            name: "gw-1".to_owned(),
+        }]);
         let ids = [1, 2, 4, 6, 8, 9, 292].map(NodeId);
-        assert_eq!(names.list(&ids), "gw-1, gw-1#2, twin#4, twin#6, 1#8, 9, 292");
+        assert_eq!(
+            names.list(&ids),
+            "gw-1, gw-1#2, twin#4, twin#6, 1#8, 9, 292"
+        );
         assert_eq!(names.id("typo#4").unwrap_err().exit, NOT_FOUND);
         for id in ids {
             assert_eq!(names.id(&names.name(id)), Ok(id));
@@ -128,6 +175,9 @@ mod tests {
             assert_eq!(names.id(ambiguous).unwrap_err().exit, USAGE);
         }
         let unknown = names.id("gw1").unwrap_err();
-        assert_eq!((unknown.exit, &*unknown.text), (NOT_FOUND, "there is no node gw1: did you mean gw-1?"));
+        assert_eq!(
+            (unknown.exit, &*unknown.text),
+            (NOT_FOUND, "there is no node gw1: did you mean gw-1?")
+        );
     }
 }

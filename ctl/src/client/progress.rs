@@ -67,8 +67,14 @@ impl Client {
         let mut known = Vec::new();
         loop {
             sleep(STATUS_INTERVAL).await;
-            let Some(status) = self.fetch_status(address).await else { continue };
-            let transfers: Vec<_> = status.members.iter().filter_map(|member| member.transfer).collect();
+            let Some(status) = self.fetch_status(address).await else {
+                continue;
+            };
+            let transfers: Vec<_> = status
+                .members
+                .iter()
+                .filter_map(|member| member.transfer)
+                .collect();
             if status.is_busy || (!transfers.is_empty() && transfers != known) {
                 progress.record();
                 known = transfers;

@@ -30,7 +30,14 @@ struct Document {
 impl Document {
     fn request(&self, dry_run: bool) -> Result<(ApplyRequest, Origins), Failure> {
         let (document, origins) = input::document(&self.file, &self.values)?;
-        Ok((ApplyRequest { document: document.unwrap_or_default(), prune: self.prune, dry_run }, origins))
+        Ok((
+            ApplyRequest {
+                document: document.unwrap_or_default(),
+                prune: self.prune,
+                dry_run,
+            },
+            origins,
+        ))
     }
 }
 
@@ -73,10 +80,20 @@ impl Apply {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (request, origins) = self.document.request(self.dry_run)?;
-        let call = Call::new(&api::Apply {}, &request, &self.confirm.parameters(&self.wait, global));
-        let applied = announced_client(global)?.send(call.if_match(self.base)).await;
+        let call = Call::new(
+            &api::Apply {},
+            &request,
+            &self.confirm.parameters(&self.wait, global),
+        );
+        let applied = announced_client(global)?
+            .send(call.if_match(self.base))
+            .await;
         let applied = applied.map_err(|failure| failure.locate(&origins))?;
-        if self.dry_run { report_plan(global, &applied) } else { self.confirm.report(global, &applied).await }
+        if self.dry_run {
+            report_plan(global, &applied)
+        } else {
+            self.confirm.report(global, &applied).await
+        }
     }
 }
 
@@ -94,9 +111,15 @@ impl Plan {
     /// Shows all objects that would change, with their changed fields.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (request, origins) = self.document.request(true)?;
-        let applied = announced_client(global)?.call_with(&api::Apply {}, &request).await;
+        let applied = announced_client(global)?
+            .call_with(&api::Apply {}, &request)
+            .await;
         let applied = applied.map_err(|failure| failure.locate(&origins))?;
         report_plan(global, &applied)?;
-        if self.exit_code && !applied.steps.is_empty() { Err(Failure::found()) } else { Ok(()) }
+        if self.exit_code && !applied.steps.is_empty() {
+            Err(Failure::found())
+        } else {
+            Ok(())
+        }
     }
 }

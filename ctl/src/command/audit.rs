@@ -57,8 +57,13 @@ fn format_source(action: &Action) -> String {
 }
 
 fn describe(report: &AuditReport, now_ms: u64) -> String {
-    let subject =
-        |event: &Event| if event.objects_total == 0 { event.action.message.clone() } else { objects(event) };
+    let subject = |event: &Event| {
+        if event.objects_total == 0 {
+            event.action.message.clone()
+        } else {
+            objects(event)
+        }
+    };
     Columns::new(&report.items)
         .column("NUMBER", |event| event.number)
         .column("TIME", |event| format_time(event.at_ms, now_ms))
@@ -78,7 +83,9 @@ fn describe_refused(report: &RefusalReport, names: &NodeNames, now_ms: u64) -> S
         .column("REQUEST", |attempt| &attempt.action.request)
         .column("REASON", |attempt| attempt.reason.replace('_', " "))
         .column("TOKEN OF", |attempt| &attempt.author)
-        .column("NODE", |attempt| optional(attempt.node_id.map(|id| names.name(id))));
+        .column("NODE", |attempt| {
+            optional(attempt.node_id.map(|id| names.name(id)))
+        });
     table.wrapped_text(&[2]) + &names.silent_lines(&report.silent)
 }
 
@@ -100,7 +107,11 @@ mod tests {
             at_ms: 0,
             author: "ana".into(),
             action: action.clone(),
-            objects: vec![Subject { kind: "admin_token".into(), name: "ci".into(), verb: None }],
+            objects: vec![Subject {
+                kind: "admin_token".into(),
+                name: "ci".into(),
+                verb: None,
+            }],
             objects_total: 1,
             revision: None,
         };
@@ -117,9 +128,18 @@ NUMBER  TIME    BY   FROM      REQUEST          OBJECTS         REVISION
             action,
         };
         let names = NodeNames::from_iter([(NodeId(2), "gw-2"), (NodeId(3), "gw-3")]);
-        let text =
-            describe_refused(&RefusalReport { items: vec![attempt], silent: vec![NodeId(3)] }, &names, 0);
-        assert!(text.contains("10.0.0.9  POST /v1/tokens  token invalid  -         gw-2\n"), "{text}");
+        let text = describe_refused(
+            &RefusalReport {
+                items: vec![attempt],
+                silent: vec![NodeId(3)],
+            },
+            &names,
+            0,
+        );
+        assert!(
+            text.contains("10.0.0.9  POST /v1/tokens  token invalid  -         gw-2\n"),
+            "{text}"
+        );
         assert!(text.ends_with("node gw-3: no response\n"), "{text}");
     }
 }

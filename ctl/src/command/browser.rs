@@ -18,8 +18,11 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Listens on a free port of 127.0.0.1. Also returns that port.
 pub(super) async fn listen() -> Result<(TcpListener, u16), Failure> {
-    let failed = |error: std::io::Error| Failure::refused(format!("can't listen on this machine: {error}"));
-    let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.map_err(failed)?;
+    let failed =
+        |error: std::io::Error| Failure::refused(format!("can't listen on this machine: {error}"));
+    let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))
+        .await
+        .map_err(failed)?;
     let port = listener.local_addr().map_err(failed)?.port();
     Ok((listener, port))
 }
@@ -38,8 +41,11 @@ pub(super) async fn serve(
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let refusal =
-            refusal.filter(|_| !stream.local_addr().is_ok_and(|own| owner::is_same_user(own, client)));
+        let refusal = refusal.filter(|_| {
+            !stream
+                .local_addr()
+                .is_ok_and(|own| owner::is_same_user(own, client))
+        });
         let handle = handle.clone();
         tasks.spawn_local(async move {
             let service = service_fn(move |request: Request<Incoming>| {
@@ -60,9 +66,15 @@ pub(super) async fn serve(
 
 /// Opens the address in the browser of this desktop. Returns false if there is none.
 pub(super) fn open(address: &str) -> bool {
-    let program = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+    let program = if cfg!(target_os = "macos") {
+        "open"
+    } else {
+        "xdg-open"
+    };
     let has_desktop = cfg!(target_os = "macos")
-        || ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
+        || ["DISPLAY", "WAYLAND_DISPLAY"]
+            .iter()
+            .any(|name| std::env::var_os(name).is_some());
     has_desktop
         && std::process::Command::new(program)
             .arg(address)

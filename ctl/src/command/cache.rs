@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use model::{
     Name,
     api::{
-        CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, STORED_PAGES_MAX,
-        StoredPage, StoredPages, StoredVariant,
+        CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest,
+        STORED_PAGES_MAX, StoredPage, StoredPages, StoredVariant,
     },
 };
 
@@ -69,10 +69,26 @@ impl Command {
         let client = global.client()?;
         match self {
             Self::Purge { names, soft, wait } => {
-                let PurgeSelection { tag: tags, url: urls, prefix: prefixes, route: routes } = names;
-                let request = PurgeRequest { tags, urls, prefixes, routes, soft };
-                let purged =
-                    client.send(Call::new(&PurgeCache {}, &request, &wait.parameters(global))).await?;
+                let PurgeSelection {
+                    tag: tags,
+                    url: urls,
+                    prefix: prefixes,
+                    route: routes,
+                } = names;
+                let request = PurgeRequest {
+                    tags,
+                    urls,
+                    prefixes,
+                    routes,
+                    soft,
+                };
+                let purged = client
+                    .send(Call::new(
+                        &PurgeCache {},
+                        &request,
+                        &wait.parameters(global),
+                    ))
+                    .await?;
                 output::print(global.output, &purged, |_| "purged\n".to_owned())?;
                 check_lagging(&purged.lagging)
             }
@@ -121,7 +137,9 @@ fn describe(found: &StoredPages, names: &NodeNames) -> String {
         if pages.is_empty() {
             empty.push(node);
         } else if pages.len() >= STORED_PAGES_MAX {
-            missing.push_str(&format!("node {node}: only the {STORED_PAGES_MAX} shortest URLs are shown\n"));
+            missing.push_str(&format!(
+                "node {node}: only the {STORED_PAGES_MAX} shortest URLs are shown\n"
+            ));
         }
     }
     if !empty.is_empty() {
@@ -131,13 +149,21 @@ fn describe(found: &StoredPages, names: &NodeNames) -> String {
         ));
     }
     missing.push_str(&names.silent_lines(&found.silent));
-    if rows > 0 { table.text() + &missing } else { missing }
+    if rows > 0 {
+        table.text() + &missing
+    } else {
+        missing
+    }
 }
 
 fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 10] {
     let fresh = match variant.fresh_for_s {
         _ if variant.is_purged => "purged".to_owned(),
-        left_s @ 1.. => format!("{} ({})", format_span(left_s.unsigned_abs()), variant.decided_by),
+        left_s @ 1.. => format!(
+            "{} ({})",
+            format_span(left_s.unsigned_abs()),
+            variant.decided_by
+        ),
         _ => "stale".to_owned(),
     };
     [
@@ -156,14 +182,32 @@ fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 10] {
 
 /// Formats the usage of all caches as a table.
 fn summary(report: &CacheReport, names: &NodeNames) -> String {
-    let mut table = Table::new(&["NODE", "REQUESTS", "FROM CACHE", "MEMORY", "PAGES", "REMOVED FOR SPACE"]);
+    let mut table = Table::new(&[
+        "NODE",
+        "REQUESTS",
+        "FROM CACHE",
+        "MEMORY",
+        "PAGES",
+        "REMOVED FOR SPACE",
+    ]);
     for (node, usage) in &report.nodes {
-        let CacheUsage { bytes, bytes_max, pages, evictions, requests } = usage;
+        let CacheUsage {
+            bytes,
+            bytes_max,
+            pages,
+            evictions,
+            requests,
+        } = usage;
         let all: u64 = requests.values().sum();
-        let saved: u64 =
-            ["hit", "stale", "joined", "revalidated"].iter().filter_map(|one| requests.get(*one)).sum();
-        let share =
-            if all == 0 { String::new() } else { format!("{:.1} %", saved as f64 * 100.0 / all as f64) };
+        let saved: u64 = ["hit", "stale", "joined", "revalidated"]
+            .iter()
+            .filter_map(|one| requests.get(*one))
+            .sum();
+        let share = if all == 0 {
+            String::new()
+        } else {
+            format!("{:.1} %", saved as f64 * 100.0 / all as f64)
+        };
         let mebibytes = |bytes: &u64| bytes.div_ceil(1 << 20);
         table.row([
             names.name(*node),
@@ -202,24 +246,51 @@ mod tests {
         let stored = StoredPage {
             route: "products".into(),
             url: "https://api.example/42".into(),
-            variants: vec![variant(), StoredVariant { is_purged: true, ..variant() }],
+            variants: vec![
+                variant(),
+                StoredVariant {
+                    is_purged: true,
+                    ..variant()
+                },
+            ],
             not_stored: None,
         };
-        let why = Some(NotStored { reason: "no-store".into(), why: "the target forbids it".into() });
-        let missing = StoredPage { variants: Vec::new(), not_stored: why, ..stored.clone() };
-        let nodes = [(NodeId(1), vec![stored]), (NodeId(2), vec![missing]), (NodeId(3), vec![])].into();
+        let why = Some(NotStored {
+            reason: "no-store".into(),
+            why: "the target forbids it".into(),
+        });
+        let missing = StoredPage {
+            variants: Vec::new(),
+            not_stored: why,
+            ..stored.clone()
+        };
+        let nodes = [
+            (NodeId(1), vec![stored]),
+            (NodeId(2), vec![missing]),
+            (NodeId(3), vec![]),
+        ]
+        .into();
         let text = describe(
-            &StoredPages { nodes, silent: vec![NodeId(4)] },
+            &StoredPages {
+                nodes,
+                silent: vec![NodeId(4)],
+            },
             &NodeNames::from_iter([(NodeId(2), "gw-2")]),
         );
         assert_eq!(text.matches("product-42, shop").count(), 2, "{text}");
-        assert!(text.contains("18s (max-age)") && text.contains("purged"), "{text}");
         assert!(
-            text.contains("node gw-2: https://api.example/42 is not stored: the target forbids it\n"),
+            text.contains("18s (max-age)") && text.contains("purged"),
             "{text}"
         );
         assert!(
-            text.contains("nothing is stored on node 3: ") && text.ends_with("node 4: no response\n"),
+            text.contains(
+                "node gw-2: https://api.example/42 is not stored: the target forbids it\n"
+            ),
+            "{text}"
+        );
+        assert!(
+            text.contains("nothing is stored on node 3: ")
+                && text.ends_with("node 4: no response\n"),
             "{text}"
         );
     }
@@ -236,7 +307,13 @@ mod tests {
             requests: requests.into(),
         };
         let names = NodeNames::from_iter([(NodeId(1), "gw-1")]);
-        let text = summary(&CacheReport { nodes: [(NodeId(1), usage)].into(), silent: Vec::new() }, &names);
+        let text = summary(
+            &CacheReport {
+                nodes: [(NodeId(1), usage)].into(),
+                silent: Vec::new(),
+            },
+            &names,
+        );
         assert!(
             text.contains("\ngw-1 ") && text.contains("95.0 %") && text.contains("3 of 224 MiB"),
             "{text}"

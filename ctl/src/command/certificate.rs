@@ -71,7 +71,9 @@ impl Command {
             Self::Expiry => {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
                 items.sort_by_key(|item| expiry_s(&item.spec));
-                output::print_list(global.output, &items, |items| format_expiries(items, clock::unix_s()))
+                output::print_list(global.output, &items, |items| {
+                    format_expiries(items, clock::unix_s())
+                })
             }
         }
     }
@@ -92,7 +94,13 @@ fn format_expiries(items: &[Object], now_s: u64) -> String {
             Some(_) => "valid",
             None => "",
         })
-        .column("RENEWAL", |item| if item.spec["acme"].is_null() { "manual" } else { "ACME" })
+        .column("RENEWAL", |item| {
+            if item.spec["acme"].is_null() {
+                "manual"
+            } else {
+                "ACME"
+            }
+        })
         .column("HOSTS", |item| format_hosts(&item.spec))
         .with_optional(&["RENEWAL"])
         .text()
@@ -105,25 +113,44 @@ fn is_placeholder(spec: &Value) -> bool {
 
 /// Returns when an issued certificate expires, in seconds since the Unix epoch.
 fn expiry_s(spec: &Value) -> Option<u64> {
-    spec["leaf"]["not_after_s"].as_u64().filter(|_| !is_placeholder(spec))
+    spec["leaf"]["not_after_s"]
+        .as_u64()
+        .filter(|_| !is_placeholder(spec))
 }
 
 fn format_hosts(spec: &Value) -> String {
-    join_strings(if spec["hosts"].is_null() { &spec["leaf"]["hosts"] } else { &spec["hosts"] })
+    join_strings(if spec["hosts"].is_null() {
+        &spec["leaf"]["hosts"]
+    } else {
+        &spec["hosts"]
+    })
 }
 
 /// Requests an order, and waits up to `--timeout` for the new certificate.
 async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(), Failure> {
     let (client, begun) = (global.client()?, Instant::now());
-    let common = CommonParameters { message, ..CommonParameters::default() };
-    let mut status =
-        client.send(Call::new(&RenewCertificate { name: name.clone() }, &NoBody, &common)).await?;
+    let common = CommonParameters {
+        message,
+        ..CommonParameters::default()
+    };
+    let mut status = client
+        .send(Call::new(
+            &RenewCertificate { name: name.clone() },
+            &NoBody,
+            &common,
+        ))
+        .await?;
     let old = status.fingerprint.clone();
-    let newest =
-        CommonParameters { consistency: Some(Consistency::Linearizable), ..CommonParameters::default() };
+    let newest = CommonParameters {
+        consistency: Some(Consistency::Linearizable),
+        ..CommonParameters::default()
+    };
     while status.fingerprint == old {
-        let reason =
-            status.error.as_deref().map(|error| format!(": {}", sanitize(error))).unwrap_or_default();
+        let reason = status
+            .error
+            .as_deref()
+            .map(|error| format!(": {}", sanitize(error)))
+            .unwrap_or_default();
         let left = global.timeout.saturating_sub(begun.elapsed());
         if status.wait_s > left.as_secs() {
             return Err(Failure::unknown(format!(
@@ -138,15 +165,27 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        status = client.send(Call::new(&GetRenewal { name: name.clone() }, &NoBody, &newest)).await?;
+        status = client
+            .send(Call::new(
+                &GetRenewal { name: name.clone() },
+                &NoBody,
+                &newest,
+            ))
+            .await?;
     }
-    output::print(global.output, &status, |_| format!("Certificate {name} was renewed, with a new key.\n"))
+    output::print(global.output, &status, |_| {
+        format!("Certificate {name} was renewed, with a new key.\n")
+    })
 }
 
 /// Formats the date (UTC) of a time in seconds since the Unix epoch, for example `2026-11-28`.
 pub(crate) fn format_date(seconds: u64) -> String {
-    let time = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
-    time.unwrap_or(Timestamp::MAX).strftime("%Y-%m-%d").to_string()
+    let time = i64::try_from(seconds)
+        .ok()
+        .and_then(|seconds| Timestamp::from_second(seconds).ok());
+    time.unwrap_or(Timestamp::MAX)
+        .strftime("%Y-%m-%d")
+        .to_string()
 }
 
 /// The options for a certificate.
@@ -224,25 +263,41 @@ fn read_crl(file: &str) -> Result<String, Failure> {
         copied.map_err(|error| invalid(error.to_string()))?;
     }
     if bytes.len() > CRL_FILE_BYTES_MAX {
-        return Err(invalid(format!("revocation lists may have at most {} MiB", CRL_FILE_BYTES_MAX >> 20)));
+        return Err(invalid(format!(
+            "revocation lists may have at most {} MiB",
+            CRL_FILE_BYTES_MAX >> 20
+        )));
     }
     match str::from_utf8(&bytes) {
         // A failed download must not remove the lists.
-        Ok("") => Err(invalid("it is empty; to remove the lists, use --no-client-crl".to_owned())),
+        Ok("") => Err(invalid(
+            "it is empty; to remove the lists, use --no-client-crl".to_owned(),
+        )),
         Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned() + "\n"),
-        Err(_) => {
-            Ok(format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(&bytes)))
-        }
+        Err(_) => Ok(format!(
+            "-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n",
+            STANDARD.encode(&bytes)
+        )),
     }
 }
 
 /// Formats the number of revoked certificates, and the date on which the first list expires.
 fn format_crls(spec: &Value) -> String {
     let numbers = |field: &'static str| {
-        spec["crls"].as_array().into_iter().flatten().filter_map(move |list| list[field].as_u64())
+        spec["crls"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(move |list| list[field].as_u64())
     };
-    let Some(end_s) = numbers("next_update_s").min() else { return String::new() };
-    format!("{} revoked, expires {}", numbers("revoked").sum::<u64>(), format_date(end_s))
+    let Some(end_s) = numbers("next_update_s").min() else {
+        return String::new();
+    };
+    format!(
+        "{} revoked, expires {}",
+        numbers("revoked").sum::<u64>(),
+        format_date(end_s)
+    )
 }
 
 impl Spec for CertificateSpec {
@@ -272,13 +327,20 @@ Examples:
         field::put_option(
             spec,
             &["key"],
-            self.key.as_deref().map(|file| secret(file, Form::Text)).transpose()?,
+            self.key
+                .as_deref()
+                .map(|file| secret(file, Form::Text))
+                .transpose()?,
         );
         field::put_option(spec, &["hosts"], &self.host);
         field::put_option(spec, &["default"], self.default);
         field::put_option(spec, &["min_version"], &self.min_version);
         field::put_option(spec, &["client", "ca"], pem(&self.client_ca)?);
-        field::put_option(spec, &["client", "crl"], self.client_crl.as_deref().map(read_crl).transpose()?);
+        field::put_option(
+            spec,
+            &["client", "crl"],
+            self.client_crl.as_deref().map(read_crl).transpose()?,
+        );
         if self.no_client_crl && spec["client"].is_object() {
             field::put(spec, &["client", "crl"], json!(""));
         }
@@ -287,7 +349,11 @@ Examples:
         field::put_option(spec, &["acme", "contact"], &self.acme_contact);
         field::put_option(spec, &["acme", "ca"], pem(&self.acme_ca)?);
         let account = |id| json!({"key_id": id, "secret": self.acme_eab_secret});
-        field::put_option(spec, &["acme", "external_account"], self.acme_eab_id.as_ref().map(account));
+        field::put_option(
+            spec,
+            &["acme", "external_account"],
+            self.acme_eab_id.as_ref().map(account),
+        );
         if self.acme_dns_server.is_some() || self.acme_dns_webhook.is_some() {
             // The fields of the previous provider must not stay.
             field::put(spec, &["acme", "dns"], json!({}));
@@ -305,7 +371,9 @@ Examples:
 
     fn check(spec: &Value) -> Result<(), Failure> {
         match spec["acme"].is_null() && (spec["chain"].is_null() || spec["key"].is_null()) {
-            true => Err(Failure::usage("a new certificate needs --chain and --key, or --acme and --host")),
+            true => Err(Failure::usage(
+                "a new certificate needs --chain and --key, or --acme and --host",
+            )),
             false => Ok(()),
         }
     }
@@ -315,7 +383,11 @@ Examples:
         vec![
             format_hosts(spec),
             expiry_s(spec).map(format_date).unwrap_or_default(),
-            if spec["default"] == true { "yes".to_owned() } else { String::new() },
+            if spec["default"] == true {
+                "yes".to_owned()
+            } else {
+                String::new()
+            },
             leaf["subject"].as_str().unwrap_or_default().to_owned(),
             format_crls(spec),
         ]
@@ -333,16 +405,24 @@ mod tests {
             let item = json!({"kind": "certificate", "name": "a", "created": 1, "changed": 1, "spec": spec});
             let text = format_expiries(&[serde_json::from_value(item).unwrap()], 10 * 86_400);
             let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-            assert!(text.ends_with(&format!(" {words} manual a.example")), "{text}");
+            assert!(
+                text.ends_with(&format!(" {words} manual a.example")),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_placeholder_has_no_expiry_date() {
-        let spec = json!({"acme": {}, "leaf": {"not_after_s": 86_400, "subject": "CN=not issued yet"}});
-        let item = json!({"kind": "certificate", "name": "a", "created": 1, "changed": 1, "spec": spec});
+        let spec =
+            json!({"acme": {}, "leaf": {"not_after_s": 86_400, "subject": "CN=not issued yet"}});
+        let item =
+            json!({"kind": "certificate", "name": "a", "created": 1, "changed": 1, "spec": spec});
         let text = format_expiries(&[serde_json::from_value(item).unwrap()], 0);
-        assert!(text.contains("NOT ISSUED YET") && !text.contains("1970"), "{text}");
+        assert!(
+            text.contains("NOT ISSUED YET") && !text.contains("1970"),
+            "{text}"
+        );
     }
 
     #[test]

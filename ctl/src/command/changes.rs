@@ -43,7 +43,9 @@ fn format_result(applied: &WriteResult) -> String {
         false => format!("Done at revision {}", applied.revision),
     };
     match applied.changed {
-        true if counts.total() > 1 => format!("{steps}{state}: {}\n", format_counts(counts, "", "d")),
+        true if counts.total() > 1 => {
+            format!("{steps}{state}: {}\n", format_counts(counts, "", "d"))
+        }
         true => format!("{steps}{state}\n"),
         false => format!("Nothing to change at revision {}\n", applied.revision),
     }
@@ -56,9 +58,12 @@ fn format_plan(applied: &WriteResult) -> String {
         total => {
             let words = format_counts(counts, "to ", "");
             let steps = steps(&applied.steps, counts, |_| true);
-            let effects =
-                format_unprotected("would lose", &applied.unprotected) + &format_reroutes(&applied.reroutes);
-            format!("{steps}{effects}{total} to change at revision {}: {words}\n", applied.revision)
+            let effects = format_unprotected("would lose", &applied.unprotected)
+                + &format_reroutes(&applied.reroutes);
+            format!(
+                "{steps}{effects}{total} to change at revision {}: {words}\n",
+                applied.revision
+            )
         }
     }
 }
@@ -69,7 +74,10 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
         return String::new();
     }
     let lines: Vec<String> = unprotected.iter().map(describe_loss).collect();
-    format!("Requests that {verb} a protection:\n  {}\n", lines.join("\n  "))
+    format!(
+        "Requests that {verb} a protection:\n  {}\n",
+        lines.join("\n  ")
+    )
 }
 
 /// Says in one line which requests lose which policies.
@@ -87,7 +95,10 @@ pub(super) fn describe_loss(loss: &Unprotected) -> String {
 
 /// Formats the most frequent request as the end of a line.
 fn format_example(examples: &[String]) -> String {
-    examples.first().map(|request| format!(", such as {}", sanitize(request))).unwrap_or_default()
+    examples
+        .first()
+        .map(|request| format!(", such as {}", sanitize(request)))
+        .unwrap_or_default()
 }
 
 /// Lists the recent requests that would match a different route.
@@ -95,13 +106,32 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
     if reroutes.is_empty() {
         return String::new();
     }
-    let name = |route: &Option<Name>| route.as_ref().map_or_else(|| "(no route)".to_owned(), Name::to_string);
+    let name = |route: &Option<Name>| {
+        route
+            .as_ref()
+            .map_or_else(|| "(no route)".to_owned(), Name::to_string)
+    };
     let mut text = "Recent requests that would get another route:\n".to_owned();
-    for Reroute { from, to, share, examples, .. } in reroutes {
+    for Reroute {
+        from,
+        to,
+        share,
+        examples,
+        ..
+    } in reroutes
+    {
         // The share is 0 if the requests are older than the time that it covers.
-        let share = if *share > 0.0 { format!(": {}", format::share(*share)) } else { String::new() };
+        let share = if *share > 0.0 {
+            format!(": {}", format::share(*share))
+        } else {
+            String::new()
+        };
         let example = format_example(examples);
-        text.push_str(&format!("  {} -> {}{share}{example}\n", name(from), name(to)));
+        text.push_str(&format!(
+            "  {} -> {}{share}{example}\n",
+            name(from),
+            name(to)
+        ));
     }
     text
 }
@@ -111,7 +141,12 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
 pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> bool) -> String {
     let mut text = String::new();
     for step in steps {
-        text.push_str(&format!("{} {} {}\n", step.verb, command_name(step.kind), step.name));
+        text.push_str(&format!(
+            "{} {} {}\n",
+            step.verb,
+            command_name(step.kind),
+            step.name
+        ));
         if has_fields(step) {
             for change in diff::changes(step.before.as_ref(), step.after.as_ref()) {
                 text.push_str(&format!("  {}\n", change.line()));
@@ -126,16 +161,26 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
     };
     if missing.total() > 0 {
         let counts = format_counts(missing, "to ", "");
-        text.push_str(&format!("{} more are not shown: {counts}\n", missing.total()));
+        text.push_str(&format!(
+            "{} more are not shown: {counts}\n",
+            missing.total()
+        ));
     }
     text
 }
 
 /// Formats the counts, such as `1 to create, 2 to delete`. `before` and `after` wrap each verb.
 fn format_counts(counts: Counts, before: &str, after: &str) -> String {
-    let parts = [(counts.create, Verb::Create), (counts.update, Verb::Update), (counts.delete, Verb::Delete)];
+    let parts = [
+        (counts.create, Verb::Create),
+        (counts.update, Verb::Update),
+        (counts.delete, Verb::Delete),
+    ];
     let parts = parts.into_iter().filter(|(count, _)| *count > 0);
-    join(parts.map(|(count, verb)| format!("{count} {before}{verb}{after}")), ", ")
+    join(
+        parts.map(|(count, verb)| format!("{count} {before}{verb}{after}")),
+        ", ",
+    )
 }
 
 #[cfg(test)]
@@ -155,9 +200,20 @@ mod tests {
         };
         let steps = vec![
             step(Verb::Delete, "gone", Some(json!({"upstream": "u"})), None),
-            step(Verb::Update, "old", Some(json!({"upstream": "u"})), Some(json!({"upstream": "v"}))),
+            step(
+                Verb::Update,
+                "old",
+                Some(json!({"upstream": "u"})),
+                Some(json!({"upstream": "v"})),
+            ),
         ];
-        WriteResult { revision: Revision(7), changed, counts, steps, ..WriteResult::default() }
+        WriteResult {
+            revision: Revision(7),
+            changed,
+            counts,
+            steps,
+            ..WriteResult::default()
+        }
     }
 
     #[test]
@@ -185,19 +241,38 @@ Recent requests that would get another route:
         });
         let text = format_plan(&serde_json::from_value(planned).unwrap());
         assert!(text.contains("  pay loses the policy keys: "), "{text}");
-        assert!(text.contains("  legacy -> (no route), such as GET a/v1\n"), "{text}");
+        assert!(
+            text.contains("  legacy -> (no route), such as GET a/v1\n"),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_guarded_change_is_not_called_done() {
-        let result =
-            WriteResult { guarded: true, ..applied(true, Counts { create: 0, update: 1, delete: 1 }) };
+        let result = WriteResult {
+            guarded: true,
+            ..applied(
+                true,
+                Counts {
+                    create: 0,
+                    update: 1,
+                    delete: 1,
+                },
+            )
+        };
         assert!(format_result(&result).ends_with("Revision 7 is guarded: 1 updated, 1 deleted\n"));
     }
 
     #[test]
     fn a_plan_shows_fields_and_totals() {
-        let cut = applied(false, Counts { create: 40_000, update: 1, delete: 1 });
+        let cut = applied(
+            false,
+            Counts {
+                create: 40_000,
+                update: 1,
+                delete: 1,
+            },
+        );
         let want = "delete tcp-route gone
   - upstream: u
 update tcp-route old
@@ -215,6 +290,16 @@ update tcp-route old
   ~ upstream: u -> v
 Done at revision 7: 1 updated, 1 deleted
 ";
-        assert_eq!(format_result(&applied(true, Counts { create: 0, update: 1, delete: 1 })), want);
+        assert_eq!(
+            format_result(&applied(
+                true,
+                Counts {
+                    create: 0,
+                    update: 1,
+                    delete: 1
+                }
+            )),
+            want
+        );
     }
 }

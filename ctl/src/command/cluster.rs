@@ -11,8 +11,8 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 use model::api::{
     CaCertificate, CreateJoinToken, DeleteJoinToken, FreezeConfig, FreezeRequest, JoinTokenRequest,
-    ListJoinTokens, Reconnect, ReconnectRequest, ReconnectResult, TransferLeadership, TransferRequest,
-    UnfreezeConfig,
+    ListJoinTokens, Reconnect, ReconnectRequest, ReconnectResult, TransferLeadership,
+    TransferRequest, UnfreezeConfig,
 };
 
 use self::backup::Backup;
@@ -105,14 +105,20 @@ impl Local {
     }
 
     fn client(&self, global: &Global) -> Client {
-        let socket = global.socket.clone().unwrap_or_else(|| self.folder().join("admin.sock"));
+        let socket = global
+            .socket
+            .clone()
+            .unwrap_or_else(|| self.folder().join("admin.sock"));
         Client::socket(socket, global.timeout)
     }
 
     /// Returns the absolute path of the data directory.
     fn data(&self) -> String {
         let folder = self.folder();
-        std::path::absolute(&folder).unwrap_or(folder).display().to_string()
+        std::path::absolute(&folder)
+            .unwrap_or(folder)
+            .display()
+            .to_string()
     }
 }
 
@@ -165,8 +171,13 @@ impl Command {
             }
             Self::Remove { node } => removal::remove(global, &node).await,
             Self::Freeze { reason } => {
-                global.client()?.call_with(&FreezeConfig {}, &FreezeRequest { reason }).await?;
-                output::write("The config is frozen. To allow changes again: gwctl cluster unfreeze\n")
+                global
+                    .client()?
+                    .call_with(&FreezeConfig {}, &FreezeRequest { reason })
+                    .await?;
+                output::write(
+                    "The config is frozen. To allow changes again: gwctl cluster unfreeze\n",
+                )
             }
             Self::Unfreeze => {
                 global.client()?.call(&UnfreezeConfig {}).await?;
@@ -177,13 +188,23 @@ impl Command {
             Self::Transfer { to } => {
                 let client = global.client()?;
                 let names = client.node_names().await;
-                let request = TransferRequest { to: to.map(|to| names.id(&to)).transpose()? };
-                let leader = client.call_with(&TransferLeadership {}, &request).await?.leader;
-                output::write(&format!("The leadership was transferred to {}.\n", names.name(leader)))
+                let request = TransferRequest {
+                    to: to.map(|to| names.id(&to)).transpose()?,
+                };
+                let leader = client
+                    .call_with(&TransferLeadership {}, &request)
+                    .await?
+                    .leader;
+                output::write(&format!(
+                    "The leadership was transferred to {}.\n",
+                    names.name(leader)
+                ))
             }
             Self::Ca => {
                 let ca = members::ca(&global.client()?).await?;
-                output::print(global.output, &CaCertificate { pem: ca }, |ca| sanitize_lines(&ca.pem))
+                output::print(global.output, &CaCertificate { pem: ca }, |ca| {
+                    sanitize_lines(&ca.pem)
+                })
             }
             Self::Token(command) => command.run(global).await,
         }
@@ -195,7 +216,9 @@ impl TokenCommand {
         let client = global.client()?;
         match self {
             Self::Create { ttl, uses } => {
-                let made = client.call_with(&CreateJoinToken {}, &JoinTokenRequest { ttl, uses }).await?;
+                let made = client
+                    .call_with(&CreateJoinToken {}, &JoinTokenRequest { ttl, uses })
+                    .await?;
                 output::print(global.output, &made, |made| {
                     format!(
                         "id:      {}\nexpires: {}\n\n{}",
@@ -207,10 +230,16 @@ impl TokenCommand {
             }
             Self::List => {
                 let tokens = client.call(&ListJoinTokens {}).await?;
-                output::print(global.output, &tokens, |tokens| token::format_table(&tokens.items))
+                output::print(global.output, &tokens, |tokens| {
+                    token::format_table(&tokens.items)
+                })
             }
             Self::Delete { id } => {
-                client.call(&DeleteJoinToken { id: parse_name(&id)?.to_string() }).await?;
+                client
+                    .call(&DeleteJoinToken {
+                        id: parse_name(&id)?.to_string(),
+                    })
+                    .await?;
                 output::write(&format!("The join token {id} was deleted.\n"))
             }
         }

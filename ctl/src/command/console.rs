@@ -28,7 +28,8 @@ const FORWARDED_HEADERS: [header::HeaderName; 5] = [
     header::HeaderName::from_static("sec-fetch-site"),
 ];
 /// The response to other users of this machine.
-const OTHER_USER: &str = "another user has opened this console. To share one: gwctl console --no-browser";
+const OTHER_USER: &str =
+    "another user has opened this console. To share one: gwctl console --no-browser";
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -87,27 +88,51 @@ impl Console {
 
 impl Proxy {
     async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = request
+            .headers()
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok());
         if !host.is_some_and(|host| self.hosts.iter().any(|known| known == host)) {
-            return text_response(StatusCode::MISDIRECTED_REQUEST, "this address belongs to gwctl console");
+            return text_response(
+                StatusCode::MISDIRECTED_REQUEST,
+                "this address belongs to gwctl console",
+            );
         }
-        let target = request.uri().path_and_query().map_or("", |target| target.as_str());
-        let Some(target) = target.strip_prefix(&self.prefix).filter(|target| target.starts_with('/')) else {
+        let target = request
+            .uri()
+            .path_and_query()
+            .map_or("", |target| target.as_str());
+        let Some(target) = target
+            .strip_prefix(&self.prefix)
+            .filter(|target| target.starts_with('/'))
+        else {
             return text_response(
                 StatusCode::NOT_FOUND,
                 "open the whole address that gwctl console has printed",
             );
         };
-        let (method, path) = (request.method().clone(), target.split('?').next().unwrap_or_default());
+        let (method, path) = (
+            request.method().clone(),
+            target.split('?').next().unwrap_or_default(),
+        );
         // `Explain` is the only POST operation without side effects.
-        let is_read = matches!(method, Method::GET | Method::HEAD) || path == Explain::declaration().path;
+        let is_read =
+            matches!(method, Method::GET | Method::HEAD) || path == Explain::declaration().path;
         if self.is_read_only && !is_read {
-            return text_response(StatusCode::FORBIDDEN, "the console was opened with --read-only");
+            return text_response(
+                StatusCode::FORBIDDEN,
+                "the console was opened with --read-only",
+            );
         }
         // Cross-site links may open the page, but cross-site API requests are refused.
         let site = request.headers().get("sec-fetch-site");
-        if !path.starts_with("/console") && site.is_some_and(|site| site != "same-origin" && site != "none") {
-            return text_response(StatusCode::FORBIDDEN, "only the console itself may use this address");
+        if !path.starts_with("/console")
+            && site.is_some_and(|site| site != "same-origin" && site != "none")
+        {
+            return text_response(
+                StatusCode::FORBIDDEN,
+                "only the console itself may use this address",
+            );
         }
         let is_session = path == GetSession::declaration().path;
         if is_session && !is_read {
@@ -116,20 +141,39 @@ impl Proxy {
         let (path, mut headers) = (target.to_owned(), Vec::new());
         if self.is_read_only {
             // Some GET requests return secrets, such as a backup, so the node must check the role.
-            headers.push((header::HeaderName::from_static(ROLE_HEADER), "viewer".to_owned()));
+            headers.push((
+                header::HeaderName::from_static(ROLE_HEADER),
+                "viewer".to_owned(),
+            ));
         }
         for name in FORWARDED_HEADERS {
-            if let Some(value) = request.headers().get(&name).and_then(|value| value.to_str().ok()) {
+            if let Some(value) = request
+                .headers()
+                .get(&name)
+                .and_then(|value| value.to_str().ok())
+            {
                 headers.push((name.clone(), value.to_owned()));
             }
         }
-        let Ok(body) = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await else {
+        let Ok(body) = Limited::new(request.into_body(), BODY_BYTES_MAX)
+            .collect()
+            .await
+        else {
             return text_response(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "the body is too large, or the connection broke",
             );
         };
-        match self.client.forward(RawCall { method, path, headers, body: body.to_bytes() }).await {
+        match self
+            .client
+            .forward(RawCall {
+                method,
+                path,
+                headers,
+                body: body.to_bytes(),
+            })
+            .await
+        {
             Ok(response) if is_session => self.add_context_name(response).map(Full::new),
             Ok(response) => response.map(Full::new),
             Err(failure) => text_response(StatusCode::BAD_GATEWAY, &failure.to_string()),
@@ -139,7 +183,10 @@ impl Proxy {
     /// Adds the context name to the session description.
     fn add_context_name(&self, mut response: Response<Bytes>) -> Response<Bytes> {
         let session = serde_json::from_slice::<Session>(response.body());
-        let named = session.map(|session| Session { context: self.context.clone(), ..session });
+        let named = session.map(|session| Session {
+            context: self.context.clone(),
+            ..session
+        });
         if let Ok(body) = named.and_then(|session| serde_json::to_vec(&session)) {
             response.headers_mut().remove(header::CONTENT_LENGTH);
             *response.body_mut() = body.into();

@@ -71,7 +71,11 @@ mod tests {
     fn disabling_a_consumer_keeps_its_groups() {
         let mut spec = json!({"groups": ["gold"]});
         for (flag, disabled) in [("--disabled", true), ("--disabled=false", false)] {
-            Line::try_parse_from(["x", flag]).unwrap().spec.change("acme", &mut spec).unwrap();
+            Line::try_parse_from(["x", flag])
+                .unwrap()
+                .spec
+                .change("acme", &mut spec)
+                .unwrap();
             assert_eq!(spec, json!({"groups": ["gold"], "disabled": disabled}));
         }
     }

@@ -73,8 +73,13 @@ impl Command {
         match self {
             Self::Add { name } => {
                 if contexts.contexts.contains_key(&name) {
-                    return Err(Failure::conflict(format!("the context {name:?} already exists"))
-                        .hint(format!("choose another name, or run `gwctl context delete {name}` first")));
+                    return Err(
+                        Failure::conflict(format!("the context {name:?} already exists")).hint(
+                            format!(
+                                "choose another name, or run `gwctl context delete {name}` first"
+                            ),
+                        ),
+                    );
                 }
                 let context = line::check(global.describe(|| line::decode(&read_pasted_line()?))?)?;
                 contexts.contexts.insert(name.clone(), context);
@@ -82,8 +87,12 @@ impl Command {
                 contexts.save(&path)?;
                 let name = sanitize(&name);
                 output::write(&match current == name {
-                    true => format!("Context {name} was added and selected. Try: gwctl cluster status\n"),
-                    false => format!("Context {name} was added. To select it: gwctl context use {name}\n"),
+                    true => format!(
+                        "Context {name} was added and selected. Try: gwctl cluster status\n"
+                    ),
+                    false => format!(
+                        "Context {name} was added. To select it: gwctl context use {name}\n"
+                    ),
                 })
             }
             Self::List => {
@@ -91,8 +100,16 @@ impl Command {
                 output::print_list(global.output, &names, |_| {
                     let mut table = Table::new(&["NAME", "CURRENT", "ADDRESSES"]);
                     for (name, context) in &contexts.contexts {
-                        let current = if contexts.current.as_ref() == Some(name) { "*" } else { "" };
-                        table.row([name.clone(), current.to_owned(), context.addresses.join(",")]);
+                        let current = if contexts.current.as_ref() == Some(name) {
+                            "*"
+                        } else {
+                            ""
+                        };
+                        table.row([
+                            name.clone(),
+                            current.to_owned(),
+                            context.addresses.join(","),
+                        ]);
                     }
                     table.text()
                 })
@@ -104,7 +121,8 @@ impl Command {
             }
             Self::Show { name } => {
                 let (name, context) = select(&contexts, name.as_deref())?;
-                let shown = json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
+                let shown =
+                    json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
                 output::print(global.output, &shown, |_| {
                     format!(
                         "name:      {}\naddresses: {}\n",
@@ -121,7 +139,10 @@ impl Command {
                     context.ca = ca;
                 }
                 contexts.save(&path)?;
-                output::write(&format!("Context {} now trusts this CA.\n", sanitize(&name)))
+                output::write(&format!(
+                    "Context {} now trusts this CA.\n",
+                    sanitize(&name)
+                ))
             }
             Self::Delete { name } => {
                 select(&contexts, Some(&name))?;

@@ -31,17 +31,30 @@ impl Doctor {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(route) = self.accept {
-            client.call(&AcceptTraffic { route: route.clone() }).await?;
-            output::note(&format!("The present traffic of route {route} counts as usual from now on."));
+            client
+                .call(&AcceptTraffic {
+                    route: route.clone(),
+                })
+                .await?;
+            output::note(&format!(
+                "The present traffic of route {route} counts as usual from now on."
+            ));
             return Ok(());
         }
-        let (report, names) = (client.call(&ListProblems {}).await?, client.node_names().await);
+        let (report, names) = (
+            client.call(&ListProblems {}).await?,
+            client.node_names().await,
+        );
         output::print(global.output, &report, |report| {
             describe(report, |id| names.name(id), clock::unix_ms(), line_width())
         })?;
-        let is_well =
-            report.problems.iter().all(|found| found.ended_ms.is_some()) && report.silent.is_empty();
-        if is_well { Ok(()) } else { Err(Failure::found()) }
+        let is_well = report.problems.iter().all(|found| found.ended_ms.is_some())
+            && report.silent.is_empty();
+        if is_well {
+            Ok(())
+        } else {
+            Err(Failure::found())
+        }
     }
 }
 
@@ -54,35 +67,81 @@ pub(super) fn headline(found: &FoundProblem, width: usize) -> String {
     paragraph("", &format!("{} ({when})", found.what), width)
 }
 
-fn describe(report: &ProblemReport, name: impl Fn(NodeId) -> String, now_ms: u64, width: usize) -> String {
+fn describe(
+    report: &ProblemReport,
+    name: impl Fn(NodeId) -> String,
+    now_ms: u64,
+    width: usize,
+) -> String {
     let wrapped = |indent: &str, line: &str| paragraph(indent, line, width);
     let names = |ids: &[NodeId]| join(ids.iter().copied().map(&name), ", ");
     let mut text = String::new();
     for found in &report.problems {
-        let FoundProblem { problem, what, clients, next, since_ms, nodes, .. } = found;
+        let FoundProblem {
+            problem,
+            what,
+            clients,
+            next,
+            since_ms,
+            nodes,
+            ..
+        } = found;
         if found.ended_ms.is_some() {
             text += &headline(found, width);
             continue;
         }
-        let severity = if found.severity == Severity::Critical { "critical" } else { "warning" };
+        let severity = if found.severity == Severity::Critical {
+            "critical"
+        } else {
+            "warning"
+        };
         let reporters = if nodes.len() == report.nodes.len() && nodes.len() > 1 {
             "all nodes".to_owned()
         } else {
             names(nodes)
         };
-        let now =
-            found.impact.map(|impact| format!(" (now {}, peak {})", share(impact.share), share(impact.peak)));
+        let now = found.impact.map(|impact| {
+            format!(
+                " (now {}, peak {})",
+                share(impact.share),
+                share(impact.peak)
+            )
+        });
         text += &wrapped("", &format!("{}: {what}", problem.as_str()));
-        text += &wrapped("  ", &format!("Found: {} by {reporters} ({severity})", age(*since_ms, now_ms)));
-        text += &wrapped("  ", &format!("Clients: {clients}{}", now.unwrap_or_default()));
+        text += &wrapped(
+            "  ",
+            &format!(
+                "Found: {} by {reporters} ({severity})",
+                age(*since_ms, now_ms)
+            ),
+        );
+        text += &wrapped(
+            "  ",
+            &format!("Clients: {clients}{}", now.unwrap_or_default()),
+        );
         text += &wrapped("  ", &format!("Next: {next}"));
     }
     if !report.silent.is_empty() {
-        text += &wrapped("", &format!("No response from {}: gwctl cluster status", names(&report.silent)));
+        text += &wrapped(
+            "",
+            &format!(
+                "No response from {}: gwctl cluster status",
+                names(&report.silent)
+            ),
+        );
     }
-    let open = || report.problems.iter().filter(|found| found.ended_ms.is_none());
+    let open = || {
+        report
+            .problems
+            .iter()
+            .filter(|found| found.ended_ms.is_none())
+    };
     let is_passed = |kind: &&ProblemKind| !open().any(|found| found.problem == **kind);
-    let passed = ProblemKind::ALL.iter().filter(is_passed).count().min(report.checks);
+    let passed = ProblemKind::ALL
+        .iter()
+        .filter(is_passed)
+        .count()
+        .min(report.checks);
     let problems = match open().count() {
         0 if report.silent.is_empty() => "No problems".to_owned(),
         0 => "Not all nodes were checked".to_owned(),
@@ -129,6 +188,9 @@ TargetsOut: 1 of 3 targets of upstream orders is unavailable
         report.problems.clear();
         report.silent.push(NodeId(3));
         let text = describe(&report, name, 0, 100);
-        assert!(text.starts_with("No response from gw-3") && text.ends_with("on 2 of 3 nodes\n"), "{text}");
+        assert!(
+            text.starts_with("No response from gw-3") && text.ends_with("on 2 of 3 nodes\n"),
+            "{text}"
+        );
     }
 }

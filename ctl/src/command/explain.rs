@@ -3,7 +3,8 @@
 
 use clap::Args;
 use model::api::{
-    self, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation, PolicyResult,
+    self, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation,
+    PolicyResult,
 };
 
 use crate::{
@@ -55,15 +56,22 @@ impl Explain {
         let explanation = explanation.map_err(|failure| failure.locate(&origins))?;
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &explanation, |explanation| {
-            let of_policies = explanation.policies.iter().filter_map(|policy| policy.reason.as_ref());
-            format_explanation(explanation) + &legend.explain(explanation.reason.iter().chain(of_policies))
+            let of_policies = explanation
+                .policies
+                .iter()
+                .filter_map(|policy| policy.reason.as_ref());
+            format_explanation(explanation)
+                + &legend.explain(explanation.reason.iter().chain(of_policies))
         })
     }
 
     /// Reads the request and its files. Also returns the locations of the document's objects.
     pub(super) fn read(self) -> Result<(ExplainRequest, Origins), Failure> {
         let headers = headers(&self.header)?;
-        let host = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, v)| v.clone());
+        let host = headers
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case("host"))
+            .map(|(_, v)| v.clone());
         check_url(&self.url, host.is_some())?;
         let data = self.data.unwrap_or_default();
         let body = match data.strip_prefix('@') {
@@ -71,7 +79,17 @@ impl Explain {
             None => data,
         };
         let (document, origins) = input::document(&self.file, &self.values)?;
-        Ok((ExplainRequest { method: self.method, url: self.url, host, headers, body, document }, origins))
+        Ok((
+            ExplainRequest {
+                method: self.method,
+                url: self.url,
+                host,
+                headers,
+                body,
+                document,
+            },
+            origins,
+        ))
     }
 }
 
@@ -84,8 +102,12 @@ fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
             None => headers.push(header(text)?),
             Some(path) => {
                 // Don't quote the line in the error: it may contain a credential.
-                let problem = || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
-                for line in input::read(path)?.lines().filter(|line| !line.trim().is_empty()) {
+                let problem =
+                    || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
+                for line in input::read(path)?
+                    .lines()
+                    .filter(|line| !line.trim().is_empty())
+                {
                     headers.push(header(line).map_err(|_| problem())?);
                 }
             }
@@ -103,13 +125,19 @@ fn header(text: &str) -> Result<(String, String), Failure> {
 
 /// Rejects a URL without a host, because its explanation would be misleading.
 fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    let rest = url
+        .strip_prefix("http://")
+        .or_else(|| url.strip_prefix("https://"));
     let fits = match rest {
         Some(rest) => !rest.is_empty() && !rest.starts_with(['/', '?', ':']),
         None => url.starts_with('/') && has_host,
     };
     let hint = "write http://HOST/PATH, or /PATH with -H 'Host: HOST'";
-    if fits { Ok(()) } else { Err(Failure::usage(format!("{url:?} is not a URL with a host")).hint(hint)) }
+    if fits {
+        Ok(())
+    } else {
+        Err(Failure::usage(format!("{url:?} is not a URL with a host")).hint(hint))
+    }
 }
 
 fn format_explanation(explanation: &Explanation) -> String {
@@ -117,12 +145,24 @@ fn format_explanation(explanation: &Explanation) -> String {
         .column("ROUTE", |candidate| &candidate.route)
         .column("MATCH", |candidate| candidate.index)
         .column("IF", |candidate| &candidate.matcher)
-        .column("RESULT", |candidate| candidate.failed.as_deref().unwrap_or("matches"));
-    let reason = explanation.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-    let verdict = match (&explanation.refused, &explanation.tcp_route, &explanation.route) {
+        .column("RESULT", |candidate| {
+            candidate.failed.as_deref().unwrap_or("matches")
+        });
+    let reason = explanation
+        .reason
+        .as_ref()
+        .map(|reason| format!(" ({reason})"))
+        .unwrap_or_default();
+    let verdict = match (
+        &explanation.refused,
+        &explanation.tcp_route,
+        &explanation.route,
+    ) {
         (Some(why), ..) => format!("refused: {why}{reason}"),
         (None, Some(tcp), _) => {
-            format!("tcp-route {tcp} forwards the connection without decrypting it. Without that route:")
+            format!(
+                "tcp-route {tcp} forwards the connection without decrypting it. Without that route:"
+            )
         }
         (None, None, Some(route)) => format!("{route} -> {}", format_outcome(explanation)),
         (None, None, None) => format!("no route matches{reason}"),
@@ -155,14 +195,26 @@ fn dropped_headers(names: &[String]) -> String {
 
 /// Describes the outcome of a request that matches a route.
 fn format_outcome(explanation: &Explanation) -> String {
-    let ends =
-        |policy: &&ExplainedPolicy| matches!(policy.result, PolicyResult::Refuses | PolicyResult::Answers);
+    let ends = |policy: &&ExplainedPolicy| {
+        matches!(policy.result, PolicyResult::Refuses | PolicyResult::Answers)
+    };
     let Some(last) = explanation.policies.iter().find(ends) else {
         return explanation.action.clone().unwrap_or_default();
     };
-    let verb = if last.result == PolicyResult::Refuses { "refused" } else { "answered" };
-    let status = last.status.map(|status| format!(" with {status}")).unwrap_or_default();
-    let reason = last.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    let verb = if last.result == PolicyResult::Refuses {
+        "refused"
+    } else {
+        "answered"
+    };
+    let status = last
+        .status
+        .map(|status| format!(" with {status}"))
+        .unwrap_or_default();
+    let reason = last
+        .reason
+        .as_ref()
+        .map(|reason| format!(" ({reason})"))
+        .unwrap_or_default();
     format!("{verb} by the policy {}{status}{reason}", last.name)
 }
 
@@ -172,7 +224,14 @@ fn format_policies(policies: &[ExplainedPolicy]) -> String {
         return String::new();
     }
     let why = |policy: &ExplainedPolicy| {
-        join(policy.caller.iter().map(format_caller).chain(policy.why.clone()), "; ")
+        join(
+            policy
+                .caller
+                .iter()
+                .map(format_caller)
+                .chain(policy.why.clone()),
+            "; ",
+        )
     };
     let table = Columns::new(policies)
         .column("POLICY", |policy| match &policy.required_by {
@@ -180,7 +239,9 @@ fn format_policies(policies: &[ExplainedPolicy]) -> String {
             None => policy.name.to_string(),
         })
         .column("TYPE", |policy| &policy.kind)
-        .column("RESULT", |policy| policy.result.to_string().replace('_', " "))
+        .column("RESULT", |policy| {
+            policy.result.to_string().replace('_', " ")
+        })
         .column("WHY", why);
     format!("\n{}", table.text())
 }
@@ -203,7 +264,13 @@ fn format_steps(steps: &[ExplainedStep]) -> String {
         return String::new();
     }
     let remarks = |step: &ExplainedStep| {
-        join(step.writes.then_some("writes").into_iter().chain(step.optional.then_some("optional")), ", ")
+        join(
+            step.writes
+                .then_some("writes")
+                .into_iter()
+                .chain(step.optional.then_some("optional")),
+            ", ",
+        )
     };
     let table = Columns::new(steps)
         .column("STEP", |step| &step.name)
@@ -238,10 +305,21 @@ mod tests {
             policies: Vec::new(),
         };
         let text = format_steps(&[step("user", &[], 1), step("items", &["user"], 100)]);
-        let rows: Vec<Vec<&str>> =
-            text.lines().skip(2).map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(rows[0], ["user", "shop", "GET", "/user", "-", "1", "-", "-"]);
-        assert_eq!(rows[1], ["items", "shop", "GET", "/items", "user", "up", "to", "100", "-", "optional"]);
+        let rows: Vec<Vec<&str>> = text
+            .lines()
+            .skip(2)
+            .map(|line| line.split_whitespace().collect())
+            .collect();
+        assert_eq!(
+            rows[0],
+            ["user", "shop", "GET", "/user", "-", "1", "-", "-"]
+        );
+        assert_eq!(
+            rows[1],
+            [
+                "items", "shop", "GET", "/items", "user", "up", "to", "100", "-", "optional"
+            ]
+        );
         assert_eq!(format_steps(&[]), "");
     }
 
@@ -262,10 +340,15 @@ mod tests {
         )
         .unwrap();
         assert!(format_explanation(&explanation).contains("r -> respond with 200"));
-        explanation.policies =
-            vec![policy("staff", PolicyResult::Refuses), policy("rules", PolicyResult::NotReached)];
+        explanation.policies = vec![
+            policy("staff", PolicyResult::Refuses),
+            policy("rules", PolicyResult::NotReached),
+        ];
         let text = format_explanation(&explanation);
-        assert!(text.contains("r -> refused by the policy staff with 401 (token_expired)"), "{text}");
+        assert!(
+            text.contains("r -> refused by the policy staff with 401 (token_expired)"),
+            "{text}"
+        );
         assert!(text.contains("the token has expired 5 min ago"), "{text}");
         assert!(text.contains("staff (required by baseline)"), "{text}");
     }
@@ -277,7 +360,10 @@ mod tests {
             groups: vec![Name::new("gold").unwrap()],
             ..Default::default()
         };
-        assert_eq!(format_caller(&known), "the caller is the subject 7f in gold");
+        assert_eq!(
+            format_caller(&known),
+            "the caller is the subject 7f in gold"
+        );
         known.consumer = Some(Name::new("acme").unwrap());
         assert_eq!(format_caller(&known), "the caller is acme in gold");
     }
@@ -288,8 +374,14 @@ mod tests {
         std::fs::write(file.path(), "authorization: Bearer a:b\n\nx-b: c\n").unwrap();
         let from = format!("@{}", file.path().display());
         let read = headers(&["a: 1".to_owned(), from.clone()]).unwrap();
-        let read: Vec<(&str, &str)> = read.iter().map(|(name, value)| (&**name, &**value)).collect();
-        assert_eq!(read, [("a", "1"), ("authorization", "Bearer a:b"), ("x-b", "c")]);
+        let read: Vec<(&str, &str)> = read
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .collect();
+        assert_eq!(
+            read,
+            [("a", "1"), ("authorization", "Bearer a:b"), ("x-b", "c")]
+        );
         std::fs::write(file.path(), "s3cret").unwrap();
         let failure = headers(&[from]).unwrap_err();
         assert!(!failure.to_string().contains("s3cret"), "{failure}");
@@ -300,8 +392,17 @@ mod tests {
         for (url, has_host) in [("http://a/b", false), ("https://a", false), ("/b", true)] {
             assert!(check_url(url, has_host).is_ok(), "{url}");
         }
-        for (url, has_host) in [("/b", false), ("", true), ("http:///b", false), ("ht!tp://x", false)] {
-            assert_eq!(check_url(url, has_host).unwrap_err().exit, crate::failure::USAGE, "{url}");
+        for (url, has_host) in [
+            ("/b", false),
+            ("", true),
+            ("http:///b", false),
+            ("ht!tp://x", false),
+        ] {
+            assert_eq!(
+                check_url(url, has_host).unwrap_err().exit,
+                crate::failure::USAGE,
+                "{url}"
+            );
         }
     }
 }

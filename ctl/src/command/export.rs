@@ -20,9 +20,16 @@ pub(crate) struct Export {
 impl Export {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let export = ExportConfig { revision: self.revision.map(Revision), format: None };
+        let export = ExportConfig {
+            revision: self.revision.map(Revision),
+            format: None,
+        };
         let document = global.client()?.call(&export).await?;
-        let format = if global.output == Format::Table { Format::Yaml } else { global.output };
+        let format = if global.output == Format::Table {
+            Format::Yaml
+        } else {
+            global.output
+        };
         output::print(format, &document, ToString::to_string)
     }
 }

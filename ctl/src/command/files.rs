@@ -61,8 +61,9 @@ pub(crate) fn add(
     if Path::new(path).is_dir() {
         return add_folder(Path::new(path), "", is_wanted, DEPTH_MAX, files);
     }
-    let name =
-        Path::new(path).file_name().map_or_else(|| path.to_owned(), |name| name.to_string_lossy().into());
+    let name = Path::new(path)
+        .file_name()
+        .map_or_else(|| path.to_owned(), |name| name.to_string_lossy().into());
     files.insert(name, read(path)?);
     Ok(())
 }
@@ -82,11 +83,18 @@ pub(crate) async fn store(
             "the files have {mebibytes} MiB, but may have at most {most} MiB"
         )));
     }
-    let (name, request, common) = (parse_name(name)?, FilesRequest { files }, wait.parameters(global));
+    let (name, request, common) = (
+        parse_name(name)?,
+        FilesRequest { files },
+        wait.parameters(global),
+    );
     let call = match kind {
         Kind::RuleSet => Call::new(&PutRuleSet { name }, &request, &common),
         _ => Call::new(
-            &PutSchema { name, skip_unsupported: skip_unsupported.then_some(true) },
+            &PutSchema {
+                name,
+                skip_unsupported: skip_unsupported.then_some(true),
+            },
             &request,
             &common,
         ),
@@ -103,7 +111,8 @@ fn add_folder(
     depth_left: usize,
     files: &mut BTreeMap<String, String>,
 ) -> Result<(), Failure> {
-    let unreadable = |error: std::io::Error| Failure::usage(format!("{}: {error}", folder.display()));
+    let unreadable =
+        |error: std::io::Error| Failure::usage(format!("{}: {error}", folder.display()));
     for entry in std::fs::read_dir(folder).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
@@ -114,10 +123,19 @@ fn add_folder(
                     folder.display()
                 )));
             }
-            add_folder(&entry.path(), &format!("{name}/"), is_wanted, depth_left - 1, files)?;
+            add_folder(
+                &entry.path(),
+                &format!("{name}/"),
+                is_wanted,
+                depth_left - 1,
+                files,
+            )?;
         } else if is_wanted(&name) {
             if files.len() >= FILES_MAX {
-                return Err(Failure::usage(format!("{} has more than {FILES_MAX} files", folder.display())));
+                return Err(Failure::usage(format!(
+                    "{} has more than {FILES_MAX} files",
+                    folder.display()
+                )));
             }
             files.insert(name, read(&entry.path().to_string_lossy())?);
         }
@@ -136,8 +154,17 @@ fn table(items: &[Object]) -> String {
     for item in items {
         let files = item.spec["files"].as_object();
         let names = join_items(files.into_iter().flat_map(|files| files.keys().cloned()));
-        let bytes: u64 = files.into_iter().flat_map(|files| files.values()).filter_map(Value::as_u64).sum();
-        table.row([item.name.to_string(), names, bytes.to_string(), item.changed.to_string()]);
+        let bytes: u64 = files
+            .into_iter()
+            .flat_map(|files| files.values())
+            .filter_map(Value::as_u64)
+            .sum();
+        table.row([
+            item.name.to_string(),
+            names,
+            bytes.to_string(),
+            item.changed.to_string(),
+        ]);
     }
     table.text()
 }
@@ -161,8 +188,18 @@ mod tests {
             std::fs::write(dir.path().join(name), name).unwrap();
         }
         let mut files = BTreeMap::new();
-        add_folder(dir.path(), "", |name| name.ends_with(".proto"), DEPTH_MAX, &mut files).unwrap();
-        assert_eq!(files.keys().collect::<Vec<_>>(), ["a/b/two.proto", "one.proto"]);
+        add_folder(
+            dir.path(),
+            "",
+            |name| name.ends_with(".proto"),
+            DEPTH_MAX,
+            &mut files,
+        )
+        .unwrap();
+        assert_eq!(
+            files.keys().collect::<Vec<_>>(),
+            ["a/b/two.proto", "one.proto"]
+        );
         assert_eq!(files["a/b/two.proto"], "a/b/two.proto");
     }
 }

@@ -32,7 +32,8 @@ Examples:
 
     fn check(spec: &Value) -> Result<(), Failure> {
         match spec["ip"].is_null() {
-            true => Err(Failure::usage("the floating IP has no address").hint("use --ip ADDRESS or -f FILE")),
+            true => Err(Failure::usage("the floating IP has no address")
+                .hint("use --ip ADDRESS or -f FILE")),
             false => Ok(()),
         }
     }

@@ -38,7 +38,10 @@ Examples:
 
     fn cells(spec: &Value) -> Vec<String> {
         vec![join_items(
-            spec["policies"].as_object().into_iter().flat_map(|policies| policies.keys().cloned()),
+            spec["policies"]
+                .as_object()
+                .into_iter()
+                .flat_map(|policies| policies.keys().cloned()),
         )]
     }
 }

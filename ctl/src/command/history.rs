@@ -54,7 +54,11 @@ pub(crate) struct Range {
 impl Range {
     /// Returns the options as parameters of a request.
     pub(crate) fn filter(&self) -> EventFilter {
-        EventFilter { since: self.since, by: self.by.clone(), limit: Some(self.limit) }
+        EventFilter {
+            since: self.since,
+            by: self.by.clone(),
+            limit: Some(self.limit),
+        }
     }
 
     /// Returns a note if a list with this number of events may be truncated.
@@ -107,7 +111,11 @@ impl History {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(revision) = self.revision {
-            let change = client.call(&GetChange { revision: Revision(revision) }).await?;
+            let change = client
+                .call(&GetChange {
+                    revision: Revision(revision),
+                })
+                .await?;
             return output::print(global.output, &change, describe_change);
         }
         let list = ListChanges {
@@ -142,7 +150,10 @@ pub(crate) struct Diff {
 impl Diff {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let diff = GetDiff { from: Revision(self.from), to: self.to.map(Revision) };
+        let diff = GetDiff {
+            from: Revision(self.from),
+            to: self.to.map(Revision),
+        };
         let diff = global.client()?.call(&diff).await?;
         output::print(global.output, &diff, describe_diff)
     }
@@ -155,7 +166,11 @@ pub(crate) fn age(at_ms: u64, now_ms: u64) -> String {
 
 /// Formats the time of an event: its age in the first hour, and the local time after that.
 pub(crate) fn format_time(at_ms: u64, now_ms: u64) -> String {
-    if now_ms.saturating_sub(at_ms) < 3_600_000 { age(at_ms, now_ms) } else { time(at_ms / 1_000) }
+    if now_ms.saturating_sub(at_ms) < 3_600_000 {
+        age(at_ms, now_ms)
+    } else {
+        time(at_ms / 1_000)
+    }
 }
 
 /// Describes the objects of an event, for example `create 3 routes, update upstream orders`.
@@ -165,10 +180,16 @@ pub(crate) fn objects(event: &Event) -> String {
     }
     let mut kinds: BTreeMap<(Option<Verb>, &str), Vec<&str>> = BTreeMap::new();
     for object in &event.objects {
-        kinds.entry((object.verb, object.kind.as_str())).or_default().push(&object.name);
+        kinds
+            .entry((object.verb, object.kind.as_str()))
+            .or_default()
+            .push(&object.name);
     }
     let kinds = kinds.into_iter().map(|((verb, kind), names)| {
-        let plural = Kind::ALL.into_iter().find(|known| known.singular() == kind).map(Kind::plural);
+        let plural = Kind::ALL
+            .into_iter()
+            .find(|known| known.singular() == kind)
+            .map(Kind::plural);
         let word = match names.len() {
             1 => kind,
             _ => plural.unwrap_or(kind),
@@ -189,15 +210,26 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
         .column("TIME", |event| format_time(event.at_ms, now_ms))
         .column("BY", |event| &event.author)
         .column("CHANGED", objects);
-    let has_verdicts = report.items.iter().any(|event| rollout::format::verdict(event).is_some());
+    let has_verdicts = report
+        .items
+        .iter()
+        .any(|event| rollout::format::verdict(event).is_some());
     if has_verdicts {
         table = table.column("GUARD", |event| optional(rollout::format::verdict(event)));
     }
     let table = table.column("MESSAGE", |event| &event.action.message);
     let wrapped = [3, 4 + usize::from(has_verdicts)];
-    let mut text =
-        if report.items.is_empty() { "No changes\n".to_owned() } else { table.wrapped_text(&wrapped) };
-    if let Some(UnconfirmedChange { revision, author, left_ms }) = &report.unconfirmed {
+    let mut text = if report.items.is_empty() {
+        "No changes\n".to_owned()
+    } else {
+        table.wrapped_text(&wrapped)
+    };
+    if let Some(UnconfirmedChange {
+        revision,
+        author,
+        left_ms,
+    }) = &report.unconfirmed
+    {
         let left = model::duration::format(Duration::from_secs(left_ms / 1_000));
         let author = sanitize(author);
         text.push_str(&format!(
@@ -205,14 +237,22 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
         ));
     }
     if report.since.0 > 0 {
-        text.push_str(&format!("The history begins with revision {}\n", report.since));
+        text.push_str(&format!(
+            "The history begins with revision {}\n",
+            report.since
+        ));
     }
     text
 }
 
 /// Describes a change: its author, its message, its fields and the verdict of its guard.
 pub(crate) fn describe_change(change: &ChangeReport) -> String {
-    let ChangeReport { event, guard, counts, steps } = change;
+    let ChangeReport {
+        event,
+        guard,
+        counts,
+        steps,
+    } = change;
     let revision = event.revision.unwrap_or_default();
     let mut text = format!(
         "revision {revision} by {}, {}\n",
@@ -224,19 +264,32 @@ pub(crate) fn describe_change(change: &ChangeReport) -> String {
     }
     text.push_str(&changes::steps(steps, *counts, |_| true));
     if let Some(guard) = guard {
-        text.push_str(&paragraph("", &format!("Guard: {}", guard.message), line_width()));
+        text.push_str(&paragraph(
+            "",
+            &format!("Guard: {}", guard.message),
+            line_width(),
+        ));
         text.push_str(&rollout::format::rows(&guard.rows));
     }
     text
 }
 
 fn describe_diff(diff: &DiffReport) -> String {
-    let DiffReport { from, to, counts, steps } = diff;
+    let DiffReport {
+        from,
+        to,
+        counts,
+        steps,
+    } = diff;
     match counts.total() {
         0 => format!("Nothing differs between the revisions {from} and {to}\n"),
         total => {
             let steps = changes::steps(steps, *counts, |_| true);
-            let objects = if total == 1 { "1 object differs" } else { &format!("{total} objects differ") };
+            let objects = if total == 1 {
+                "1 object differs"
+            } else {
+                &format!("{total} objects differ")
+            };
             format!("{steps}{objects} between the revisions {from} and {to}\n")
         }
     }
@@ -255,7 +308,11 @@ mod tests {
     fn event(revision: u64, objects: &[(&str, &str)], message: &str) -> Event {
         let objects: Vec<Subject> = objects
             .iter()
-            .map(|(kind, name)| Subject { kind: (*kind).to_owned(), name: (*name).to_owned(), verb: None })
+            .map(|(kind, name)| Subject {
+                kind: (*kind).to_owned(),
+                name: (*name).to_owned(),
+                verb: None,
+            })
             .collect();
         Event {
             number: revision,
@@ -288,19 +345,33 @@ The history begins with revision 7
 ";
         assert_eq!(describe(&report, 1_300_000), want);
         report.items.clear();
-        report.unconfirmed =
-            Some(UnconfirmedChange { revision: Revision(42), author: "ana".into(), left_ms: 61_000 });
+        report.unconfirmed = Some(UnconfirmedChange {
+            revision: Revision(42),
+            author: "ana".into(),
+            left_ms: 61_000,
+        });
         let text = describe(&report, 0);
-        assert!(text.contains("Revision 42 by ana is reverted in 61s"), "{text}");
+        assert!(
+            text.contains("Revision 42 by ana is reverted in 61s"),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_reverted_change_is_marked_but_its_revert_is_not() {
-        let mut items = vec![event(43, &[("route", "a")], "undo"), event(42, &[("route", "a")], "try")];
+        let mut items = vec![
+            event(43, &[("route", "a")], "undo"),
+            event(42, &[("route", "a")], "try"),
+        ];
         for item in &mut items {
             item.action.guard = Some(Box::new(GuardReport::reverted_by("ana", Revision(42))));
         }
-        let report = HistoryReport { revision: Revision(43), since: Revision(0), unconfirmed: None, items };
+        let report = HistoryReport {
+            revision: Revision(43),
+            since: Revision(0),
+            unconfirmed: None,
+            items,
+        };
         let want = "\
 REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
 43        5m ago  ana  route a  -         undo
@@ -313,18 +384,34 @@ REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
     fn older_events_have_a_date_and_a_full_list_says_that_there_may_be_more() {
         assert_eq!(format_time(0, 300_000), "5m ago");
         assert!(format_time(1_798_120_800_000, u64::MAX).contains(':'));
-        let range = Range { since: None, by: None, limit: 2 };
+        let range = Range {
+            since: None,
+            by: None,
+            limit: 2,
+        };
         assert!(range.limit_note(1).is_empty() && range.limit_note(2).contains("--limit"));
     }
 
     #[test]
     fn objects_are_grouped_by_what_happened_to_them() {
-        let mut change = event(1, &[("group", "trial"), ("route", "a"), ("route", "b"), ("route", "c")], "");
+        let mut change = event(
+            1,
+            &[
+                ("group", "trial"),
+                ("route", "a"),
+                ("route", "b"),
+                ("route", "c"),
+            ],
+            "",
+        );
         let verbs = [Verb::Delete, Verb::Create, Verb::Update, Verb::Create];
         for (object, verb) in change.objects.iter_mut().zip(verbs) {
             object.verb = Some(verb);
         }
-        assert_eq!(objects(&change), "create 2 routes, update route b, delete group trial");
+        assert_eq!(
+            objects(&change),
+            "create 2 routes, update route b, delete group trial"
+        );
     }
 
     #[test]

@@ -117,17 +117,29 @@ impl Command {
         | Self::Openapi { common, .. }
         | Self::GatewayApi { common }) = &self;
         // The config of Traefik may be a folder.
-        let text =
-            if matches!(self, Self::Traefik { .. }) { String::new() } else { input::read(&common.file)? };
-        let file = if common.file == "-" { "standard input" } else { &common.file };
+        let text = if matches!(self, Self::Traefik { .. }) {
+            String::new()
+        } else {
+            input::read(&common.file)?
+        };
+        let file = if common.file == "-" {
+            "standard input"
+        } else {
+            &common.file
+        };
         let mut options = Options {
             old_gateway: common.old_gateway.clone(),
-            credentials_file: common.credentials.as_ref().map(|file| file.display().to_string()),
+            credentials_file: common
+                .credentials
+                .as_ref()
+                .map(|file| file.display().to_string()),
             whole_segments: common.whole_segments,
             ..Options::default()
         };
         let imported = match &self {
-            Self::Kong { audience, issuer, .. } => {
+            Self::Kong {
+                audience, issuer, ..
+            } => {
                 options.issuer.clone_from(issuer);
                 options.audience.clone_from(audience);
                 import::kong(file, &text, &options)
@@ -139,7 +151,10 @@ impl Command {
             }
             Self::Traefik { more, .. } => {
                 let files = traefik::read(std::iter::once(&common.file).chain(more))?;
-                let files: Vec<_> = files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
+                let files: Vec<_> = files
+                    .iter()
+                    .map(|(name, text)| (name.as_str(), text.as_str()))
+                    .collect();
                 import::traefik(&files, &|name| std::env::var(name).ok(), &options)
             }
             Self::Openapi { upstream, .. } => import::openapi(file, &text, upstream, &options),
@@ -174,17 +189,30 @@ fn create(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     if file.is_file() && fs::read(file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
-    let created = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
-    created.and_then(|mut new| new.write_all(text.as_bytes())).map_err(|error| {
-        let failure = Failure::refused(format!("{}: {error}", file.display()));
-        if file.exists() { failure.hint("choose a new file, or remove this one first") } else { failure }
-    })
+    let created = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(file);
+    created
+        .and_then(|mut new| new.write_all(text.as_bytes()))
+        .map_err(|error| {
+            let failure = Failure::refused(format!("{}: {error}", file.display()));
+            if file.exists() {
+                failure.hint("choose a new file, or remove this one first")
+            } else {
+                failure
+            }
+        })
 }
 
 /// Reports the number of imported routes, and the warnings.
 fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
     let Imported { routes, closed, .. } = imported;
-    let mut text = format!("{} of {routes} routes were imported from {file}.\n", routes - closed);
+    let mut text = format!(
+        "{} of {routes} routes were imported from {file}.\n",
+        routes - closed
+    );
     let closed = if has_old_gateway {
         "Left to the old gateway, or closed if it can't decide:"
     } else {
@@ -193,16 +221,24 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
     for (effect, heading) in [
         (Effect::Invalid, "To correct before `gwctl apply`:"),
         (Effect::Closed, closed),
-        (Effect::Missing, "Left out, so that other routes may take their requests:"),
+        (
+            Effect::Missing,
+            "Left out, so that other routes may take their requests:",
+        ),
         (Effect::Breaking, "Likely to break the application:"),
         (Effect::Changed, "Different from before:"),
         (Effect::Step, "To do:"),
     ] {
-        let mut findings = imported.findings.iter().filter(|finding| finding.effect == effect).peekable();
+        let mut findings = imported
+            .findings
+            .iter()
+            .filter(|finding| finding.effect == effect)
+            .peekable();
         if findings.peek().is_some() {
             text.push_str(&format!("\n{heading}\n"));
         }
-        findings.for_each(|finding| text.push_str(&format!("- {}\n", sanitize(&finding.to_string()))));
+        findings
+            .for_each(|finding| text.push_str(&format!("- {}\n", sanitize(&finding.to_string()))));
     }
     text
 }
@@ -218,7 +254,8 @@ mod tests {
         assert_eq!(create(&file, "a", 0o600), Ok(()));
         assert_eq!(create(&file, "a", 0o600), Ok(()));
         assert!(
-            create(&file, "b", 0o600).is_err_and(|failure| failure.to_string().contains("imported.yaml"))
+            create(&file, "b", 0o600)
+                .is_err_and(|failure| failure.to_string().contains("imported.yaml"))
         );
         assert_eq!(fs::read_to_string(&file).unwrap(), "a");
     }

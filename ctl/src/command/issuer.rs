@@ -46,18 +46,36 @@ impl Command {
                 let items = list(&client, Kind::RotatingKey).await?;
                 output::print_list(global.output, &items, |items| {
                     let mut table = Table::new(&["POLICY", "KEY", "ALGORITHM", "USED FROM"]);
-                    for item in items.iter().filter(|item| item.spec["algorithm"] != "session") {
-                        let text = |field: &str| item.spec[field].as_str().unwrap_or_default().to_owned();
-                        let from = item.spec["used_from_s"].as_u64().map(format_date).unwrap_or_default();
-                        table.row([text("policy"), item.name.to_string(), text("algorithm"), from]);
+                    for item in items
+                        .iter()
+                        .filter(|item| item.spec["algorithm"] != "session")
+                    {
+                        let text =
+                            |field: &str| item.spec[field].as_str().unwrap_or_default().to_owned();
+                        let from = item.spec["used_from_s"]
+                            .as_u64()
+                            .map(format_date)
+                            .unwrap_or_default();
+                        table.row([
+                            text("policy"),
+                            item.name.to_string(),
+                            text("algorithm"),
+                            from,
+                        ]);
                     }
                     table.text()
                 })
             }
             Self::Rotate { policy, now, wait } => {
-                let rotate = RotateIssuer { name: parse_name(&policy)? };
+                let rotate = RotateIssuer {
+                    name: parse_name(&policy)?,
+                };
                 let applied = client
-                    .send(Call::new(&rotate, &RotateIssuerRequest { now }, &wait.parameters(global)))
+                    .send(Call::new(
+                        &rotate,
+                        &RotateIssuerRequest { now },
+                        &wait.parameters(global),
+                    ))
                     .await?;
                 report(global, &applied).await
             }

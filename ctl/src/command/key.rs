@@ -4,7 +4,9 @@ use base::{clock, secret::Form};
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
-    api::{GetObject, IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest},
+    api::{
+        GetObject, IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest,
+    },
 };
 
 use crate::{
@@ -99,10 +101,20 @@ impl Owner {
         wait: &Wait,
         import: Option<String>,
     ) -> Result<NewKey, Failure> {
-        let Self { consumer, label, ttl } = self;
-        let request =
-            KeyRequest { consumer: consumer.clone(), label: label.clone(), ttl: ttl.clone(), import };
-        client.send(Call::new(&IssueKey {}, &request, &wait.parameters(global))).await
+        let Self {
+            consumer,
+            label,
+            ttl,
+        } = self;
+        let request = KeyRequest {
+            consumer: consumer.clone(),
+            label: label.clone(),
+            ttl: ttl.clone(),
+            import,
+        };
+        client
+            .send(Call::new(&IssueKey {}, &request, &wait.parameters(global)))
+            .await
     }
 }
 
@@ -111,17 +123,31 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Create { owner, wait } => show(global, &owner.put(global, &client, &wait, None).await?),
+            Self::Create { owner, wait } => {
+                show(global, &owner.put(global, &client, &wait, None).await?)
+            }
             Self::Rotate { id, overlap, wait } => {
-                let rotate = RotateKey { id: parse_name(&id)? };
-                let request = RotateKeyRequest { overlap: Some(overlap) };
-                show(global, &client.send(Call::new(&rotate, &request, &wait.parameters(global))).await?)
+                let rotate = RotateKey {
+                    id: parse_name(&id)?,
+                };
+                let request = RotateKeyRequest {
+                    overlap: Some(overlap),
+                };
+                show(
+                    global,
+                    &client
+                        .send(Call::new(&rotate, &request, &wait.parameters(global)))
+                        .await?,
+                )
             }
             Self::Import { file, owner, wait } => {
                 let text = read(&file)?;
-                let lines = (1_usize..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-                let keys = lines
-                    .map(|(number, line)| clean_secret(&format!("{file}, line {number}"), line, Form::Token));
+                let lines = (1_usize..)
+                    .zip(text.lines())
+                    .filter(|(_, line)| !line.trim().is_empty());
+                let keys = lines.map(|(number, line)| {
+                    clean_secret(&format!("{file}, line {number}"), line, Form::Token)
+                });
                 let keys = keys.collect::<Result<Vec<String>, Failure>>()?;
                 let mut last = None;
                 for (index, key) in keys.iter().enumerate() {
@@ -136,32 +162,52 @@ impl Command {
                         ..failure
                     })?);
                 }
-                let last =
-                    last.ok_or_else(|| Failure::usage(format!("{file}: the file contains no keys")))?;
-                let count = if keys.len() == 1 { "1 key".to_owned() } else { format!("{} keys", keys.len()) };
+                let last = last
+                    .ok_or_else(|| Failure::usage(format!("{file}: the file contains no keys")))?;
+                let count = if keys.len() == 1 {
+                    "1 key".to_owned()
+                } else {
+                    format!("{} keys", keys.len())
+                };
                 output::write(&format!("Imported {count} of {}.\n", owner.consumer))?;
                 output::warn(&last.warnings);
                 check_lagging(&last.lagging)
             }
-            Self::Delete { id: Some(id), wait, .. } => delete(global, &client, (Kind::Key, &id), &wait).await,
+            Self::Delete {
+                id: Some(id), wait, ..
+            } => delete(global, &client, (Kind::Key, &id), &wait).await,
             Self::Delete { consumer, wait, .. } => {
                 // With a mistyped name, a leaked key would stay valid.
                 if let Some(name) = consumer.clone() {
-                    client.call(&GetObject { kind: Kind::Consumer, name }).await?;
+                    client
+                        .call(&GetObject {
+                            kind: Kind::Consumer,
+                            name,
+                        })
+                        .await?;
                 }
-                let belongs_to_consumer =
-                    |key: &Object| key.spec["consumer"].as_str() == consumer.as_ref().map(Name::as_str);
-                let keys: Vec<Object> =
-                    list(&client, Kind::Key).await?.into_iter().filter(belongs_to_consumer).collect();
+                let belongs_to_consumer = |key: &Object| {
+                    key.spec["consumer"].as_str() == consumer.as_ref().map(Name::as_str)
+                };
+                let keys: Vec<Object> = list(&client, Kind::Key)
+                    .await?
+                    .into_iter()
+                    .filter(belongs_to_consumer)
+                    .collect();
                 for key in &keys {
                     delete(global, &client, (Kind::Key, key.name.as_str()), &wait).await?;
                 }
                 output::write(&format!("{} keys were revoked.\n", keys.len()))
             }
             Self::List => {
-                let keys = ListObjects { last_use: Some(true), ..ListObjects::new(Kind::Key) };
+                let keys = ListObjects {
+                    last_use: Some(true),
+                    ..ListObjects::new(Kind::Key)
+                };
                 let (items, silent) = list_with(&client, keys).await?;
-                output::print_list(global.output, &items, |items| format_table(items, clock::unix_s()))?;
+                output::print_list(global.output, &items, |items| {
+                    format_table(items, clock::unix_s())
+                })?;
                 for id in silent {
                     let node = client.node_names().await.name(id);
                     output::note(&format!(
@@ -177,7 +223,11 @@ impl Command {
 /// Prints a new key. It can't be retrieved later.
 fn show(global: &Global, issued: &NewKey) -> Result<(), Failure> {
     output::print(global.output, issued, |issued| {
-        format!("id:  {}\nkey: {}\nThe key is only shown once.\n", issued.id, sanitize(&issued.key))
+        format!(
+            "id:  {}\nkey: {}\nThe key is only shown once.\n",
+            issued.id,
+            sanitize(&issued.key)
+        )
     })?;
     output::warn(&issued.warnings);
     check_lagging(&issued.lagging)
@@ -192,15 +242,23 @@ fn format_table(items: &[Object], now_s: u64) -> String {
         .column("CONSUMER", |key| text(key, "consumer"))
         .column("LABEL", |key| text(key, "label"))
         .column("ENDS WITH", |key| text(key, "hint"))
-        .column("CREATED", |key| optional(seconds(key, "issued_at_s").map(format_date)))
+        .column("CREATED", |key| {
+            optional(seconds(key, "issued_at_s").map(format_date))
+        })
         .column("EXPIRES", |key| match seconds(key, "expires_at_s") {
-            Some(at_s) => format!("{} ({})", format_date(at_s), format_expiry(at_s.saturating_mul(1_000))),
+            Some(at_s) => format!(
+                "{} ({})",
+                format_date(at_s),
+                format_expiry(at_s.saturating_mul(1_000))
+            ),
             None => "never".to_owned(),
         })
-        .column("LAST USED", |key| match (seconds(key, "last_used_s"), seconds(key, "unused_since_s")) {
-            (Some(at_s), _) => format!("{} ago", format_span(now_s.saturating_sub(at_s))),
-            (None, Some(since_s)) => format!("not since {}", format_date(since_s)),
-            (None, None) => String::new(),
+        .column("LAST USED", |key| {
+            match (seconds(key, "last_used_s"), seconds(key, "unused_since_s")) {
+                (Some(at_s), _) => format!("{} ago", format_span(now_s.saturating_sub(at_s))),
+                (None, Some(since_s)) => format!("not since {}", format_date(since_s)),
+                (None, None) => String::new(),
+            }
         })
         .with_optional(&["CREATED", "ENDS WITH", "LABEL"])
         .text()
@@ -215,17 +273,26 @@ mod tests {
         let key = |more: serde_json::Value| {
             let mut spec =
                 serde_json::json!({"consumer": "acme", "hint": "abcd", "issued_at_s": 951_782_400});
-            spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            spec.as_object_mut()
+                .unwrap()
+                .extend(more.as_object().unwrap().clone());
             serde_json::from_value(
                 serde_json::json!({"kind": "key", "name": "k1", "created": 1, "changed": 1, "spec": spec}),
             )
             .unwrap()
         };
         let used = key(serde_json::json!({"last_used_s": 951_782_430}));
-        let expired = key(serde_json::json!({"expires_at_s": 951_868_800, "unused_since_s": 951_782_400}));
+        let expired =
+            key(serde_json::json!({"expires_at_s": 951_868_800, "unused_since_s": 951_782_400}));
         let text = format_table(&[used, expired], 951_782_460);
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[1].ends_with("2000-02-29  never                 30s ago"), "{text}");
-        assert!(lines[2].ends_with("2000-02-29  2000-03-01 (expired)  not since 2000-02-29"), "{text}");
+        assert!(
+            lines[1].ends_with("2000-02-29  never                 30s ago"),
+            "{text}"
+        );
+        assert!(
+            lines[2].ends_with("2000-02-29  2000-03-01 (expired)  not since 2000-02-29"),
+            "{text}"
+        );
     }
 }

@@ -46,15 +46,31 @@ Examples:
 impl Limits {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (Self { limit, policy, consumer, command }, client) = (self, global.client()?);
+        let (
+            Self {
+                limit,
+                policy,
+                consumer,
+                command,
+            },
+            client,
+        ) = (self, global.client()?);
         if let Some(Command::Reset(options)) = command {
             let (selection, parameters) = options.into_request();
             return reset::print(
                 global,
-                &client.send(Call::new(&ResetLimits {}, &selection, &parameters)).await?,
+                &client
+                    .send(Call::new(&ResetLimits {}, &selection, &parameters))
+                    .await?,
             );
         }
-        let used = client.call(&GetLimits { limit: Some(limit), policy, consumer }).await?;
+        let used = client
+            .call(&GetLimits {
+                limit: Some(limit),
+                policy,
+                consumer,
+            })
+            .await?;
         let names = client.node_names().await;
         output::print(global.output, &used, |used| format_usage(used, &names))
     }
@@ -65,7 +81,10 @@ fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
     let node = names.name(used.node_id);
     let sharing = match (used.partitioned, used.nodes) {
         (true, 1) => format!("node {node} reaches no other node, {CONSEQUENCE}"),
-        (true, nodes) => format!("node {node} reaches only {} other nodes, {CONSEQUENCE}", nodes - 1),
+        (true, nodes) => format!(
+            "node {node} reaches only {} other nodes, {CONSEQUENCE}",
+            nodes - 1
+        ),
         (false, 1) => format!("node {node} shares limits with no other node"),
         (false, nodes) => format!("{nodes} nodes share the limits"),
     };
@@ -76,7 +95,11 @@ fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
     if !used.in_flight.is_empty() {
         text.push_str(&concurrency_table(&used.in_flight));
     }
-    format!("{text}{} of {} keys; {sharing}\n", used.items.len(), used.keys)
+    format!(
+        "{text}{} of {} keys; {sharing}\n",
+        used.items.len(),
+        used.keys
+    )
 }
 
 fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
@@ -87,7 +110,11 @@ fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
         })
         .column("LIMIT", |item| {
             let amount = format_amount(item.requests.into(), item.counts_tokens);
-            format!("{amount} in {}{}", duration::format(item.per), scope(item.each_node))
+            format!(
+                "{amount} in {}{}",
+                duration::format(item.per),
+                scope(item.each_node)
+            )
         })
         .column("BY", |item| &item.by)
         .column("ADMITTED", |item| item.admitted)
@@ -105,8 +132,12 @@ pub(super) fn format_amount(amount: u64, counts_tokens: bool) -> String {
 
 fn concurrency_table(items: &[ConcurrencyReportItem]) -> String {
     Columns::new(items)
-        .column("POLICY", |item| policy_or_key(item.policy.as_ref(), &item.key))
-        .column("AT ONCE", |item| format!("{}{}", item.limit, scope(item.each_node)))
+        .column("POLICY", |item| {
+            policy_or_key(item.policy.as_ref(), &item.key)
+        })
+        .column("AT ONCE", |item| {
+            format!("{}{}", item.limit, scope(item.each_node))
+        })
         .column("BY", |item| &item.by)
         .column("HERE", |item| item.here)
         .column("ELSEWHERE", |item| item.elsewhere)
@@ -124,7 +155,12 @@ fn scope(is_per_node: bool) -> &'static str {
 
 /// Formats the number of admitted requests per node.
 pub(super) fn format_nodes(nodes: &[NodeCount], names: &NodeNames) -> String {
-    join(nodes.iter().map(|node| format!("{}: {}", names.name(node.node_id), node.admitted)), ", ")
+    join(
+        nodes
+            .iter()
+            .map(|node| format!("{}: {}", names.name(node.node_id), node.admitted)),
+        ", ",
+    )
 }
 
 #[cfg(test)]
@@ -148,11 +184,22 @@ mod tests {
             remaining: 30,
             refused: 2,
             nodes: vec![
-                NodeCount { node_id: NodeId(1), admitted: 60 },
-                NodeCount { node_id: NodeId(2), admitted: 10 },
+                NodeCount {
+                    node_id: NodeId(1),
+                    admitted: 60,
+                },
+                NodeCount {
+                    node_id: NodeId(2),
+                    admitted: 10,
+                },
             ],
         };
-        let unnamed = LimitReportItem { policy: None, limit: None, each_node: true, ..item.clone() };
+        let unnamed = LimitReportItem {
+            policy: None,
+            limit: None,
+            each_node: true,
+            ..item.clone()
+        };
         let used = LimitReport {
             node_id: NodeId(1),
             nodes: 2,
@@ -171,12 +218,30 @@ mod tests {
             elsewhere: 7,
             refused: 1,
         };
-        let used = LimitReport { in_flight: vec![in_flight], ..used };
-        let text = format_usage(&used, &NodeNames::from_iter([(NodeId(1), "gw-1"), (NodeId(2), "gw-2")]));
-        assert!(text.contains("uploads  9        consumer acme  2     7          1"), "{text}");
-        assert!(text.contains("per-client/day        100 in 1d         consumer acme  70"), "{text}");
-        assert!(text.contains("key 00000000000000ff  100 in 1d a node"), "{text}");
+        let used = LimitReport {
+            in_flight: vec![in_flight],
+            ..used
+        };
+        let text = format_usage(
+            &used,
+            &NodeNames::from_iter([(NodeId(1), "gw-1"), (NodeId(2), "gw-2")]),
+        );
+        assert!(
+            text.contains("uploads  9        consumer acme  2     7          1"),
+            "{text}"
+        );
+        assert!(
+            text.contains("per-client/day        100 in 1d         consumer acme  70"),
+            "{text}"
+        );
+        assert!(
+            text.contains("key 00000000000000ff  100 in 1d a node"),
+            "{text}"
+        );
         assert!(text.contains("gw-1: 60, gw-2: 10"), "{text}");
-        assert!(text.ends_with("2 of 9 keys; 2 nodes share the limits\n"), "{text}");
+        assert!(
+            text.ends_with("2 of 9 keys; 2 nodes share the limits\n"),
+            "{text}"
+        );
     }
 }

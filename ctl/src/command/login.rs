@@ -70,11 +70,12 @@ impl Login {
         }
         contexts.save(&path)?;
         if !given.token.is_empty() {
-            output::note("warning: unset PHALANX_TOKEN, or other commands use it instead of the new token");
+            output::note(
+                "warning: unset PHALANX_TOKEN, or other commands use it instead of the new token",
+            );
         }
         let (label, role) = (login.label, format!("{:?}", login.role).to_lowercase());
-        let shown =
-            json!({"context": name, "label": label, "role": role, "expires_at_ms": login.expires_at_ms});
+        let shown = json!({"context": name, "label": label, "role": role, "expires_at_ms": login.expires_at_ms});
         output::print(global.output, &shown, |_| {
             format!(
                 "Logged in as {} with the role {role}.\nContext: {}\nExpires: {}\n",
@@ -100,7 +101,10 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
         Err(failure) if failure.code != "unauthenticated" => return Err(failure),
         _ => {}
     }
-    contexts.contexts.entry(name.clone()).and_modify(|stored| stored.token.clear());
+    contexts
+        .contexts
+        .entry(name.clone())
+        .and_modify(|stored| stored.token.clear());
     contexts.save(&path)?;
     output::write(&format!("Context {} was logged out.\n", sanitize(&name)))
 }
@@ -119,14 +123,25 @@ async fn delete_token(client: &Client) -> Result<(), Failure> {
 
 /// Returns the name of the context for the cluster that the options describe. The context may not
 /// exist yet. The CA identifies a cluster, so a context with another CA is never returned.
-fn context_name(contexts: &Contexts, named: Option<&str>, given: &Context) -> Result<String, Failure> {
+fn context_name(
+    contexts: &Contexts,
+    named: Option<&str>,
+    given: &Context,
+) -> Result<String, Failure> {
     let fits = |context: &Context| given.ca.is_empty() || is_same_ca(&context.ca, &given.ca);
     let is_fitting = |name: &&str| contexts.contexts.get(*name).is_some_and(fits);
     let is_free = |name: &&str| !contexts.contexts.contains_key(*name);
     let current = contexts.current.as_deref().filter(is_fitting);
-    let with_ca =
-        contexts.contexts.keys().map(String::as_str).find(is_fitting).filter(|_| !given.ca.is_empty());
-    let new = ["default"].into_iter().chain(given.addresses.iter().map(String::as_str)).find(is_free);
+    let with_ca = contexts
+        .contexts
+        .keys()
+        .map(String::as_str)
+        .find(is_fitting)
+        .filter(|_| !given.ca.is_empty());
+    let new = ["default"]
+        .into_iter()
+        .chain(given.addresses.iter().map(String::as_str))
+        .find(is_free);
     match named.or(current).or(with_ca).or(new) {
         Some(name) if is_fitting(&name) || is_free(&name) => Ok(name.to_owned()),
         name => Err(Failure::conflict(format!(
@@ -139,34 +154,52 @@ fn context_name(contexts: &Contexts, named: Option<&str>, given: &Context) -> Re
 
 /// Adds the addresses and the CA of the options to a stored context, or to a new one.
 fn merge(stored: Option<&Context>, given: &Context) -> Result<Context, Failure> {
-    let mut context =
-        stored.cloned().unwrap_or_else(|| Context { ca: given.ca.clone(), ..Context::default() });
-    context.addresses.retain(|address| !given.addresses.contains(address));
+    let mut context = stored.cloned().unwrap_or_else(|| Context {
+        ca: given.ca.clone(),
+        ..Context::default()
+    });
+    context
+        .addresses
+        .retain(|address| !given.addresses.contains(address));
     context.addresses = [given.addresses.clone(), context.addresses].concat();
     if context.addresses.is_empty() || context.ca.is_empty() {
         return Err(Failure::usage(
             "the first login needs the address and the CA certificate of the cluster",
         )
-        .hint("gwctl login --address HOST:PORT --ca FILE; an admin gets FILE with `gwctl cluster ca`"));
+        .hint(
+            "gwctl login --address HOST:PORT --ca FILE; an admin gets FILE with `gwctl cluster ca`",
+        ));
     }
     line::check(context)
 }
 
 /// Returns the provider with this name, or the only one.
-fn choose<'p>(providers: &'p [LoginProvider], name: Option<&str>) -> Result<&'p LoginProvider, Failure> {
-    let names = providers.iter().map(|provider| provider.name.as_str()).collect::<Vec<_>>().join(", ");
+fn choose<'p>(
+    providers: &'p [LoginProvider],
+    name: Option<&str>,
+) -> Result<&'p LoginProvider, Failure> {
+    let names = providers
+        .iter()
+        .map(|provider| provider.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
     match (providers, name) {
-        ([], _) => Err(Failure::not_found("this cluster has no single sign-on for people")
-            .hint("an admin adds it with `gwctl sso set`. Pipelines log in with --jwt-file")),
+        ([], _) => Err(
+            Failure::not_found("this cluster has no single sign-on for people")
+                .hint("an admin adds it with `gwctl sso set`. Pipelines log in with --jwt-file"),
+        ),
         ([only], None) => Ok(only),
-        (_, None) => Err(Failure::usage("this cluster has several identity providers")
-            .hint(format!("choose one with --sso: {names}"))),
-        (_, Some(name)) => {
-            providers.iter().find(|provider| provider.name.as_str() == name).ok_or_else(|| {
+        (_, None) => Err(
+            Failure::usage("this cluster has several identity providers")
+                .hint(format!("choose one with --sso: {names}")),
+        ),
+        (_, Some(name)) => providers
+            .iter()
+            .find(|provider| provider.name.as_str() == name)
+            .ok_or_else(|| {
                 Failure::not_found(format!("there is no sso {name:?} for people"))
                     .hint(format!("there are: {names}"))
-            })
-        }
+            }),
     }
 }
 
@@ -176,7 +209,11 @@ mod tests {
 
     fn cluster(certificate: &str) -> Context {
         let ca = format!("-----BEGIN CERTIFICATE-----\n{certificate}\n-----END CERTIFICATE-----\n");
-        Context { addresses: vec!["gw:9000".to_owned()], token: String::new(), ca }
+        Context {
+            addresses: vec!["gw:9000".to_owned()],
+            token: String::new(),
+            ca,
+        }
     }
 
     #[test]
@@ -197,7 +234,11 @@ mod tests {
             (Some("two"), &Context::default(), Some("two")),
             (Some("two"), &one, None),
         ] {
-            assert_eq!(context_name(&contexts, named, given).ok().as_deref(), expected, "{named:?}");
+            assert_eq!(
+                context_name(&contexts, named, given).ok().as_deref(),
+                expected,
+                "{named:?}"
+            );
         }
     }
 }

@@ -10,7 +10,10 @@ use std::{borrow::Cow, collections::BTreeSet};
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name, NodeId,
-    api::{self, CommonParameters, Consistency, DeleteObject, GetObject, ListObjects, NoBody, WriteResult},
+    api::{
+        self, CommonParameters, Consistency, DeleteObject, GetObject, ListObjects, NoBody,
+        WriteResult,
+    },
 };
 use serde_json::Value;
 
@@ -117,11 +120,18 @@ impl<S: Spec> Verbs<S> {
         match self {
             Self::Add(put) => put.run(global, &client, true).await,
             Self::Set(put) => put.run(global, &client, false).await,
-            Self::Edit { name, wait, confirm } => {
-                edit::run(global, &client, S::KIND, &name, &wait, &confirm).await
-            }
+            Self::Edit {
+                name,
+                wait,
+                confirm,
+            } => edit::run(global, &client, S::KIND, &name, &wait, &confirm).await,
             Self::Get { name } => {
-                let object = client.call(&GetObject { kind: S::KIND, name: parse_name(&name)? }).await?;
+                let object = client
+                    .call(&GetObject {
+                        kind: S::KIND,
+                        name: parse_name(&name)?,
+                    })
+                    .await?;
                 output::print(global.output, &object, |object| {
                     let head = format!(
                         "# {} {}, created at revision {}, last changed at revision {}\n",
@@ -134,7 +144,12 @@ impl<S: Spec> Verbs<S> {
                 })
             }
             Self::List(options) => options.run::<S>(global, &client).await,
-            Self::Delete { name, if_match, wait, confirm } => {
+            Self::Delete {
+                name,
+                if_match,
+                wait,
+                confirm,
+            } => {
                 let call = delete_request((S::KIND, &name), &confirm.parameters(&wait, global))?;
                 let applied = client.send(call.if_match(if_match)).await?;
                 confirm.report(global, &applied).await
@@ -150,7 +165,9 @@ pub(crate) async fn delete(
     object: (Kind, &str),
     wait: &Wait,
 ) -> Result<(), Failure> {
-    let applied = client.send(delete_request(object, &wait.parameters(global))?).await?;
+    let applied = client
+        .send(delete_request(object, &wait.parameters(global))?)
+        .await?;
     report(global, &applied).await
 }
 
@@ -159,13 +176,19 @@ fn delete_request(
     (kind, name): (Kind, &str),
     common: &CommonParameters,
 ) -> Result<Call<WriteResult>, Failure> {
-    let delete = DeleteObject { kind, name: parse_name(name)?, with_keys: None, dry_run: None };
+    let delete = DeleteObject {
+        kind,
+        name: parse_name(name)?,
+        with_keys: None,
+        dry_run: None,
+    };
     Ok(Call::new(&delete, &NoBody, common))
 }
 
 /// Formats the objects as a table.
 pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
-    let mut table = Table::new(&[&["NAME"], S::COLUMNS].concat()).with_optional(S::OPTIONAL_COLUMNS);
+    let mut table =
+        Table::new(&[&["NAME"], S::COLUMNS].concat()).with_optional(S::OPTIONAL_COLUMNS);
     for item in items {
         table.row(row::<S>(item));
     }
@@ -176,13 +199,31 @@ pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
 fn row<S: Spec>(item: &api::Object) -> Vec<String> {
     let mut spec = Cow::Borrowed(&item.spec);
     if !item.required_policies.is_empty() {
-        let own = item.spec["policies"].as_array().into_iter().flatten().cloned();
-        let note = |name| if item.partly_required.contains(name) { "partly required" } else { "required" };
-        let required =
-            item.required_policies.iter().map(|name| Value::from(format!("{name} ({})", note(name))));
-        field::put(spec.to_mut(), &["policies"], Value::Array(own.chain(required).collect()));
+        let own = item.spec["policies"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .cloned();
+        let note = |name| {
+            if item.partly_required.contains(name) {
+                "partly required"
+            } else {
+                "required"
+            }
+        };
+        let required = item
+            .required_policies
+            .iter()
+            .map(|name| Value::from(format!("{name} ({})", note(name))));
+        field::put(
+            spec.to_mut(),
+            &["policies"],
+            Value::Array(own.chain(required).collect()),
+        );
     }
-    std::iter::once(item.name.to_string()).chain(S::cells(&spec)).collect()
+    std::iter::once(item.name.to_string())
+        .chain(S::cells(&spec))
+        .collect()
 }
 
 /// Fetches all objects of a kind.
@@ -210,17 +251,30 @@ pub(crate) async fn list_with(
 /// Fetches the latest version of an object that is to be changed. If it does not exist, the error
 /// suggests a similar name.
 async fn fetch_existing(client: &Client, kind: Kind, name: &str) -> Result<api::Object, Failure> {
-    let get = GetObject { kind, name: parse_name(name)? };
-    client.send(Call::new(&get, &NoBody, &linearizable())).await.map_err(|failure| match failure.exit {
-        NOT_FOUND if kind.is_in_documents() || kind == Kind::Certificate => {
-            failure.hint(format!("`gwctl {} add {name}` creates a new one", command_name(kind)))
-        }
-        _ => failure,
-    })
+    let get = GetObject {
+        kind,
+        name: parse_name(name)?,
+    };
+    client
+        .send(Call::new(&get, &NoBody, &linearizable()))
+        .await
+        .map_err(|failure| match failure.exit {
+            NOT_FOUND if kind.is_in_documents() || kind == Kind::Certificate => {
+                failure.hint(format!(
+                    "`gwctl {} add {name}` creates a new one",
+                    command_name(kind)
+                ))
+            }
+            _ => failure,
+        })
 }
 
 /// Fetches the latest version of an object. Returns `None` if it does not exist.
-async fn fetch_latest(client: &Client, kind: Kind, name: &str) -> Result<Option<api::Object>, Failure> {
+async fn fetch_latest(
+    client: &Client,
+    kind: Kind,
+    name: &str,
+) -> Result<Option<api::Object>, Failure> {
     match fetch_existing(client, kind, name).await {
         Ok(object) => Ok(Some(object)),
         Err(failure) if failure.exit == NOT_FOUND => Ok(None),
@@ -230,7 +284,10 @@ async fn fetch_latest(client: &Client, kind: Kind, name: &str) -> Result<Option<
 
 /// Returns the parameters for a linearizable read.
 fn linearizable() -> CommonParameters {
-    CommonParameters { consistency: Some(Consistency::Linearizable), ..CommonParameters::default() }
+    CommonParameters {
+        consistency: Some(Consistency::Linearizable),
+        ..CommonParameters::default()
+    }
 }
 
 /// Returns the subcommand name for a kind, for example `tcp-route`.

@@ -36,12 +36,17 @@ Examples:
 
     fn check(spec: &Value) -> Result<(), Failure> {
         match spec["type"].is_null() {
-            true => Err(Failure::usage("the policy has no type").hint("use --type TYPE or -f FILE")),
+            true => {
+                Err(Failure::usage("the policy has no type").hint("use --type TYPE or -f FILE"))
+            }
             false => Ok(()),
         }
     }
 
     fn cells(spec: &Value) -> Vec<String> {
-        vec![spec["type"].as_str().unwrap_or_default().to_owned(), diff::summary(spec, "type")]
+        vec![
+            spec["type"].as_str().unwrap_or_default().to_owned(),
+            diff::summary(spec, "type"),
+        ]
     }
 }

@@ -43,7 +43,9 @@ Examples:
 
     fn check(spec: &Value) -> Result<(), Failure> {
         match spec["type"].is_null() {
-            true => Err(Failure::usage("the registry has no type").hint("use --type TYPE or -f FILE")),
+            true => {
+                Err(Failure::usage("the registry has no type").hint("use --type TYPE or -f FILE"))
+            }
             false => Ok(()),
         }
     }
@@ -59,7 +61,9 @@ Examples:
             spec["type"].as_str().unwrap_or_default().to_owned(),
             server,
             join_strings(&spec["namespaces"]),
-            gateway_api.map(|settings| settings.controller).unwrap_or_default(),
+            gateway_api
+                .map(|settings| settings.controller)
+                .unwrap_or_default(),
         ]
     }
 }

@@ -5,7 +5,10 @@ use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
     Kind, Name,
-    api::{FailedRequest, FailedRequests, GetFailedRequest, GetObject, ListFailedRequests, RequestAttempt},
+    api::{
+        FailedRequest, FailedRequests, GetFailedRequest, GetObject, ListFailedRequests,
+        RequestAttempt,
+    },
 };
 
 use crate::{
@@ -35,14 +38,28 @@ impl Request {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let found = client.call(&GetFailedRequest { id: self.id.trim().to_owned() }).await?;
+        let found = client
+            .call(&GetFailedRequest {
+                id: self.id.trim().to_owned(),
+            })
+            .await?;
         let names = client.node_names().await;
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &found, |found| {
-            let attempts =
-                found.items.iter().flat_map(|request| &request.attempts).map(|attempt| &attempt.reason);
-            let reasons = found.items.iter().map(|request| &request.reason).chain(attempts);
-            let requests = found.items.iter().map(|request| describe(request, &names.name(request.node_id)));
+            let attempts = found
+                .items
+                .iter()
+                .flat_map(|request| &request.attempts)
+                .map(|attempt| &attempt.reason);
+            let reasons = found
+                .items
+                .iter()
+                .map(|request| &request.reason)
+                .chain(attempts);
+            let requests = found
+                .items
+                .iter()
+                .map(|request| describe(request, &names.name(request.node_id)));
             join(requests, "\n") + &legend.explain(reasons.flatten())
         })
     }
@@ -76,14 +93,34 @@ pub(crate) struct Requests {
 impl Requests {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (client, Self { route, consumer, reason, status, limit }) = (global.client()?, self);
-        let filter = ListFailedRequests { id: None, route, consumer, reason, status, limit: Some(limit) };
+        let (
+            client,
+            Self {
+                route,
+                consumer,
+                reason,
+                status,
+                limit,
+            },
+        ) = (global.client()?, self);
+        let filter = ListFailedRequests {
+            id: None,
+            route,
+            consumer,
+            reason,
+            status,
+            limit: Some(limit),
+        };
         let found = client.call(&filter).await?;
         if found.items.is_empty() {
             // A mistyped name is an error, but the requests of a deleted object can still be listed.
-            for (kind, text) in [(Kind::Route, &filter.route), (Kind::Consumer, &filter.consumer)] {
+            for (kind, text) in [
+                (Kind::Route, &filter.route),
+                (Kind::Consumer, &filter.consumer),
+            ] {
                 if let Some(text) = text.as_deref().filter(|text| *text != "(none)") {
-                    let name = Name::new(text).map_err(|error| Failure::usage(error.to_string()))?;
+                    let name =
+                        Name::new(text).map_err(|error| Failure::usage(error.to_string()))?;
                     client.call(&GetObject { kind, name }).await?;
                 }
             }
@@ -91,12 +128,17 @@ impl Requests {
         if !found.silent.is_empty() {
             let names = client.node_names().await;
             let silent = join(found.silent.iter().map(|node| names.name(*node)), ", ");
-            output::note(&sanitize(&format!("No answer from {silent}: some requests may be missing.")));
+            output::note(&sanitize(&format!(
+                "No answer from {silent}: some requests may be missing."
+            )));
         }
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &found, list)?;
         // Scripts read the table from standard output.
-        let reasons = found.items.iter().filter_map(|request| request.reason.as_ref());
+        let reasons = found
+            .items
+            .iter()
+            .filter_map(|request| request.reason.as_ref());
         legend.explain(reasons).lines().for_each(output::note);
         Ok(())
     }
@@ -106,7 +148,9 @@ fn list(found: &FailedRequests) -> String {
     if found.items.is_empty() {
         return "No recent failed or refused request was found.\n".to_owned();
     }
-    let mut table = Table::new(&["ID", "AGE", "STATUS", "REASON", "ROUTE", "CALLER", "REQUEST"]);
+    let mut table = Table::new(&[
+        "ID", "AGE", "STATUS", "REASON", "ROUTE", "CALLER", "REQUEST",
+    ]);
     for request in &found.items {
         table.row([
             request.request_id.clone(),
@@ -127,7 +171,9 @@ fn age(request: &FailedRequest) -> String {
 
 /// Formats the gRPC status and the reason. The text is empty if the request has neither.
 fn reason(request: &FailedRequest) -> String {
-    let grpc = request.grpc_status.map(|status| format!("grpc-status {status}"));
+    let grpc = request
+        .grpc_status
+        .map(|status| format!("grpc-status {status}"));
     join([grpc, request.reason.clone()].into_iter().flatten(), " ")
 }
 
@@ -139,36 +185,80 @@ fn request_line(request: &FailedRequest) -> String {
 }
 
 fn describe(request: &FailedRequest, node: &str) -> String {
-    let FailedRequest { request_id, client, revision, bytes_in, bytes_out, .. } = request;
-    let time = Timestamp::from_millisecond(request.at_ms.cast_signed()).unwrap_or(Timestamp::UNIX_EPOCH);
+    let FailedRequest {
+        request_id,
+        client,
+        revision,
+        bytes_in,
+        bytes_out,
+        ..
+    } = request;
+    let time =
+        Timestamp::from_millisecond(request.at_ms.cast_signed()).unwrap_or(Timestamp::UNIX_EPOCH);
     let time = time.to_zoned(TimeZone::system());
-    let caller = request.consumer.as_ref().map(|consumer| format!("{consumer}, from {client}"));
+    let caller = request
+        .consumer
+        .as_ref()
+        .map(|consumer| format!("{consumer}, from {client}"));
     let source = match (&request.reason, request.attempts.is_empty()) {
         (Some(_), _) => "",
         (None, true) => ", from the route or a policy",
         (None, false) => ", from the target",
     };
     let status = format!("{} {}", request.status, reason(request));
-    let is_firewall = request.reason.as_deref().is_some_and(|reason| FIREWALL_REASONS.contains(&reason));
+    let is_firewall = request
+        .reason
+        .as_deref()
+        .is_some_and(|reason| FIREWALL_REASONS.contains(&reason));
     let lines = [
         ("Id", Some(request_id.clone())),
-        ("Other ids", (!request.other_ids.is_empty()).then(|| request.other_ids.join(", "))),
-        ("Time", Some(format!("{}, {} ago", time.strftime("%F %T %Z"), age(request)))),
+        (
+            "Other ids",
+            (!request.other_ids.is_empty()).then(|| request.other_ids.join(", ")),
+        ),
+        (
+            "Time",
+            Some(format!(
+                "{}, {} ago",
+                time.strftime("%F %T %Z"),
+                age(request)
+            )),
+        ),
         ("Node", Some(format!("{node}, with revision {revision}"))),
         ("Request", Some(request_line(request))),
-        ("Route", Some(request.route.as_deref().unwrap_or("(none)").to_owned())),
+        (
+            "Route",
+            Some(request.route.as_deref().unwrap_or("(none)").to_owned()),
+        ),
         ("Caller", Some(caller.unwrap_or_else(|| client.clone()))),
         ("Upstream", request.upstream.clone()),
         ("Status", Some(format!("{}{source}", status.trim_end()))),
-        ("Refused by", request.policy.as_ref().map(|policy| format!("policy {policy}"))),
+        (
+            "Refused by",
+            request
+                .policy
+                .as_ref()
+                .map(|policy| format!("policy {policy}")),
+        ),
         ("Cause", request.cause.clone()),
         ("Took", Some(duration(request.duration_ms))),
-        ("Bodies", Some(format!("{bytes_in} bytes in, {bytes_out} bytes out"))),
-        ("Findings", is_firewall.then(|| format!("gwctl waf explain {request_id}"))),
+        (
+            "Bodies",
+            Some(format!("{bytes_in} bytes in, {bytes_out} bytes out")),
+        ),
+        (
+            "Findings",
+            is_firewall.then(|| format!("gwctl waf explain {request_id}")),
+        ),
     ];
-    let line = |(name, value): (&str, Option<String>)| Some(format!("{name:<12}{}\n", sanitize(&value?)));
+    let line =
+        |(name, value): (&str, Option<String>)| Some(format!("{name:<12}{}\n", sanitize(&value?)));
     let text: String = lines.into_iter().filter_map(line).collect();
-    if request.attempts.is_empty() { text } else { format!("{text}\n{}", attempts(&request.attempts)) }
+    if request.attempts.is_empty() {
+        text
+    } else {
+        format!("{text}\n{}", attempts(&request.attempts))
+    }
 }
 
 fn attempts(attempts: &[RequestAttempt]) -> String {
@@ -177,12 +267,19 @@ fn attempts(attempts: &[RequestAttempt]) -> String {
         let status = attempt.status.map(|status| status.to_string());
         let result = join(status.iter().chain(&attempt.reason), " ");
         table.row([
-            attempt.step.as_ref().map_or_else(|| (index + 1).to_string(), |step| format!("step {step}")),
+            attempt
+                .step
+                .as_ref()
+                .map_or_else(|| (index + 1).to_string(), |step| format!("step {step}")),
             attempt.upstream.clone(),
             attempt.target.clone().unwrap_or_default(),
             duration(attempt.start_ms),
             duration(attempt.duration_ms),
-            if result.is_empty() { "no response".to_owned() } else { result },
+            if result.is_empty() {
+                "no response".to_owned()
+            } else {
+                result
+            },
         ]);
     }
     table.text()

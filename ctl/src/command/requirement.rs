@@ -45,7 +45,15 @@ Examples:
 
     fn cells(spec: &Value) -> Vec<String> {
         let is_for_all = spec["for"].as_array().is_none_or(Vec::is_empty);
-        let shares = if is_for_all { "all requests".to_owned() } else { join_strings(&spec["for"]) };
-        vec![join_strings(&spec["policies"]), shares, join_strings(&spec["except"])]
+        let shares = if is_for_all {
+            "all requests".to_owned()
+        } else {
+            join_strings(&spec["for"])
+        };
+        vec![
+            join_strings(&spec["policies"]),
+            shares,
+            join_strings(&spec["except"]),
+        ]
     }
 }

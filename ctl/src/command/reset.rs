@@ -36,10 +36,24 @@ pub(crate) struct Reset {
 impl Reset {
     /// Returns the body and the parameters of the request.
     pub(super) fn into_request(self) -> (KeySelection, CommonParameters) {
-        let Self { consumer, by, all, policy, message } = self;
+        let Self {
+            consumer,
+            by,
+            all,
+            policy,
+            message,
+        } = self;
         (
-            KeySelection { policy, consumer, by, all },
-            CommonParameters { message, ..CommonParameters::default() },
+            KeySelection {
+                policy,
+                consumer,
+                by,
+                all,
+            },
+            CommonParameters {
+                message,
+                ..CommonParameters::default()
+            },
         )
     }
 }
@@ -50,19 +64,32 @@ pub(super) fn print(global: &Global, result: &ResetResult) -> Result<(), Failure
     if result.lagging.is_empty() {
         return Ok(());
     }
-    Err(Failure::unknown("the reset was made, but not applied in time")
-        .on_nodes(&result.lagging)
-        .hint("these nodes apply it as soon as they can; don't repeat the reset"))
+    Err(
+        Failure::unknown("the reset was made, but not applied in time")
+            .on_nodes(&result.lagging)
+            .hint("these nodes apply it as soon as they can; don't repeat the reset"),
+    )
 }
 
 fn format_result(result: &ResetResult) -> String {
     let table = Columns::new(&result.items)
-        .column("POLICY", |item: &ResetKey| format_policy(&item.policy, &item.limit))
+        .column("POLICY", |item: &ResetKey| {
+            format_policy(&item.policy, &item.limit)
+        })
         .column("BY", |item| &item.by);
-    format!("{}reset {} {}\n", table.text(), result.keys, if result.keys == 1 { "key" } else { "keys" })
+    format!(
+        "{}reset {} {}\n",
+        table.text(),
+        result.keys,
+        if result.keys == 1 { "key" } else { "keys" }
+    )
 }
 
 /// Formats the name of a policy, with the name of its limit if it has several.
 pub(super) fn format_policy(policy: &str, limit: &str) -> String {
-    if limit.is_empty() { policy.to_owned() } else { format!("{policy}/{limit}") }
+    if limit.is_empty() {
+        policy.to_owned()
+    } else {
+        format!("{policy}/{limit}")
+    }
 }

@@ -74,9 +74,17 @@ pub(crate) struct Tokens {
 
 impl From<Tokens> for RevokedTokens {
     fn from(tokens: Tokens) -> Self {
-        let Tokens { subject, session, client, token_id, all: _ } = tokens;
+        let Tokens {
+            subject,
+            session,
+            client,
+            token_id,
+            all: _,
+        } = tokens;
         let subject = subject.map(Self::Subject);
-        let found = subject.or(session.map(Self::Session)).or(client.map(Self::Client));
+        let found = subject
+            .or(session.map(Self::Session))
+            .or(client.map(Self::Client));
         found.or(token_id.map(Self::Token)).unwrap_or(Self::All)
     }
 }
@@ -86,18 +94,36 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Add { issuer, tokens, ttl, wait } => {
-                let request = RevocationRequest { issuer, tokens: tokens.into(), ttl: Some(ttl) };
-                let created =
-                    client.send(Call::new(&RevokeTokens {}, &request, &wait.parameters(global))).await?;
-                output::print(global.output, &created, |created| format!("id: {}\n", created.id))?;
+            Self::Add {
+                issuer,
+                tokens,
+                ttl,
+                wait,
+            } => {
+                let request = RevocationRequest {
+                    issuer,
+                    tokens: tokens.into(),
+                    ttl: Some(ttl),
+                };
+                let created = client
+                    .send(Call::new(
+                        &RevokeTokens {},
+                        &request,
+                        &wait.parameters(global),
+                    ))
+                    .await?;
+                output::print(global.output, &created, |created| {
+                    format!("id: {}\n", created.id)
+                })?;
                 check_lagging(&created.lagging)
             }
             Self::List => {
                 let items = list(&client, Kind::Revocation).await?;
                 output::print_list(global.output, &items, table)
             }
-            Self::Delete { id, wait } => delete(global, &client, (Kind::Revocation, &id), &wait).await,
+            Self::Delete { id, wait } => {
+                delete(global, &client, (Kind::Revocation, &id), &wait).await
+            }
         }
     }
 }
@@ -106,13 +132,27 @@ impl Command {
 fn table(items: &[Object]) -> String {
     let mut table = Table::new(&["ID", "ISSUER", "TOKENS", "ISSUED BEFORE", "EXPIRES"]);
     for item in items {
-        let tokens = match item.spec["tokens"].as_object().and_then(|tokens| tokens.iter().next()) {
+        let tokens = match item.spec["tokens"]
+            .as_object()
+            .and_then(|tokens| tokens.iter().next())
+        {
             Some((claim, value)) => format!("{claim} {}", value.as_str().unwrap_or_default()),
             None => "all".to_owned(),
         };
-        let date = |field: &str| item.spec[field].as_u64().map(format_date).unwrap_or_default();
+        let date = |field: &str| {
+            item.spec[field]
+                .as_u64()
+                .map(format_date)
+                .unwrap_or_default()
+        };
         let issuer = item.spec["issuer"].as_str().unwrap_or_default().to_owned();
-        table.row([item.name.to_string(), issuer, tokens, date("issued_before_s"), date("ends_at_s")]);
+        table.row([
+            item.name.to_string(),
+            issuer,
+            tokens,
+            date("issued_before_s"),
+            date("ends_at_s"),
+        ]);
     }
     table.text()
 }
@@ -127,14 +167,24 @@ mod tests {
             let spec = format!(
                 r#"{{"issuer":"https://a","tokens":{tokens},"issued_before_s":951782400,"ends_at_s":951868800}}"#
             );
-            let object =
-                format!(r#"{{"kind":"revocation","name":"v1","created":1,"changed":1,"spec":{spec}}}"#);
+            let object = format!(
+                r#"{{"kind":"revocation","name":"v1","created":1,"changed":1,"spec":{spec}}}"#
+            );
             serde_json::from_str(&object).unwrap()
         };
         let text = table(&[item(r#"{"subject":"7f"}"#), item(r#""all""#)]);
-        let cells: Vec<Vec<&str>> = text.lines().map(|line| line.split("  ").collect()).collect();
-        assert!(cells[1].iter().any(|cell| cell.trim() == "subject 7f"), "{text}");
+        let cells: Vec<Vec<&str>> = text
+            .lines()
+            .map(|line| line.split("  ").collect())
+            .collect();
+        assert!(
+            cells[1].iter().any(|cell| cell.trim() == "subject 7f"),
+            "{text}"
+        );
         assert!(text.lines().nth(2).unwrap().contains("all"), "{text}");
-        assert!(text.lines().nth(2).unwrap().ends_with("2000-03-01"), "{text}");
+        assert!(
+            text.lines().nth(2).unwrap().ends_with("2000-03-01"),
+            "{text}"
+        );
     }
 }

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use model::{
     Name,
     api::{
-        AbortCanary, CanaryStatus, CommonParameters, DeleteDefaultGuard, GetRollouts, GuardChoice, NoBody,
-        Operation, PromoteCanary, RestartCanary, SetDefaultGuard,
+        AbortCanary, CanaryStatus, CommonParameters, DeleteDefaultGuard, GetRollouts, GuardChoice,
+        NoBody, Operation, PromoteCanary, RestartCanary, SetDefaultGuard,
     },
     rollout::DefaultGuard,
 };
@@ -56,7 +56,9 @@ impl Command {
         };
         let canary = global.client()?.send(call).await?;
         output::warn(canary.note.as_slice());
-        output::print(global.output, &canary, |canary| format::canary_states(std::slice::from_ref(canary)))
+        output::print(global.output, &canary, |canary| {
+            format::canary_states(std::slice::from_ref(canary))
+        })
     }
 }
 
@@ -75,7 +77,10 @@ impl CanaryAction {
     where
         O: Operation<Body = NoBody, Response = CanaryStatus>,
     {
-        let common = CommonParameters { message: self.message, ..CommonParameters::default() };
+        let common = CommonParameters {
+            message: self.message,
+            ..CommonParameters::default()
+        };
         Call::new(&operation(self.route), &NoBody, &common)
     }
 }
@@ -97,12 +102,24 @@ pub(crate) struct ClusterGuard {
 impl ClusterGuard {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let Self { guard, one_node_first, message } = self;
-        let common = CommonParameters { message, ..CommonParameters::default() };
+        let Self {
+            guard,
+            one_node_first,
+            message,
+        } = self;
+        let common = CommonParameters {
+            message,
+            ..CommonParameters::default()
+        };
         let default = match guard {
-            GuardChoice::For(duration) => Some(DefaultGuard { duration, one_node_first }),
+            GuardChoice::For(duration) => Some(DefaultGuard {
+                duration,
+                one_node_first,
+            }),
             GuardChoice::Off if one_node_first => {
-                return Err(Failure::usage("--one-node-first can't be combined with `off`"));
+                return Err(Failure::usage(
+                    "--one-node-first can't be combined with `off`",
+                ));
             }
             GuardChoice::Off => None,
         };
@@ -111,6 +128,8 @@ impl ClusterGuard {
             None => Call::new(&DeleteDefaultGuard {}, &NoBody, &common),
         };
         global.client()?.send(call).await?;
-        output::print(global.output, &default, |default| format::default_guard(*default))
+        output::print(global.output, &default, |default| {
+            format::default_guard(*default)
+        })
     }
 }

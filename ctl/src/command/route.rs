@@ -153,19 +153,25 @@ Examples:
         field::put_option(spec, &["https_redirect"], self.https_redirect);
         field::put_option(spec, &["access_log"], &self.access_log);
         field::put_option(spec, &["request", "host"], &self.host_rewrite);
-        let prefix = self.rewrite_prefix.as_ref().map(|prefix| json!({"prefix": prefix}));
+        let prefix = self
+            .rewrite_prefix
+            .as_ref()
+            .map(|prefix| json!({"prefix": prefix}));
         let full = self.rewrite_path.as_ref().map(|path| json!({"full": path}));
         field::put_option(spec, &["request", "path"], full.or(prefix));
         for label in &self.label {
             let (name, value) = split(label)?;
             field::put_option(spec, &["labels", name], value);
         }
-        for (changes, headers) in
-            [("request", &self.set_request_header), ("response", &self.set_response_header)]
-        {
+        for (changes, headers) in [
+            ("request", &self.set_request_header),
+            ("response", &self.set_response_header),
+        ] {
             for header in headers {
                 let (name, value) = split(header)?;
-                let secret = field::pair(header).ok().filter(|(_, read)| read.get("secret").is_some());
+                let secret = field::pair(header)
+                    .ok()
+                    .filter(|(_, read)| read.get("secret").is_some());
                 let value = secret.map_or_else(|| Value::from(value), |(_, secret)| secret);
                 field::put(spec, &[changes, "headers", "set", name], value);
             }
@@ -184,8 +190,9 @@ Examples:
     fn check(spec: &Value) -> Result<(), Failure> {
         match ACTIONS.into_iter().any(|action| spec.get(action).is_some()) {
             true => Ok(()),
-            false => Err(Failure::usage("the route has no action")
-                .hint("use --to URL, --upstream NAME, --redirect URL, --respond STATUS or -f FILE")),
+            false => Err(Failure::usage("the route has no action").hint(
+                "use --to URL, --upstream NAME, --redirect URL, --respond STATUS or -f FILE",
+            )),
         }
     }
 
@@ -206,16 +213,21 @@ impl RouteSpec {
             ("regex", &self.regex),
             ("template", &self.template),
         ];
-        let path = paths.into_iter().find_map(|(kind, path)| path.as_ref().map(|path| json!({ kind: path })));
+        let path = paths
+            .into_iter()
+            .find_map(|(kind, path)| path.as_ref().map(|path| json!({ kind: path })));
         if path.is_none() && self.method.is_empty() && self.header.is_empty() {
             return Ok(());
         }
         let mut matches = spec["match"].as_array().cloned().unwrap_or_default();
         if matches.len() > 1 {
-            let text =
-                format!("route {name} has {} matches, and these options only work for one", matches.len());
-            return Err(Failure::usage(text)
-                .hint(format!("use --set 'match[0].path.prefix=/…', or gwctl route edit {name}")));
+            let text = format!(
+                "route {name} has {} matches, and these options only work for one",
+                matches.len()
+            );
+            return Err(Failure::usage(text).hint(format!(
+                "use --set 'match[0].path.prefix=/…', or gwctl route edit {name}"
+            )));
         }
         let mut matched = matches.pop().unwrap_or_else(|| json!({}));
         field::put_option(&mut matched, &["path"], path);
@@ -247,13 +259,17 @@ impl RouteSpec {
         } else {
             return self.change_redirect_status(spec);
         };
-        ACTIONS.into_iter().for_each(|other| field::drop_field(spec, other));
+        ACTIONS
+            .into_iter()
+            .for_each(|other| field::drop_field(spec, other));
         field::put(spec, &[action], value);
         self.change_redirect_status(spec)
     }
 
     fn change_redirect_status(&self, spec: &mut Value) -> Result<(), Failure> {
-        let Some(status) = self.redirect_status else { return Ok(()) };
+        let Some(status) = self.redirect_status else {
+            return Ok(());
+        };
         if spec["redirect"].is_null() {
             return Err(Failure::usage("--redirect-status needs --redirect"));
         }
@@ -264,30 +280,46 @@ impl RouteSpec {
 
 /// Parses upstreams with weights.
 pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
-    let weights = upstreams.iter().filter(|upstream| upstream.contains(':')).count();
+    let weights = upstreams
+        .iter()
+        .filter(|upstream| upstream.contains(':'))
+        .count();
     if weights != 0 && weights != upstreams.len() {
-        return Err(Failure::usage("some upstreams have a weight and others do not")
-            .hint("write --upstream NAME:WEIGHT for each"));
+        return Err(
+            Failure::usage("some upstreams have a weight and others do not")
+                .hint("write --upstream NAME:WEIGHT for each"),
+        );
     }
     let weighted = |text: &String| match text.split_once(':') {
         None => Ok(json!({ "upstream": text, "weight": 1 })),
         Some((name, weight)) => match weight.parse::<u16>() {
             Ok(weight) => Ok(json!({ "upstream": name, "weight": weight })),
-            Err(_) => Err(Failure::usage(format!("{text:?}: the weight must be a number from 0 to 65535"))),
+            Err(_) => Err(Failure::usage(format!(
+                "{text:?}: the weight must be a number from 0 to 65535"
+            ))),
         },
     };
     upstreams.iter().map(weighted).collect()
 }
 
 pub(super) fn split(pair: &str) -> Result<(&str, &str), Failure> {
-    pair.split_once('=').ok_or_else(|| Failure::usage(format!("{pair:?} must have the form NAME=VALUE")))
+    pair.split_once('=')
+        .ok_or_else(|| Failure::usage(format!("{pair:?} must have the form NAME=VALUE")))
 }
 
 /// Parses a fixed response (`STATUS[:BODY]`). Other fields are taken from `before`.
 fn respond(text: &str, before: &Value) -> Result<Value, Failure> {
-    let (status, body) = text.split_once(':').map_or((text, None), |(status, body)| (status, Some(body)));
-    let status: u16 = status.parse().map_err(|_| Failure::usage(format!("{status:?} is not a status")))?;
-    let mut respond = if before.is_object() { before.clone() } else { json!({}) };
+    let (status, body) = text
+        .split_once(':')
+        .map_or((text, None), |(status, body)| (status, Some(body)));
+    let status: u16 = status
+        .parse()
+        .map_err(|_| Failure::usage(format!("{status:?} is not a status")))?;
+    let mut respond = if before.is_object() {
+        before.clone()
+    } else {
+        json!({})
+    };
     field::put(&mut respond, &["status"], json!(status));
     if let Some(body) = body {
         field::put(&mut respond, &["body"], json!(body));
@@ -304,8 +336,12 @@ fn redirect(url: &str, status: u64) -> Result<Value, Failure> {
         return Ok(json!({"status": status, "path": {"full": url}}));
     }
     let (scheme, rest) = url.split_once("://").ok_or_else(bad)?;
-    let authority: http::uri::Authority =
-        rest.split('/').next().unwrap_or_default().parse().map_err(|_| bad())?;
+    let authority: http::uri::Authority = rest
+        .split('/')
+        .next()
+        .unwrap_or_default()
+        .parse()
+        .map_err(|_| bad())?;
     let mut redirect = json!({"status": status, "scheme": scheme, "host": authority.host()});
     if let Some(port) = authority.port_u16() {
         redirect["port"] = json!(port);
@@ -339,7 +375,11 @@ mod tests {
     }
 
     /// Applies options to the route `orders` and its upstream.
-    fn change(line: &str, mut route: Value, mut upstream: Value) -> Result<(Value, Value), Failure> {
+    fn change(
+        line: &str,
+        mut route: Value,
+        mut upstream: Value,
+    ) -> Result<(Value, Value), Failure> {
         let words = std::iter::once("x").chain(line.split_whitespace());
         let flags = Line::try_parse_from(words).unwrap().spec;
         flags.change("orders", &mut route)?;
@@ -369,11 +409,16 @@ mod tests {
 
     #[test]
     fn all_actions_are_parsed() {
-        assert_eq!(new("--respond 404:gone"), Ok(json!({"respond": {"status": 404, "body": "gone"}})));
+        assert_eq!(
+            new("--respond 404:gone"),
+            Ok(json!({"respond": {"status": 404, "body": "gone"}}))
+        );
         assert_eq!(
             new("--redirect https://new.example:8443/x --redirect-status 301"),
-            Ok(json!({"redirect": {"status": 301, "scheme": "https", "host": "new.example", "port": 8443,
-                "path": {"full": "/x"}}}))
+            Ok(
+                json!({"redirect": {"status": 301, "scheme": "https", "host": "new.example", "port": 8443,
+                "path": {"full": "/x"}}})
+            )
         );
         assert_eq!(
             new("--upstream u --exact /a --header a=b --rewrite-path /c"),
@@ -382,20 +427,29 @@ mod tests {
                 "request": {"path": {"full": "/c"}}})
             )
         );
-        assert_eq!(new("--upstream u --access-log on"), Ok(json!({"access_log": true, "upstream": "u"})));
+        assert_eq!(
+            new("--upstream u --access-log on"),
+            Ok(json!({"access_log": true, "upstream": "u"}))
+        );
         assert_eq!(
             new("--upstream u --https-redirect"),
             Ok(json!({"https_redirect": true, "upstream": "u"}))
         );
-        assert_eq!(new("--upstream u --label v=2"), Ok(json!({"labels": {"v": "2"}, "upstream": "u"})));
+        assert_eq!(
+            new("--upstream u --label v=2"),
+            Ok(json!({"labels": {"v": "2"}, "upstream": "u"}))
+        );
         assert_eq!(
             new("--upstream orders:90 --upstream orders-v2:10"),
             Ok(json!({"upstreams": [
                 {"upstream": "orders", "weight": 90}, {"upstream": "orders-v2", "weight": 10}]}))
         );
-        for bad in
-            ["--path /a", "--upstream a:1 --upstream b", "--upstream a:x", "--to a:1 --redirect-status 301"]
-        {
+        for bad in [
+            "--path /a",
+            "--upstream a:1 --upstream b",
+            "--upstream a:x",
+            "--to a:1 --redirect-status 301",
+        ] {
             assert_eq!(new(bad).unwrap_err().exit, crate::failure::USAGE, "{bad}");
         }
     }
@@ -418,20 +472,43 @@ mod tests {
             ("--host b --host c", "/hosts", json!(["b", "c"])),
             ("--https-redirect=false", "/https_redirect", json!(false)),
             ("--access-log off", "/access_log", json!(false)),
-            ("--access-log status>=500", "/access_log", json!("status>=500")),
+            (
+                "--access-log status>=500",
+                "/access_log",
+                json!("status>=500"),
+            ),
             ("--path /b", "/match/0/path", json!({"prefix": "/b"})),
             ("--method PUT", "/match/0/methods", json!(["PUT"])),
-            ("--set-request-header a=2", "/request/headers/set/a", json!("2")),
+            (
+                "--set-request-header a=2",
+                "/request/headers/set/a",
+                json!("2"),
+            ),
             ("--redirect-status 301", "/redirect/status", json!(301)),
             ("--redirect /y", "/redirect/path/full", json!("/y")),
         ] {
             let mut want = route.clone();
             *want.pointer_mut(pointer).unwrap() = value;
-            assert_eq!(change(flags, route.clone(), json!({})), Ok((want, json!({}))), "{flags}");
+            assert_eq!(
+                change(flags, route.clone(), json!({})),
+                Ok((want, json!({}))),
+                "{flags}"
+            );
         }
-        let (added, _) = change("--header y=1 --set-request-header c=3", route.clone(), json!({})).unwrap();
-        assert_eq!(added["match"][0]["headers"], json!({"x": {"present": true}, "y": {"exact": "1"}}));
-        assert_eq!(added["request"]["headers"]["set"], json!({"a": "1", "c": "3"}));
+        let (added, _) = change(
+            "--header y=1 --set-request-header c=3",
+            route.clone(),
+            json!({}),
+        )
+        .unwrap();
+        assert_eq!(
+            added["match"][0]["headers"],
+            json!({"x": {"present": true}, "y": {"exact": "1"}})
+        );
+        assert_eq!(
+            added["request"]["headers"]["set"],
+            json!({"a": "1", "c": "3"})
+        );
 
         // A route can only have one action. The existing targets of the upstream keep their
         // weights.
@@ -440,11 +517,23 @@ mod tests {
         let (moved, _) = change("--upstream u", composed, json!({})).unwrap();
         assert_eq!(moved, json!({"upstream": "u"}));
         let (moved, pool) = change("--to a --to c", route, pool).unwrap();
-        assert_eq!((&moved["upstream"], moved.get("redirect")), (&json!("orders"), None));
-        assert_eq!(pool["targets"], json!([{"address": "a:80", "weight": 2}, {"address": "c:80"}]));
+        assert_eq!(
+            (&moved["upstream"], moved.get("redirect")),
+            (&json!("orders"), None)
+        );
+        assert_eq!(
+            pool["targets"],
+            json!([{"address": "a:80", "weight": 2}, {"address": "c:80"}])
+        );
         assert_eq!(pool["retry"]["attempts"], 1);
 
         let two = json!({"match": [{"methods": ["GET"]}, {"methods": ["PUT"]}], "upstream": "u"});
-        assert!(change("--path /a", two, json!({})).unwrap_err().hint.unwrap().contains("match[0]"));
+        assert!(
+            change("--path /a", two, json!({}))
+                .unwrap_err()
+                .hint
+                .unwrap()
+                .contains("match[0]")
+        );
     }
 }

@@ -45,7 +45,10 @@ impl Command {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
-            Self::Set(SetRules { set, skip_unsupported }) => {
+            Self::Set(SetRules {
+                set,
+                skip_unsupported,
+            }) => {
                 let mut files = collect_files(&set.files)?;
                 if skip_unsupported {
                     for rule in disable_unsupported(&mut files)? {
@@ -64,8 +67,12 @@ impl Command {
 fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut files = BTreeMap::new();
     for path in paths {
-        if [".tar.gz", ".tgz"].iter().any(|ending| path.ends_with(ending)) {
-            let archive = std::fs::read(path).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
+        if [".tar.gz", ".tgz"]
+            .iter()
+            .any(|ending| path.ends_with(ending))
+        {
+            let archive =
+                std::fs::read(path).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
             let unpacked = Files::from_archive(&archive)
                 .map_err(|problem| Failure::usage(format!("{path}: {}", problem.message)))?;
             for (name, text) in unpacked.iter() {
@@ -74,16 +81,24 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
                 files.insert(name.to_owned(), text);
             }
         } else if path.ends_with(".zip") {
-            let message = format!("{path}: ZIP archives can't be read; download the .tar.gz of the release");
+            let message =
+                format!("{path}: ZIP archives can't be read; download the .tar.gz of the release");
             return Err(Failure::usage(message));
         } else {
             let mut found = BTreeMap::new();
             files::add(path, is_rule_file, &mut found)?;
-            files.extend(found.into_iter().map(|(name, text)| (Files::name_of(&name).unwrap_or(name), text)));
+            files.extend(
+                found
+                    .into_iter()
+                    .map(|(name, text)| (Files::name_of(&name).unwrap_or(name), text)),
+            );
         }
     }
     if files.is_empty() {
-        return Err(Failure::usage(format!("{} has no rules: no files *.conf", paths.join(", "))));
+        return Err(Failure::usage(format!(
+            "{} has no rules: no files *.conf",
+            paths.join(", ")
+        )));
     }
     Ok(files)
 }
@@ -98,17 +113,30 @@ fn is_rule_file(name: &str) -> bool {
 /// Disables all unsupported rules, and returns a problem for each.
 fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
     let mut files = Files::default();
-    texts.iter().for_each(|(name, text)| files.insert(name.clone(), text.clone()));
-    let settings = Settings { last_phase: Phase::ResponseBody, skips_unsupported: true, ..Settings::new(4) };
+    texts
+        .iter()
+        .for_each(|(name, text)| files.insert(name.clone(), text.clone()));
+    let settings = Settings {
+        last_phase: Phase::ResponseBody,
+        skips_unsupported: true,
+        ..Settings::new(4)
+    };
     let program = RuleSet::parse(&files).and_then(|rules| Program::compile(&rules, &settings));
     let program = program.map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(Problem::to_string).collect();
         Failure::refused(problems.join("\n"))
     })?;
-    let ids: Vec<String> =
-        program.skipped().iter().filter_map(|problem| problem.rule).map(|id| id.to_string()).collect();
+    let ids: Vec<String> = program
+        .skipped()
+        .iter()
+        .filter_map(|problem| problem.rule)
+        .map(|id| id.to_string())
+        .collect();
     if !ids.is_empty() {
-        texts.insert(SKIPPED.to_owned(), format!("SecRuleRemoveById {}\n", ids.join(" ")));
+        texts.insert(
+            SKIPPED.to_owned(),
+            format!("SecRuleRemoveById {}\n", ids.join(" ")),
+        );
     }
     Ok(program.skipped().to_vec())
 }
@@ -140,9 +168,15 @@ mod tests {
         let names: Vec<&String> = files.keys().collect();
         assert_eq!(
             names,
-            ["crs-setup.conf.example", "own.conf", "rules/REQUEST-901.conf", "rules/words.data"]
+            [
+                "crs-setup.conf.example",
+                "own.conf",
+                "rules/REQUEST-901.conf",
+                "rules/words.data"
+            ]
         );
-        let error = collect_files(&[crs.join("util").to_string_lossy().into_owned() + "/x.zip"]).unwrap_err();
+        let error = collect_files(&[crs.join("util").to_string_lossy().into_owned() + "/x.zip"])
+            .unwrap_err();
         assert!(error.to_string().contains(".tar.gz"), "{error}");
     }
 
@@ -152,7 +186,11 @@ mod tests {
         let mut files = BTreeMap::from([("own.conf".to_owned(), rules.to_owned())]);
         let skipped = disable_unsupported(&mut files).unwrap();
         assert_eq!(skipped.len(), 1);
-        assert!(skipped[0].to_string().starts_with("own.conf:1: rule 1: "), "{}", skipped[0]);
+        assert!(
+            skipped[0].to_string().starts_with("own.conf:1: rule 1: "),
+            "{}",
+            skipped[0]
+        );
         assert_eq!(files[SKIPPED], "SecRuleRemoveById 1\n");
         assert_eq!(disable_unsupported(&mut files).unwrap(), []);
     }

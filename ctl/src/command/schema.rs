@@ -50,8 +50,18 @@ impl Command {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
-            Self::Set(SetSchema { set, skip_unsupported }) => {
-                files::store(global, Kind::Schema, &set, collect_files(&set.files)?, skip_unsupported).await
+            Self::Set(SetSchema {
+                set,
+                skip_unsupported,
+            }) => {
+                files::store(
+                    global,
+                    Kind::Schema,
+                    &set,
+                    collect_files(&set.files)?,
+                    skip_unsupported,
+                )
+                .await
             }
             Self::List => files::show_all(global, Kind::Schema).await,
             Self::Delete(delete) => delete.run(global, Kind::Schema).await,
@@ -67,12 +77,17 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
         files::add(path, is_schema_file, &mut files)?;
     }
     if files.is_empty() {
-        return Err(Failure::usage(format!("{} has no schema files", paths.join(", "))));
+        return Err(Failure::usage(format!(
+            "{} has no schema files",
+            paths.join(", ")
+        )));
     }
     Ok(files)
 }
 
 /// True if the file name indicates an API schema.
 fn is_schema_file(name: &str) -> bool {
-    [".yaml", ".yml", ".json", ".proto"].iter().any(|ending| name.ends_with(ending))
+    [".yaml", ".yml", ".json", ".proto"]
+        .iter()
+        .any(|ending| name.ends_with(ending))
 }

@@ -57,10 +57,15 @@ impl Command {
         let client = global.client()?;
         match self {
             Self::Set { name, file, wait } => {
-                let put = PutObject { kind: Kind::Secret, name: parse_name(&name)? };
+                let put = PutObject {
+                    kind: Kind::Secret,
+                    name: parse_name(&name)?,
+                };
                 let value = read_value(&name, &file)?;
                 let spec = ObjectSpec(json!({"value": value}));
-                let applied = client.send(Call::new(&put, &spec, &wait.parameters(global))).await?;
+                let applied = client
+                    .send(Call::new(&put, &spec, &wait.parameters(global)))
+                    .await?;
                 report(global, &applied).await
             }
             Self::List => {
@@ -72,7 +77,9 @@ impl Command {
                         .text()
                 })
             }
-            Self::Delete { name, wait } => delete(global, &client, (Kind::Secret, &name), &wait).await,
+            Self::Delete { name, wait } => {
+                delete(global, &client, (Kind::Secret, &name), &wait).await
+            }
         }
     }
 }
@@ -80,10 +87,12 @@ impl Command {
 /// Reads the value of a secret. A `file` that does not exist may be the value, so no error repeats it.
 fn read_value(name: &str, file: &str) -> Result<String, Failure> {
     if file != "-" && !Path::new(file).exists() {
-        return Err(Failure::usage("the argument after the name must be a file, but there is no such file")
-            .hint(format!(
-                "pass the value on standard input: printf %s \"$VALUE\" | gwctl secret set {name}"
-            )));
+        return Err(Failure::usage(
+            "the argument after the name must be a file, but there is no such file",
+        )
+        .hint(format!(
+            "pass the value on standard input: printf %s \"$VALUE\" | gwctl secret set {name}"
+        )));
     }
     secret(file, Form::Text)
 }
@@ -96,6 +105,9 @@ mod tests {
     fn a_value_in_place_of_the_file_is_not_repeated() {
         let failure = read_value("a", "hush/1").unwrap_err();
         let text = format!("{} {}", failure.text, failure.hint.unwrap());
-        assert!(!text.contains("hush") && text.contains("standard input"), "{text}");
+        assert!(
+            !text.contains("hush") && text.contains("standard input"),
+            "{text}"
+        );
     }
 }

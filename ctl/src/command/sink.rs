@@ -44,7 +44,9 @@ impl Command {
 }
 
 async fn test(global: &Global, name: Name) -> Result<(), Failure> {
-    let client = global.client()?.with_timeout(global.timeout.max(TEST_TIMEOUT));
+    let client = global
+        .client()?
+        .with_timeout(global.timeout.max(TEST_TIMEOUT));
     let result = client.call(&TestSink { name: name.clone() }).await?;
     if let Some(error) = &result.error {
         return Err(Failure::refused(format!(
@@ -52,7 +54,9 @@ async fn test(global: &Global, name: Name) -> Result<(), Failure> {
             sanitize(error)
         )));
     }
-    output::print(global.output, &result, |_| format!("Sink {name} got the test notification.\n"))
+    output::print(global.output, &result, |_| {
+        format!("Sink {name} got the test notification.\n")
+    })
 }
 
 /// The options for a sink.
@@ -107,11 +111,21 @@ Examples:
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         if self.kind.is_some() || spec.get("type").is_none() {
-            field::put(spec, &["type"], json!(self.kind.as_deref().unwrap_or("otlp")));
+            field::put(
+                spec,
+                &["type"],
+                json!(self.kind.as_deref().unwrap_or("otlp")),
+            );
         }
         field::put_option(spec, &["upstream"], &self.upstream);
         field::put_option(spec, &["path"], &self.path);
-        field::put_option(spec, &["path"], self.path_secret.as_ref().map(|secret| json!({"secret": secret})));
+        field::put_option(
+            spec,
+            &["path"],
+            self.path_secret
+                .as_ref()
+                .map(|secret| json!({"secret": secret})),
+        );
         field::put_option(spec, &["format"], &self.format);
         field::put_option(spec, &["ignore"], &self.ignore);
         if let Some(percent) = self.traces {

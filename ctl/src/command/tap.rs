@@ -68,13 +68,17 @@ impl Tap {
     /// The objects that the options refer to.
     fn objects(&self) -> impl Iterator<Item = (Kind, &Name)> {
         let objects = [(Kind::Route, &self.route), (Kind::Consumer, &self.consumer)];
-        objects.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?)))
+        objects
+            .into_iter()
+            .filter_map(|(kind, name)| Some((kind, name.as_ref()?)))
     }
 
     /// Combines all filter options into one expression.
     fn condition(&self) -> Option<String> {
-        let mut parts: Vec<String> =
-            self.objects().map(|(kind, name)| format!("{} == '{name}'", kind.singular())).collect();
+        let mut parts: Vec<String> = self
+            .objects()
+            .map(|(kind, name)| format!("{} == '{name}'", kind.singular()))
+            .collect();
         if parts.is_empty() {
             return self.when.clone();
         }
@@ -89,40 +93,69 @@ impl Tap {
         let client = global.client()?;
         // Check the names first: with a typo, the tap would silently show nothing.
         for (kind, name) in self.objects() {
-            client.call(&GetObject { kind, name: name.clone() }).await?;
+            client
+                .call(&GetObject {
+                    kind,
+                    name: name.clone(),
+                })
+                .await?;
         }
         let (when, body) = (self.condition(), self.body.unwrap_or_default());
-        let tap = StartTap { when, duration: Some(self.duration), headers: self.headers, body };
+        let tap = StartTap {
+            when,
+            duration: Some(self.duration),
+            headers: self.headers,
+            body,
+        };
         let layout = Layout::new(client.node_names().await, terminal_width());
         let mut legend = client.legend(global.output).await;
         let mut download = client.download(&tap).await?;
         let duration = duration::format(self.duration);
-        output::note(&format!("Watching all nodes for {duration}. Press Ctrl-C to stop."));
+        output::note(&format!(
+            "Watching all nodes for {duration}. Press Ctrl-C to stop."
+        ));
         if global.output == Format::Table {
-            output::write(&layout.row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
+            output::write(&layout.row([
+                "TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST",
+            ]))?;
         }
         let (mut pending, mut count) = (Vec::new(), 0_u64);
-        let explain =
-            |failure: Failure| failure.hint("try again. A tap also stops when its admin token is deleted");
+        let explain = |failure: Failure| {
+            failure.hint("try again. A tap also stops when its admin token is deleted")
+        };
         while let Some(part) = download.next().await.map_err(explain)? {
             pending.extend_from_slice(&part);
-            let end = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-            for line in pending[..end].split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-                let line = serde_json::from_slice(line)
-                    .map_err(|error| Failure::refused(format!("the node's response is invalid: {error}")))?;
+            let end = pending
+                .iter()
+                .rposition(|byte| *byte == b'\n')
+                .map_or(0, |last| last + 1);
+            for line in pending[..end]
+                .split(|byte| *byte == b'\n')
+                .filter(|line| !line.is_empty())
+            {
+                let line = serde_json::from_slice(line).map_err(|error| {
+                    Failure::refused(format!("the node's response is invalid: {error}"))
+                })?;
                 match line {
                     TapLine::Notice(notice) => output::note(&sanitize(&notice.notice)),
                     TapLine::Request(request) if print(&request, global.output, &layout)? => {
                         count += 1;
                         let reason = request.line.get("reason").and_then(Value::as_str);
-                        legend.explain(reason).trim_start().lines().for_each(output::note);
+                        legend
+                            .explain(reason)
+                            .trim_start()
+                            .lines()
+                            .for_each(output::note);
                     }
                     TapLine::Request(_) => return Ok(()),
                 }
             }
             pending.drain(..end);
         }
-        output::note(&format!("{count} {} in {duration}.", if count == 1 { "request" } else { "requests" }));
+        output::note(&format!(
+            "{count} {} in {duration}.",
+            if count == 1 { "request" } else { "requests" }
+        ));
         Ok(())
     }
 }
@@ -151,18 +184,31 @@ struct Layout {
 
 impl Layout {
     fn new(names: NodeNames, width: Option<usize>) -> Self {
-        Self { node_width: names.width().clamp("NODE".len(), NODE_WIDTH_MAX), names, width }
+        Self {
+            node_width: names.width().clamp("NODE".len(), NODE_WIDTH_MAX),
+            names,
+            width,
+        }
     }
 
     fn row(&self, [time, node, status, took, route, caller, request]: [&str; 7]) -> String {
         let cell = |text: &str, width: usize| {
             format!(
                 "{:<width$}",
-                if self.width.is_some() { shorten_cell(text, width) } else { text.to_owned() }
+                if self.width.is_some() {
+                    shorten_cell(text, width)
+                } else {
+                    text.to_owned()
+                }
             )
         };
-        let (node, route, caller) = (cell(node, self.node_width), cell(route, 12), cell(caller, 15));
-        let row = format!("{time:<8}  {node}  {status:<6}  {took:>7}  {route}  {caller}  {request}");
+        let (node, route, caller) = (
+            cell(node, self.node_width),
+            cell(route, 12),
+            cell(caller, 15),
+        );
+        let row =
+            format!("{time:<8}  {node}  {status:<6}  {took:>7}  {route}  {caller}  {request}");
         shorten(&sanitize(&row), self.width.unwrap_or(usize::MAX)) + "\n"
     }
 }
@@ -173,23 +219,50 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
         other => other.filter(|value| **value != 0).map(ToString::to_string),
     };
     let cell = |name: &str| field(name).unwrap_or_else(|| "-".to_owned());
-    let took = match request.line.get("duration_ms").and_then(Value::as_f64).unwrap_or_default() {
+    let took = match request
+        .line
+        .get("duration_ms")
+        .and_then(Value::as_f64)
+        .unwrap_or_default()
+    {
         ms if ms < 10.0 => format!("{ms:.1} ms"),
         ms if ms < 10_000.0 => format!("{ms:.0} ms"),
         ms => format!("{:.0} s", ms / 1e3),
     };
     let asked = format!("{} {}", cell("method"), cell("path"));
-    let (node, caller) =
-        (layout.names.name(request.node_id), field("consumer").unwrap_or_else(|| cell("client")));
+    let (node, caller) = (
+        layout.names.name(request.node_id),
+        field("consumer").unwrap_or_else(|| cell("client")),
+    );
     let time = cell("timestamp").parse::<Timestamp>();
-    let time = time.map_or_else(|_| "-".to_owned(), |time| time.to_zoned(zone).strftime("%T").to_string());
-    let mut text = layout.row([&time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
+    let time = time.map_or_else(
+        |_| "-".to_owned(),
+        |time| time.to_zoned(zone).strftime("%T").to_string(),
+    );
+    let mut text = layout.row([
+        &time,
+        &node,
+        &cell("status"),
+        &took,
+        &cell("route"),
+        &caller,
+        &asked,
+    ]);
     let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
     if has_failed || request.request.is_some() {
-        let is_known =
-            |name: &str| DETAILS.split(' ').chain(OTHER_FIELDS.split(' ')).any(|known| known == name);
-        let names =
-            DETAILS.split(' ').chain(request.line.keys().map(String::as_str).filter(|name| !is_known(name)));
+        let is_known = |name: &str| {
+            DETAILS
+                .split(' ')
+                .chain(OTHER_FIELDS.split(' '))
+                .any(|known| known == name)
+        };
+        let names = DETAILS.split(' ').chain(
+            request
+                .line
+                .keys()
+                .map(String::as_str)
+                .filter(|name| !is_known(name)),
+        );
         let details = names.filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
         text.push_str(&wrap(details, layout.width.unwrap_or(LINE_WIDTH)));
     }
@@ -207,7 +280,10 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
 fn wrap(words: impl Iterator<Item = String>, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in words {
-        match lines.last_mut().filter(|line| line.len() + word.len() < width) {
+        match lines
+            .last_mut()
+            .filter(|line| line.len() + word.len() < width)
+        {
             Some(line) => *line = format!("{line} {word}"),
             None => lines.push(format!("{INDENT}{word}")),
         }
@@ -230,10 +306,21 @@ fn describe_message(mark: char, first: Option<&str>, message: &TappedMessage) ->
     if !lines.is_empty() && (!message.body.is_empty() || remark.is_some()) {
         lines.push(String::new());
     }
-    lines.extend(message.body.lines().chain(remark).map(|line| line.replace('\t', "    ")));
+    lines.extend(
+        message
+            .body
+            .lines()
+            .chain(remark)
+            .map(|line| line.replace('\t', "    ")),
+    );
     lines
         .iter()
-        .map(|line| format!("{INDENT}{mark} {}", sanitize(line)).trim_end().to_owned() + "\n")
+        .map(|line| {
+            format!("{INDENT}{mark} {}", sanitize(line))
+                .trim_end()
+                .to_owned()
+                + "\n"
+        })
         .collect()
 }
 
@@ -254,8 +341,15 @@ mod tests {
             "path": "/orders/17", "status": 200, "duration_ms": 4.21, "route": "orders", "retries": 0,
             "request_id": "7f3a",
         });
-        request.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        describe(&serde_json::from_value(request).unwrap(), TimeZone::fixed(jiff::tz::offset(2)), &layout)
+        request
+            .as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+        describe(
+            &serde_json::from_value(request).unwrap(),
+            TimeZone::fixed(jiff::tz::offset(2)),
+            &layout,
+        )
     }
 
     #[test]
@@ -276,11 +370,17 @@ mod tests {
 
     #[test]
     fn a_request_has_one_row_that_fits_into_a_terminal() {
-        let row = "14:03:07  gw-2  200      4.2 ms  orders        acme             GET /orders/17\n";
+        let row =
+            "14:03:07  gw-2  200      4.2 ms  orders        acme             GET /orders/17\n";
         assert_eq!(described(&json!({"consumer": "acme"})), row);
         let long = described(&json!({"route": "r".repeat(99), "path": "/\u{1b}[2J\n".repeat(99)}));
-        assert!(long.chars().count() == 101 && long.lines().count() == 1 && !long.contains('\u{1b}'));
-        let piped = described_within(&json!({"route": "r".repeat(99), "path": "/p".repeat(99)}), None);
+        assert!(
+            long.chars().count() == 101 && long.lines().count() == 1 && !long.contains('\u{1b}')
+        );
+        let piped = described_within(
+            &json!({"route": "r".repeat(99), "path": "/p".repeat(99)}),
+            None,
+        );
         assert!(!piped.contains('…'), "{piped}");
     }
 

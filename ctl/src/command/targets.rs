@@ -31,17 +31,28 @@ impl Targets {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let health = client.call(&GetTargetHealth { upstream: self.upstream, target: None }).await?;
+        let health = client
+            .call(&GetTargetHealth {
+                upstream: self.upstream,
+                target: None,
+            })
+            .await?;
         let names = client.node_names().await;
-        output::print(global.output, &health, |health| format_health(health, &names))
+        output::print(global.output, &health, |health| {
+            format_health(health, &names)
+        })
     }
 }
 
 fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     let items = &health.items;
-    let mut table =
-        Columns::new(items).column("UPSTREAM", |item| &item.upstream).column("TARGET", |item| &item.target);
-    if items.iter().any(|item| !matches!(item.source.as_str(), "" | "config" | "dns")) {
+    let mut table = Columns::new(items)
+        .column("UPSTREAM", |item| &item.upstream)
+        .column("TARGET", |item| &item.target);
+    if items
+        .iter()
+        .any(|item| !matches!(item.source.as_str(), "" | "config" | "dns"))
+    {
         table = table.column("SOURCE", |item| &item.source);
     }
     table = table
@@ -54,12 +65,22 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     let table = table.column("WHY", |item| item.why.as_deref().unwrap_or_default());
     let mut text = table.with_optional(&["CHECKS", "WEIGHT"]).text();
     text.push_str(&omitted_rows(health.targets.saturating_sub(items.len())));
-    for EmptySource { upstream, target, why } in &health.empty {
-        text.push_str(&format!("upstream {upstream} has no target from {target}: {why}\n"));
+    for EmptySource {
+        upstream,
+        target,
+        why,
+    } in &health.empty
+    {
+        text.push_str(&format!(
+            "upstream {upstream} has no target from {target}: {why}\n"
+        ));
     }
     let drained = items.iter().filter(|item| item.state == "drained").count();
     let failing = health.out.saturating_sub(drained);
-    text.push_str(&format!("{failing} of {} targets are unavailable", health.targets));
+    text.push_str(&format!(
+        "{failing} of {} targets are unavailable",
+        health.targets
+    ));
     if drained > 0 {
         text.push_str(&format!(", {drained} drained"));
     }
@@ -72,7 +93,11 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
 fn format_state(item: &TargetHealth) -> String {
     match item.back_in_ms {
         Some(ms) if item.summary == item.state => {
-            format!("{} for {}", item.state, duration::format(Duration::from_secs(ms.div_ceil(1_000))))
+            format!(
+                "{} for {}",
+                item.state,
+                duration::format(Duration::from_secs(ms.div_ceil(1_000)))
+            )
         }
         _ => item.summary.clone(),
     }
@@ -81,13 +106,20 @@ fn format_state(item: &TargetHealth) -> String {
 /// Formats the results of health checks by node.
 fn format_checks(item: &TargetHealth, names: &NodeNames) -> String {
     let by = |is_healthy: bool| {
-        let found = item.found.iter().filter(|found| found.healthy == is_healthy);
+        let found = item
+            .found
+            .iter()
+            .filter(|found| found.healthy == is_healthy);
         let nodes: Vec<_> = found.map(|found| found.node_id).collect();
         let word = if is_healthy { "pass" } else { "fail" };
         (!nodes.is_empty()).then(|| format!("{word} on {}", names.list(&nodes)))
     };
     let found: Vec<String> = [by(false), by(true)].into_iter().flatten().collect();
-    if item.checked && found.is_empty() { "not yet".to_owned() } else { found.join("; ") }
+    if item.checked && found.is_empty() {
+        "not yet".to_owned()
+    } else {
+        found.join("; ")
+    }
 }
 
 #[cfg(test)]
@@ -109,10 +141,15 @@ mod tests {
             "open_requests": 7, "failures": 0, "checked": false,
         });
         let report = json!({"targets": 3, "out": 2, "items": [ejected, drained], "silent": [2]});
-        let names: NodeNames = [(NodeId(1), "gw-1"), (NodeId(2), "gw-2")].into_iter().collect();
+        let names: NodeNames = [(NodeId(1), "gw-1"), (NodeId(2), "gw-2")]
+            .into_iter()
+            .collect();
         let text = format_health(&serde_json::from_value(report).unwrap(), &names);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(words.contains("ejected for 10s fail on gw-1 reset u b:1 2 7 drained"), "{text}");
+        assert!(
+            words.contains("ejected for 10s fail on gw-1 reset u b:1 2 7 drained"),
+            "{text}"
+        );
         let end = "1 more are not shown\n1 of 3 targets are unavailable, 1 drained; no answer from gw-2\n";
         assert!(text.ends_with(end), "{text}");
     }
@@ -123,6 +160,9 @@ mod tests {
         let report = json!({"targets": 0, "out": 0, "items": [], "empty": empty});
         let names: NodeNames = [(NodeId(1), "gw-1")].into_iter().collect();
         let text = format_health(&serde_json::from_value(report).unwrap(), &names);
-        assert!(text.contains("upstream u has no target from dc1:billing[v3]: wrong tag\n"), "{text}");
+        assert!(
+            text.contains("upstream u has no target from dc1:billing[v3]: wrong tag\n"),
+            "{text}"
+        );
     }
 }

@@ -128,7 +128,10 @@ pub(crate) struct Explain {
 
 impl Explain {
     async fn run(self, global: &Global) -> Result<(), Failure> {
-        let request = TcpExplainRequest { listener: Some(self.listener), host: self.host };
+        let request = TcpExplainRequest {
+            listener: Some(self.listener),
+            host: self.host,
+        };
         let explanation = global.client()?.call_with(&ExplainTcp {}, &request).await?;
         output::print(global.output, &explanation, text)
     }
@@ -138,13 +141,19 @@ fn text(explanation: &TcpExplanation) -> String {
     let table = Columns::new(&explanation.candidates)
         .column("TCP ROUTE", |candidate| &candidate.route)
         .column("HOST", |candidate| &candidate.host)
-        .column("RESULT", |candidate| candidate.failed.as_deref().unwrap_or("matches"));
+        .column("RESULT", |candidate| {
+            candidate.failed.as_deref().unwrap_or("matches")
+        });
     let host = explanation.host.as_deref().unwrap_or("no host");
     let verdict = match &explanation.route {
         Some(route) => format!("{route} -> {}", explanation.action),
         None => explanation.action.clone(),
     };
-    let here = if explanation.has_listener { "" } else { "this node does not have this listener\n" };
+    let here = if explanation.has_listener {
+        ""
+    } else {
+        "this node does not have this listener\n"
+    };
     format!(
         "{} on {} at revision {}\n{here}{}\n\n{}{}",
         sanitize(host),
@@ -190,9 +199,16 @@ mod tests {
             "listeners": ["postgres"], "hosts": ["db.example"], "upstream": "u",
         });
         assert_eq!(changed, want);
-        assert_eq!(TcpRouteSpec::cells(&changed), ["postgres", "db.example", "u"]);
+        assert_eq!(
+            TcpRouteSpec::cells(&changed),
+            ["postgres", "db.example", "u"]
+        );
         for bad in ["--host db.example", "--to 10.0.1.11", "--to http://a:1"] {
-            assert_eq!(change(bad, json!({})).unwrap_err().exit, crate::failure::USAGE, "{bad}");
+            assert_eq!(
+                change(bad, json!({})).unwrap_err().exit,
+                crate::failure::USAGE,
+                "{bad}"
+            );
         }
     }
 }

@@ -4,7 +4,10 @@ use base::clock;
 use clap::{Subcommand, ValueEnum};
 use model::{
     Name,
-    api::{AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken, TokenInfo},
+    api::{
+        AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken,
+        TokenInfo,
+    },
     cluster::Role,
 };
 use serde::Serialize;
@@ -57,7 +60,10 @@ fn text(made: &TokenWithContext, addresses: &[String]) -> String {
     );
     let is_local = |address: &String| {
         client::host(address).is_some_and(|host| {
-            host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+            host == "localhost"
+                || host
+                    .parse::<std::net::IpAddr>()
+                    .is_ok_and(|ip| ip.is_loopback())
         })
     };
     if addresses.iter().all(is_local) {
@@ -104,7 +110,12 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Create { role, upstream, label, ttl } => {
+            Self::Create {
+                role,
+                upstream,
+                label,
+                ttl,
+            } => {
                 let role = match role {
                     RoleName::Registrar => Role::Registrar,
                     RoleName::Viewer => Role::Viewer,
@@ -116,10 +127,24 @@ impl Command {
                 let status = status::fetch(&client).await?;
                 let addresses = client.addresses.updated(&client.addresses.order(), &status);
                 let ca = members::ca(&client).await?;
-                let request = AdminTokenRequest { role, upstream, label, ttl };
-                let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, &request).await?;
-                let line = line::encode(&Context { addresses: addresses.clone(), token: token.clone(), ca })?;
-                let made = TokenWithContext { id, token, context: line };
+                let request = AdminTokenRequest {
+                    role,
+                    upstream,
+                    label,
+                    ttl,
+                };
+                let NewAdminToken { id, token } =
+                    client.call_with(&CreateAdminToken {}, &request).await?;
+                let line = line::encode(&Context {
+                    addresses: addresses.clone(),
+                    token: token.clone(),
+                    ca,
+                })?;
+                let made = TokenWithContext {
+                    id,
+                    token,
+                    context: line,
+                };
                 output::print(global.output, &made, |made| text(made, &addresses))
             }
             Self::List => {
@@ -127,7 +152,11 @@ impl Command {
                 output::print(global.output, &tokens, |tokens| format_table(&tokens.items))
             }
             Self::Delete { id } => {
-                client.call(&DeleteAdminToken { id: parse_name(&id)?.to_string() }).await?;
+                client
+                    .call(&DeleteAdminToken {
+                        id: parse_name(&id)?.to_string(),
+                    })
+                    .await?;
                 output::write(&format!("The admin token {id} was deleted.\n"))
             }
         }
@@ -141,13 +170,19 @@ pub(crate) fn format_table(tokens: &[TokenInfo]) -> String {
         .column("ROLE", |token| optional(format_role(token)))
         .column("LABEL", |token| &token.label)
         .column("USES LEFT", |token| optional(token.uses_left))
-        .column("EXPIRES", |token| optional(token.expires_at_ms.map(format_expiry)))
+        .column("EXPIRES", |token| {
+            optional(token.expires_at_ms.map(format_expiry))
+        })
         .text()
 }
 
 /// Formats the role, for example `viewer` or `registrar (jobs)`.
 fn format_role(token: &TokenInfo) -> Option<String> {
-    let upstream = token.upstream.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+    let upstream = token
+        .upstream
+        .as_ref()
+        .map(|name| format!(" ({name})"))
+        .unwrap_or_default();
     Some(format!("{:?}", token.role?).to_lowercase() + &upstream)
 }
 

@@ -45,7 +45,9 @@ impl Top {
         // If no node is reachable, fail before switching to the alternate screen.
         let first = load::snapshot(&client, &scope).await?;
         if self.once {
-            return output::print(global.output, &first, |snapshot| draw::as_text(snapshot, &scope));
+            return output::print(global.output, &first, |snapshot| {
+                draw::as_text(snapshot, &scope)
+            });
         }
         if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
             return Err(Failure::usage("gwctl top needs a terminal").hint("in scripts, use --once"));

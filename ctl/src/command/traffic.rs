@@ -10,8 +10,8 @@ use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use model::{
     Name, NodeId, Revision,
     api::{
-        CompareTraffic, FoundProblem, GetTraffic, ListProblems, ListUnusedRoutes, ProblemKind, Severity,
-        TrafficPeriod,
+        CompareTraffic, FoundProblem, GetTraffic, ListProblems, ListUnusedRoutes, ProblemKind,
+        Severity, TrafficPeriod,
     },
     duration,
 };
@@ -78,10 +78,15 @@ pub(crate) struct Traffic {
 
 /// Parses a local time, or a time with an offset. Returns seconds since the Unix epoch.
 fn parse_time(text: &str) -> Result<u64, String> {
-    let local = || text.parse::<DateTime>()?.to_zoned(TimeZone::system()).map(|time| time.timestamp());
+    let local = || {
+        text.parse::<DateTime>()?
+            .to_zoned(TimeZone::system())
+            .map(|time| time.timestamp())
+    };
     let time = text.parse::<Timestamp>().or_else(|_| local());
-    let time =
-        time.map_err(|_| format!("{text:?} is not a time: write 2026-12-24T14:00 or 2026-12-24T14:00Z"))?;
+    let time = time.map_err(|_| {
+        format!("{text:?} is not a time: write 2026-12-24T14:00 or 2026-12-24T14:00Z")
+    })?;
     u64::try_from(time.as_second()).map_err(|_| format!("{text:?} is before 1970"))
 }
 
@@ -96,23 +101,39 @@ impl Traffic {
         let client = global.client()?;
         let names = client.node_names().await;
         if let Some(revision) = self.compare {
-            let compared = client.call(&CompareTraffic { revision: Revision(revision) }).await?;
-            return output::print(global.output, &compared, |compared| format::comparison(compared, &names));
+            let compared = client
+                .call(&CompareTraffic {
+                    revision: Revision(revision),
+                })
+                .await?;
+            return output::print(global.output, &compared, |compared| {
+                format::comparison(compared, &names)
+            });
         }
         if let Some(since) = self.unused {
-            let unused = client.call(&ListUnusedRoutes { since: Some(since) }).await?;
+            let unused = client
+                .call(&ListUnusedRoutes { since: Some(since) })
+                .await?;
             return output::print(global.output, &unused, |unused| {
                 format::unused(unused, since.as_secs(), &names)
             });
         }
         let traffic = GetTraffic {
-            period: TrafficPeriod { since: Some(self.since), from_s: self.from, to_s: self.to },
+            period: TrafficPeriod {
+                since: Some(self.since),
+                from_s: self.from,
+                to_s: self.to,
+            },
             by: Some(self.by),
             limit: Some(self.limit),
             route: self.route.as_ref().map(Name::to_string),
             consumer: self.consumer.as_ref().map(Name::to_string),
             upstream: self.upstream.as_ref().map(Name::to_string),
-            node: self.node.as_deref().map(|node| names.id(node)).transpose()?,
+            node: self
+                .node
+                .as_deref()
+                .map(|node| names.id(node))
+                .transpose()?,
         };
         let mut report = client.call(&traffic).await?;
         let names = names.with_former(&report.former);
@@ -124,32 +145,52 @@ impl Traffic {
             }
         }
         if global.output == Format::Csv {
-            format::omissions(&report, &names).lines().for_each(output::note);
+            format::omissions(&report, &names)
+                .lines()
+                .for_each(output::note);
             return output::write(&csv::report(&report));
         }
         let mut problems = String::new();
         if global.output != Format::Json && self.to.is_none() {
             let found = related_problems(&client, traffic).await?;
-            problems = found.iter().map(|one| doctor::headline(one, line_width())).collect();
+            problems = found
+                .iter()
+                .map(|one| doctor::headline(one, line_width()))
+                .collect();
         }
         let mut legend = String::new();
         if report.by.starts_with("reason") {
             let mut all = client.legend(global.output).await;
             legend = all.explain(report.rows.iter().filter_map(|row| row.keys.first()));
         }
-        output::print(global.output, &report, |report| format::report(report, &names, &problems) + &legend)
+        output::print(global.output, &report, |report| {
+            format::report(report, &names, &problems) + &legend
+        })
     }
 }
 
 /// Returns the problems of the selected route, consumer or upstream, or else all critical problems.
-async fn related_problems(client: &Client, traffic: GetTraffic) -> Result<Vec<FoundProblem>, Failure> {
+async fn related_problems(
+    client: &Client,
+    traffic: GetTraffic,
+) -> Result<Vec<FoundProblem>, Failure> {
     let mut found = client.call(&ListProblems {}).await?.problems;
     let upstream = traffic.upstream.clone();
     let routes: BTreeSet<String> = if let Some(route) = &traffic.route {
         BTreeSet::from([route.clone()])
     } else if upstream.is_some() || traffic.consumer.is_some() {
-        let by_route = GetTraffic { by: Some("route".to_owned()), limit: Some(ROUTES_MAX), ..traffic };
-        client.call(&by_route).await?.rows.into_iter().flat_map(|row| row.keys).collect()
+        let by_route = GetTraffic {
+            by: Some("route".to_owned()),
+            limit: Some(ROUTES_MAX),
+            ..traffic
+        };
+        client
+            .call(&by_route)
+            .await?
+            .rows
+            .into_iter()
+            .flat_map(|row| row.keys)
+            .collect()
     } else {
         found.retain(|one| one.severity == Severity::Critical);
         return Ok(found);
@@ -168,7 +209,10 @@ fn is_related(found: &FoundProblem, routes: &BTreeSet<String>, upstream: Option<
     };
     match (upstream, blamed) {
         (Some(upstream), Some(blamed)) => upstream == blamed,
-        _ => found.routes.iter().any(|route| routes.contains(route.as_str())),
+        _ => found
+            .routes
+            .iter()
+            .any(|route| routes.contains(route.as_str())),
     }
 }
 
@@ -181,7 +225,11 @@ mod tests {
         assert_eq!(parse_time("2026-12-24T14:00Z"), Ok(1_798_120_800));
         assert_eq!(parse_time("2026-12-24T14:00+02:00"), Ok(1_798_113_600));
         assert!(parse_time("2026-12-24T14:00").is_ok());
-        assert!(parse_time("2pm").unwrap_err().contains("write 2026-12-24T14:00"));
+        assert!(
+            parse_time("2pm")
+                .unwrap_err()
+                .contains("write 2026-12-24T14:00")
+        );
     }
 
     #[test]
@@ -198,8 +246,16 @@ mod tests {
                 routes: vec![Name::new(route).unwrap()],
                 ..FoundProblem::new(kind, subject, "", "", "")
             };
-            assert_eq!(is_related(&found, &routes, Some("stable")), expected, "{subject}, {route}");
-            assert_eq!(is_related(&found, &routes, None), route == "shop", "{subject}, {route}");
+            assert_eq!(
+                is_related(&found, &routes, Some("stable")),
+                expected,
+                "{subject}, {route}"
+            );
+            assert_eq!(
+                is_related(&found, &routes, None),
+                route == "shop",
+                "{subject}, {route}"
+            );
         }
     }
 }

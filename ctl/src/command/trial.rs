@@ -4,10 +4,13 @@ use std::path::Path;
 
 use clap::Args;
 use model::api::{
-    ExplainRequest, Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource, TryRequest,
+    ExplainRequest, Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource,
+    TryRequest,
 };
 
-use crate::{command::explain::Explain, failure::Failure, global::Global, input, output, text::sanitize};
+use crate::{
+    command::explain::Explain, failure::Failure, global::Global, input, output, text::sanitize,
+};
 
 /// The examples in the help text.
 pub(crate) const EXAMPLES: &str = "\
@@ -33,14 +36,38 @@ pub(crate) struct Try {
 impl Try {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (ExplainRequest { method, url, headers, body, document, .. }, origins) = self.request.read()?;
-        let responses = self.response.iter().map(|text| response(text)).collect::<Result<_, Failure>>()?;
-        let request = TrialRequest { method, url, headers, body, responses, write: self.write, document };
+        let (
+            ExplainRequest {
+                method,
+                url,
+                headers,
+                body,
+                document,
+                ..
+            },
+            origins,
+        ) = self.request.read()?;
+        let responses = self
+            .response
+            .iter()
+            .map(|text| response(text))
+            .collect::<Result<_, Failure>>()?;
+        let request = TrialRequest {
+            method,
+            url,
+            headers,
+            body,
+            responses,
+            write: self.write,
+            document,
+        };
         let client = global.client()?;
         let trial = client.call_with(&TryRequest {}, &request).await;
         let trial = trial.map_err(|failure| failure.locate(&origins))?;
         let mut legend = client.legend(global.output).await;
-        output::print(global.output, &trial, |trial| text(trial) + &legend.explain(reason(trial)))
+        output::print(global.output, &trial, |trial| {
+            text(trial) + &legend.explain(reason(trial))
+        })
     }
 }
 
@@ -48,7 +75,9 @@ impl Try {
 fn response(argument: &str) -> Result<(String, TrialResponse), Failure> {
     let (step, path) = match argument.split_once('=') {
         // A file name may also contain `=`.
-        Some((step, path)) if !step.contains(['/', '.']) && !Path::new(argument).exists() => (step, path),
+        Some((step, path)) if !step.contains(['/', '.']) && !Path::new(argument).exists() => {
+            (step, path)
+        }
         _ => ("", argument),
     };
     let read = parse(&input::read(path)?);
@@ -59,28 +88,46 @@ fn response(argument: &str) -> Result<(String, TrialResponse), Failure> {
 /// Parses a bare body, or a full response including its head.
 fn parse(text: &str) -> Result<TrialResponse, String> {
     if !text.starts_with("HTTP/") {
-        return Ok(TrialResponse { status: 200, headers: Vec::new(), body: text.to_owned() });
+        return Ok(TrialResponse {
+            status: 200,
+            headers: Vec::new(),
+            body: text.to_owned(),
+        });
     }
     let text = text.replace("\r\n", "\n");
     let (head, body) = text.split_once("\n\n").unwrap_or((&text, ""));
     let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok());
+    let status = lines
+        .next()
+        .and_then(|line| line.split(' ').nth(1)?.parse().ok());
     let status = status.ok_or("the first line has no status: write HTTP/1.1 200 OK")?;
     let headers = lines.map(|line| {
-        let (name, value) = line.split_once(':').ok_or_else(|| format!("{line:?} is not a header"))?;
+        let (name, value) = line
+            .split_once(':')
+            .ok_or_else(|| format!("{line:?} is not a header"))?;
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
-    Ok(TrialResponse { status, headers: headers.collect::<Result<_, String>>()?, body: body.to_owned() })
+    Ok(TrialResponse {
+        status,
+        headers: headers.collect::<Result<_, String>>()?,
+        body: body.to_owned(),
+    })
 }
 
 /// False if a request was held back. The client's response is then unknown.
 fn is_sent(trial: &Trial) -> bool {
-    trial.calls.iter().all(|call| call.source != TrialSource::NotSent)
+    trial
+        .calls
+        .iter()
+        .all(|call| call.source != TrialSource::NotSent)
 }
 
 /// Returns the reason, unless it only comes from a request that was held back.
 fn reason(trial: &Trial) -> Option<&str> {
-    trial.reason.as_deref().filter(|_| trial.policy.is_some() || is_sent(trial))
+    trial
+        .reason
+        .as_deref()
+        .filter(|_| trial.policy.is_some() || is_sent(trial))
 }
 
 fn text(trial: &Trial) -> String {
@@ -89,17 +136,31 @@ fn text(trial: &Trial) -> String {
         None => "No route matches this request.\n".to_owned(),
     };
     if let Some((policy, reason)) = trial.policy.as_ref().zip(reason(trial)) {
-        let cause = trial.cause.as_ref().map(|cause| format!(": {}", sanitize(cause))).unwrap_or_default();
-        text.push_str(&format!("Refused by the policy {} ({}){cause}\n", sanitize(policy), sanitize(reason)));
+        let cause = trial
+            .cause
+            .as_ref()
+            .map(|cause| format!(": {}", sanitize(cause)))
+            .unwrap_or_default();
+        text.push_str(&format!(
+            "Refused by the policy {} ({}){cause}\n",
+            sanitize(policy),
+            sanitize(reason)
+        ));
     } else if let Some(reason) = reason(trial) {
-        text.push_str(&format!("Refused or failed by the gateway ({})\n", sanitize(reason)));
+        text.push_str(&format!(
+            "Refused or failed by the gateway ({})\n",
+            sanitize(reason)
+        ));
     }
     for call in &trial.calls {
         text.push_str(&call_text(call));
     }
     if !trial.problems.is_empty() {
         text.push_str("\nProblems:\n");
-        trial.problems.iter().for_each(|problem| text.push_str(&format!("  {}\n", sanitize(problem))));
+        trial
+            .problems
+            .iter()
+            .for_each(|problem| text.push_str(&format!("  {}\n", sanitize(problem))));
     }
     if is_sent(trial) {
         text.push_str("\nThe client gets:\n");
@@ -109,33 +170,54 @@ fn text(trial: &Trial) -> String {
 }
 
 fn call_text(call: &TrialCall) -> String {
-    let step = if call.step.is_empty() { String::new() } else { format!("Step {}: ", sanitize(&call.step)) };
+    let step = if call.step.is_empty() {
+        String::new()
+    } else {
+        format!("Step {}: ", sanitize(&call.step))
+    };
     let mut text = format!("\n{step}the upstream {} gets:\n", call.upstream);
     text.push_str(&format!("  {}\n", sanitize(&call.target)));
     text.push_str(&message(&call.sent));
-    let from = if call.source == TrialSource::Request { "the given file" } else { "the upstream" };
+    let from = if call.source == TrialSource::Request {
+        "the given file"
+    } else {
+        "the upstream"
+    };
     match (&call.received, call.source) {
         (Some(received), _) => {
-            text.push_str(&format!("and {from} responds after {} ms:\n", call.duration_ms));
+            text.push_str(&format!(
+                "and {from} responds after {} ms:\n",
+                call.duration_ms
+            ));
             text.push_str(&message(received));
         }
-        (None, TrialSource::NotSent) => text
-            .push_str("Not sent, because it may change something. To continue, add --response or --write.\n"),
+        (None, TrialSource::NotSent) => text.push_str(
+            "Not sent, because it may change something. To continue, add --response or --write.\n",
+        ),
         (None, _) => text.push_str("No response came in time.\n"),
     }
     text
 }
 
 fn message(message: &TrialMessage) -> String {
-    let mut text = message.status.map(|status| format!("  {status}\n")).unwrap_or_default();
+    let mut text = message
+        .status
+        .map(|status| format!("  {status}\n"))
+        .unwrap_or_default();
     for (name, value) in &message.headers {
         text.push_str(&format!("  {}: {}\n", sanitize(name), sanitize(value)));
     }
     if !message.body.is_empty() {
         text.push('\n');
-        message.body.lines().for_each(|line| text.push_str(&format!("  {}\n", sanitize(line))));
+        message
+            .body
+            .lines()
+            .for_each(|line| text.push_str(&format!("  {}\n", sanitize(line))));
     } else if message.body_bytes > 0 {
-        text.push_str(&format!("\n  ({} bytes that are not text)\n", message.body_bytes));
+        text.push_str(&format!(
+            "\n  ({} bytes that are not text)\n",
+            message.body_bytes
+        ));
     }
     text
 }
@@ -146,12 +228,16 @@ mod tests {
 
     #[test]
     fn a_refusal_names_its_policy_and_reason() {
-        let response = serde_json::json!({"status": 403, "headers": [], "body": "", "body_bytes": 0});
+        let response =
+            serde_json::json!({"status": 403, "headers": [], "body": "", "body_bytes": 0});
         let trial = serde_json::json!({
             "route": "r", "policy": "office", "reason": "address_denied", "calls": [], "response": response
         });
         let text = text(&serde_json::from_value(trial).unwrap());
-        assert!(text.starts_with("Route r\nRefused by the policy office (address_denied)\n"), "{text}");
+        assert!(
+            text.starts_with("Route r\nRefused by the policy office (address_denied)\n"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -160,7 +246,10 @@ mod tests {
         assert_eq!((body.status, &*body.body), (200, "{}"));
         let whole = parse("HTTP/2 404 \r\ncontent-type: text/plain\r\n\r\na\nb").unwrap();
         assert_eq!((whole.status, &*whole.body), (404, "a\nb"));
-        assert_eq!(whole.headers, [("content-type".to_owned(), "text/plain".to_owned())]);
+        assert_eq!(
+            whole.headers,
+            [("content-type".to_owned(), "text/plain".to_owned())]
+        );
         assert!(parse("HTTP/1.1\n\n").unwrap_err().contains("status"));
         assert!(parse("HTTP/1.1 200\nx\n\n").unwrap_err().contains("header"));
     }

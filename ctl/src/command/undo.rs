@@ -51,7 +51,10 @@ impl Undo {
         verb: &str,
     ) -> Result<(), Failure> {
         let client = global.client()?;
-        let (revision, common) = (Revision(self.revision), self.confirm.parameters(&self.wait, global));
+        let (revision, common) = (
+            Revision(self.revision),
+            self.confirm.parameters(&self.wait, global),
+        );
         let call = |dry_run| Call::new(&operation, &UndoRequest { revision, dry_run }, &common);
         let mut base = None;
         if !self.yes {
@@ -77,7 +80,8 @@ pub(super) fn ask_for_confirmation(
     verb: &str,
 ) -> Result<bool, Failure> {
     if global.output != Format::Table || !std::io::stdin().is_terminal() {
-        let failure = Failure::usage("can't ask for confirmation without a terminal; nothing was changed");
+        let failure =
+            Failure::usage("can't ask for confirmation without a terminal; nothing was changed");
         let lines = planned.unprotected.iter().map(describe_loss).collect();
         return Err(Failure { lines, ..failure }.hint("add --yes"));
     }
@@ -103,8 +107,13 @@ pub(crate) struct ConfirmChange {
 impl ConfirmChange {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let request = ConfirmRequest { revision: self.revision.map(Revision) };
-        let confirmed = global.client()?.call_with(&api::ConfirmChange {}, &request).await?;
+        let request = ConfirmRequest {
+            revision: self.revision.map(Revision),
+        };
+        let confirmed = global
+            .client()?
+            .call_with(&api::ConfirmChange {}, &request)
+            .await?;
         output::print(global.output, &confirmed, |confirmed| {
             format!("Revision {} stays\n", confirmed.revision)
         })

@@ -93,7 +93,11 @@ pub(crate) struct UpstreamSpec {
 impl UpstreamSpec {
     /// Creates the options for these targets and their protocol.
     pub(crate) fn from_targets(to: &[String], protocol: Option<String>) -> Self {
-        Self { to: to.to_vec(), protocol, ..Self::default() }
+        Self {
+            to: to.to_vec(),
+            protocol,
+            ..Self::default()
+        }
     }
 }
 
@@ -117,11 +121,19 @@ Examples:
         set_targets(spec, &self.to)?;
         field::put_option(spec, &["balance"], &self.balance);
         field::put_option(spec, &["protocol"], &self.protocol);
-        field::put_option(spec, &["tls", "ca"], self.tls_ca.as_deref().map(read).transpose()?);
+        field::put_option(
+            spec,
+            &["tls", "ca"],
+            self.tls_ca.as_deref().map(read).transpose()?,
+        );
         field::put_option(spec, &["retry", "attempts"], self.retries);
         field::put_option(spec, &["timeout", "connect"], &self.connect_timeout);
         field::put_option(spec, &["timeout", "request"], &self.request_timeout);
-        field::put_option(spec, &["health", "active", "http", "path"], &self.health_path);
+        field::put_option(
+            spec,
+            &["health", "active", "http", "path"],
+            &self.health_path,
+        );
         if self.health_path.is_some() {
             // An upstream can only have one kind of health check.
             let active = field::object(field::object(spec, "health"), "active");
@@ -133,21 +145,29 @@ Examples:
 
     fn check(spec: &Value) -> Result<(), Failure> {
         match spec["targets"].is_null() {
-            true => Err(Failure::usage("the upstream has no target").hint("use --to URL or -f FILE")),
+            true => {
+                Err(Failure::usage("the upstream has no target").hint("use --to URL or -f FILE"))
+            }
             false => Ok(()),
         }
     }
 
     fn cells(spec: &Value) -> Vec<String> {
         let target = |target: &Value| {
-            let Ok(target) = serde_json::from_value::<Target>(target.clone()) else { return String::new() };
+            let Ok(target) = serde_json::from_value::<Target>(target.clone()) else {
+                return String::new();
+            };
             match target.weight {
                 1 => target.label().into_owned(),
                 weight => format!("{} (weight {weight})", target.label()),
             }
         };
         let protocol = spec["protocol"].as_str().unwrap_or("http1");
-        let tls = if spec["tls"].is_null() { "" } else { " over TLS" };
+        let tls = if spec["tls"].is_null() {
+            ""
+        } else {
+            " over TLS"
+        };
         let balance = match &spec["balance"] {
             Value::Object(hashing) => hashing.keys().next().map_or("", String::as_str),
             other => other.as_str().unwrap_or("round_robin"),
@@ -179,11 +199,14 @@ pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failu
         return Err(failure.hint("create one upstream for each scheme"));
     }
     if is_tls && http != 0 {
-        return Err(Failure::usage("the upstream uses TLS, but a target is http://")
-            .hint("write https://, or first turn TLS off with --remove tls"));
+        return Err(
+            Failure::usage("the upstream uses TLS, but a target is http://")
+                .hint("write https://, or first turn TLS off with --remove tls"),
+        );
     }
     let default_port = if is_tls || https != 0 { 443 } else { 80 };
-    let addresses: Result<Vec<String>, Failure> = urls.iter().map(|url| address(url, default_port)).collect();
+    let addresses: Result<Vec<String>, Failure> =
+        urls.iter().map(|url| address(url, default_port)).collect();
     put_targets(spec, &addresses?);
     if https != 0 && !is_tls {
         field::put(spec, &["tls"], json!({}));
@@ -196,7 +219,9 @@ pub(crate) fn set_tcp_targets(spec: &mut Value, addresses: &[String]) -> Result<
     let read = |text: &String| {
         let address = text.strip_prefix("tcp://").unwrap_or(text);
         if address.contains('/') || crate::client::host(address).is_none() {
-            return Err(Failure::usage(format!("{text:?} is not an address")).hint("write HOST:PORT"));
+            return Err(
+                Failure::usage(format!("{text:?} is not an address")).hint("write HOST:PORT")
+            );
         }
         Ok(address.to_owned())
     };
@@ -212,22 +237,31 @@ fn put_targets(spec: &mut Value, addresses: &[String]) {
     }
     let known = spec["targets"].as_array().cloned().unwrap_or_default();
     let target = |address: &String| {
-        let same = known.iter().find(|target| target["address"] == address.as_str());
-        same.cloned().unwrap_or_else(|| json!({ "address": address }))
+        let same = known
+            .iter()
+            .find(|target| target["address"] == address.as_str());
+        same.cloned()
+            .unwrap_or_else(|| json!({ "address": address }))
     };
     field::put(spec, &["targets"], addresses.iter().map(target).collect());
 }
 
 /// Returns the address in a target URL. `default_port` is used if the URL has no port.
 fn address(url: &str, default_port: u16) -> Result<String, Failure> {
-    let bad = |what: &str| Failure::usage(format!("{url:?}: {what}")).hint("write http://HOST:PORT");
-    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or(url);
+    let bad =
+        |what: &str| Failure::usage(format!("{url:?}: {what}")).hint("write http://HOST:PORT");
+    let rest = url
+        .strip_prefix("https://")
+        .or_else(|| url.strip_prefix("http://"))
+        .unwrap_or(url);
     if rest.contains("://") {
         return Err(bad("only http and https are supported"));
     }
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     if rest.contains('/') {
-        return Err(bad("the URL of a target cannot have a path; see --rewrite-prefix"));
+        return Err(bad(
+            "the URL of a target cannot have a path; see --rewrite-prefix",
+        ));
     }
     // An IPv6 address has colons within its brackets.
     let with_port = if rest.rsplit(']').next().is_some_and(|end| end.contains(':')) {
@@ -253,7 +287,9 @@ mod tests {
 
     fn built(flags: &str) -> Result<Value, Failure> {
         let line = Line::try_parse_from(std::iter::once("add").chain(flags.split(' ')));
-        let flags = line.map_err(|error| Failure::usage(error.to_string()))?.spec;
+        let flags = line
+            .map_err(|error| Failure::usage(error.to_string()))?
+            .spec;
         let mut spec = json!({});
         flags.change("u", &mut spec).map(|()| spec)
     }
@@ -270,7 +306,15 @@ mod tests {
             set_targets(&mut spec, &[url.to_owned()]).unwrap();
             assert_eq!(spec["targets"], json!([{"address": want}]));
         }
-        for bad in ["tcp://a", "ftp://a", "http://a/b", "", "http://", "http://1.2.3.4:99999", "a:b:80:"] {
+        for bad in [
+            "tcp://a",
+            "ftp://a",
+            "http://a/b",
+            "",
+            "http://",
+            "http://1.2.3.4:99999",
+            "a:b:80:",
+        ] {
             assert!(address(bad, 80).is_err(), "{bad}");
         }
     }
@@ -297,7 +341,10 @@ mod tests {
 
     #[test]
     fn contradicting_options_are_refused() {
-        for bad in ["--to https://a --to http://b", "--to a:1 --tls-ca /no/such/file"] {
+        for bad in [
+            "--to https://a --to http://b",
+            "--to a:1 --tls-ca /no/such/file",
+        ] {
             assert!(built(bad).is_err(), "{bad}");
         }
     }

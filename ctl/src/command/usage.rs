@@ -70,20 +70,39 @@ impl Usage {
 
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (Self { month, limit, policy, consumer, command }, client) = (self, global.client()?);
+        let (
+            Self {
+                month,
+                limit,
+                policy,
+                consumer,
+                command,
+            },
+            client,
+        ) = (self, global.client()?);
         if let Some(Command::Reset(options)) = command {
             let (selection, parameters) = options.into_request();
             return reset::print(
                 global,
-                &client.send(Call::new(&ResetQuotas {}, &selection, &parameters)).await?,
+                &client
+                    .send(Call::new(&ResetQuotas {}, &selection, &parameters))
+                    .await?,
             );
         }
         if let Some(month) = month {
             return month.run(global, &client, consumer).await;
         }
-        let used = client.call(&GetQuotas { limit: Some(limit), policy, consumer }).await?;
+        let used = client
+            .call(&GetQuotas {
+                limit: Some(limit),
+                policy,
+                consumer,
+            })
+            .await?;
         if global.output == Format::Csv {
-            omitted_rows(used.keys.saturating_sub(used.items.len())).lines().for_each(output::note);
+            omitted_rows(used.keys.saturating_sub(used.items.len()))
+                .lines()
+                .for_each(output::note);
             return output::write(&format_csv(&used));
         }
         let names = client.node_names().await;
@@ -92,8 +111,17 @@ impl Usage {
 }
 
 fn format_csv(used: &QuotaReport) -> String {
-    let head =
-        ["policy", "limit", "by", "used", "requests", "previous", "ends_at_s", "unit"].map(str::to_owned);
+    let head = [
+        "policy",
+        "limit",
+        "by",
+        "used",
+        "requests",
+        "previous",
+        "ends_at_s",
+        "unit",
+    ]
+    .map(str::to_owned);
     let rows = used.items.iter().map(|item| {
         vec![
             item.policy.clone(),
@@ -103,7 +131,12 @@ fn format_csv(used: &QuotaReport) -> String {
             item.requests.to_string(),
             optional(item.previous),
             item.ends_at_s.to_string(),
-            if item.counts_tokens { "tokens" } else { "requests" }.to_owned(),
+            if item.counts_tokens {
+                "tokens"
+            } else {
+                "requests"
+            }
+            .to_owned(),
         ]
     });
     csv::text([head.to_vec()].into_iter().chain(rows))
@@ -115,16 +148,25 @@ fn format_usage(used: &QuotaReport, names: &NodeNames) -> String {
         false => format_expiry(item.ends_at_s.saturating_mul(1_000)),
     };
     let table = Columns::new(&used.items)
-        .column("POLICY", |item| reset::format_policy(&item.policy, &item.limit))
+        .column("POLICY", |item| {
+            reset::format_policy(&item.policy, &item.limit)
+        })
         .column("BY", |item| &item.by)
         .column("USED", |item| item.used)
-        .column("OF", |item| format_amount(item.requests, item.counts_tokens))
+        .column("OF", |item| {
+            format_amount(item.requests, item.counts_tokens)
+        })
         .column("PREVIOUS", |item| item.previous.unwrap_or_default())
         .column("REPLICATED", |item| item.replicated)
         .column("PERIOD ENDS", period_end)
         .column("BY NODE", |item| format_nodes(&item.nodes, names))
         .with_optional(&["REPLICATED", "BY NODE"]);
-    format!("{}{} of {} keys\n", table.text(), used.items.len(), used.keys)
+    format!(
+        "{}{} of {} keys\n",
+        table.text(),
+        used.items.len(),
+        used.keys
+    )
 }
 
 #[cfg(test)]
@@ -147,15 +189,31 @@ mod tests {
             ends_at_s: 1,
             over: true,
             previous: Some(900),
-            nodes: vec![NodeCount { node_id: NodeId(1), admitted: 60 }],
+            nodes: vec![NodeCount {
+                node_id: NodeId(1),
+                admitted: 60,
+            }],
         };
-        let tokens =
-            QuotaReport { keys: 1, items: vec![QuotaReportItem { counts_tokens: true, ..item.clone() }] };
+        let tokens = QuotaReport {
+            keys: 1,
+            items: vec![QuotaReportItem {
+                counts_tokens: true,
+                ..item.clone()
+            }],
+        };
         assert!(format_usage(&tokens, &NodeNames::default()).contains("1000 tokens"));
         assert!(format_csv(&tokens).trim_end().ends_with(",tokens"));
-        let text = format_usage(&QuotaReport { keys: 5, items: vec![item] }, &NodeNames::default());
+        let text = format_usage(
+            &QuotaReport {
+                keys: 5,
+                items: vec![item],
+            },
+            &NodeNames::default(),
+        );
         assert!(
-            text.contains("monthly  consumer acme  70    1000  900       60          ended        1: 60\n"),
+            text.contains(
+                "monthly  consumer acme  70    1000  900       60          ended        1: 60\n"
+            ),
             "{text}"
         );
         assert!(text.ends_with("1 of 5 keys\n"), "{text}");

@@ -49,8 +49,13 @@ impl Command {
         match self {
             Self::Explain { id } => {
                 let id = id.trim().to_owned();
-                if !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
-                    return Err(Failure::usage("the id of a request has only letters, digits, -, _ and ."));
+                if !id
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+                {
+                    return Err(Failure::usage(
+                        "the id of a request has only letters, digits, -, _ and .",
+                    ));
                 }
                 let found = client.call(&ExplainAttack { id }).await?;
                 let names = client.node_names().await;
@@ -59,7 +64,9 @@ impl Command {
             Self::Tune { policy } => {
                 let suggested = client.call(&ListWafExceptions { policy }).await?;
                 let names = client.node_names().await;
-                output::print(global.output, &suggested, |suggested| list(suggested, &names))
+                output::print(global.output, &suggested, |suggested| {
+                    list(suggested, &names)
+                })
             }
         }
     }
@@ -76,7 +83,13 @@ fn describe(found: &AttackReports, names: &NodeNames) -> String {
 }
 
 fn describe_one(node: &str, report: &AttackReport) -> String {
-    let AttackReport { policy, route, score, threshold, .. } = report;
+    let AttackReport {
+        policy,
+        route,
+        score,
+        threshold,
+        ..
+    } = report;
     let outcome = match report.outcome {
         WafOutcome::Refused => "refused by",
         WafOutcome::WouldRefuse => "shadow mode: would be refused by",
@@ -99,12 +112,20 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         match exceptions.iter_mut().find(|one| one.target == target) {
             Some(known) => drop(known.rules.insert(rule)),
             None => {
-                let (policy, rules, descriptions) = (policy.clone(), [rule].into(), BTreeMap::new());
-                exceptions.push(SuggestedException { policy, target, rules, descriptions, requests: 1 });
+                let (policy, rules, descriptions) =
+                    (policy.clone(), [rule].into(), BTreeMap::new());
+                exceptions.push(SuggestedException {
+                    policy,
+                    target,
+                    rules,
+                    descriptions,
+                    requests: 1,
+                });
             }
         }
     }
-    let (sizes, exceptions): (Vec<_>, Vec<_>) = exceptions.iter().partition(|one| hit_inspection_limit(one));
+    let (sizes, exceptions): (Vec<_>, Vec<_>) =
+        exceptions.iter().partition(|one| hit_inspection_limit(one));
     let mut advice: Vec<String> = sizes.into_iter().map(format_exception).collect();
     if !exceptions.is_empty() {
         let exceptions: Vec<String> = exceptions.into_iter().map(format_exception).collect();
@@ -138,7 +159,11 @@ fn format_exception(exception: &SuggestedException) -> String {
     if exception.target.is_empty() {
         return format!("{{rules: [{}]}}", rules.join(", "));
     }
-    format!("{{rules: [{}], target: {}}}", rules.join(", "), quote(&exception.target))
+    format!(
+        "{{rules: [{}], target: {}}}",
+        rules.join(", "),
+        quote(&exception.target)
+    )
 }
 
 /// Quotes a text for YAML. Within single quotes, only quotes need escaping.
@@ -148,11 +173,18 @@ fn quote(text: &str) -> String {
 
 /// Offers an exception of all CRS rules for a field that many of them have matched.
 fn offer_field(exception: &SuggestedException) -> Option<String> {
-    let SuggestedException { policy, target, rules, .. } = exception;
+    let SuggestedException {
+        policy,
+        target,
+        rules,
+        ..
+    } = exception;
     let count = rules.range(CRS_RULES).count();
     (count >= FREE_TEXT_RULES && target.contains(':')).then(|| {
         let exception = format!("{{tag: OWASP_CRS, target: {}}}", quote(target));
-        let offer = format!("{policy}: {count} rules match one field. If it has free text, use {exception}");
+        let offer = format!(
+            "{policy}: {count} rules match one field. If it has free text, use {exception}"
+        );
         format!("{}\n", sanitize(&offer))
     })
 }
@@ -164,7 +196,11 @@ fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
     }
     let mut table = Table::new(&["POLICY", "REQUESTS", "EXCEPTION"]);
     for one in &suggested.items {
-        table.row([one.policy.to_string(), one.requests.to_string(), format_exception(one)]);
+        table.row([
+            one.policy.to_string(),
+            one.requests.to_string(),
+            format_exception(one),
+        ]);
     }
     let offers: String = suggested.items.iter().filter_map(offer_field).collect();
     format!(
@@ -188,9 +224,22 @@ mod tests {
             descriptions: BTreeMap::new(),
             requests: 9,
         };
-        let items = vec![suggestion("ARGS:json.text", 15), suggestion("ARGS:q", 2), suggestion("", 15)];
-        let text = list(&SuggestedExceptions { items, silent: Vec::new() }, &NodeNames::default());
-        assert!(text.contains("{tag: OWASP_CRS, target: 'ARGS:json.text'}"), "{text}");
+        let items = vec![
+            suggestion("ARGS:json.text", 15),
+            suggestion("ARGS:q", 2),
+            suggestion("", 15),
+        ];
+        let text = list(
+            &SuggestedExceptions {
+                items,
+                silent: Vec::new(),
+            },
+            &NodeNames::default(),
+        );
+        assert!(
+            text.contains("{tag: OWASP_CRS, target: 'ARGS:json.text'}"),
+            "{text}"
+        );
         assert_eq!(text.matches("OWASP_CRS").count(), 1, "{text}");
     }
 
@@ -217,19 +266,39 @@ mod tests {
         };
         let explain = |report| {
             describe(
-                &AttackReports { nodes: [(NodeId(2), vec![report])].into(), silent: Vec::new() },
+                &AttackReports {
+                    nodes: [(NodeId(2), vec![report])].into(),
+                    silent: Vec::new(),
+                },
                 &NodeNames::from_iter([(NodeId(2), "gw-2")]),
             )
         };
-        let too_large =
-            ReportedFinding { target: "REQUEST_BODY_LENGTH".into(), ..finding(waf_engine::TOO_LARGE_RULE) };
-        let text = explain(AttackReport { findings: vec![too_large], ..report.clone() });
-        assert!(text.ends_with("To let it pass: a larger `max`, or `larger: pass`\n"), "{text}");
-        let too_slow = ReportedFinding { target: "DURATION".into(), ..finding(waf_engine::TOO_LARGE_RULE) };
-        let text = explain(AttackReport { findings: vec![too_slow], ..report.clone() });
+        let too_large = ReportedFinding {
+            target: "REQUEST_BODY_LENGTH".into(),
+            ..finding(waf_engine::TOO_LARGE_RULE)
+        };
+        let text = explain(AttackReport {
+            findings: vec![too_large],
+            ..report.clone()
+        });
+        assert!(
+            text.ends_with("To let it pass: a larger `max`, or `larger: pass`\n"),
+            "{text}"
+        );
+        let too_slow = ReportedFinding {
+            target: "DURATION".into(),
+            ..finding(waf_engine::TOO_LARGE_RULE)
+        };
+        let text = explain(AttackReport {
+            findings: vec![too_slow],
+            ..report.clone()
+        });
         assert!(text.ends_with("To let it pass: a larger `max`\n"), "{text}");
         let text = explain(report);
-        assert!(text.starts_with("refused by shield on node gw-2, "), "{text}");
+        assert!(
+            text.starts_with("refused by shield on node gw-2, "),
+            "{text}"
+        );
         let exception = "except: [{rules: [941100, 941110], target: 'ARGS:it''s'}]\n";
         assert!(text.ends_with(exception), "{text}");
     }

@@ -7,12 +7,18 @@ use serde_json::{Map, Value, json};
 use crate::failure::Failure;
 
 /// Lists whose items have an identifying field, as pairs of list name and field name.
-const IDENTIFYING_FIELDS: [(&str, &str); 3] =
-    [("targets", "address"), ("upstreams", "upstream"), ("mirror", "upstream")];
+const IDENTIFYING_FIELDS: [(&str, &str); 3] = [
+    ("targets", "address"),
+    ("upstreams", "upstream"),
+    ("mirror", "upstream"),
+];
 
 /// Returns the identifying field of the objects in this list, if there is one.
 pub(crate) fn identifier(list: &str) -> Option<&'static str> {
-    IDENTIFYING_FIELDS.into_iter().find(|(name, _)| *name == list).map(|(_, field)| field)
+    IDENTIFYING_FIELDS
+        .into_iter()
+        .find(|(name, _)| *name == list)
+        .map(|(_, field)| field)
 }
 
 /// Returns the object in this field. Creates it if the field is missing or has another type.
@@ -25,7 +31,9 @@ pub(crate) fn object<'a>(parent: &'a mut Value, name: &str) -> &'a mut Value {
 /// Sets the field at this path. Missing objects on the path are created.
 pub(crate) fn put(spec: &mut Value, path: &[&str], value: Value) {
     if let Some((name, parents)) = path.split_last() {
-        let parent = parents.iter().fold(spec, |parent, name| object(parent, name));
+        let parent = parents
+            .iter()
+            .fold(spec, |parent, name| object(parent, name));
         fields(parent)[*name] = value;
     }
 }
@@ -56,10 +64,16 @@ fn fields(value: &mut Value) -> &mut Value {
 
 /// Parses `FIELD=VALUE` like [`pair`], but `FIELD=@FILE` has the text of that file as its value.
 pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), Failure> {
-    match text.split_once('=').and_then(|(field, value)| Some((field, value.strip_prefix('@')?))) {
+    match text
+        .split_once('=')
+        .and_then(|(field, value)| Some((field, value.strip_prefix('@')?)))
+    {
         Some((field, file)) => {
             let hint = format!("for a text that begins with @, write {field}='\"@…\"'");
-            Ok((field, json!(super::read(file).map_err(|failure| failure.hint(hint))?)))
+            Ok((
+                field,
+                json!(super::read(file).map_err(|failure| failure.hint(hint))?),
+            ))
         }
         None => pair(text),
     }
@@ -75,7 +89,8 @@ pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
     if read.is_object() || read.is_array() || is_yaml_map(value) || is_yaml_list(field, value) {
         // This parser also refuses duplicate keys.
         let strict = model::document::parse(value);
-        let strict = strict.map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
+        let strict = strict
+            .map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
         return Ok((field, strict));
     }
     Ok((field, read))
@@ -84,16 +99,24 @@ pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
 /// Parses JSON, and returns any other text as a string. A number that would be written differently,
 /// such as `1.10`, also stays a string, because it may be a version or an id.
 pub(crate) fn scalar(text: &str) -> Value {
-    let is_exact =
-        |read: &Value| !read.is_number() || serde_json::to_string(read).is_ok_and(|own| own == text);
-    serde_json::from_str(text).ok().filter(is_exact).unwrap_or_else(|| json!(text))
+    let is_exact = |read: &Value| {
+        !read.is_number() || serde_json::to_string(read).is_ok_and(|own| own == text)
+    };
+    serde_json::from_str(text)
+        .ok()
+        .filter(is_exact)
+        .unwrap_or_else(|| json!(text))
 }
 
 /// True if a text is in braces and begins with a plain key, unlike a text with an expression.
 fn is_yaml_map(text: &str) -> bool {
-    let inside = text.strip_prefix('{').and_then(|text| text.strip_suffix('}'));
+    let inside = text
+        .strip_prefix('{')
+        .and_then(|text| text.strip_suffix('}'));
     let is_plain = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
-    inside.and_then(|inside| inside.split_once(':')).is_some_and(|(key, _)| key.trim().chars().all(is_plain))
+    inside
+        .and_then(|inside| inside.split_once(':'))
+        .is_some_and(|(key, _)| key.trim().chars().all(is_plain))
 }
 
 /// True if a text is a list in brackets. A regular expression such as `[a-z]` is never a list.
@@ -139,7 +162,9 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
                     items.remove(index);
                     check_not_empty(
                         items,
-                        path.trim_end_matches(']').trim_end_matches(part).trim_end_matches(['[', '.']),
+                        path.trim_end_matches(']')
+                            .trim_end_matches(part)
+                            .trim_end_matches(['[', '.']),
                     )
                 }
                 _ => Err(missing()),
@@ -156,14 +181,20 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         rest = next;
     }
     let (Value::Array(items), Some(value)) = (at, value) else {
-        return Err(Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}")));
+        return Err(
+            Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}"))
+        );
     };
     let before = items.len();
     // A list of texts has the number 7 as "7".
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
     items.retain(|item| !is_item(path, item, value) && *item != text);
     if items.len() == before {
-        return Err(Failure::not_found(format!("{path} does not contain {text}")));
+        return Err(Failure::not_found(format!(
+            "{path} does not contain {text}"
+        )));
     }
     check_not_empty(items, path)
 }
@@ -188,21 +219,32 @@ fn check_not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
 fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value, Failure> {
     let (name, rest) = split_first_key(at, path);
     if name.is_empty() {
-        return Err(Failure::usage(format!("{whole:?} is not the path of a field"))
-            .hint("write a path as timeout.request or targets[0].weight"));
+        return Err(
+            Failure::usage(format!("{whole:?} is not the path of a field"))
+                .hint("write a path as timeout.request or targets[0].weight"),
+        );
     }
     let found = if let Some(length) = at.as_array().map(Vec::len) {
-        let index = index(at, name).filter(|index| *index < length).ok_or_else(|| {
-            Failure::usage(format!("{whole}: the list has no item {name}"))
-                .hint(format!("the list has {length} items, numbered from 0; to add an item, use --add"))
-        })?;
+        let index = index(at, name)
+            .filter(|index| *index < length)
+            .ok_or_else(|| {
+                Failure::usage(format!("{whole}: the list has no item {name}")).hint(format!(
+                    "the list has {length} items, numbered from 0; to add an item, use --add"
+                ))
+            })?;
         &mut at[index]
     } else if path.starts_with('[') {
-        return Err(Failure::usage(format!("{whole}: there is no list with an item {name}")));
+        return Err(Failure::usage(format!(
+            "{whole}: there is no list with an item {name}"
+        )));
     } else {
         &mut fields(at)[name]
     };
-    if rest.is_empty() { Ok(found) } else { find(found, rest, whole) }
+    if rest.is_empty() {
+        Ok(found)
+    } else {
+        find(found, rest, whole)
+    }
 }
 
 /// Splits a path into its first key and the rest. Keys such as header names and target addresses
@@ -212,10 +254,15 @@ fn split_first_key<'a>(at: &Value, path: &'a str) -> (&'a str, &'a str) {
         return (name, rest.strip_prefix('.').unwrap_or(rest));
     }
     let fits = |name: &str| {
-        path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+        path.strip_prefix(name)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
     let existing = match at {
-        Value::Object(fields) => fields.keys().filter(|name| fits(name)).map(String::len).max(),
+        Value::Object(fields) => fields
+            .keys()
+            .filter(|name| fits(name))
+            .map(String::len)
+            .max(),
         Value::Array(items) => {
             let names = items.iter().filter_map(name_of_item);
             names.filter(|name| fits(name)).map(str::len).max()
@@ -231,13 +278,17 @@ fn split_first_key<'a>(at: &Value, path: &'a str) -> (&'a str, &'a str) {
 /// list or has no such item.
 fn index(list: &Value, name: &str) -> Option<usize> {
     let items = list.as_array()?;
-    let named = items.iter().position(|item| name_of_item(item) == Some(name));
+    let named = items
+        .iter()
+        .position(|item| name_of_item(item) == Some(name));
     named.or_else(|| name.parse().ok())
 }
 
 /// Returns the value of the identifying field of a list item.
 fn name_of_item(item: &Value) -> Option<&str> {
-    IDENTIFYING_FIELDS.iter().find_map(|(_, field)| item[*field].as_str())
+    IDENTIFYING_FIELDS
+        .iter()
+        .find_map(|(_, field)| item[*field].as_str())
 }
 
 /// Returns the last key of a path.
@@ -265,7 +316,10 @@ mod tests {
         assert_eq!(pair("path=/b=c").unwrap(), ("path", json!("/b=c")));
         assert_eq!(pair("regex=[a-z]+").unwrap(), ("regex", json!("[a-z]+")));
         assert_eq!(pair(r#"a={"b":1}"#).unwrap(), ("a", json!({"b": 1})));
-        assert_eq!(pair("a={secret: s, prefix: 'B '}").unwrap().1, json!({"secret": "s", "prefix": "B "}));
+        assert_eq!(
+            pair("a={secret: s, prefix: 'B '}").unwrap().1,
+            json!({"secret": "s", "prefix": "B "})
+        );
         for text in ["{request.id}", "{a ? b : c}", "{'a': body.a}", "{a}:{b}"] {
             assert_eq!(pair(&format!("a={text}")).unwrap().1, json!(text));
         }
@@ -277,13 +331,24 @@ mod tests {
     #[test]
     fn printed_lists_and_files_are_values() {
         let printed = "except=[{rules: [941100], target: 'ARGS:q'}]";
-        assert_eq!(pair(printed).unwrap().1, json!([{"rules": [941_100], "target": "ARGS:q"}]));
-        assert_eq!(pair("hosts=[a.example, b]").unwrap().1, json!(["a.example", "b"]));
+        assert_eq!(
+            pair(printed).unwrap().1,
+            json!([{"rules": [941_100], "target": "ARGS:q"}])
+        );
+        assert_eq!(
+            pair("hosts=[a.example, b]").unwrap().1,
+            json!(["a.example", "b"])
+        );
         assert_eq!(pair("a.regex=[a-z]").unwrap().1, json!("[a-z]"));
         assert_eq!(pair("targets=[::1]:80").unwrap().1, json!("[::1]:80"));
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "PEM\n").unwrap();
-        assert_eq!(pair_or_file(&format!("tls.ca=@{}", file.path().display())).unwrap().1, json!("PEM\n"));
+        assert_eq!(
+            pair_or_file(&format!("tls.ca=@{}", file.path().display()))
+                .unwrap()
+                .1,
+            json!("PEM\n")
+        );
         assert_eq!(pair_or_file(r#"a="@b""#).unwrap().1, json!("@b"));
         assert!(pair_or_file("a=@/no/such/file").is_err());
     }
@@ -303,11 +368,29 @@ mod tests {
         ] {
             let mut changed = spec();
             set(&mut changed, path, json!(7)).unwrap();
-            assert_eq!(changed.pointer(pointer), Some(&json!(7)), "{path}: {changed}");
-            assert_eq!(changed.as_object().unwrap().len(), 5 + usize::from(path.starts_with("retry")));
+            assert_eq!(
+                changed.pointer(pointer),
+                Some(&json!(7)),
+                "{path}: {changed}"
+            );
+            assert_eq!(
+                changed.as_object().unwrap().len(),
+                5 + usize::from(path.starts_with("retry"))
+            );
         }
-        for bad in ["", ".", "targets[2].weight", "targets[c:80]", "balance[0]", "hosts.x"] {
-            assert_eq!(set(&mut spec(), bad, json!(7)).unwrap_err().exit, crate::failure::USAGE, "{bad}");
+        for bad in [
+            "",
+            ".",
+            "targets[2].weight",
+            "targets[c:80]",
+            "balance[0]",
+            "hosts.x",
+        ] {
+            assert_eq!(
+                set(&mut spec(), bad, json!(7)).unwrap_err().exit,
+                crate::failure::USAGE,
+                "{bad}"
+            );
         }
     }
 
@@ -336,13 +419,21 @@ mod tests {
         remove(&mut changed, "policies", None).unwrap();
         assert_eq!(changed["hosts"], json!(["b.example"]));
         assert_eq!(changed["targets"], json!(["c:80", "d:80"]));
-        assert_eq!((&changed["timeout"], changed.get("policies")), (&json!({}), None));
+        assert_eq!(
+            (&changed["timeout"], changed.get("policies")),
+            (&json!({}), None)
+        );
         for (path, value) in [("hosts", Some("b.example")), ("hosts[0]", None)] {
             let value = value.map(|value| json!(value));
             let last = remove(&mut changed.clone(), path, value.as_ref()).unwrap_err();
             assert_eq!(last.text, "this is the last value of hosts");
         }
-        for (path, value) in [("hosts", Some("c")), ("none", None), ("none.x", None), ("targets[9]", None)] {
+        for (path, value) in [
+            ("hosts", Some("c")),
+            ("none", None),
+            ("none.x", None),
+            ("targets[9]", None),
+        ] {
             let value = value.map(|value| json!(value));
             let failure = remove(&mut changed, path, value.as_ref()).unwrap_err();
             assert_eq!(failure.exit, crate::failure::NOT_FOUND, "{path}");

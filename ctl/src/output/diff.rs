@@ -39,11 +39,20 @@ impl Change<'_> {
             (None, Some(after)) => format!("+ {path}: {}", shorten(&text(after), 0)),
             (Some(before), None) => format!("- {path}: {}", shorten(&text(before), 0)),
             (before, after) => {
-                let (before, after) =
-                    (before.map(text).unwrap_or_default(), after.map(text).unwrap_or_default());
-                let common =
-                    before.chars().zip(after.chars()).take_while(|(one, other)| one == other).count();
-                format!("~ {path}: {} -> {}", shorten(&before, common), shorten(&after, common))
+                let (before, after) = (
+                    before.map(text).unwrap_or_default(),
+                    after.map(text).unwrap_or_default(),
+                );
+                let common = before
+                    .chars()
+                    .zip(after.chars())
+                    .take_while(|(one, other)| one == other)
+                    .count();
+                format!(
+                    "~ {path}: {} -> {}",
+                    shorten(&before, common),
+                    shorten(&after, common)
+                )
             }
         }
     }
@@ -53,13 +62,18 @@ impl Change<'_> {
 /// limit.requests=100`. The field `except` is omitted.
 pub(crate) fn summary(spec: &Value, except: &str) -> String {
     let fields = changes(None, Some(spec));
-    join_items(fields.into_iter().filter(|field| field.path != except).map(|field| {
-        let value = match field.after {
-            Some(Value::Array(items)) => join_items(items.iter().map(shorten_value)),
-            other => other.map(shorten_value).unwrap_or_default(),
-        };
-        format!("{}={value}", field.path)
-    }))
+    join_items(
+        fields
+            .into_iter()
+            .filter(|field| field.path != except)
+            .map(|field| {
+                let value = match field.after {
+                    Some(Value::Array(items)) => join_items(items.iter().map(shorten_value)),
+                    other => other.map(shorten_value).unwrap_or_default(),
+                };
+                format!("{}={value}", field.path)
+            }),
+    )
 }
 
 /// Formats a value for a table cell. Only the length of a long value is shown.
@@ -77,7 +91,11 @@ fn compare<'a>(
     after: Option<&'a Value>,
     changes: &mut Vec<Change<'a>>,
 ) {
-    let changed = || Change { path: path.to_owned(), before, after };
+    let changed = || Change {
+        path: path.to_owned(),
+        before,
+        after,
+    };
     if before == after {
         return;
     }
@@ -102,17 +120,37 @@ fn compare<'a>(
         changes.push(changed());
         return;
     };
-    let names: BTreeSet<&String> = old.into_iter().chain(new).flat_map(|fields| fields.keys()).collect();
+    let names: BTreeSet<&String> = old
+        .into_iter()
+        .chain(new)
+        .flat_map(|fields| fields.keys())
+        .collect();
     for name in names {
-        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        compare(&path, old.and_then(|old| old.get(name)), new.and_then(|new| new.get(name)), changes);
+        let path = if path.is_empty() {
+            name.clone()
+        } else {
+            format!("{path}.{name}")
+        };
+        compare(
+            &path,
+            old.and_then(|old| old.get(name)),
+            new.and_then(|new| new.get(name)),
+            changes,
+        );
     }
 }
 
 /// Compares lists of objects. Objects are matched by their identifying field, if the list has one,
 /// and otherwise by their position.
-fn compare_lists<'a>(path: &str, old: &'a [Value], new: &'a [Value], changes: &mut Vec<Change<'a>>) {
-    let name = |item: &'a Value| identifier(path.rsplit('.').next()?).and_then(|field| item[field].as_str());
+fn compare_lists<'a>(
+    path: &str,
+    old: &'a [Value],
+    new: &'a [Value],
+    changes: &mut Vec<Change<'a>>,
+) {
+    let name = |item: &'a Value| {
+        identifier(path.rsplit('.').next()?).and_then(|field| item[field].as_str())
+    };
     let names = |items: &'a [Value]| items.iter().map(name).collect::<Option<BTreeSet<&str>>>();
     if let (Some(olds), Some(news)) = (names(old), names(new))
         && (olds.len(), news.len()) == (old.len(), new.len())
@@ -143,12 +181,26 @@ fn compare_lists<'a>(path: &str, old: &'a [Value], new: &'a [Value], changes: &m
     }
     // Skip equal items at the beginning and end, so that an inserted item does not look like a
     // change of all following items.
-    let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let start = old
+        .iter()
+        .zip(new)
+        .take_while(|(old, new)| old == new)
+        .count();
     let (old, new) = (&old[start..], &new[start..]);
-    let end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+    let end = old
+        .iter()
+        .rev()
+        .zip(new.iter().rev())
+        .take_while(|(old, new)| old == new)
+        .count();
     let (old, new) = (&old[..old.len() - end], &new[..new.len() - end]);
     for at in 0..old.len().max(new.len()) {
-        compare_items(&format!("{path}[{}]", start + at), old.get(at), new.get(at), changes);
+        compare_items(
+            &format!("{path}[{}]", start + at),
+            old.get(at),
+            new.get(at),
+            changes,
+        );
     }
 }
 
@@ -162,7 +214,11 @@ fn compare_items<'a>(
     if before.is_some() && after.is_some() {
         compare(path, before, after, changes);
     } else {
-        changes.push(Change { path: path.to_owned(), before, after });
+        changes.push(Change {
+            path: path.to_owned(),
+            before,
+            after,
+        });
     }
 }
 
@@ -170,9 +226,14 @@ fn compare_items<'a>(
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => yaml::word(text),
-        Value::Array(items) => format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(text).collect::<Vec<_>>().join(", ")
+        ),
         Value::Object(fields) => {
-            let fields = fields.iter().map(|(name, value)| format!("{}: {}", yaml::word(name), text(value)));
+            let fields = fields
+                .iter()
+                .map(|(name, value)| format!("{}: {}", yaml::word(name), text(value)));
             format!("{{{}}}", fields.collect::<Vec<_>>().join(", "))
         }
         other => other.to_string(),
@@ -188,7 +249,11 @@ fn shorten(text: &str, common: usize) -> String {
     let start = common.saturating_sub(CONTEXT_CHARS);
     let part: String = text.chars().skip(start).take(VALUE_CHARS_MAX / 2).collect();
     let before = if start > 0 { "…" } else { "" };
-    let after = if start + VALUE_CHARS_MAX / 2 < length { "…" } else { "" };
+    let after = if start + VALUE_CHARS_MAX / 2 < length {
+        "…"
+    } else {
+        ""
+    };
     format!("{before}{}{after} ({length} characters)", sanitize(&part))
 }
 
@@ -200,7 +265,10 @@ mod tests {
 
     fn lines(before: &Value, after: &Value) -> Vec<String> {
         let some = |value: &'_ Value| !value.is_null();
-        let changes = changes(Some(before).filter(|v| some(v)), Some(after).filter(|v| some(v)));
+        let changes = changes(
+            Some(before).filter(|v| some(v)),
+            Some(after).filter(|v| some(v)),
+        );
         changes.iter().map(Change::line).collect()
     }
 
@@ -224,10 +292,16 @@ mod tests {
         assert_eq!(lines(&before, &after), want);
         assert_eq!(lines(&before, &before), [""; 0]);
         assert_eq!(
-            lines(&json!(null), &json!({"respond": {"status": 200}, "tls": {}})),
+            lines(
+                &json!(null),
+                &json!({"respond": {"status": 200}, "tls": {}})
+            ),
             ["+ respond.status: 200", "+ tls: {}"]
         );
-        assert_eq!(lines(&json!({"disabled": true}), &json!(null)), ["- disabled: true"]);
+        assert_eq!(
+            lines(&json!({"disabled": true}), &json!(null)),
+            ["- disabled: true"]
+        );
     }
 
     #[test]
@@ -249,14 +323,25 @@ mod tests {
             json!({ "targets": targets })
         };
         let before = targets(&[("a:1", 1), ("b:1", 1)]);
-        let want = ["- targets[a:1]: {address: a:1, weight: 1}", "~ targets[b:1].weight: 1 -> 2"];
+        let want = [
+            "- targets[a:1]: {address: a:1, weight: 1}",
+            "~ targets[b:1].weight: 1 -> 2",
+        ];
         assert_eq!(lines(&before, &targets(&[("b:1", 2)])), want);
-        assert_eq!(lines(&before, &targets(&[("b:1", 1), ("a:1", 1)]))[0].split(" -> ").count(), 2);
+        assert_eq!(
+            lines(&before, &targets(&[("b:1", 1), ("a:1", 1)]))[0]
+                .split(" -> ")
+                .count(),
+            2
+        );
         let moved = targets(&[("a:1", 1), ("b:2", 1)]);
         assert_eq!(lines(&before, &moved), ["~ targets[1].address: b:1 -> b:2"]);
         let (one, two, three) = (json!({"m": 1}), json!({"m": 2}), json!({"m": 3}));
         assert_eq!(
-            lines(&json!({"match": [&one, &three]}), &json!({"match": [&one, &two, &three]})),
+            lines(
+                &json!({"match": [&one, &three]}),
+                &json!({"match": [&one, &two, &three]})
+            ),
             ["+ match[1]: {m: 2}"]
         );
     }
@@ -265,7 +350,10 @@ mod tests {
     fn long_texts_are_shown_where_they_differ() {
         let text = |end: &str| json!({"body": format!("{}{end}", "a".repeat(1_000))});
         let line = &lines(&text("b"), &text("c"))[0];
-        assert!(line.contains("ab (1001 characters) -> …") && line.contains("ac (1001"), "{line}");
+        assert!(
+            line.contains("ab (1001 characters) -> …") && line.contains("ac (1001"),
+            "{line}"
+        );
         assert!(line.len() < 200, "{line}");
     }
 }

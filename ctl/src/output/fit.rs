@@ -19,9 +19,13 @@ static WIDTH: OnceLock<Option<usize>> = OnceLock::new();
 /// `COLUMNS`.
 pub(crate) fn use_terminal_width() {
     WIDTH.get_or_init(|| {
-        let given = std::env::var("COLUMNS").ok().and_then(|text| text.parse::<usize>().ok());
+        let given = std::env::var("COLUMNS")
+            .ok()
+            .and_then(|text| text.parse::<usize>().ok());
         let measured = || {
-            let size = ratatui::termion::terminal_size().ok().filter(|_| std::io::stdout().is_terminal());
+            let size = ratatui::termion::terminal_size()
+                .ok()
+                .filter(|_| std::io::stdout().is_terminal());
             size.map(|(columns, _)| usize::from(columns))
         };
         given.or_else(measured).filter(|width| *width > 0)
@@ -58,7 +62,11 @@ pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) ->
             let wanted = if column.is_key { key_width } else { text_width };
             column.width.min(wanted.max(column.width_min))
         };
-        columns.iter().map(|column| narrowed(column) + GAP).sum::<usize>() > width + GAP
+        columns
+            .iter()
+            .map(|column| narrowed(column) + GAP)
+            .sum::<usize>()
+            > width + GAP
     };
     for index in optional {
         if is_too_wide(&columns, usize::MAX, COMFORTABLE_WIDTH) {
@@ -70,13 +78,23 @@ pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) ->
     {
         columns.remove(last);
     }
-    let mut excess =
-        columns.iter().map(|column| column.width + GAP).sum::<usize>().saturating_sub(width + GAP);
+    let mut excess = columns
+        .iter()
+        .map(|column| column.width + GAP)
+        .sum::<usize>()
+        .saturating_sub(width + GAP);
     while excess > 0 {
-        let reducible = columns.iter_mut().filter(|column| column.width > WIDTH_MIN.max(column.width_min));
+        let reducible = columns
+            .iter_mut()
+            .filter(|column| column.width > WIDTH_MIN.max(column.width_min));
         // Long texts are cut first, then long keys, then short texts.
         let widest = reducible.max_by_key(|column| {
-            let is_long = column.width > if column.is_key { KEY_WIDTH_MIN } else { COMFORTABLE_WIDTH };
+            let is_long = column.width
+                > if column.is_key {
+                    KEY_WIDTH_MIN
+                } else {
+                    COMFORTABLE_WIDTH
+                };
             (is_long, !column.is_key, column.width)
         });
         let Some(widest) = widest else { break };

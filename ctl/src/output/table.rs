@@ -22,12 +22,22 @@ pub(crate) fn join_items(items: impl IntoIterator<Item = String>) -> String {
 
 /// Formats a JSON array of strings for a table cell.
 pub(crate) fn join_strings(list: &Value) -> String {
-    join_items(list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned))
+    join_items(
+        list.as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .map(str::to_owned),
+    )
 }
 
 /// Returns a line with the number of omitted rows, or nothing if there are none.
 pub(crate) fn omitted_rows(rows: usize) -> String {
-    if rows == 0 { String::new() } else { format!("{rows} more are not shown\n") }
+    if rows == 0 {
+        String::new()
+    } else {
+        format!("{rows} more are not shown\n")
+    }
 }
 
 /// Formats an optional value for a table cell.
@@ -44,13 +54,27 @@ pub(crate) struct Columns<'i, T> {
 impl<'i, T> Columns<'i, T> {
     /// Starts a table without columns.
     pub(crate) fn new(items: &'i [T]) -> Self {
-        Self { items, table: Table { rows: vec![Vec::new(); 1 + items.len()], ..Table::default() } }
+        Self {
+            items,
+            table: Table {
+                rows: vec![Vec::new(); 1 + items.len()],
+                ..Table::default()
+            },
+        }
     }
 
     /// Adds a column. `cell` returns the value of an item.
     pub(crate) fn column<C: ToString>(mut self, heading: &str, cell: impl Fn(&'i T) -> C) -> Self {
-        let cells = self.items.iter().map(|item| format_cell(cell(item).to_string()));
-        for (row, cell) in self.table.rows.iter_mut().zip([heading.to_owned()].into_iter().chain(cells)) {
+        let cells = self
+            .items
+            .iter()
+            .map(|item| format_cell(cell(item).to_string()));
+        for (row, cell) in self
+            .table
+            .rows
+            .iter_mut()
+            .zip([heading.to_owned()].into_iter().chain(cells))
+        {
             row.push(cell);
         }
         self
@@ -58,7 +82,10 @@ impl<'i, T> Columns<'i, T> {
 
     /// See [`Table::with_optional`].
     pub(crate) fn with_optional(self, headings: &'static [&'static str]) -> Self {
-        Self { table: self.table.with_optional(headings), ..self }
+        Self {
+            table: self.table.with_optional(headings),
+            ..self
+        }
     }
 
     /// See [`Table::text`].
@@ -73,7 +100,11 @@ impl<'i, T> Columns<'i, T> {
 }
 
 fn format_cell(cell: String) -> String {
-    if cell.is_empty() { "-".to_owned() } else { sanitize(&cell) }
+    if cell.is_empty() {
+        "-".to_owned()
+    } else {
+        sanitize(&cell)
+    }
 }
 
 /// The minimum width of a wrapped column.
@@ -97,7 +128,10 @@ pub(crate) struct Table {
 impl Table {
     /// Creates a table with these headings.
     pub(crate) fn new(head: &[&str]) -> Self {
-        Self { rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()], ..Self::default() }
+        Self {
+            rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()],
+            ..Self::default()
+        }
     }
 
     /// Aligns these columns to the right, so that their numbers can be compared at a glance.
@@ -138,7 +172,8 @@ impl Table {
             widths[widest] -= 1;
         }
         let shown: Vec<usize> = (0..widths.len()).collect();
-        self.select(&shown, |column, cell| wrap(cell, widths[column])).whole_text()
+        self.select(&shown, |column, cell| wrap(cell, widths[column]))
+            .whole_text()
     }
 
     /// Formats the table. If it is too wide for the terminal, columns are cut or hidden, and the
@@ -149,20 +184,27 @@ impl Table {
 
     /// Formats the table with lines of at most `width` characters.
     fn fitted_text(&self, width: usize, wrapped: &[usize]) -> String {
-        let (mut widths, head) = (self.widths(), self.rows.first().map_or(&[][..], Vec::as_slice));
+        let (mut widths, head) = (
+            self.widths(),
+            self.rows.first().map_or(&[][..], Vec::as_slice),
+        );
         let code_width_max = width.saturating_sub(GAP) / 2;
-        let columns = head.iter().zip(&widths).enumerate().map(|(index, (heading, &width))| Column {
-            index,
-            width,
-            width_min: if self.numbers.contains(&index) {
-                width
-            } else if CODES.contains(&heading.as_str()) {
-                width.min(code_width_max)
-            } else {
-                heading.chars().count()
-            },
-            is_key: index == 0 || KEYS.contains(&heading.as_str()),
-        });
+        let columns = head
+            .iter()
+            .zip(&widths)
+            .enumerate()
+            .map(|(index, (heading, &width))| Column {
+                index,
+                width,
+                width_min: if self.numbers.contains(&index) {
+                    width
+                } else if CODES.contains(&heading.as_str()) {
+                    width.min(code_width_max)
+                } else {
+                    heading.chars().count()
+                },
+                is_key: index == 0 || KEYS.contains(&heading.as_str()),
+            });
         let position = |heading: &&str| head.iter().position(|known| known == heading);
         let optional: Vec<usize> = self.optional.iter().filter_map(position).collect();
         let mut shown = Vec::new();
@@ -172,10 +214,21 @@ impl Table {
         }
         let lines = |column: usize, cell: &str| {
             let is_wrapped = wrapped.contains(&column) || column + 1 == head.len();
-            let lines = if is_wrapped { wrap(cell, widths[column]) } else { vec![cell.to_owned()] };
-            lines.iter().map(|line| shorten_cell(line, widths[column])).collect::<Vec<String>>()
+            let lines = if is_wrapped {
+                wrap(cell, widths[column])
+            } else {
+                vec![cell.to_owned()]
+            };
+            lines
+                .iter()
+                .map(|line| shorten_cell(line, widths[column]))
+                .collect::<Vec<String>>()
         };
-        let note = if shown.len() < head.len() { "More columns: -o wide\n" } else { "" };
+        let note = if shown.len() < head.len() {
+            "More columns: -o wide\n"
+        } else {
+            ""
+        };
         self.select(&shown, lines).whole_text() + note
     }
 
@@ -186,11 +239,20 @@ impl Table {
             let cell = |column: &usize| lines(*column, row.get(*column).map_or("", String::as_str));
             let cells: Vec<Vec<String>> = columns.iter().map(cell).collect();
             for line in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
-                rows.push(cells.iter().map(|cell| cell.get(line).cloned().unwrap_or_default()).collect());
+                rows.push(
+                    cells
+                        .iter()
+                        .map(|cell| cell.get(line).cloned().unwrap_or_default())
+                        .collect(),
+                );
             }
         }
         let position = |old: usize| columns.partition_point(|column| *column < old);
-        Self { rows, numbers: position(self.numbers.start)..position(self.numbers.end), optional: &[] }
+        Self {
+            rows,
+            numbers: position(self.numbers.start)..position(self.numbers.end),
+            optional: &[],
+        }
     }
 
     /// Formats the table without cutting anything.
@@ -202,7 +264,11 @@ impl Table {
             for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
                 // `format!` panics if a width exceeds 65,535.
                 let space = " ".repeat(width - cell.chars().count());
-                let parts = if self.numbers.contains(&column) { [&space, cell] } else { [cell, &space] };
+                let parts = if self.numbers.contains(&column) {
+                    [&space, cell]
+                } else {
+                    [cell, &space]
+                };
                 line.extend(parts.map(String::as_str));
                 line.push_str(&" ".repeat(GAP));
             }
@@ -231,16 +297,33 @@ mod tests {
         let text = table.wrapped_text(&[1]);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines.iter().all(|line| line.len() <= LINE_WIDTH), "{text}");
-        assert!(lines[1].ends_with("word  42") && lines[2].starts_with("     word"), "{text}");
+        assert!(
+            lines[1].ends_with("word  42") && lines[2].starts_with("     word"),
+            "{text}"
+        );
         assert_eq!(text.matches("word").count(), 30);
     }
 
     #[test]
     fn a_narrow_terminal_keeps_names_and_numbers() {
         let head = ["NAME", "REQUESTS", "METHODS", "HOSTS", "WHY"];
-        let mut table = Table::new(&head).with_numbers(1..2).with_optional(&["METHODS"]);
-        let (name, host) = ("checkout-payments-europe", "payments.europe.internal.example.com");
-        table.row([name, "1,234", "GET, POST, PUT", host, "the connection was refused"].map(str::to_owned));
+        let mut table = Table::new(&head)
+            .with_numbers(1..2)
+            .with_optional(&["METHODS"]);
+        let (name, host) = (
+            "checkout-payments-europe",
+            "payments.europe.internal.example.com",
+        );
+        table.row(
+            [
+                name,
+                "1,234",
+                "GET, POST, PUT",
+                host,
+                "the connection was refused",
+            ]
+            .map(str::to_owned),
+        );
         assert_eq!(table.fitted_text(200, &[]), table.text());
         let expected = "\
 NAME                      REQUESTS  HOSTS                  WHY
@@ -251,7 +334,10 @@ More columns: -o wide
         assert_eq!(table.fitted_text(79, &[]), expected);
         for width in 24..130 {
             let text = table.fitted_text(width, &[]);
-            assert!(text.lines().all(|line| line.chars().count() <= width), "{width}:\n{text}");
+            assert!(
+                text.lines().all(|line| line.chars().count() <= width),
+                "{width}:\n{text}"
+            );
             assert!(width < 30 || text.contains("1,234"), "{width}:\n{text}");
             assert!(width < 74 || text.contains(name), "{width}:\n{text}");
         }
@@ -263,12 +349,30 @@ More columns: -o wide
         for region in ["eu-west", "eu-central"] {
             let name = format!("checkout-payment-authorization-api-{region}");
             let target = format!("{name}.internal:8080");
-            table.row([name.as_str(), target.as_str(), "0", "unhealthy", "timed out"].map(str::to_owned));
+            table.row(
+                [
+                    name.as_str(),
+                    target.as_str(),
+                    "0",
+                    "unhealthy",
+                    "timed out",
+                ]
+                .map(str::to_owned),
+            );
         }
         for width in [80, 100] {
             let text = table.fitted_text(width, &[]);
-            assert!(text.lines().all(|line| line.chars().count() <= width), "{text}");
-            for part in ["checkout-", "eu-west  ", "eu-central  ", ":8080", "unhealthy  timed out"] {
+            assert!(
+                text.lines().all(|line| line.chars().count() <= width),
+                "{text}"
+            );
+            for part in [
+                "checkout-",
+                "eu-west  ",
+                "eu-central  ",
+                ":8080",
+                "unhealthy  timed out",
+            ] {
                 assert!(text.contains(part), "{part}:\n{text}");
             }
         }
@@ -279,8 +383,14 @@ More columns: -o wide
         let mut table = Table::new(&["ID", "STATUS", "REASON", "ROUTE", "REQUEST"]);
         let (id, reason) = ("9c1e04b7d25fa630-0000000018", "response_incomplete");
         table.row(
-            [id, "200", reason, "checkout-payments-europe", "GET https://example.com/cart"]
-                .map(str::to_owned),
+            [
+                id,
+                "200",
+                reason,
+                "checkout-payments-europe",
+                "GET https://example.com/cart",
+            ]
+            .map(str::to_owned),
         );
         let text = table.fitted_text(80, &[]);
         assert!(text.contains(id) && text.contains(reason), "{text}");
@@ -291,7 +401,10 @@ More columns: -o wide
         let mut table = Table::new(&["NAME", "ROLE"]);
         table.row(["a-long-name".to_owned(), "leader".to_owned()]);
         table.row(["b\u{1b}[2J\nx".to_owned(), String::new()]);
-        assert_eq!(table.text(), "NAME         ROLE\na-long-name  leader\nb\u{fffd}[2J\u{fffd}x      -\n");
+        assert_eq!(
+            table.text(),
+            "NAME         ROLE\na-long-name  leader\nb\u{fffd}[2J\u{fffd}x      -\n"
+        );
     }
 
     #[test]

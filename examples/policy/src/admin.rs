@@ -56,14 +56,24 @@ pub(crate) async fn count_on_node(
     question: CountDeliveries,
 ) -> Result<Counts, String> {
     let counters = state.counters(&question.policy);
-    Ok(Counts { accepted: counters.accepted.get(), refused: counters.refused.get() })
+    Ok(Counts {
+        accepted: counters.accepted.get(),
+        refused: counters.refused.get(),
+    })
 }
 
 /// Handles the operation on the node that has received it.
 pub(crate) async fn get_deliveries(call: Call<GetDeliveries>) -> Result<DeliveryReport, Failure> {
     let (policy, config) = (call.parameters.policy, call.cluster.config());
-    if config.policies.get(&policy).is_none_or(|entry| entry.spec.kind != WebhookSignature::NAME) {
-        let detail = format!("there is no policy {policy} of the type {}", WebhookSignature::NAME);
+    if config
+        .policies
+        .get(&policy)
+        .is_none_or(|entry| entry.spec.kind != WebhookSignature::NAME)
+    {
+        let detail = format!(
+            "there is no policy {policy} of the type {}",
+            WebhookSignature::NAME
+        );
         return Err(Failure::new(Code::NotFound, detail));
     }
     let Answers { answers, silent } = call.cluster.ask_all(&CountDeliveries { policy }).await;

@@ -16,7 +16,10 @@ pub(crate) struct Counters {
 
 impl Default for Deliveries {
     fn default() -> Self {
-        let metric = Opts::new("webhook_deliveries_total", "webhooks whose signature was checked");
+        let metric = Opts::new(
+            "webhook_deliveries_total",
+            "webhooks whose signature was checked",
+        );
         Self(IntCounterVec::new(metric, &["policy", "result"]).expect("the names are valid"))
     }
 }
@@ -30,6 +33,9 @@ impl Deliveries {
     /// Returns the counters of a policy. This takes a lock, so requests must not call it.
     pub(crate) fn counters(&self, policy: &Name) -> Counters {
         let counter = |result: &str| self.0.with_label_values(&[policy.as_str(), result]);
-        Counters { accepted: counter("accepted"), refused: counter("refused") }
+        Counters {
+            accepted: counter("accepted"),
+            refused: counter("refused"),
+        }
     }
 }

@@ -13,8 +13,8 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use http::{HeaderName, HeaderValue};
 use model::{Code, Kind, Name, Violation, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Reason,
-    Refusal, Stage, StartContext, StateMap, Verdict,
+    BodyUse, BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType,
+    Reason, Refusal, Stage, StartContext, StateMap, Verdict,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
@@ -61,13 +61,27 @@ impl PolicyType for WebhookSignature {
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let error = |field: &str, message| vec![Violation { path: field.to_owned(), message }];
+        let error = |field: &str, message| {
+            vec![Violation {
+                path: field.to_owned(),
+                message,
+            }]
+        };
         let header = spec.header.as_deref().unwrap_or("x-hub-signature-256");
         let Ok(header) = header.parse() else {
-            return Err(error("header", format!("{header:?} is not the name of a header")));
+            return Err(error(
+                "header",
+                format!("{header:?} is not the name of a header"),
+            ));
         };
-        let Some(secret) = context.config.and_then(|config| config.secrets.get(&spec.secret)) else {
-            return Err(error("secret", format!("there is no secret {}", spec.secret)));
+        let Some(secret) = context
+            .config
+            .and_then(|config| config.secrets.get(&spec.secret))
+        else {
+            return Err(error(
+                "secret",
+                format!("there is no secret {}", spec.secret),
+            ));
         };
         Ok(Arc::new(Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.spec.value.0.as_bytes()),
@@ -89,7 +103,10 @@ impl PolicyType for WebhookSignature {
     }
 
     fn connect(state: &StateMap, _: &Arc<dyn Cluster>, control: &mut ControlPlane) {
-        control.responders.add(&state.get::<Deliveries>().unwrap_or_default(), admin::count_on_node);
+        control.responders.add(
+            &state.get::<Deliveries>().unwrap_or_default(),
+            admin::count_on_node,
+        );
     }
 
     fn endpoints() -> Vec<Endpoint> {
@@ -137,7 +154,11 @@ impl WebhookSignature {
     fn refuse(&self, exchange: &mut Exchange<'_>, result: &'static str) -> Refusal {
         self.counters.refused.inc();
         exchange.hooks.log_fields.set_text(SIGNATURE, result);
-        Refusal::new(Code::Denied, SIGNATURE_INVALID, "The webhook has no valid signature.")
+        Refusal::new(
+            Code::Denied,
+            SIGNATURE_INVALID,
+            "The webhook has no valid signature.",
+        )
     }
 }
 
@@ -157,12 +178,17 @@ mod tests {
 
     fn compile(fields: &str) -> CompileResult {
         let config = testkit::config(&[(Kind::Secret, "github", SECRET)]);
-        KIT.policy_in(&config, &format!(r#"{{"type": "webhook-signature", {fields}}}"#))
+        KIT.policy_in(
+            &config,
+            &format!(r#"{{"type": "webhook-signature", {fields}}}"#),
+        )
     }
 
     fn deliver(policy: &CompiledPolicy, signature: &str, body: &str) -> Result<(), Refusal> {
         testkit::run(policy, |exchange| {
-            exchange.headers.insert("x-hub-signature-256", signature.parse().unwrap());
+            exchange
+                .headers
+                .insert("x-hub-signature-256", signature.parse().unwrap());
             *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
         })
     }
@@ -171,13 +197,19 @@ mod tests {
     fn a_signature_is_valid_only_for_its_body() {
         let policy = compile(r#""secret": "github""#).unwrap();
         assert_eq!(deliver(&policy, VALID, BODY), Ok(()));
-        assert_eq!(deliver(&policy, VALID, "Hello, World?").unwrap_err().reason, SIGNATURE_INVALID);
+        assert_eq!(
+            deliver(&policy, VALID, "Hello, World?").unwrap_err().reason,
+            SIGNATURE_INVALID
+        );
     }
 
     #[test]
     fn missing_shortened_and_malformed_signatures_are_refused() {
         let policy = compile(r#""secret": "github""#).unwrap();
-        assert_eq!(testkit::run(&policy, |_| ()).unwrap_err().reason, SIGNATURE_INVALID);
+        assert_eq!(
+            testkit::run(&policy, |_| ()).unwrap_err().reason,
+            SIGNATURE_INVALID
+        );
         for signature in ["", "sha256=", "sha256=xy", &VALID[..39], &VALID[7..]] {
             assert_eq!(
                 deliver(&policy, signature, BODY).unwrap_err().reason,
@@ -190,13 +222,19 @@ mod tests {
     #[test]
     fn a_body_above_the_maximum_size_is_refused() {
         let policy = compile(r#""secret": "github""#).unwrap();
-        assert_eq!(deliver(&policy, VALID, &"a".repeat(2 << 20)), Err(Refusal::body_too_large(1 << 20)));
+        assert_eq!(
+            deliver(&policy, VALID, &"a".repeat(2 << 20)),
+            Err(Refusal::body_too_large(1 << 20))
+        );
     }
 
     #[test]
     fn errors_in_the_config_name_their_field() {
         let path = |fields| compile(fields).unwrap_err().remove(0).path;
         assert_eq!(path(r#""secret": "other""#), "policies.p.secret");
-        assert_eq!(path(r#""secret": "github", "header": "a b""#), "policies.p.header");
+        assert_eq!(
+            path(r#""secret": "github", "header": "a b""#),
+            "policies.p.header"
+        );
     }
 }

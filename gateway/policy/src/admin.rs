@@ -58,8 +58,13 @@ pub struct Failure {
 impl Failure {
     /// Returns a failure with the status of `code`.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
-        let status = StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        Self { status, code: code.as_str().to_owned(), detail: detail.into() }
+        let status =
+            StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self {
+            status,
+            code: code.as_str().to_owned(),
+            detail: detail.into(),
+        }
     }
 }
 
@@ -88,10 +93,21 @@ impl Endpoint {
         let start: Box<Start> = Box::new(move |cluster, caller, parameters, body| {
             let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
             let encode = |result: F::Output| {
-                serde_json::to_vec(&result?).map_err(|error| Failure::new(Code::Internal, error.to_string()))
+                serde_json::to_vec(&result?)
+                    .map_err(|error| Failure::new(Code::Internal, error.to_string()))
             };
-            Ok(handler(Call { parameters, body, cluster, caller }).map(encode).boxed())
+            Ok(handler(Call {
+                parameters,
+                body,
+                cluster,
+                caller,
+            })
+            .map(encode)
+            .boxed())
         });
-        Self { signature: Signature::new::<O>(), start }
+        Self {
+            signature: Signature::new::<O>(),
+            start,
+        }
     }
 }

@@ -27,8 +27,8 @@ use schemars::{Schema, SchemaGenerator};
 
 use self::spec::parse_spec;
 use crate::{
-    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, Review, Shadow, Stage, StartContext,
-    StateMap,
+    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, Review, Shadow, Stage,
+    StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -82,7 +82,8 @@ pub struct Registration {
 
 impl Registration {
     fn object_schema(&self) -> &ObjectSchema {
-        self.object_schema.get_or_init(|| ObjectSchema::new(self.schema).into())
+        self.object_schema
+            .get_or_init(|| ObjectSchema::new(self.schema).into())
     }
 }
 
@@ -94,7 +95,11 @@ impl Catalog {
     /// invalid, or if a path does not begin with `/.`.
     #[must_use]
     pub fn with<T: PolicyType>(mut self) -> Self {
-        assert!(self.get(T::NAME).is_none(), "two policy types have the name {}", T::NAME);
+        assert!(
+            self.get(T::NAME).is_none(),
+            "two policy types have the name {}",
+            T::NAME
+        );
         assert!(
             T::PATHS.iter().all(|path| path.starts_with("/.")),
             "paths of {} must begin with /.",
@@ -102,11 +107,16 @@ impl Catalog {
         );
         for field in T::LOG_FIELDS {
             let name = field.name();
-            let is_valid = !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
+            let is_valid =
+                !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
             let is_taken = Field::from_name(name).is_some()
                 || name == "headers"
                 || self.log_fields.iter().any(|known| known.name() == name);
-            assert!(is_valid && !is_taken, "the policy type {} can't add the log field {name:?}", T::NAME);
+            assert!(
+                is_valid && !is_taken,
+                "the policy type {} can't add the log field {name:?}",
+                T::NAME
+            );
             Arc::make_mut(&mut self.log_fields).push(*field);
         }
         let registration = Registration {
@@ -138,9 +148,13 @@ impl Catalog {
             schema: spec::schema::<T>,
             references: |policy| Some(T::references(&spec::parse::<T>("", policy).ok()?)),
             object_schema: OnceLock::new(),
-            credentials: |name, policy| Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?)),
+            credentials: |name, policy| {
+                Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?))
+            },
         };
-        let position = self.types.partition_point(|earlier| earlier.stage <= T::STAGE);
+        let position = self
+            .types
+            .partition_point(|earlier| earlier.stage <= T::STAGE);
         Arc::make_mut(&mut self.types).insert(position, registration);
         self
     }
@@ -158,7 +172,8 @@ impl Catalog {
     /// Collects the control plane parts of all types. `state` comes from the running data plane.
     pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
         let mut control = ControlPlane::default();
-        self.iter().for_each(|one| (one.connect)(state, cluster, &mut control));
+        self.iter()
+            .for_each(|one| (one.connect)(state, cluster, &mut control));
         control
     }
 
@@ -180,7 +195,11 @@ impl Catalog {
     /// True if a path can belong to a route of a policy.
     #[inline]
     pub fn has_path(&self, path: &str) -> bool {
-        path.starts_with("/.") && self.iter().flat_map(|one| one.paths).any(|own| path.starts_with(own))
+        path.starts_with("/.")
+            && self
+                .iter()
+                .flat_map(|one| one.paths)
+                .any(|own| path.starts_with(own))
     }
 
     /// Returns the type with this name.

@@ -39,14 +39,24 @@ pub trait Cluster: Send + Sync {
     fn name_of(&self, node: NodeId) -> String;
 
     /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all` instead.
-    async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError>;
+    async fn send(
+        &self,
+        node: NodeId,
+        question: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, BoxError>;
 
     /// Proposes a change of the config for a task. `author` is its name in the audit log. This
     /// checks no role and no token, so the handler of an admin operation must not call it.
     ///
     /// # Errors
     /// After [`Code::Unavailable`], [`Code::Timeout`] and [`Code::Conflict`], a retry can succeed.
-    async fn change(&self, author: &str, ops: Vec<Op>, timeout: Duration) -> Result<Outcome, (Code, String)>;
+    async fn change(
+        &self,
+        author: &str,
+        ops: Vec<Op>,
+        timeout: Duration,
+    ) -> Result<Outcome, (Code, String)>;
 
     /// Waits until all members serve this revision, or until the timeout.
     async fn await_installed(&self, revision: Revision, timeout: Duration);
@@ -63,13 +73,19 @@ impl dyn Cluster {
         question: &Q,
         timeout: Duration,
     ) -> Result<Q::Answer, BoxError> {
-        Ok(serde_json::from_slice(&self.send(node, questions::encode(question)?, timeout).await?)?)
+        Ok(serde_json::from_slice(
+            &self
+                .send(node, questions::encode(question)?, timeout)
+                .await?,
+        )?)
     }
 
     /// Asks all members, including this node, and waits up to [`ANSWER_TIMEOUT`].
     pub async fn ask_all<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
-        let nodes =
-            self.members().into_iter().flat_map(|members| members.others.into_iter().chain([members.me]));
+        let nodes = self
+            .members()
+            .into_iter()
+            .flat_map(|members| members.others.into_iter().chain([members.me]));
         let ask = |node| async move { (node, self.ask(node, question, ANSWER_TIMEOUT).await) };
         join_all(nodes.map(ask)).await.into_iter().collect()
     }

@@ -96,7 +96,10 @@ impl Declaration {
     /// Returns the declaration of a policy whose changes are the same for all clients. Set
     /// `identity_headers`, `varies_by` or `dependence` for changes that are not.
     pub fn complete() -> Self {
-        Self { is_complete: true, ..Self::default() }
+        Self {
+            is_complete: true,
+            ..Self::default()
+        }
     }
 
     /// Returns the dependence that an earlier cache must assume, or `None` if the policy is transparent.

@@ -15,8 +15,12 @@ pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 
 static HEAD: LazyLock<Scope> = LazyLock::new(|| {
-    let values = FACTS.iter().filter(|(_, fact)| matches!(fact, Fact::Caller(_) | Fact::Now));
-    values.map(|(name, _)| *name).fold(Scope::new().request(), Scope::value)
+    let values = FACTS
+        .iter()
+        .filter(|(_, fact)| matches!(fact, Fact::Caller(_) | Fact::Now));
+    values
+        .map(|(name, _)| *name)
+        .fold(Scope::new().request(), Scope::value)
 });
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
 static BODY: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
@@ -41,8 +45,11 @@ pub fn body_scope() -> &'static Scope {
 /// is a list, because its values contain commas (RFC 9110, section 5.3). Bytes that are not UTF-8
 /// become U+FFFD.
 pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
-    let mut lines =
-        headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).peekable();
+    let mut lines = headers
+        .get_all(name)
+        .iter()
+        .map(|value| String::from_utf8_lossy(value.as_bytes()))
+        .peekable();
     if name.eq_ignore_ascii_case("set-cookie") {
         lines.peek()?;
         return Some(lines.collect());
@@ -50,7 +57,11 @@ pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
     let first = lines.next()?;
     Some(match lines.next() {
         None => first.into(),
-        Some(second) => lines.fold(format!("{first}, {second}"), |all, line| all + ", " + &*line).into(),
+        Some(second) => lines
+            .fold(format!("{first}, {second}"), |all, line| {
+                all + ", " + &*line
+            })
+            .into(),
     })
 }
 
@@ -70,7 +81,12 @@ pub struct MessageFacts<'r> {
 impl<'r> MessageFacts<'r> {
     /// Returns the facts about the head of a request.
     pub fn head(request: RequestView<'r>) -> Self {
-        Self { request, response: None, body: None, budget: None }
+        Self {
+            request,
+            response: None,
+            body: None,
+            budget: None,
+        }
     }
 }
 
@@ -78,14 +94,18 @@ impl Facts for MessageFacts<'_> {
     fn value(&self, name: &Name) -> Option<Value> {
         match fact(name)? {
             Fact::Body => self.body.cloned(),
-            Fact::Status => self.response.map(|(status, _)| i64::from(status.as_u16()).into()),
+            Fact::Status => self
+                .response
+                .map(|(status, _)| i64::from(status.as_u16()).into()),
             fact => self.request.value(fact),
         }
     }
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
         match fact(name) {
-            Some(Fact::ResponseHeaders) => Ok(self.response.and_then(|(_, headers)| header(headers, key))),
+            Some(Fact::ResponseHeaders) => {
+                Ok(self.response.and_then(|(_, headers)| header(headers, key)))
+            }
             Some(fact) => self.request.entry(fact, key),
             None => Ok(None),
         }
@@ -100,7 +120,8 @@ impl Facts for MessageFacts<'_> {
     }
 
     fn reserve(&self, bytes: usize) -> bool {
-        self.budget.is_none_or(|budget| budget.reserve(bytes).is_ok())
+        self.budget
+            .is_none_or(|budget| budget.reserve(bytes).is_ok())
     }
 }
 
@@ -111,21 +132,36 @@ mod tests {
     #[test]
     fn several_lines_of_a_header_become_one_except_for_cookies() {
         let mut headers = HeaderMap::new();
-        for (name, line) in
-            [("vary", "a"), ("vary", "b"), ("set-cookie", "a=1; Expires=Tue, 01"), ("set-cookie", "b=2")]
-        {
+        for (name, line) in [
+            ("vary", "a"),
+            ("vary", "b"),
+            ("set-cookie", "a=1; Expires=Tue, 01"),
+            ("set-cookie", "b=2"),
+        ] {
             headers.try_append(name, line.parse().unwrap()).unwrap();
         }
-        let json = |name| header(&headers, name).map(|value| String::from_utf8(value.to_json()).unwrap());
+        let json =
+            |name| header(&headers, name).map(|value| String::from_utf8(value.to_json()).unwrap());
         assert_eq!(json("vary").as_deref(), Some("\"a, b\""));
-        assert_eq!(json("Set-Cookie").as_deref(), Some(r#"["a=1; Expires=Tue, 01","b=2"]"#));
-        assert_eq!(header(&HeaderMap::new(), "set-cookie").map(|value| value.to_json()), None);
+        assert_eq!(
+            json("Set-Cookie").as_deref(),
+            Some(r#"["a=1; Expires=Tue, 01","b=2"]"#)
+        );
+        assert_eq!(
+            header(&HeaderMap::new(), "set-cookie").map(|value| value.to_json()),
+            None
+        );
     }
 
     #[test]
     fn every_name_of_the_scopes_has_its_fact() {
-        let names: Vec<String> =
-            request_scope().clone().response().names().iter().map(|name| name.as_str().to_owned()).collect();
+        let names: Vec<String> = request_scope()
+            .clone()
+            .response()
+            .names()
+            .iter()
+            .map(|name| name.as_str().to_owned())
+            .collect();
         assert_eq!(names, FACTS.map(|(name, _)| name));
         assert_eq!(request_scope().names().len(), FACTS.len() - 2);
     }

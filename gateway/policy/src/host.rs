@@ -23,7 +23,8 @@ pub use crate::{
 /// Removes the cookies whose names begin with this prefix.
 pub fn remove_cookies_with_prefix(headers: &mut HeaderMap, prefix: &str) {
     // Searching is faster than splitting, and most requests have no such cookie.
-    let has_any = |line: &HeaderValue| memchr::memmem::find(line.as_bytes(), prefix.as_bytes()).is_some();
+    let has_any =
+        |line: &HeaderValue| memchr::memmem::find(line.as_bytes(), prefix.as_bytes()).is_some();
     if headers.get_all(header::COOKIE).iter().any(has_any) {
         remove_cookies(headers, |pair| pair.starts_with(prefix.as_bytes()));
     }

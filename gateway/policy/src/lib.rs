@@ -108,7 +108,9 @@ pub use gateway_core::{
         metrics::Registry,
     },
     outside::{HttpClient, RequestOptions},
-    support::{DIAGNOSTIC, delivery::Delivery, guard::Guard, memory::Memory, violations::Violations},
+    support::{
+        DIAGNOSTIC, delivery::Delivery, guard::Guard, memory::Memory, violations::Violations,
+    },
 };
 
 pub use self::{
@@ -117,7 +119,8 @@ pub use self::{
         build_context::{BuildContext, Purpose},
         compiled::CompiledPolicy,
         policy_type::{
-            BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, not_null, parse_part,
+            BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, not_null,
+            parse_part,
         },
         review::Review,
         route::PolicyRoute,

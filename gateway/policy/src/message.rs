@@ -14,14 +14,16 @@ pub use gateway_core::message::{
 /// The headers of messages whose body a policy changes.
 pub mod changed_body {
     pub use gateway_core::message::changed_body::{
-        AddedPrivate, ContentKind, DIGEST_HEADERS, NotShared, counts_bytes, has_whole_body, is_byte_range,
-        make_private, map_tags, remove_byte_range, remove_charset, version,
+        AddedPrivate, ContentKind, DIGEST_HEADERS, NotShared, counts_bytes, has_whole_body,
+        is_byte_range, make_private, map_tags, remove_byte_range, remove_charset, version,
     };
 }
 
 /// Changes of headers in the config.
 pub mod changes {
-    pub use gateway_core::message::changes::{CompiledHeaders, RenderedHeaders, header, header_name};
+    pub use gateway_core::message::changes::{
+        CompiledHeaders, RenderedHeaders, header, header_name,
+    };
 }
 
 /// Compressed bodies, and charsets.
@@ -37,7 +39,8 @@ pub mod encoded {
 /// The headers in which the gateway describes the client to targets.
 pub mod forwarded {
     pub use gateway_core::message::forwarded::{
-        X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO, add_via, is_added, is_id, requested_authority,
+        X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO, add_via, is_added, is_id,
+        requested_authority,
     };
 }
 
@@ -57,8 +60,8 @@ pub mod header_map {
 /// Protected headers, and the spellings of names that servers confuse.
 pub mod headers {
     pub use gateway_core::message::headers::{
-        clean_response, identifies_client, is_reserved, is_same_for_some, other_spellings, remove_spellings,
-        replace,
+        clean_response, identifies_client, is_reserved, is_same_for_some, other_spellings,
+        remove_spellings, replace,
     };
 }
 
@@ -93,7 +96,8 @@ pub mod query_edit {
 /// Requests that servers read in different ways.
 pub mod reading {
     pub use gateway_core::message::reading::{
-        Ambiguous, Reading, has_one_format, header, is_json_only, is_method_override, methods, parameter,
+        Ambiguous, Reading, has_one_format, header, is_json_only, is_method_override, methods,
+        parameter,
     };
 }
 

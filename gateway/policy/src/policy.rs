@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use gateway_core::message::{oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal};
+use gateway_core::message::{
+    oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal,
+};
 use model::Name;
 
 use crate::{Declaration, Exchange, Verdict, authenticator::Authenticator};

@@ -39,20 +39,30 @@ impl PolicyStats {
 
     /// Counts a refused message, or one that passes only because the policy is in shadow mode.
     pub fn refuse(&self, is_shadow: bool) {
-        let Stripe { refused, would_refuse, .. } = self.stripe();
+        let Stripe {
+            refused,
+            would_refuse,
+            ..
+        } = self.stripe();
         let count = if is_shadow { would_refuse } else { refused };
         count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts why a caller was refused, or would be refused without shadow mode.
     pub fn count_reason(&self, reason: Reason) {
-        let counts = self.reasons.get_or_init(|| Box::new(std::array::from_fn(|_| AtomicU64::new(0))));
+        let counts = self
+            .reasons
+            .get_or_init(|| Box::new(std::array::from_fn(|_| AtomicU64::new(0))));
         counts[reason.index()].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the reasons that were counted, and how often.
     pub fn reasons(&self) -> impl Iterator<Item = (Reason, u64)> {
-        let counts = self.reasons.get().into_iter().flat_map(|counts| counts.iter());
+        let counts = self
+            .reasons
+            .get()
+            .into_iter()
+            .flat_map(|counts| counts.iter());
         let counts = counts.map(|count| count.load(Ordering::Relaxed));
         Reason::all().zip(counts).filter(|(_, count)| *count > 0)
     }
@@ -74,13 +84,15 @@ impl PolicyStats {
     /// Returns the number of requests that were admitted, refused, and admitted because of shadow
     /// mode.
     pub fn sums(&self) -> [u64; 3] {
-        self.stripes.iter().fold([0; 3], |[admitted, refused, would_refuse], stripe| {
-            [
-                admitted.wrapping_add(stripe.admitted.load(Ordering::Relaxed)),
-                refused.wrapping_add(stripe.refused.load(Ordering::Relaxed)),
-                would_refuse.wrapping_add(stripe.would_refuse.load(Ordering::Relaxed)),
-            ]
-        })
+        self.stripes
+            .iter()
+            .fold([0; 3], |[admitted, refused, would_refuse], stripe| {
+                [
+                    admitted.wrapping_add(stripe.admitted.load(Ordering::Relaxed)),
+                    refused.wrapping_add(stripe.refused.load(Ordering::Relaxed)),
+                    would_refuse.wrapping_add(stripe.would_refuse.load(Ordering::Relaxed)),
+                ]
+            })
     }
 
     fn stripe(&self) -> &Stripe {

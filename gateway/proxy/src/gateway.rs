@@ -18,7 +18,10 @@ use gateway_core::{
 };
 use model::{
     Config, Name, Revision,
-    api::{ExplainRequest, Explanation, PolicyCounts, TargetHealthReport, TcpExplainRequest, TcpExplanation},
+    api::{
+        ExplainRequest, Explanation, PolicyCounts, TargetHealthReport, TcpExplainRequest,
+        TcpExplanation,
+    },
     cluster::Role,
     tcp_route::PROXY_TLS,
 };
@@ -63,7 +66,11 @@ pub struct Installed {
 
 impl Installed {
     fn new(revision: Revision) -> Self {
-        Self { revision, error: None, panic_location: None }
+        Self {
+            revision,
+            error: None,
+            panic_location: None,
+        }
     }
 }
 
@@ -100,14 +107,20 @@ impl Gateway {
         mut config: watch::Receiver<Arc<Config>>,
         registry: &Registry,
     ) -> Result<Self, Error> {
-        let mut counts: Vec<WorkerCounts> =
-            (0..settings.worker_count()).map(|_| Default::default()).collect();
+        let mut counts: Vec<WorkerCounts> = (0..settings.worker_count())
+            .map(|_| Default::default())
+            .collect();
         let (sources, unresolved) = Sources::new();
         let mut context = CompileContext::new(sources.clone(), settings.options.zone.clone());
         context.connector = Arc::new(settings.options.connector());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
-        let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
-        let mut initial = Plan::with_context(catalog, Tickets::new(settings.options.tls_tickets), context);
+        let listeners = settings
+            .listen_tcp
+            .iter()
+            .map(|(name, _)| name.to_string())
+            .chain(tls);
+        let mut initial =
+            Plan::with_context(catalog, Tickets::new(settings.options.tls_tickets), context);
         initial.listeners = Some(Arc::new(listeners.collect()));
         initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
         initial.limits = Arc::new(settings.limits.clone());
@@ -140,13 +153,28 @@ impl Gateway {
         metrics::register(registry, &plan)?;
         register_body_memory(
             registry,
-            [server.shared.body_memory.clone(), server.shared.response_memory.clone()],
+            [
+                server.shared.body_memory.clone(),
+                server.shared.response_memory.clone(),
+            ],
         )?;
         register_request_memory(registry, server.shared.client.request_budget.clone())?;
         installer.spawn(config, ended)?;
         let started_s = clock::unix_s();
-        let worker_metrics = counts.iter().map(|counts| counts.exchanges.clone()).collect();
-        Ok(Self { server, settings, plan, installed, sources, worker_metrics, started_s, _running: running })
+        let worker_metrics = counts
+            .iter()
+            .map(|counts| counts.exchanges.clone())
+            .collect();
+        Ok(Self {
+            server,
+            settings,
+            plan,
+            installed,
+            sources,
+            worker_metrics,
+            started_s,
+            _running: running,
+        })
     }
 
     /// Returns the address of the HTTP listener.
@@ -215,18 +243,33 @@ impl Gateway {
     pub fn policy_counts(&self, only: Option<&Name>) -> BTreeMap<String, PolicyCounts> {
         let plan = self.plan.load();
         let mut all = BTreeMap::new();
-        for (name, stats) in plan.stats().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
+        for (name, stats) in plan
+            .stats()
+            .filter(|(name, _)| only.is_none_or(|only| only == *name))
+        {
             let [admitted, refused, would_refuse] = stats.sums();
-            let reasons =
-                stats.reasons().map(|(reason, count)| (reason.as_str().to_owned(), count)).collect();
-            all.insert(name.to_string(), PolicyCounts { admitted, refused, would_refuse, reasons });
+            let reasons = stats
+                .reasons()
+                .map(|(reason, count)| (reason.as_str().to_owned(), count))
+                .collect();
+            all.insert(
+                name.to_string(),
+                PolicyCounts {
+                    admitted,
+                    refused,
+                    would_refuse,
+                    reasons,
+                },
+            );
         }
         all
     }
 
     /// Returns the numbers of client connections of all workers.
     pub fn connection_counts(&self) -> ConnectionCounts {
-        let refused = Count::sum(&self.worker_metrics, |worker| worker.limit_count(Limit::Connections));
+        let refused = Count::sum(&self.worker_metrics, |worker| {
+            worker.limit_count(Limit::Connections)
+        });
         let accepted = Count::sum(&self.worker_metrics, |worker| &worker.connections_total);
         ConnectionCounts { accepted, refused }
     }
@@ -247,7 +290,11 @@ impl Gateway {
     }
 
     /// Like [`Self::targets`]. `target` limits the result to an address or a DNS name.
-    pub fn find_targets(&self, upstream: Option<&Name>, target: Option<&str>) -> TargetHealthReport {
+    pub fn find_targets(
+        &self,
+        upstream: Option<&Name>,
+        target: Option<&str>,
+    ) -> TargetHealthReport {
         let plan = self.plan.load_full();
         match upstream {
             Some(name) => view::targets_health(plan.upstream(name).into_iter(), target),
@@ -304,7 +351,10 @@ fn start_policy_types(
         policies,
         state: &mut state,
     };
-    started.catalog.iter().try_for_each(|kind| (kind.start)(&mut node))?;
+    started
+        .catalog
+        .iter()
+        .try_for_each(|kind| (kind.start)(&mut node))?;
     started.compile_context.tokens = node.token_source;
     started.policy_state = Arc::new(state);
     plan.store(Arc::new(started));
@@ -317,16 +367,27 @@ fn register_counts(
     counts: &[WorkerCounts],
     access_log: LogWriter,
 ) -> Result<(), prometheus::Error> {
-    const DROPPED: (&str, &str) = ("phalanx_access_log_dropped_total", "Access log lines that were dropped.");
-    registry.add(MetricType::COUNTER, DROPPED, &[], move || vec![counter(&[], access_log.dropped())])?;
-    let exchanges: Vec<_> = counts.iter().map(|counts| counts.exchanges.clone()).collect();
+    const DROPPED: (&str, &str) = (
+        "phalanx_access_log_dropped_total",
+        "Access log lines that were dropped.",
+    );
+    registry.add(MetricType::COUNTER, DROPPED, &[], move || {
+        vec![counter(&[], access_log.dropped())]
+    })?;
+    let exchanges: Vec<_> = counts
+        .iter()
+        .map(|counts| counts.exchanges.clone())
+        .collect();
     registry.add_families(move || families(&exchanges))?;
     let client: Vec<_> = counts.iter().map(|counts| counts.client.clone()).collect();
     registry.add_families(move || upstream::client::metrics::families(&client))
 }
 
 /// Exports the usage of the memory budgets for request and response bodies.
-fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Result<(), prometheus::Error> {
+fn register_body_memory(
+    registry: &Registry,
+    memories: [Arc<Memory>; 2],
+) -> Result<(), prometheus::Error> {
     const MEMORY: (&str, &str) = (
         "phalanx_body_memory_bytes",
         "Memory for bodies that are read whole: `requests` (with compositions) or \
@@ -334,17 +395,24 @@ fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Resu
     );
     registry.add(MetricType::GAUGE, MEMORY, &["budget"], move || {
         let budgets = ["requests", "responses"].into_iter().zip(&memories);
-        budgets.map(|(budget, memory)| gauge(&[("budget", budget)], memory.used_bytes() as f64)).collect()
+        budgets
+            .map(|(budget, memory)| gauge(&[("budget", budget)], memory.used_bytes() as f64))
+            .collect()
     })
 }
 
-fn register_request_memory(registry: &Registry, budget: RequestBudget) -> Result<(), prometheus::Error> {
+fn register_request_memory(
+    registry: &Registry,
+    budget: RequestBudget,
+) -> Result<(), prometheus::Error> {
     const MEMORY: (&str, &str) = (
         "phalanx_request_memory_bytes",
         "Memory of open HTTP/2 requests and their unsent data. From half of the setting `request_memory` on, \
          busy clients are refused.",
     );
-    registry.add(MetricType::GAUGE, MEMORY, &[], move || vec![gauge(&[], budget.used_bytes() as f64)])
+    registry.add(MetricType::GAUGE, MEMORY, &[], move || {
+        vec![gauge(&[], budget.used_bytes() as f64)]
+    })
 }
 
 /// Installs new configs and applies the changes of sources.
@@ -366,11 +434,18 @@ impl Installer {
         let help = "Configs that could not be installed on this node.";
         let failures = IntCounter::new("phalanx_config_failures_total", help)?;
         let help = "The revision that could not be installed; 0 if none.";
-        let failed_revision = GenericGauge::<AtomicU64>::new("phalanx_config_failed_revision", help)?;
+        let failed_revision =
+            GenericGauge::<AtomicU64>::new("phalanx_config_failed_revision", help)?;
         registry.register(Box::new(failures.clone()))?;
         registry.register(Box::new(failed_revision.clone()))?;
         let publish = watch::Sender::new(Installed::new(plan.load().revision()));
-        Ok(Self { plan, sources, publish, failures, failed_revision })
+        Ok(Self {
+            plan,
+            sources,
+            publish,
+            failures,
+            failed_revision,
+        })
     }
 
     /// Runs the installer on its own thread, so that compiling a large config delays no request.
@@ -379,8 +454,10 @@ impl Installer {
         mut config: watch::Receiver<Arc<Config>>,
         mut ended: watch::Receiver<()>,
     ) -> Result<(), Error> {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(Error::Worker)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .map_err(Error::Worker)?;
         let mut changes = self.sources.changes();
         // Sources may have answered since the last refresh.
         changes.mark_changed();
@@ -399,8 +476,12 @@ impl Installer {
                 }
             }
         };
-        let thread = std::thread::Builder::new().name(INSTALL_THREAD.into()).stack_size(STACK_BYTES);
-        thread.spawn(move || runtime.block_on(installing)).map_err(Error::Worker)?;
+        let thread = std::thread::Builder::new()
+            .name(INSTALL_THREAD.into())
+            .stack_size(STACK_BYTES);
+        thread
+            .spawn(move || runtime.block_on(installing))
+            .map_err(Error::Worker)?;
         Ok(())
     }
 
@@ -408,8 +489,12 @@ impl Installer {
     fn activate(&self, old: &Plan, new: Plan) {
         let (before, after) = (&old.config, &new.config);
         let drained = before.drains.upstreams().chain(after.drains.upstreams());
-        let names = drained.chain(before.leases.upstreams()).chain(after.leases.upstreams());
-        names.filter_map(|name| new.upstream(name)).for_each(|upstream| upstream.enforce_drains());
+        let names = drained
+            .chain(before.leases.upstreams())
+            .chain(after.leases.upstreams());
+        names
+            .filter_map(|name| new.upstream(name))
+            .for_each(|upstream| upstream.enforce_drains());
         self.plan.store(Arc::new(new));
     }
 
@@ -420,7 +505,9 @@ impl Installer {
         if outdated.is_empty() {
             return;
         }
-        let Ok(new) = panics::catch(|| old.refreshed(&outdated)) else { return };
+        let Ok(new) = panics::catch(|| old.refreshed(&outdated)) else {
+            return;
+        };
         self.activate(&old, new);
         for upstream in outdated.iter().filter_map(|name| old.upstream(name)) {
             upstream.state.resolved.notify_waiters();
@@ -440,15 +527,25 @@ impl Installer {
             }
             Ok(Err(error)) => (error.to_string(), None),
             Err(panic) => {
-                let (revision, location) = (config.revision.to_string(), panic.location().to_owned());
-                panic.label("revision", &revision).report(Operation::Install);
-                (format!("compiling revision {revision} has panicked at {location}"), Some(location))
+                let (revision, location) =
+                    (config.revision.to_string(), panic.location().to_owned());
+                panic
+                    .label("revision", &revision)
+                    .report(Operation::Install);
+                (
+                    format!("compiling revision {revision} has panicked at {location}"),
+                    Some(location),
+                )
             }
         };
         self.failures.inc();
         self.failed_revision.set(config.revision.0);
         tracing::error!(revision = %config.revision, %error, "can't install a config; the previous one stays in use");
-        self.publish.send_replace(Installed { revision: old.revision(), error: Some(error), panic_location });
+        self.publish.send_replace(Installed {
+            revision: old.revision(),
+            error: Some(error),
+            panic_location,
+        });
         // Even so, callers whose access was revoked must be refused.
         if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
             self.activate(&old, new);

@@ -40,7 +40,10 @@ pub use gateway_core::{
         packed::{pack, unpack},
         rate_limits::RateLimits,
     },
-    tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate, CrlInfo, client::describe_crls},
+    tls::{
+        CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate, CrlInfo,
+        client::describe_crls,
+    },
 };
 pub use policy::Catalog;
 pub use upstream::{

@@ -65,7 +65,9 @@ use self::{
     known_keys::{Digest, KnownKeys},
     revocations::Revocations,
 };
-use crate::plan::{metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router};
+use crate::plan::{
+    metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router,
+};
 pub(crate) use route::{Action, CompiledRoute};
 
 /// A config compiled for the data plane. [`Plan::install`] creates the next Plan from it.
@@ -141,7 +143,11 @@ impl Plan {
     /// Creates the Plan of an empty config. Plans created from it never look up host names of
     /// targets.
     pub fn new(catalog: Catalog) -> Self {
-        Self::with_context(catalog, Tickets::off(), CompileContext::new(Sources::new().0, None))
+        Self::with_context(
+            catalog,
+            Tickets::off(),
+            CompileContext::new(Sources::new().0, None),
+        )
     }
 
     /// Creates the Plan of an empty config, with the standard policy types.
@@ -192,7 +198,11 @@ impl Plan {
     /// Returns this data plane's compiler for the policies of `config`.
     pub(crate) fn compiler<'a>(&'a self, config: &'a Config) -> Compiler<'a> {
         Compiler {
-            purpose: if self.is_trial { Purpose::Trial } else { Purpose::Serve },
+            purpose: if self.is_trial {
+                Purpose::Trial
+            } else {
+                Purpose::Serve
+            },
             node: Some(&self.policy_state),
             ..Compiler::check(&self.catalog, config)
         }
@@ -200,7 +210,9 @@ impl Plan {
 
     /// True if this node has a listener with this name, or if its listeners are unknown.
     pub(crate) fn has_listener(&self, name: &str) -> bool {
-        self.listeners.as_ref().is_none_or(|listeners| listeners.contains(name))
+        self.listeners
+            .as_ref()
+            .is_none_or(|listeners| listeners.contains(name))
     }
 
     /// Returns the revision of the config.
@@ -221,10 +233,17 @@ impl Plan {
 
     /// Finds the route for one interpretation of a request.
     fn route_in(&self, head: &Head<'_>, reading: &Reading) -> Option<Matched<'_>> {
-        let own =
-            if self.catalog.has_path(head.path) { self.own_routes.all.route(head, reading) } else { None };
+        let own = if self.catalog.has_path(head.path) {
+            self.own_routes.all.route(head, reading)
+        } else {
+            None
+        };
         let (route, index) = own.or_else(|| self.router.route(head, reading))?;
-        Some(Matched { route, index, exempt: 0 })
+        Some(Matched {
+            route,
+            index,
+            exempt: 0,
+        })
     }
 
     /// Returns the upstream with this name.
@@ -234,7 +253,8 @@ impl Plan {
 
     /// True if the request has a sticky session that this upstream can serve.
     pub(crate) fn has_session(&self, upstream: &Name, headers: &HeaderMap) -> bool {
-        self.upstream(upstream).is_some_and(|upstream| upstream::balance::has_session(upstream, headers))
+        self.upstream(upstream)
+            .is_some_and(|upstream| upstream::balance::has_session(upstream, headers))
     }
 
     /// Returns the name of the certificate that most clients get for this host.
@@ -254,17 +274,20 @@ impl Plan {
 
     /// Returns the upstreams with active health checks.
     pub(crate) fn checked(&self) -> impl Iterator<Item = &Arc<CompiledUpstream>> {
-        self.checked.iter().filter_map(|name| self.upstreams.get(name))
+        self.checked
+            .iter()
+            .filter_map(|name| self.upstreams.get(name))
     }
 
     /// Returns when the API keys in this range of names were last used, in seconds since the Unix epoch.
     /// Keys that this node has not seen are left out.
     pub(crate) fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, u64> {
-        let keys = self
-            .config
-            .keys
-            .range((Bound::Included(names.start().as_str()), Bound::Included(names.end().as_str())));
-        keys.filter_map(|key| self.keys.last_used_s(key).map(|at_s| (key.name(), at_s))).collect()
+        let keys = self.config.keys.range((
+            Bound::Included(names.start().as_str()),
+            Bound::Included(names.end().as_str()),
+        ));
+        keys.filter_map(|key| self.keys.last_used_s(key).map(|at_s| (key.name(), at_s)))
+            .collect()
     }
 
     /// Returns the policies that run for any request of a route, in their order. A missing policy
@@ -273,23 +296,36 @@ impl Plan {
         &'p self,
         route: &'p CompiledRoute,
     ) -> impl Iterator<Item = Option<&'p GroupedPolicy>> {
-        route.policies.iter().map(|name| self.policies.get(name).map(|policy| &**policy))
+        route
+            .policies
+            .iter()
+            .map(|name| self.policies.get(name).map(|policy| &**policy))
     }
 
     /// Returns the declarations of the policies that run for a request.
-    pub(crate) fn declarations<'p>(&'p self, matched: Matched<'p>) -> impl Iterator<Item = &'p Declaration> {
-        matched.policies().filter_map(|name| Some(self.policies.get(name)?.declaration()))
+    pub(crate) fn declarations<'p>(
+        &'p self,
+        matched: Matched<'p>,
+    ) -> impl Iterator<Item = &'p Declaration> {
+        matched
+            .policies()
+            .filter_map(|name| Some(self.policies.get(name)?.declaration()))
     }
 
     /// Returns the headers from which policies read keys and tokens. They can have any name.
     pub(crate) fn credential_headers(&self) -> Vec<HeaderName> {
-        self.policies.values().flat_map(|policy| policy.declaration().credential_headers()).collect()
+        self.policies
+            .values()
+            .flat_map(|policy| policy.declaration().credential_headers())
+            .collect()
     }
 
     /// Returns the counters of all policies that can refuse, with the policies' names.
     pub fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
         let policies = self.policies.values().map(|policy| policy.for_groups(&[]));
-        policies.filter(|policy| policy.is_counted()).map(|policy| (policy.name(), policy.stats()))
+        policies
+            .filter(|policy| policy.is_counted())
+            .map(|policy| (policy.name(), policy.stats()))
     }
 }
 
@@ -333,7 +369,9 @@ impl Directory for Plan {
 
     #[inline]
     fn remove_private_cookies(&self, headers: &mut HeaderMap) {
-        self.private_cookies.iter().for_each(|prefix| remove_cookies_with_prefix(headers, prefix));
+        self.private_cookies
+            .iter()
+            .for_each(|prefix| remove_cookies_with_prefix(headers, prefix));
     }
 
     fn rate_secret(&self) -> (u64, u64) {
@@ -343,6 +381,8 @@ impl Directory for Plan {
 
 impl std::fmt::Debug for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Plan").field("revision", &self.config.revision).finish_non_exhaustive()
+        f.debug_struct("Plan")
+            .field("revision", &self.config.revision)
+            .finish_non_exhaustive()
     }
 }

@@ -84,7 +84,11 @@ impl Rejection {
     fn is_failure(&self) -> bool {
         let status = match self {
             Self::Error(error) => Some(error.status),
-            Self::Refusal(Refusal { reason: Reason::StepFailed, form: Some(form), .. }) => form.status,
+            Self::Refusal(Refusal {
+                reason: Reason::StepFailed,
+                form: Some(form),
+                ..
+            }) => form.status,
             Self::Refusal(_) => None,
         };
         status.is_some_and(|status| status.is_server_error())
@@ -107,7 +111,10 @@ pub(crate) async fn handle(
 ) -> Response<ClientBody> {
     let ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
     let id = services.ids.for_request(&head.headers, connection.trusted);
-    let head_fault = ending.stream.as_ref().and_then(|_| http2::to_http1(&mut head).err());
+    let head_fault = ending
+        .stream
+        .as_ref()
+        .and_then(|_| http2::to_http1(&mut head).err());
     let form = ResponseForm {
         is_websocket: head.extensions.get::<websocket::Key>().is_some(),
         is_http2_head: head.method == Method::HEAD && ending.stream.is_some(),
@@ -215,15 +222,28 @@ impl<'a> Flow<'a> {
 
     /// Takes the body of a client's request, and begins its records.
     fn begin(&mut self, head: &mut Parts, body: Incoming) {
-        let Self { services, connection, plan, id, ending, upload, .. } = self;
+        let Self {
+            services,
+            connection,
+            plan,
+            id,
+            ending,
+            upload,
+            ..
+        } = self;
         *upload = Upload::from_request(head, body);
         ending.upload = upload.as_ref().map(Upload::progress);
         if let Some((stream, upload)) = ending.stream.as_ref().zip(ending.upload.as_ref()) {
             upload.report_to(stream);
         }
         let record = &mut ending.record;
-        services.trails.begin(&mut record.trail, id, connection.peer.ip(), plan.revision());
-        record.trail.read_head(head, connection.arrival().scheme(&head.headers) == Scheme::Https);
+        services
+            .trails
+            .begin(&mut record.trail, id, connection.peer.ip(), plan.revision());
+        record.trail.read_head(
+            head,
+            connection.arrival().scheme(&head.headers) == Scheme::Https,
+        );
         if services.records_all(plan) {
             services.begin_details(record, plan, connection, (&mut *head, upload.as_ref()));
         }
@@ -249,13 +269,21 @@ impl<'a> Flow<'a> {
             return Err(ErrorResponse::bad_request("The query is not ASCII").into());
         }
         let (matched, path) = self.route(&head, &host, uri.path(), query)?;
-        let target = Target { authority, host, path, query };
+        let target = Target {
+            authority,
+            host,
+            path,
+            query,
+        };
         let route = matched.route;
         crate::test_faults::trigger_while_serving(&route.name);
         let received = route.keeps_received_request().then(|| {
             let mut headers = head.headers.clone();
             headers.extend(removed);
-            Rc::new(ReceivedRequest { headers, query: query.map(Box::from) })
+            Rc::new(ReceivedRequest {
+                headers,
+                query: query.map(Box::from),
+            })
         });
         if found.has_punctuation {
             self.drop_punctuated(matched, &mut head);
@@ -264,10 +292,21 @@ impl<'a> Flow<'a> {
             let client = client_address(self.services, self.connection, &head.headers);
             self.ending.record.trail.client = Some(client.nearest());
             let to_https = &CompiledRedirect::TO_HTTPS;
-            let response = build_redirect(self.connection, matched, to_https, &head, &target, None)?;
+            let response =
+                build_redirect(self.connection, matched, to_https, &head, &target, None)?;
             return Ok(self.finish_route_response(route, response));
         }
-        self.serve(head, matched, &target, Start { hop: found, received, ..Start::default() }).await
+        self.serve(
+            head,
+            matched,
+            &target,
+            Start {
+                hop: found,
+                received,
+                ..Start::default()
+            },
+        )
+        .await
     }
 
     fn record_upstream(&mut self, upstream: &CompiledUpstream) {
@@ -295,33 +334,43 @@ impl<'a> Flow<'a> {
             self.matched = Some(matched);
             // The client may leave before the policies have decided.
             self.ending.record.trail.verdict = Verdict::Refused;
-            let authorized = self.authorize(&mut head, matched, target, client, start).await;
+            let authorized = self
+                .authorize(&mut head, matched, target, client, start)
+                .await;
             // The time of the policies is a part of the latency.
             timer::refresh();
             let authorized = authorized?;
             self.ending.record.trail.verdict = Verdict::Admitted;
-            (caller, new_path, hidden) = (authorized.caller, authorized.new_path, authorized.hidden);
+            (caller, new_path, hidden) =
+                (authorized.caller, authorized.new_path, authorized.hidden);
             if let Some(changed) = authorized.changed_query {
                 query = changed.map(Cow::Owned);
             }
             if let Some(mut response) = authorized.response {
                 self.is_from_policy = true;
-                self.call.iter().for_each(|call| call.convert(&mut response));
+                self.call
+                    .iter()
+                    .for_each(|call| call.convert(&mut response));
                 return Ok(*response);
             }
         }
         if let Some(canary) = route.canary().filter(|_| self.side == Variant::None) {
-            let (headers, query) =
-                (hidden.restore_headers(&head.headers), hidden.restore_query(query.as_deref()));
+            let (headers, query) = (
+                hidden.restore_headers(&head.headers),
+                hidden.restore_query(query.as_deref()),
+            );
             self.side = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
         }
         self.plan.remove_private_cookies(&mut head.headers);
         let weighted = match &route.action {
             Action::Forward(weighted) => weighted,
             Action::Redirect(redirect) => {
-                let new = route.redirect_path().map(|text| self.render_path(text, matched, target));
+                let new = route
+                    .redirect_path()
+                    .map(|text| self.render_path(text, matched, target));
                 let new = new.transpose()?;
-                let mut response = build_redirect(self.connection, matched, redirect, &head, target, new)?;
+                let mut response =
+                    build_redirect(self.connection, matched, redirect, &head, target, new)?;
                 if query.as_deref() != target.query {
                     // `Location` contains the client's query, parts of which may be missing from
                     // the cache key.
@@ -331,7 +380,13 @@ impl<'a> Flow<'a> {
             }
             Action::Respond(fixed) => return Ok(self.respond_with(fixed, route, None)),
             Action::Compose(composition) => {
-                let request = ComposedRequest { matched, target, query: query.as_deref(), client, caller };
+                let request = ComposedRequest {
+                    matched,
+                    target,
+                    query: query.as_deref(),
+                    client,
+                    caller,
+                };
                 return Box::pin(self.compose(&head, composition, request)).await;
             }
         };
@@ -346,13 +401,24 @@ impl<'a> Flow<'a> {
         self.record_upstream(&upstream);
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
-            let (headers, query) =
-                (hidden.restore_headers(&head.headers), hidden.restore_query(query.as_deref()));
+            let (headers, query) = (
+                hidden.restore_headers(&head.headers),
+                hidden.restore_query(query.as_deref()),
+            );
             let affinity = rules.read(&headers, query.as_deref(), || client);
             head.extensions.insert(affinity);
         }
         let (scheme, upstream) = (self.connection.arrival().scheme(&head.headers), &upstream);
-        let to = Forwarding { matched, upstream, split, new_path, client, scheme, found, is_repeat: false };
+        let to = Forwarding {
+            matched,
+            upstream,
+            split,
+            new_path,
+            client,
+            scheme,
+            found,
+            is_repeat: false,
+        };
         if self.hooks.needs_whole_body(None) && has_byte_range(&head.headers) {
             return Box::pin(self.forward_range(head, target, query.as_deref(), to)).await;
         }
@@ -371,7 +437,11 @@ impl<'a> Flow<'a> {
         *response.status_mut() = fixed.status;
         *response.headers_mut() = fixed.headers.clone();
         // gRPC clients would report 500 as `UNKNOWN`. GRPCRoute of the Gateway API needs `UNAVAILABLE`.
-        if let Some(call) = self.call.as_ref().filter(|_| fixed.status.is_server_error()) {
+        if let Some(call) = self
+            .call
+            .as_ref()
+            .filter(|_| fixed.status.is_server_error())
+        {
             call.convert(&mut response);
         }
         self.finish_target_response(route, split, response)
@@ -390,20 +460,28 @@ impl<'a> Flow<'a> {
 
         let candidates: Option<Candidates> = head.extensions.get().copied();
         let has_target = |index: usize, target: u64| {
-            let upstream = weighted.upstream(index).and_then(|name| self.plan.upstream(name));
+            let upstream = weighted
+                .upstream(index)
+                .and_then(|name| self.plan.upstream(name));
             upstream.is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
         };
         let index = self
             .connection
             .logins
             .find_latest(|target| {
-                weighted.entries_among(candidates).find(|index| has_target(*index, *target))
+                weighted
+                    .entries_among(candidates)
+                    .find(|index| has_target(*index, *target))
             })
             .or_else(|| {
                 let picked = weighted.pick_among(candidates, self.services.turn())?;
-                weighted.find_session(self.plan, picked, candidates, &head.headers).or(Some(picked))
+                weighted
+                    .find_session(self.plan, picked, candidates, &head.headers)
+                    .or(Some(picked))
             });
-        index.map_or((None, None), |index| (weighted.upstream(index), route.split_changes(index)))
+        index.map_or((None, None), |index| {
+            (weighted.upstream(index), route.split_changes(index))
+        })
     }
 
     /// Returns the chosen upstream, once its targets are known.
@@ -412,7 +490,9 @@ impl<'a> Flow<'a> {
         // reference count.
         let plan = self.plan;
         let name = name.ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
-        let upstream = plan.upstream(name).ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
+        let upstream = plan
+            .upstream(name)
+            .ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
         if upstream.is_resolving {
             let resolved = Box::pin(self.services.resolved(upstream.clone())).await;
             return Ok(UpstreamRef::Owned(resolved));
@@ -430,7 +510,10 @@ fn decrement_max_forwards(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
     }
-    match headers.get(header::MAX_FORWARDS).and_then(|hops| hops.to_str().ok()?.parse::<u32>().ok()) {
+    match headers
+        .get(header::MAX_FORWARDS)
+        .and_then(|hops| hops.to_str().ok()?.parse::<u32>().ok())
+    {
         None => true,
         Some(0) => false,
         Some(hops) => {

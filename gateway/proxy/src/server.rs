@@ -24,7 +24,8 @@ use gateway_core::{
     message::error::Error,
     observe::{access, tap::Taps},
     support::{
-        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory, socket, timer,
+        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
+        socket, timer,
     },
 };
 use tokio::sync::{mpsc, watch};
@@ -75,25 +76,38 @@ impl Server {
         (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
     ) -> Result<Self, Error> {
         let (addresses, listeners) = listeners::bind(&settings, counts.len())?;
-        let sockets = listeners.iter().flatten().filter(|_| settings.handovers.is_some());
-        let shared_listeners: Result<_, _> = sockets.map(|(socket, _)| socket.try_clone()).collect();
+        let sockets = listeners
+            .iter()
+            .flatten()
+            .filter(|_| settings.handovers.is_some());
+        let shared_listeners: Result<_, _> =
+            sockets.map(|(socket, _)| socket.try_clone()).collect();
         let shared_listeners: Vec<TcpListener> = shared_listeners.map_err(Error::Worker)?;
         let (phase, phases) = watch::channel(Phase::Serve);
         let (running, ended) = watch::channel(());
         let running = Arc::new(running);
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
         let (access_log, log_file) = access::start(log)?;
-        let taps =
-            Arc::new(Taps::new(settings.access_log.is_some(), plan.load().catalog.log_fields().to_vec()));
+        let taps = Arc::new(Taps::new(
+            settings.access_log.is_some(),
+            plan.load().catalog.log_fields().to_vec(),
+        ));
         let by_address_max = settings.limits.connections_by_address_max;
-        let by_address = (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
+        let by_address =
+            (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
         timer::refresh();
         let shared = Shared {
-            ticks_due_ms: counts.iter().map(|_| AtomicU64::new(timer::now_ms())).collect(),
-            has_io_uring: !settings.is_trial && choose_io_uring(settings.options.io_uring, counts.len())?,
+            ticks_due_ms: counts
+                .iter()
+                .map(|_| AtomicU64::new(timer::now_ms()))
+                .collect(),
+            has_io_uring: !settings.is_trial
+                && choose_io_uring(settings.options.io_uring, counts.len())?,
             services: services::Shared {
                 plan,
-                cancellations: Arc::new(CancellationsByAddress::new(settings.limits.http2.resets_max.into())),
+                cancellations: Arc::new(CancellationsByAddress::new(
+                    settings.limits.http2.resets_max.into(),
+                )),
                 access: access_log,
                 taps,
                 failures: Arc::default(),
@@ -108,7 +122,11 @@ impl Server {
         };
         let (working, posts) = start_sinks(shared.services.clone(), sink_counts, running.clone())?;
         let mut threads = Vec::with_capacity(listeners.len());
-        for (number, (listeners, counts)) in listeners.into_iter().zip(counts.iter().cloned()).enumerate() {
+        for (number, (listeners, counts)) in listeners
+            .into_iter()
+            .zip(counts.iter().cloned())
+            .enumerate()
+        {
             let (shared, running) = (shared.clone(), (running.clone(), working.clone()));
             let thread = std::thread::Builder::new().name(format!("gateway-{number}"));
             let thread = thread.stack_size(panics::STACK_BYTES).spawn(move || {
@@ -135,8 +153,14 @@ impl Server {
     /// Returns by how much the most overdue tick of a worker is late.
     pub(crate) fn longest_stall(&self) -> Duration {
         timer::refresh();
-        let earliest_ms = self.ticks_due_ms.iter().map(|due_ms| due_ms.load(Relaxed)).min();
-        Duration::from_millis(earliest_ms.map_or(0, |due_ms| timer::now_ms().saturating_sub(due_ms)))
+        let earliest_ms = self
+            .ticks_due_ms
+            .iter()
+            .map(|due_ms| due_ms.load(Relaxed))
+            .min();
+        Duration::from_millis(
+            earliest_ms.map_or(0, |due_ms| timer::now_ms().saturating_sub(due_ms)),
+        )
     }
 
     /// Announces to clients that their connections will close soon. Requests are served as before.
@@ -149,11 +173,14 @@ impl Server {
         self.shared_listeners.clear();
         self.phase.send_replace(Phase::Drain);
         // `changed` fails once all senders are dropped, which means that all workers have exited.
-        let ended = tokio::time::timeout(grace, async { while self.ended.changed().await.is_ok() {} });
+        let ended =
+            tokio::time::timeout(grace, async { while self.ended.changed().await.is_ok() {} });
         if ended.await.is_err() {
             self.phase.send_replace(Phase::Stop);
-            let _ =
-                tokio::time::timeout(STOP_WAIT, async { while self.ended.changed().await.is_ok() {} }).await;
+            let _ = tokio::time::timeout(STOP_WAIT, async {
+                while self.ended.changed().await.is_ok() {}
+            })
+            .await;
         }
         let access_log = self.shared.access.clone();
         let _ = tokio::task::spawn_blocking(move || access_log.flush(FLUSH_WAIT)).await;
@@ -172,7 +199,11 @@ fn choose_io_uring(wanted: Option<bool>, workers: usize) -> Result<bool, Error> 
         return Ok(false);
     }
     // Closing a ring interrupts a later system call of its thread (EINTR).
-    match panics::with_stack("io-uring-check", panics::STACK_BYTES, socket::check_io_uring) {
+    match panics::with_stack(
+        "io-uring-check",
+        panics::STACK_BYTES,
+        socket::check_io_uring,
+    ) {
         Ok(()) => {
             tracing::info!(workers, "using io_uring");
             Ok(true)

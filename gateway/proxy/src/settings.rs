@@ -99,7 +99,10 @@ impl Settings {
             handovers: None,
             options: Options::default(),
             access_log: None,
-            route_log: AccessLog { to: Destination::Stderr, json: false },
+            route_log: AccessLog {
+                to: Destination::Stderr,
+                json: false,
+            },
             audit_log: watch::channel(AuditLog::default()).1,
             audit_delivered: watch::Sender::new(AuditPositions::new()),
             lease: Arc::default(),

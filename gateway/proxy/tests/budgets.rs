@@ -52,7 +52,9 @@ fn start_target() -> SocketAddr {
         while let Ok((mut stream, _)) = listener.accept() {
             thread::spawn(move || {
                 while read_message(&stream, b"\r\n\r\n") {
-                    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello").unwrap();
+                    stream
+                        .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello")
+                        .unwrap();
                 }
             });
         }
@@ -61,14 +63,21 @@ fn start_target() -> SocketAddr {
 }
 
 fn get(mut client: &TcpStream) {
-    client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-    assert!(read_message(client, b"\r\n\r\nhello"), "the target's response has not arrived");
+    client
+        .write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        .unwrap();
+    assert!(
+        read_message(client, b"\r\n\r\nhello"),
+        "the target's response has not arrived"
+    );
 }
 
 /// Returns a connection that has had one request.
 fn open_connection(gateway: SocketAddr) -> TcpStream {
     let client = TcpStream::connect(gateway).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    client
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .unwrap();
     get(&client);
     client
 }
@@ -91,8 +100,10 @@ async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
     settings.traffic = Some(sender);
     // On a busy machine, the first connections would time out before the last one is open.
     settings.limits.idle_timeout = Duration::from_secs(3_600);
-    let gateway =
-        start_with_upstream(settings, json!({"targets": [{"address": start_target().to_string()}]}));
+    let gateway = start_with_upstream(
+        settings,
+        json!({"targets": [{"address": start_target().to_string()}]}),
+    );
     let address = gateway.inner.address();
     let live_bytes = || {
         batches.try_iter().for_each(drop);

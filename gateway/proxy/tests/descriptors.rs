@@ -42,7 +42,10 @@ fn take_all() -> Vec<File> {
 /// begins.
 fn alone(test: impl Future<Output = TestGateway>) {
     let _alone = DESCRIPTORS.lock();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async { test.await.inner.drain(Duration::ZERO).await });
 }
 
@@ -53,11 +56,16 @@ fn idle_connections_to_targets_make_room_for_clients() {
 
 async fn make_room_for_clients() -> TestGateway {
     let origin = Origin::with_body("hello").await;
-    let gateway = start_with_upstream(few(), json!({"targets": [{"address": origin.address.to_string()}]}));
+    let gateway = start_with_upstream(
+        few(),
+        json!({"targets": [{"address": origin.address.to_string()}]}),
+    );
     let mut clients = Vec::new();
     for _ in 0..4 {
         let mut client = gateway.client().await;
-        client.write("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM x\r\n\r\n").await;
+        client
+            .write("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM x\r\n\r\n")
+            .await;
         assert_eq!(client.response().await.status, 200);
         clients.push(client);
     }
@@ -74,20 +82,32 @@ fn a_target_is_not_blamed_if_the_gateway_has_no_descriptor() {
 }
 
 async fn run_out_of_descriptors() -> TestGateway {
-    let origins = [Origin::with_body("hello").await, Origin::with_body("hello").await];
-    let targets = origins.each_ref().map(|origin| json!({"address": origin.address.to_string()}));
+    let origins = [
+        Origin::with_body("hello").await,
+        Origin::with_body("hello").await,
+    ];
+    let targets = origins
+        .each_ref()
+        .map(|origin| json!({"address": origin.address.to_string()}));
     let health = json!({"passive": {"failures": 1, "eject": "1h"}});
     let gateway = start_with_upstream(few(), json!({"targets": targets, "health": health}));
     let mut client = gateway.client().await;
     client.write("OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert_eq!(client.response().await.status, 200, "the gateway has accepted the connection");
+    assert_eq!(
+        client.response().await.status,
+        200,
+        "the gateway has accepted the connection"
+    );
     let files = take_all();
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 502);
     drop(files);
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
-    assert_eq!(gateway.metric("phalanx_upstream_ejections_total{upstream=\"u\"}"), Some(0.0));
+    assert_eq!(
+        gateway.metric("phalanx_upstream_ejections_total{upstream=\"u\"}"),
+        Some(0.0)
+    );
     gateway
 }
 
@@ -104,9 +124,14 @@ async fn open_too_many_streams() -> TestGateway {
     // A network gets a sixth of the descriptors. The first request of a connection needs none of them.
     let admitted = usize::try_from(END).unwrap() / 6 + 1;
     let count = |client: &FrameClient, status: u64| {
-        streams.iter().filter(|stream| client.stream(**stream).status() == Some(status)).count()
+        streams
+            .iter()
+            .filter(|stream| client.stream(**stream).status() == Some(status))
+            .count()
     };
-    client.until(|client| count(client, 503) == streams.len() - admitted).await;
+    client
+        .until(|client| count(client, 503) == streams.len() - admitted)
+        .await;
     wait_until(|| origin.held() == admitted).await;
 
     assert_others_are_served(&gateway, "/").await;
@@ -116,7 +141,13 @@ async fn open_too_many_streams() -> TestGateway {
 
     origin.release();
     client.until(|client| count(client, 200) == admitted).await;
-    assert!(client.gets_two_responses("/").await, "the descriptors have come back");
-    assert_eq!(gateway.metric("phalanx_upstream_attempt_failures_total{upstream=\"u\"}"), Some(0.0));
+    assert!(
+        client.gets_two_responses("/").await,
+        "the descriptors have come back"
+    );
+    assert_eq!(
+        gateway.metric("phalanx_upstream_attempt_failures_total{upstream=\"u\"}"),
+        Some(0.0)
+    );
     gateway
 }

@@ -51,7 +51,14 @@ impl<S: AsRawFd> Send<S> {
         let data = &bytes[self.unsent.clone()];
         #[expect(unsafe_code, reason = "the kernel gets a pointer")]
         // SAFETY: The kernel only reads `data`, and only during the call.
-        let sent = unsafe { libc::send(self.socket.as_raw_fd(), data.as_ptr().cast(), data.len(), FLAGS) };
+        let sent = unsafe {
+            libc::send(
+                self.socket.as_raw_fd(),
+                data.as_ptr().cast(),
+                data.len(),
+                FLAGS,
+            )
+        };
         self.record(usize::try_from(sent).map_err(|_| io::Error::last_os_error()));
     }
 
@@ -66,7 +73,11 @@ impl<S: AsRawFd> Send<S> {
 
 impl<S> Default for Batch<S> {
     fn default() -> Self {
-        Self { ring: None, bytes: Vec::new(), sends: Vec::new() }
+        Self {
+            ring: None,
+            bytes: Vec::new(),
+            sends: Vec::new(),
+        }
     }
 }
 
@@ -76,10 +87,16 @@ impl<S: AsRawFd> Batch<S> {
     /// # Errors
     /// If Linux is older than 6.1, or if seccomp or `kernel.io_uring_disabled` forbids io_uring.
     pub fn with_io_uring() -> io::Result<Self> {
-        let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(SENDS_MAX.into())?;
+        let ring = IoUring::builder()
+            .setup_single_issuer()
+            .setup_defer_taskrun()
+            .build(SENDS_MAX.into())?;
         // A seccomp filter may allow `io_uring_setup`, but not `io_uring_enter`.
         ring.submit()?;
-        Ok(Self { ring: Some(ring), ..Self::default() })
+        Ok(Self {
+            ring: Some(ring),
+            ..Self::default()
+        })
     }
 
     /// True if the batch must be submitted before the next [`push`](Self::push).
@@ -92,8 +109,13 @@ impl<S: AsRawFd> Batch<S> {
     /// partial.
     pub fn push(&mut self, socket: S, data: &[IoSlice<'_>]) {
         let start = self.bytes.len();
-        data.iter().for_each(|slice| self.bytes.extend_from_slice(slice));
-        self.sends.push(Send { socket, unsent: start..self.bytes.len(), error: None });
+        data.iter()
+            .for_each(|slice| self.bytes.extend_from_slice(slice));
+        self.sends.push(Send {
+            socket,
+            unsent: start..self.bytes.len(),
+            error: None,
+        });
     }
 
     /// Sends as much as each socket accepts at once, and empties the batch. `report` gets each socket with
@@ -104,7 +126,11 @@ impl<S: AsRawFd> Batch<S> {
     pub fn submit(&mut self, mut report: impl FnMut(S, io::Result<&[u8]>)) -> io::Result<()> {
         // If `run` unwinds, the kernel may still read the bytes, so they must not be freed.
         let bytes = mem::ManuallyDrop::new(mem::take(&mut self.bytes));
-        let ring = self.ring.take().map(|ring| run(ring, &bytes, &mut self.sends)).transpose();
+        let ring = self
+            .ring
+            .take()
+            .map(|ring| run(ring, &bytes, &mut self.sends))
+            .transpose();
         let has_ring = matches!(ring, Ok(Some(_)));
         for mut send in self.sends.drain(..) {
             // A ring may have completed some sends before it failed.
@@ -141,7 +167,8 @@ fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io
         let entered = ring.submit_and_wait(pending);
         for completion in ring.completion() {
             pending -= 1;
-            let send = &mut sends[usize::try_from(completion.user_data()).map_err(io::Error::other)?];
+            let send =
+                &mut sends[usize::try_from(completion.user_data()).map_err(io::Error::other)?];
             let result = completion.result();
             send.record(usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)));
         }
@@ -155,7 +182,9 @@ fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io
 
 impl<S> fmt::Debug for Batch<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Batch").field("sends", &self.sends.len()).finish_non_exhaustive()
+        f.debug_struct("Batch")
+            .field("sends", &self.sends.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -182,7 +211,10 @@ mod tests {
         };
     }
 
-    test_both_ways!(each_socket_gets_its_own_data, a_full_or_closed_socket_delays_no_other);
+    test_both_ways!(
+        each_socket_gets_its_own_data,
+        a_full_or_closed_socket_delays_no_other
+    );
 
     /// Submits the batch, and returns the number of unsent bytes of each send.
     fn submit(batch: &mut Batch<UnixStream>) -> Vec<Result<usize, io::ErrorKind>> {
@@ -204,7 +236,13 @@ mod tests {
             let mut peers = Vec::new();
             while !batch.is_full() {
                 let (socket, peer) = UnixStream::pair().unwrap();
-                batch.push(socket, &[IoSlice::new(&[round]), IoSlice::new(&peers.len().to_be_bytes())]);
+                batch.push(
+                    socket,
+                    &[
+                        IoSlice::new(&[round]),
+                        IoSlice::new(&peers.len().to_be_bytes()),
+                    ],
+                );
                 peers.push(peer);
             }
             assert_eq!(submit(&mut batch), vec![Ok(0); peers.len()]);
@@ -216,23 +254,35 @@ mod tests {
 
     fn a_full_or_closed_socket_delays_no_other(mut batch: Batch<UnixStream>) {
         let large = vec![7; 8 << 20];
-        let [(full, slow), (closed, _), (good, fast)] = [(); 3].map(|()| UnixStream::pair().unwrap());
+        let [(full, slow), (closed, _), (good, fast)] =
+            [(); 3].map(|()| UnixStream::pair().unwrap());
         batch.push(full.try_clone().unwrap(), &[IoSlice::new(&large)]);
         let sent = large.len() - submit(&mut batch)[0].unwrap();
         closed.shutdown(std::net::Shutdown::Write).unwrap();
-        [full, closed, good].into_iter().for_each(|socket| batch.push(socket, &[IoSlice::new(b"abc")]));
-        assert_eq!(submit(&mut batch), [Ok(3), Err(io::ErrorKind::BrokenPipe), Ok(0)]);
-        assert_eq!((receive(slow).len(), receive(fast)), (sent, b"abc".to_vec()));
+        [full, closed, good]
+            .into_iter()
+            .for_each(|socket| batch.push(socket, &[IoSlice::new(b"abc")]));
+        assert_eq!(
+            submit(&mut batch),
+            [Ok(3), Err(io::ErrorKind::BrokenPipe), Ok(0)]
+        );
+        assert_eq!(
+            (receive(slow).len(), receive(fast)),
+            (sent, b"abc".to_vec())
+        );
     }
 
     #[test]
     #[ignore = "needs io_uring"]
     fn a_batch_with_io_uring_loses_no_data_if_its_ring_fails() {
-        let (mut batch, (socket, peer)) = (Batch::with_io_uring().unwrap(), UnixStream::pair().unwrap());
+        let (mut batch, (socket, peer)) =
+            (Batch::with_io_uring().unwrap(), UnixStream::pair().unwrap());
         batch.push(socket.try_clone().unwrap(), &[IoSlice::new(b"abc")]);
         // The kernel refuses the submissions of other threads.
         let submitting = std::thread::spawn(move || {
-            batch.submit(|_, unsent| assert!(unsent.unwrap().is_empty())).unwrap_err();
+            batch
+                .submit(|_, unsent| assert!(unsent.unwrap().is_empty()))
+                .unwrap_err();
             batch.push(socket, &[IoSlice::new(b"def")]);
             assert_eq!(submit(&mut batch), [Ok(0)]);
         });

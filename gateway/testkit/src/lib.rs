@@ -13,8 +13,8 @@ use boon::{SchemaIndex, Schemas};
 use bytes::Bytes;
 use gateway_core::{
     message::{
-        body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
-        refusal::Refusal,
+        body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern,
+        reason::Reason, refusal::Refusal,
     },
     support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
 };
@@ -56,12 +56,17 @@ impl std::fmt::Debug for Schema {
 impl Kit {
     /// Creates a kit for the types that `register` adds to a catalog. Keep it in a `static`.
     pub const fn new(register: fn(Catalog) -> Catalog) -> Self {
-        Self { register, catalog: OnceLock::new(), schema: OnceLock::new() }
+        Self {
+            register,
+            catalog: OnceLock::new(),
+            schema: OnceLock::new(),
+        }
     }
 
     /// Returns the catalog of the types under test.
     pub fn catalog(&self) -> &Catalog {
-        self.catalog.get_or_init(|| (self.register)(Catalog::default()))
+        self.catalog
+            .get_or_init(|| (self.register)(Catalog::default()))
     }
 
     /// Returns the Plan of an empty config, on which a test installs its own.
@@ -72,7 +77,10 @@ impl Kit {
     /// Returns the compiler for a policy that is not part of a config.
     pub fn compiler(&self) -> Compiler<'_> {
         static EMPTY: LazyLock<Config> = LazyLock::new(Config::default);
-        Compiler { config: None, ..Compiler::check(self.catalog(), &EMPTY) }
+        Compiler {
+            config: None,
+            ..Compiler::check(self.catalog(), &EMPTY)
+        }
     }
 
     /// Compiles this JSON as the policy `p`.
@@ -93,15 +101,26 @@ impl Kit {
     }
 
     fn build(&self, compiler: Compiler<'_>, doc: &str) -> CompileResult {
-        let policy = compiler.build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
-        let document = json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
+        let policy = compiler.build(
+            &Name::new("p").unwrap(),
+            &serde_json::from_str(doc).unwrap(),
+        )?;
+        let document =
+            json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
         let Schema(schemas, index) = self.schema.get_or_init(|| {
             let (mut compiler, mut schemas) = (boon::Compiler::new(), Schemas::new());
-            compiler.add_resource("config.json", model::schema::document(&self.catalog().schemas())).unwrap();
+            compiler
+                .add_resource(
+                    "config.json",
+                    model::schema::document(&self.catalog().schemas()),
+                )
+                .unwrap();
             let index = compiler.compile("config.json", &mut schemas).unwrap();
             Schema(schemas, index)
         });
-        schemas.validate(&document, *index).unwrap_or_else(|error| panic!("{doc}: {error}"));
+        schemas
+            .validate(&document, *index)
+            .unwrap_or_else(|error| panic!("{doc}: {error}"));
         Ok(policy)
     }
 }
@@ -128,7 +147,10 @@ pub fn config(objects: &[(Kind, &str, &str)]) -> Config {
 
 /// The caller for this consumer, in no group and without a key.
 pub fn caller(consumer: &str) -> Option<Caller<'static>> {
-    Some(Caller { consumer: Some(Name::new(consumer).unwrap()), ..Caller::default() })
+    Some(Caller {
+        consumer: Some(Name::new(consumer).unwrap()),
+        ..Caller::default()
+    })
 }
 
 /// The state of a process that policies use besides the config.
@@ -150,7 +172,10 @@ impl Outbound for Unreachable {
 }
 
 /// Runs the policy on `GET /`, after `prepare`.
-pub fn run(policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Refusal> {
+pub fn run(
+    policy: &CompiledPolicy,
+    prepare: impl FnOnce(&mut Exchange<'_>),
+) -> Result<(), Refusal> {
     let plan = empty_plan();
     run_in(&plan, policy, prepare, |_| ())
 }
@@ -162,7 +187,9 @@ pub fn run_in(
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&Exchange<'_>),
 ) -> Result<(), Refusal> {
-    run_under(&World::default(), plan, policy, prepare, |exchange| inspect(exchange))
+    run_under(&World::default(), plan, policy, prepare, |exchange| {
+        inspect(exchange)
+    })
 }
 
 /// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes
@@ -178,13 +205,18 @@ pub fn run_under(
         prepare(exchange);
         let mut verdict = policy.conclude(policy.inner().request(exchange), exchange);
         while let Ok(Verdict::Wait(wait)) = verdict {
-            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .build()
+                .unwrap();
             verdict = policy.conclude(runtime.block_on(wait)(exchange), exchange);
         }
         inspect(exchange);
         verdict
     })?;
-    assert!(matches!(verdict, Verdict::Pass), "the policy answers the request");
+    assert!(
+        matches!(verdict, Verdict::Pass),
+        "the policy answers the request"
+    );
     Ok(())
 }
 
@@ -220,7 +252,8 @@ pub fn respond_to(
         Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => (*response, None),
         Ok(_) => (response, problem),
         Err(refusal) => {
-            let error = ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
+            let error =
+                ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
             (error.response(&ID), error.problem())
         }
     };
@@ -241,7 +274,11 @@ pub fn respond_to(
 }
 
 /// Adds the headers and runs the hooks, none of which may need the body in memory.
-pub fn apply_hooks(hooks: &mut HookQueue, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+pub fn apply_hooks(
+    hooks: &mut HookQueue,
+    response: &mut Response<ResponseBody>,
+    facts: &ResponseFacts<'_>,
+) {
     while let Some(hook) = hooks.next(response) {
         assert_eq!(hook.reads_body(response), None);
         hook.respond(response, facts);

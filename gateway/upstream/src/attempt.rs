@@ -87,7 +87,10 @@ impl FailedAttempt {
 
     /// The target's response is invalid and can't be forwarded.
     pub(crate) fn invalid_response() -> Self {
-        Self::final_failure(ErrorResponse::from_target(Reason::InvalidResponse), FailureKind::InvalidResponse)
+        Self::final_failure(
+            ErrorResponse::from_target(Reason::InvalidResponse),
+            FailureKind::InvalidResponse,
+        )
     }
 
     /// A failure after which the request may be sent again, if `unsent` is true or its body was
@@ -99,7 +102,11 @@ impl FailedAttempt {
         unsent: bool,
     ) -> Self {
         let failed = Self::final_failure(ErrorResponse::from_target(reason), why);
-        Self { request: Some(request), unsent, ..failed }
+        Self {
+            request: Some(request),
+            unsent,
+            ..failed
+        }
     }
 
     /// The connection broke before the response.
@@ -112,7 +119,10 @@ impl FailedAttempt {
         if self.unsent || self.unprocessed {
             caller.remove_attempt();
         }
-        Self { reused: reused && self.why == FailureKind::Reset, ..self }
+        Self {
+            reused: reused && self.why == FailureKind::Reset,
+            ..self
+        }
     }
 }
 
@@ -124,12 +134,18 @@ pub(crate) async fn attempt(
     request: Box<Request<RequestBody>>,
     fresh: bool,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
-    let Destination { client, upstream, target } = to;
+    let Destination {
+        client,
+        upstream,
+        target,
+    } = to;
     let limits = times.start_attempt(&upstream.spec.timeout);
     let pool = to.pool();
     let login = caller.login(target.state.id, request.headers());
     let has_login = login.is_some();
-    let reservation = upstream.transport.reservation(request.headers(), caller.connection, login);
+    let reservation = upstream
+        .transport
+        .reservation(request.headers(), caller.connection, login);
     // An upgrade only matters for the choice of HTTP/2.
     let is_upgrade = upstream.transport.protocols != Protocols::Http1
         && request.headers().contains_key(http::header::UPGRADE);
@@ -146,30 +162,55 @@ pub(crate) async fn attempt(
     // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
     let obtained = match (upstream.transport.protocols, is_upgrade || has_login) {
         (Protocols::Http1, _) | (Protocols::Both, true) => {
-            let idle = if fresh { None } else { pool.take(reservation.as_deref()) };
+            let idle = if fresh {
+                None
+            } else {
+                pool.take(reservation.as_deref())
+            };
             match idle {
                 Some(connection) => Some(Ok((TargetConnection::Http1(connection), true))),
                 None => {
                     let obtaining = obtain::http1(to, &pool, reservation, fresh, queue_end_ms);
-                    client.deadlines.until(limits.end_ms, Box::pin(obtaining)).await
+                    client
+                        .deadlines
+                        .until(limits.end_ms, Box::pin(obtaining))
+                        .await
                 }
             }
         }
         (Protocols::Http2, _) | (Protocols::Both, false) => {
             let obtaining = obtain::http2(to, &pool, reservation, fresh, queue_end_ms);
-            client.deadlines.until(limits.end_ms, Box::pin(obtaining)).await
+            client
+                .deadlines
+                .until(limits.end_ms, Box::pin(obtaining))
+                .await
         }
     };
     match obtained {
-        None => Err(FailedAttempt::resendable(Reason::RequestTimeout, FailureKind::Connect, request, true)),
-        Some(Err(reason)) => {
-            Err(FailedAttempt::resendable(reason, FailureKind::from_reason(reason), request, true))
-        }
+        None => Err(FailedAttempt::resendable(
+            Reason::RequestTimeout,
+            FailureKind::Connect,
+            request,
+            true,
+        )),
+        Some(Err(reason)) => Err(FailedAttempt::resendable(
+            reason,
+            FailureKind::from_reason(reason),
+            request,
+            true,
+        )),
         Some(Ok((TargetConnection::Http1(connection), reused))) => {
             caller.add_attempt();
-            let exchange = Exchange::new(connection, request, &target.authority, client.has_title_case);
+            let exchange = Exchange::new(
+                connection,
+                request,
+                &target.authority,
+                client.has_title_case,
+            );
             let sending = send_on_http1(to, caller, limits, exchange, pool);
-            let mut answer = sending.await.map_err(|failed| failed.on_connection(reused, caller))?;
+            let mut answer = sending
+                .await
+                .map_err(|failed| failed.on_connection(reused, caller))?;
             answer.lease.descriptor = descriptor;
             Ok(answer)
         }
@@ -178,7 +219,9 @@ pub(crate) async fn attempt(
             caller.add_attempt();
             let sent = match accept {
                 None => Box::pin(send_on_http2(to, caller, limits, slot, request)).await,
-                Some(accept) => Box::pin(open_websocket(to, caller, limits, slot, request, accept)).await,
+                Some(accept) => {
+                    Box::pin(open_websocket(to, caller, limits, slot, request, accept)).await
+                }
             };
             let mut failed = match sent {
                 Ok(answer) => return Ok(answer),
@@ -201,12 +244,16 @@ pub(crate) async fn attempt(
 
 /// Charges an HTTP/1.1 connection to the client's network, if the attempt may need one. That comes before the
 /// connection is opened, because many streams may open one at the same time.
-fn reserve_descriptor(to: Destination<'_>, caller: &Caller<'_>) -> Result<Option<Permit>, FailedAttempt> {
+fn reserve_descriptor(
+    to: Destination<'_>,
+    caller: &Caller<'_>,
+) -> Result<Option<Permit>, FailedAttempt> {
     if !caller.connection.is_multiplexing() || to.upstream.transport.protocols == Protocols::Http2 {
         return Ok(None);
     }
     let reserved = caller.account(to.client).reserve_descriptor();
-    reserved.map_err(|_| FailedAttempt::final_failure(ErrorResponse::OVER_BUDGET, FailureKind::Client))
+    reserved
+        .map_err(|_| FailedAttempt::final_failure(ErrorResponse::OVER_BUDGET, FailureKind::Client))
 }
 
 /// Sends the request on an HTTP/1.1 connection.
@@ -217,9 +264,16 @@ async fn send_on_http1(
     mut exchange: Box<Exchange>,
     pool: Rc<Pool>,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
-    let Destination { client, upstream, target } = to;
+    let Destination {
+        client,
+        upstream,
+        target,
+    } = to;
     let upload = exchange.request().body().progress();
-    let AttemptLimits { response: limit, end_ms } = limits;
+    let AttemptLimits {
+        response: limit,
+        end_ms,
+    } = limits;
     let bytes_max = client.limits.head_bytes_max;
     let mut wait = limit;
     let received = loop {
@@ -234,44 +288,72 @@ async fn send_on_http1(
         });
         let check_ms = next_check_ms(wait, end_ms);
         let silent_at_ms = Some(upstream.silent_at_ms(check_ms));
-        if let Some(received) = client.deadlines.until(silent_at_ms, &mut reading_head).await {
+        if let Some(received) = client
+            .deadlines
+            .until(silent_at_ms, &mut reading_head)
+            .await
+        {
             break received;
         }
         let remaining = match Box::pin(silence::wait(to, check_ms, reading_head)).await {
             Waited::Response(received) => break received,
-            Waited::Deadline => {
-                remaining_time(limit, end_ms, upload.as_deref(), |_| exchange.blocked_since_ms())
-            }
+            Waited::Deadline => remaining_time(limit, end_ms, upload.as_deref(), |_| {
+                exchange.blocked_since_ms()
+            }),
             Waited::Gone => Err(FailureKind::Timeout),
         };
         match remaining {
             Ok(left) => wait = left,
             Err(why) => {
                 let (request, unsent) = exchange.into_request();
-                return Err(FailedAttempt::resendable(timeout_reason(end_ms), why, request, unsent));
+                return Err(FailedAttempt::resendable(
+                    timeout_reason(end_ms),
+                    why,
+                    request,
+                    unsent,
+                ));
             }
         }
     };
     match received {
         Ok(Head { parts, .. })
             if parts.status == StatusCode::SWITCHING_PROTOCOLS
-                && !exchange.request().headers().contains_key(http::header::UPGRADE) =>
+                && !exchange
+                    .request()
+                    .headers()
+                    .contains_key(http::header::UPGRADE) =>
         {
             Err(FailedAttempt::invalid_response())
         }
-        Ok(Head { parts, decoder, keep_alive }) => {
+        Ok(Head {
+            parts,
+            decoder,
+            keep_alive,
+        }) => {
             exchange.read_keep_alive(&parts.headers);
             if connection_auth::is_requested(&parts.headers) {
                 exchange.reserve_for(caller.begin_login(target.state.id));
             }
             let status = parts.status;
-            let request = upstream.retry.may_allow(status, &parts.headers).then(|| exchange.take_head());
+            let request = upstream
+                .retry
+                .may_allow(status, &parts.headers)
+                .then(|| exchange.take_head());
             let body = ResponseBytes::new(exchange, decoder, keep_alive, pool);
             let response = Response::from_parts(parts, RawBody::Http1(body));
             // The progress refers to the client's connection, which a tunnel must own alone.
             let upload = upload.filter(|_| status != StatusCode::SWITCHING_PROTOCOLS);
-            let lease = Lease { upload, ..Lease::default() };
-            Ok(Box::new(TargetResponse { response, status, lease, target: 0, request }))
+            let lease = Lease {
+                upload,
+                ..Lease::default()
+            };
+            Ok(Box::new(TargetResponse {
+                response,
+                status,
+                lease,
+                target: 0,
+                request,
+            }))
         }
         Err(ExchangeError::RequestBody(_)) => Err(body_failure(client, caller, upload.as_deref())),
         Err(error) => {
@@ -288,8 +370,12 @@ fn classify(to: Destination<'_>, pool: &Pool, error: ExchangeError) -> (Reason, 
     let ExchangeError::InvalidResponse(error) = error else {
         return (Reason::TargetClosed, FailureKind::Reset);
     };
-    let error = ConnectError::from_response(error).inspect(|error| connect::report(to, pool, error));
-    (error.map_or(Reason::InvalidResponse, |error| error.reason()), FailureKind::InvalidResponse)
+    let error =
+        ConnectError::from_response(error).inspect(|error| connect::report(to, pool, error));
+    (
+        error.map_or(Reason::InvalidResponse, |error| error.reason()),
+        FailureKind::InvalidResponse,
+    )
 }
 
 /// Sends the request on a stream of an HTTP/2 connection.
@@ -300,10 +386,21 @@ async fn send_on_http2(
     slot: StreamSlot,
     mut request: Box<Request<RequestBody>>,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
-    let Destination { client, upstream, target } = to;
-    let AttemptLimits { response: limit, end_ms } = limits;
+    let Destination {
+        client,
+        upstream,
+        target,
+    } = to;
+    let AttemptLimits {
+        response: limit,
+        end_ms,
+    } = limits;
     let upload = request.body().progress();
-    let head = http2::to_http2(&request, &target.authority, upstream.transport.tls.is_some());
+    let head = http2::to_http2(
+        &request,
+        &target.authority,
+        upstream.transport.tls.is_some(),
+    );
     let is_empty = request.body().is_end_stream();
     let Ok((mut sent, sender)) =
         SentRequest::send_head(slot.connection(), head, is_empty, caller.account(client))
@@ -312,7 +409,10 @@ async fn send_on_http2(
     };
     let saved_body = save_body(to, &mut request);
     // A retry may need the head.
-    let (body, head) = (std::mem::replace(request.body_mut(), RequestBody::Empty), request);
+    let (body, head) = (
+        std::mem::replace(request.body_mut(), RequestBody::Empty),
+        request,
+    );
     upload.iter().for_each(|upload| upload.offer());
     if let Some(sender) = sender {
         sent.begin_upload(sender, body).await;
@@ -321,21 +421,30 @@ async fn send_on_http2(
     let mut wait = limit;
     let sent = loop {
         let check_ms = next_check_ms(wait, end_ms);
-        if let Some(sent) =
-            client.deadlines.until(Some(upstream.silent_at_ms(check_ms)), sending.as_mut()).await
+        if let Some(sent) = client
+            .deadlines
+            .until(Some(upstream.silent_at_ms(check_ms)), sending.as_mut())
+            .await
         {
             break sent;
         }
         let remaining = match Box::pin(silence::wait(to, check_ms, sending.as_mut())).await {
             Waited::Response(sent) => break sent,
-            Waited::Deadline => remaining_time(limit, end_ms, upload.as_deref(), Progress::unread_since_ms),
+            Waited::Deadline => {
+                remaining_time(limit, end_ms, upload.as_deref(), Progress::unread_since_ms)
+            }
             Waited::Gone => Err(FailureKind::Timeout),
         };
         match remaining {
             Ok(left) => wait = left,
             Err(why) => {
                 slot.timed_out();
-                return Err(FailedAttempt::resendable(timeout_reason(end_ms), why, head, false));
+                return Err(FailedAttempt::resendable(
+                    timeout_reason(end_ms),
+                    why,
+                    head,
+                    false,
+                ));
             }
         }
     };
@@ -348,8 +457,9 @@ async fn send_on_http2(
         Err(error) => error,
     };
     let not_processed = http2::not_processed(&error);
-    let unsent =
-        not_processed.and(saved_body).and_then(|saved_body| saved_body.restore(retry::without_body(&head)));
+    let unsent = not_processed
+        .and(saved_body)
+        .and_then(|saved_body| saved_body.restore(retry::without_body(&head)));
     let is_own_reset = error.is_reset() && !error.is_remote() && !error.is_library();
     let is_client_fault = is_own_reset || upload.as_ref().is_some_and(|upload| upload.is_broken());
     if unsent.is_none() && is_client_fault {
@@ -359,7 +469,11 @@ async fn send_on_http2(
     let is_unsent = unsent.is_some();
     let failed = FailedAttempt::reset(unsent.unwrap_or(head), is_unsent);
     let needs_http1 = not_processed == Some(NotProcessed::NeedsHttp1);
-    Err(FailedAttempt { needs_http1, unprocessed: not_processed.is_some(), ..failed })
+    Err(FailedAttempt {
+        needs_http1,
+        unprocessed: not_processed.is_some(),
+        ..failed
+    })
 }
 
 /// Wraps the response on this stream. Fails if its framing is invalid.
@@ -369,11 +483,16 @@ pub(crate) fn response_on_stream(
     head: Box<Request<RequestBody>>,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
     slot.record_response();
-    if response.headers().len() > Limits::HEADERS_MAX || headers::has_ambiguous_framing(response.headers()) {
+    if response.headers().len() > Limits::HEADERS_MAX
+        || headers::has_ambiguous_framing(response.headers())
+    {
         return Err(FailedAttempt::invalid_response());
     }
     headers::remove_invalid_names(response.headers_mut());
-    let lease = Lease { stream: Some(slot), ..Lease::default() };
+    let lease = Lease {
+        stream: Some(slot),
+        ..Lease::default()
+    };
     // The caller sets the target.
     Ok(Box::new(TargetResponse {
         status: response.status(),
@@ -388,7 +507,9 @@ pub(crate) fn response_on_stream(
 /// which makes any request safe to resend (RFC 9113, section 8.7). Returns the existing copy if the
 /// body is already saved for retries.
 fn save_body(to: Destination<'_>, request: &mut Request<RequestBody>) -> Option<SavedBody> {
-    let bytes_max = usize::try_from(to.upstream.spec.retry.body_bytes_max).unwrap_or(0).max(SAVED_BYTES_MAX);
+    let bytes_max = usize::try_from(to.upstream.spec.retry.body_bytes_max)
+        .unwrap_or(0)
+        .max(SAVED_BYTES_MAX);
     let replay = match std::mem::replace(request.body_mut(), RequestBody::Empty) {
         RequestBody::Empty => return Some(SavedBody::Empty),
         RequestBody::Replayable(reading) => {

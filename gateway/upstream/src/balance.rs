@@ -59,7 +59,12 @@ impl<'u> Choice<'u> {
 
     /// Creates the choice for a request with this affinity.
     pub fn with_affinity(upstream: &'u CompiledUpstream, affinity: Affinity) -> Self {
-        Self { upstream, affinity, login: None, tried: SmallVec::new() }
+        Self {
+            upstream,
+            affinity,
+            login: None,
+            tried: SmallVec::new(),
+        }
     }
 
     /// Prefers the endpoint at this index while it is available, even over the sticky cookie's
@@ -94,7 +99,10 @@ impl<'u> Choice<'u> {
         if !was_tried {
             self.tried.push(at);
         }
-        PickedEndpoint { endpoint: &self.upstream.endpoints.all()[at], was_tried }
+        PickedEndpoint {
+            endpoint: &self.upstream.endpoints.all()[at],
+            was_tried,
+        }
     }
 
     /// True if a cookie or a login decides which endpoint gets the request.
@@ -125,7 +133,9 @@ impl<'u> Choice<'u> {
     fn choose(&self) -> Option<usize> {
         let is_untried = |at: usize| !self.tried.contains(&at);
         let available = self.choose_available();
-        available.or_else(|| self.draw(|at, _| is_untried(at))).or_else(|| self.draw(|_, _| true))
+        available
+            .or_else(|| self.draw(|at, _| is_untried(at)))
+            .or_else(|| self.draw(|_, _| true))
     }
 
     /// Returns an available endpoint that was not tried.
@@ -133,9 +143,15 @@ impl<'u> Choice<'u> {
         let (endpoints, spec) = (&self.upstream.endpoints, &self.upstream.spec);
         if let Some(shares) = endpoints.shares() {
             let health = endpoints.levels().iter().map(|level| {
-                let available = endpoints.in_level(level).iter().filter(|endpoint| is_available(endpoint));
+                let available = endpoints
+                    .in_level(level)
+                    .iter()
+                    .filter(|endpoint| is_available(endpoint));
                 let available = available.map(|endpoint| u64::from(endpoint.weight)).sum();
-                LevelHealth { available, all: level.weight }
+                LevelHealth {
+                    available,
+                    all: level.weight,
+                }
             });
             shares.refresh(spec.panic_percent, health);
         }
@@ -145,7 +161,8 @@ impl<'u> Choice<'u> {
         if let Some(at) = bound.find(|at| is_untried(*at) && is_available(&all[*at])) {
             return Some(at);
         }
-        let is_eligible = |at: usize, in_panic: bool| is_untried(at) && (in_panic || is_available(&all[at]));
+        let is_eligible =
+            |at: usize, in_panic: bool| is_untried(at) && (in_panic || is_available(&all[at]));
         let window_ms = timer::millis(spec.slow_start);
         // Slow start does not apply to hashed requests: a key must always lead to the same target.
         if window_ms > 0 && self.affinity.hash.is_none() {
@@ -166,13 +183,17 @@ impl<'u> Choice<'u> {
         let Some(shares) = self.upstream.endpoints.shares() else {
             return self.draw_from_level(levels.first()?, |at| is_eligible(at, false));
         };
-        let number =
-            self.affinity.hash.map_or_else(random::number, |hash| maglev::next_choice(hash, u64::MAX));
+        let number = self
+            .affinity
+            .hash
+            .map_or_else(random::number, |hash| maglev::next_choice(hash, u64::MAX));
         let first = shares.pick(number);
-        std::iter::once(first).chain((0..levels.len()).filter(|second| *second != first)).find_map(|level| {
-            let in_panic = shares.is_in_panic(level);
-            self.draw_from_level(levels.get(level)?, |at| is_eligible(at, in_panic))
-        })
+        std::iter::once(first)
+            .chain((0..levels.len()).filter(|second| *second != first))
+            .find_map(|level| {
+                let in_panic = shares.is_in_panic(level);
+                self.draw_from_level(levels.get(level)?, |at| is_eligible(at, in_panic))
+            })
     }
 
     fn draw_from_level(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
@@ -184,7 +205,8 @@ impl<'u> Choice<'u> {
             let found = choices.inspect(|index| last = *index).find(&is_eligible);
             found.or_else(|| (last..draw.count()).chain(0..last).find(is_eligible))
         };
-        let in_rotation = || (0..DRAWS_MAX).map(|_| draw.in_rotation(self.upstream.state.rotation.next()));
+        let in_rotation =
+            || (0..DRAWS_MAX).map(|_| draw.in_rotation(self.upstream.state.rotation.next()));
         let at_random = || (0..DRAWS_MAX).map(|_| draw.at_random());
         let better_of_two = |is_better: &dyn Fn(&Endpoint, &Endpoint) -> bool| {
             let (mut first, mut second) = draw.two_at_random();
@@ -195,7 +217,11 @@ impl<'u> Choice<'u> {
             let is_first = first == second || is_better(&endpoints[first], &endpoints[second]);
             Some(if is_first { first } else { second })
         };
-        let index = match (&self.upstream.spec.balance, self.affinity.hash, &level.table) {
+        let index = match (
+            &self.upstream.spec.balance,
+            self.affinity.hash,
+            &level.table,
+        ) {
             (Balance::Maglev(_), Some(hash), Some(table)) => {
                 let choices = 0..DRAWS_MAX as u64;
                 first_of(&mut choices.map(|choice| table.at(maglev::next_choice(hash, choice))))
@@ -213,7 +239,9 @@ impl<'u> Choice<'u> {
 
 /// True if a request has a sticky cookie for a target of the upstream, and any target is available.
 pub fn has_session(upstream: &CompiledUpstream, headers: &HeaderMap) -> bool {
-    let Some(rules) = &upstream.affinity else { return false };
+    let Some(rules) = &upstream.affinity else {
+        return false;
+    };
     rules.bound_endpoint(headers).is_some() && upstream.endpoints.all().iter().any(is_available)
 }
 

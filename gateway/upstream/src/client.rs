@@ -70,7 +70,10 @@ pub struct SharedState {
 impl SharedState {
     /// Creates the state for a node with these limits.
     pub fn new(limits: &Limits) -> Self {
-        Self { descriptor_shortages: Arc::default(), request_budget: RequestBudget::new(limits) }
+        Self {
+            descriptor_shortages: Arc::default(),
+            request_budget: RequestBudget::new(limits),
+        }
     }
 }
 
@@ -85,7 +88,9 @@ pub(crate) struct Destination<'a> {
 impl Destination<'_> {
     /// Returns the worker's connections to the target.
     pub(crate) fn pool(&self) -> Rc<Pool> {
-        self.client.pools.get(self.target.state.id, self.upstream.transport.id)
+        self.client
+            .pools
+            .get(self.target.state.id, self.upstream.transport.id)
     }
 }
 
@@ -111,14 +116,22 @@ impl Client {
             counts,
             traffic: Traffic::default(),
             has_title_case: false,
-            own_connection: Rc::new(Connection::new((Ipv4Addr::LOCALHOST, 0).into(), false, 0, false)),
+            own_connection: Rc::new(Connection::new(
+                (Ipv4Addr::LOCALHOST, 0).into(),
+                false,
+                0,
+                false,
+            )),
             descriptor_shortages: shared.descriptor_shortages.clone(),
         }
     }
 
     /// Returns this worker's statistics of the upstream.
     pub(crate) fn stats<'u>(&self, upstream: &'u CompiledUpstream) -> &'u UpstreamStats {
-        upstream.state.stats.worker(self.number, || self.worker_count)
+        upstream
+            .state
+            .stats
+            .worker(self.number, || self.worker_count)
     }
 
     /// True if the gateway may keep this new socket. If it exceeds the file descriptor budget, an

@@ -29,8 +29,12 @@ use crate::{
 };
 
 /// The failures that count against a target's health by default.
-const DEFAULT_FAILURES: [Condition; 4] =
-    [Condition::Connect, Condition::Reset, Condition::Timeout, Condition::GatewayError];
+const DEFAULT_FAILURES: [Condition; 4] = [
+    Condition::Connect,
+    Condition::Reset,
+    Condition::Timeout,
+    Condition::GatewayError,
+];
 
 /// A compiled upstream.
 #[derive(Debug)]
@@ -95,7 +99,8 @@ impl TargetHost {
         if let Ok(address) = text.parse() {
             return Some(Self::Address(address));
         }
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        let is_valid =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         if text.starts_with('_') && text.len() <= 253 && text.bytes().all(is_valid) {
             return Some(Self::Service(text.to_ascii_lowercase().into()));
         }
@@ -122,14 +127,32 @@ impl CompiledUpstream {
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Self, Vec<Violation>> {
         let gathered = gather::gather(name, spec, old, context);
-        let transport =
-            Transport::compile(name, spec, old.map(|old| (&*old.spec, &old.transport)), certificates);
+        let transport = Transport::compile(
+            name,
+            spec,
+            old.map(|old| (&*old.spec, &old.transport)),
+            certificates,
+        );
         let (gathered, transport) = match (gathered, transport) {
             (Ok(gathered), Ok(transport)) => (gathered, transport),
-            (first, second) => return Err(first.err().into_iter().chain(second.err()).flatten().collect()),
+            (first, second) => {
+                return Err(first
+                    .err()
+                    .into_iter()
+                    .chain(second.err())
+                    .flatten()
+                    .collect());
+            }
         };
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
-        let GatheredEndpoints { endpoints, drained, hold, names, services, has_pending_source } = gathered;
+        let GatheredEndpoints {
+            endpoints,
+            drained,
+            hold,
+            names,
+            services,
+            has_pending_source,
+        } = gathered;
         let affinity = AffinityRules::compile(name, spec, &endpoints, context.secret)?;
         let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
@@ -162,15 +185,24 @@ impl CompiledUpstream {
 
     /// True if the upstream uses any of these client certificates.
     pub fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
-        let certificate = self.spec.tls.as_ref().and_then(|tls| tls.certificate.as_ref());
+        let certificate = self
+            .spec
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.certificate.as_ref());
         certificate.is_some_and(|certificate| certificates.contains(certificate))
     }
 
     /// Returns [`Self::targets_changed_ms`] for the next version, which has this config and these endpoints.
     fn next_targets_changed_ms(&self, spec: &Arc<model::Upstream>, endpoints: &Endpoints) -> u64 {
-        let [old, new] = [&self.endpoints, endpoints].map(|one| one.all().iter().map(|one| one.state.id));
+        let [old, new] =
+            [&self.endpoints, endpoints].map(|one| one.all().iter().map(|one| one.state.id));
         let has_changed = Arc::ptr_eq(&self.spec, spec) && !self.has_pending_source && old.ne(new);
-        if has_changed { clock::unix_ms() } else { self.targets_changed_ms }
+        if has_changed {
+            clock::unix_ms()
+        } else {
+            self.targets_changed_ms
+        }
     }
 }
 

@@ -42,17 +42,23 @@ pub struct Endpoint {
 impl Endpoint {
     /// Returns the target as in the config.
     pub(crate) fn target(&self) -> &str {
-        self.label.rsplit_once('/').map_or(&*self.label, |(target, _)| target)
+        self.label
+            .rsplit_once('/')
+            .map_or(&*self.label, |(target, _)| target)
     }
 
     /// Returns the readiness that its registry reports. Other endpoints are always ready.
     pub(crate) fn readiness(&self) -> Readiness {
-        self.discovery.as_ref().map_or(Readiness::Ready, |discovery| discovery.readiness)
+        self.discovery
+            .as_ref()
+            .map_or(Readiness::Ready, |discovery| discovery.readiness)
     }
 
     /// True if its source has lost the endpoint, which only stays for the target's `hold`.
     pub(crate) fn is_held(&self) -> bool {
-        self.discovery.as_ref().is_some_and(|discovery| discovery.is_held)
+        self.discovery
+            .as_ref()
+            .is_some_and(|discovery| discovery.is_held)
     }
 }
 
@@ -117,32 +123,59 @@ pub(crate) struct Level {
 impl Endpoints {
     /// Returns the index of the endpoint whose target has this id.
     pub fn index_of_target(&self, id: u64) -> Option<usize> {
-        self.all().iter().position(|endpoint| endpoint.state.id == id)
+        self.all()
+            .iter()
+            .position(|endpoint| endpoint.state.id == id)
     }
 
     /// Groups the endpoints into levels. `is_hashed` builds hash tables for the strategy `maglev`,
     /// or reuses those of `old` if the endpoints are the same. `may_panic` computes shares by
     /// health even for a single level, as panic mode requires.
-    pub(crate) fn new(mut all: Vec<Endpoint>, is_hashed: bool, may_panic: bool, old: Option<&Self>) -> Self {
+    pub(crate) fn new(
+        mut all: Vec<Endpoint>,
+        is_hashed: bool,
+        may_panic: bool,
+        old: Option<&Self>,
+    ) -> Self {
         all.sort_by_key(|endpoint| (endpoint.weight == 0, endpoint.rank));
         let mut first = 0;
-        let in_levels = all.iter().take_while(|endpoint| endpoint.weight > 0).count();
-        let levels = all[..in_levels].chunk_by(|one, next| one.rank == next.rank).map(|level| {
-            let draw = WeightedChoice::new(level.iter().map(|endpoint| endpoint.weight));
-            let weight: u64 = level.iter().map(|endpoint| u64::from(endpoint.weight)).sum();
-            let table = is_hashed.then(|| {
-                let weights = level.iter().map(|endpoint| (&*endpoint.label, endpoint.weight));
-                let old = old.into_iter().flat_map(|old| old.levels.iter());
-                Table::build(weights, old.filter_map(|level| level.table.as_ref()))
+        let in_levels = all
+            .iter()
+            .take_while(|endpoint| endpoint.weight > 0)
+            .count();
+        let levels = all[..in_levels]
+            .chunk_by(|one, next| one.rank == next.rank)
+            .map(|level| {
+                let draw = WeightedChoice::new(level.iter().map(|endpoint| endpoint.weight));
+                let weight: u64 = level
+                    .iter()
+                    .map(|endpoint| u64::from(endpoint.weight))
+                    .sum();
+                let table = is_hashed.then(|| {
+                    let weights = level
+                        .iter()
+                        .map(|endpoint| (&*endpoint.label, endpoint.weight));
+                    let old = old.into_iter().flat_map(|old| old.levels.iter());
+                    Table::build(weights, old.filter_map(|level| level.table.as_ref()))
+                });
+                let mean_weight = weight as f32 / level.len() as f32;
+                let level = (first, level.len());
+                first += level.1;
+                Level {
+                    first: level.0,
+                    draw,
+                    mean_weight,
+                    weight,
+                    table,
+                }
             });
-            let mean_weight = weight as f32 / level.len() as f32;
-            let level = (first, level.len());
-            first += level.1;
-            Level { first: level.0, draw, mean_weight, weight, table }
-        });
         let levels: Box<[Level]> = levels.collect();
         let shares = (levels.len() > 1 || may_panic).then(|| LevelShares::new(levels.len()));
-        Self { levels, shares, all: all.into() }
+        Self {
+            levels,
+            shares,
+            all: all.into(),
+        }
     }
 
     /// Returns all endpoints.
@@ -157,7 +190,9 @@ impl Endpoints {
 
     /// Returns the number of endpoints that are in a level. They come first in [`Self::all`].
     pub(crate) fn count_in_levels(&self) -> usize {
-        self.levels.last().map_or(0, |level| level.first + level.draw.count())
+        self.levels
+            .last()
+            .map_or(0, |level| level.first + level.draw.count())
     }
 
     /// Returns the endpoints of a level.

@@ -20,7 +20,8 @@ use std::{
 use gateway_core::{
     client::upload::{Progress, RequestBody},
     message::{
-        body::ResponseBody, error::ErrorResponse, grpc::Call, reason::Reason, retry_after::retry_after,
+        body::ResponseBody, error::ErrorResponse, grpc::Call, reason::Reason,
+        retry_after::retry_after,
     },
     observe::record::ExchangeRecord,
     support::timer,
@@ -31,7 +32,9 @@ use smallvec::SmallVec;
 
 use self::{body_timeout::BodyTimeout, repeat::Repeat, response_body::TargetBody};
 use crate::{
-    attempt::{FailedAttempt, outcome::count_failure, response::TargetResponse, timeouts::Timeouts},
+    attempt::{
+        FailedAttempt, outcome::count_failure, response::TargetResponse, timeouts::Timeouts,
+    },
     balance::Choice,
     client::{Client, Destination, caller::Caller},
     compiled::{CompiledUpstream, state::InFlight, stats::UpstreamStats, token},
@@ -42,15 +45,20 @@ use crate::{
 /// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
 /// already has as many requests in flight as its `limits` allow. Returns `None` if the upstream has
 /// no such limit.
-pub fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFlight>, ErrorResponse> {
+pub fn admit(
+    client: &Client,
+    upstream: &CompiledUpstream,
+) -> Result<Option<InFlight>, ErrorResponse> {
     let limit = upstream.spec.limits.requests;
     if limit == 0 {
         return Ok(None);
     }
-    InFlight::begin(&upstream.state, limit).map(Some).ok_or_else(|| {
-        client.stats(upstream).overflows.add(1);
-        ErrorResponse::OVERFLOW
-    })
+    InFlight::begin(&upstream.state, limit)
+        .map(Some)
+        .ok_or_else(|| {
+            client.stats(upstream).overflows.add(1);
+            ErrorResponse::OVERFLOW
+        })
 }
 
 /// Marks a request of the gateway whose body is sent while its response arrives. Its sender limits the
@@ -72,8 +80,15 @@ impl Client {
             None => Timeouts::new(&upstream.spec.timeout, &own),
         };
         let caller = Caller::gateway(&self.own_connection);
-        let response =
-            self.request(upstream, times, &caller, Box::new(request), &mut ExchangeRecord::default()).await?;
+        let response = self
+            .request(
+                upstream,
+                times,
+                &caller,
+                Box::new(request),
+                &mut ExchangeRecord::default(),
+            )
+            .await?;
         Ok(response.map(ResponseBody::stream))
     }
 
@@ -89,7 +104,9 @@ impl Client {
     ) -> Result<Response<TargetBody>, ErrorResponse> {
         let in_flight = admit(self, upstream)?;
         let answer = forward(self, upstream, times, caller, request, record).await?;
-        let TargetResponse { response, lease, .. } = *answer;
+        let TargetResponse {
+            response, lease, ..
+        } = *answer;
         let idle = times.idle(&upstream.spec.timeout);
         let timeout = BodyTimeout::new(self.deadlines.clone(), idle, times.end_ms);
         Ok(response.map(|body| TargetBody::new(body, timeout, (lease, in_flight))))
@@ -134,7 +151,11 @@ pub async fn forward(
         current_target: Cell::new(None),
         retries: Cell::new(0),
     };
-    let answer = match client.deadlines.until(times.end_ms, pin!(forwarding.run(request, record))).await {
+    let answer = match client
+        .deadlines
+        .until(times.end_ms, pin!(forwarding.run(request, record)))
+        .await
+    {
         Some(answer) => answer,
         None => {
             // Any client can set a deadline that no target can meet.
@@ -144,10 +165,18 @@ pub async fn forward(
             Err(ErrorResponse::from_target(Reason::RequestTimeout))
         }
     };
-    let status = answer.as_ref().map_or_else(|error| error.status, |answer| answer.status);
+    let status = answer
+        .as_ref()
+        .map_or_else(|error| error.status, |answer| answer.status);
     // An attempt with a response has just read the clock.
-    let now = if answer.is_ok() { timer::last() } else { timer::refresh() };
-    stats.responses.add(status, now.saturating_duration_since(start));
+    let now = if answer.is_ok() {
+        timer::last()
+    } else {
+        timer::refresh()
+    };
+    stats
+        .responses
+        .add(status, now.saturating_duration_since(start));
     answer
 }
 
@@ -183,15 +212,25 @@ impl<'a> NextTarget<'a> {
     /// Picks a target. `suspect_targets` are the ids of targets whose idle connections may be
     /// broken.
     fn pick(choice: &mut Choice<'a>, suspect_targets: &[u64]) -> Result<Self, ErrorResponse> {
-        let picked = choice.pick().ok_or_else(|| ErrorResponse::unavailable(Reason::NoTarget))?;
+        let picked = choice
+            .pick()
+            .ok_or_else(|| ErrorResponse::unavailable(Reason::NoTarget))?;
         let fresh = picked.was_tried && suspect_targets.contains(&picked.endpoint.state.id);
-        Ok(Self { endpoint: picked.endpoint, fresh })
+        Ok(Self {
+            endpoint: picked.endpoint,
+            fresh,
+        })
     }
 }
 
 /// Returns the status of an attempt's response, or the reason why there is none.
-fn attempt_status(attempted: &Result<Box<TargetResponse>, FailedAttempt>) -> Result<StatusCode, Reason> {
-    attempted.as_ref().map(|answer| answer.status).map_err(|failed| failed.error.reason)
+fn attempt_status(
+    attempted: &Result<Box<TargetResponse>, FailedAttempt>,
+) -> Result<StatusCode, Reason> {
+    attempted
+        .as_ref()
+        .map(|answer| answer.status)
+        .map_err(|failed| failed.error.reason)
 }
 
 impl<'a> Forwarding<'a> {
@@ -208,7 +247,10 @@ impl<'a> Forwarding<'a> {
         let mut suspect_targets = SmallVec::<[u64; 4]>::new();
         loop {
             let next = match same_target.take() {
-                Some(endpoint) => NextTarget { endpoint, fresh: true },
+                Some(endpoint) => NextTarget {
+                    endpoint,
+                    fresh: true,
+                },
                 None => NextTarget::pick(&mut choice, &suspect_targets)?,
             };
             let mut target = next.endpoint;
@@ -242,7 +284,9 @@ impl<'a> Forwarding<'a> {
                     request = next;
                 }
                 Err(mut failed)
-                    if failed.reused && self.can_resend(&failed) && (failed.unsent || has_retries_left) =>
+                    if failed.reused
+                        && self.can_resend(&failed)
+                        && (failed.unsent || has_retries_left) =>
                 {
                     // The target closed an idle connection, which is not a failure. Resend on a new
                     // connection.
@@ -265,7 +309,9 @@ impl<'a> Forwarding<'a> {
                     }
                     suspect_targets.push(target.state.id);
                     let delay = || self.delay_after_failure(&failed, has_untried_targets);
-                    let Some(wait) = has_retries_left.then(delay).flatten() else { return Err(failed.error) };
+                    let Some(wait) = has_retries_left.then(delay).flatten() else {
+                        return Err(failed.error);
+                    };
                     request = self.take_request(&mut failed).ok_or(failed.error)?;
                     self.wait_before_retry(failed.why, wait).await;
                 }
@@ -275,12 +321,18 @@ impl<'a> Forwarding<'a> {
     }
 
     fn destination(&self, target: &'a Endpoint) -> Destination<'a> {
-        Destination { client: self.client, upstream: self.upstream, target }
+        Destination {
+            client: self.client,
+            upstream: self.upstream,
+            target,
+        }
     }
 
     /// True if the target has received the whole request, so that only its response is missing.
     fn is_fully_sent(&self) -> bool {
-        self.upload.as_ref().is_none_or(|upload| upload.ended_at_ms().is_some())
+        self.upload
+            .as_ref()
+            .is_none_or(|upload| upload.ended_at_ms().is_some())
     }
 
     /// Records a failure of the current target after the total timeout, unless the client was still
@@ -301,11 +353,19 @@ impl<'a> Forwarding<'a> {
 
     fn take_request(&self, failed: &mut FailedAttempt) -> Option<Box<Request<RequestBody>>> {
         let request = failed.request.take()?;
-        if failed.unsent { Some(request) } else { self.saved_body.as_ref()?.restore(request) }
+        if failed.unsent {
+            Some(request)
+        } else {
+            self.saved_body.as_ref()?.restore(request)
+        }
     }
 
     /// Returns the backoff before the next attempt, or `None` if the request must not be retried.
-    fn delay_after_failure(&self, failed: &FailedAttempt, has_untried_targets: bool) -> Option<Duration> {
+    fn delay_after_failure(
+        &self,
+        failed: &FailedAttempt,
+        has_untried_targets: bool,
+    ) -> Option<Duration> {
         let is_over = !self.has_time_for(Duration::ZERO);
         if is_over || !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.why) {
             return None;
@@ -330,11 +390,16 @@ impl<'a> Forwarding<'a> {
         has_untried_targets: bool,
     ) -> Option<Duration> {
         let request = answer.request.take()?;
-        let saved_body = self.saved_body.as_ref().filter(|saved_body| saved_body.is_complete())?;
+        let saved_body = self
+            .saved_body
+            .as_ref()
+            .filter(|saved_body| saved_body.is_complete())?;
         let response = &answer.response;
         let backoff = &self.upstream.spec.retry.backoff;
         let mut wait = retry::backoff(backoff, self.retries.get());
-        if !has_untried_targets && let Some(requested) = retry_after(response.headers(), SystemTime::now()) {
+        if !has_untried_targets
+            && let Some(requested) = retry_after(response.headers(), SystemTime::now())
+        {
             if requested > backoff.max || !self.has_time_for(requested) {
                 return None;
             }
@@ -355,7 +420,9 @@ impl<'a> Forwarding<'a> {
     fn spend_budget(&self) -> bool {
         let state = &self.upstream.state;
         let requests = state.stats.sum(|stats| stats.requests.get());
-        state.budget.take(&self.upstream.spec.retry.budget, requests, timer::now_ms())
+        state
+            .budget
+            .take(&self.upstream.spec.retry.budget, requests, timer::now_ms())
     }
 
     fn reserve_retry(&self) -> bool {

@@ -33,8 +33,9 @@ impl FailureConditions {
     /// Uses the conditions in `named`, or those in `default` if it is empty.
     pub(crate) fn new(named: &[Condition], default: &[Condition]) -> Self {
         let on = if named.is_empty() { default } else { named };
-        let is_status =
-            |condition: &Condition| matches!(condition, Condition::GatewayError | Condition::Status(_));
+        let is_status = |condition: &Condition| {
+            matches!(condition, Condition::GatewayError | Condition::Status(_))
+        };
         Self {
             connect: on.contains(&Condition::Connect),
             reset: on.contains(&Condition::Reset),
@@ -55,7 +56,9 @@ impl FailureConditions {
 
     /// True if the list contains this response status.
     pub(crate) fn has_status(&self, status: StatusCode) -> bool {
-        self.statuses.iter().any(|condition| condition.is_status(status.as_u16()))
+        self.statuses
+            .iter()
+            .any(|condition| condition.is_status(status.as_u16()))
     }
 }
 
@@ -71,13 +74,21 @@ impl RetryRule {
     pub(crate) fn new(retry: &Retry) -> Self {
         Self {
             on: FailureConditions::new(&retry.on, &[Condition::Connect, Condition::Reset]),
-            methods: retry.methods.iter().filter_map(|method| method.parse().ok()).collect(),
+            methods: retry
+                .methods
+                .iter()
+                .filter_map(|method| method.parse().ok())
+                .collect(),
         }
     }
 
     /// True if a request with this method may be sent twice.
     pub(crate) fn allows_method(&self, method: &Method) -> bool {
-        if self.methods.is_empty() { method.is_idempotent() } else { self.methods.contains(method) }
+        if self.methods.is_empty() {
+            method.is_idempotent()
+        } else {
+            self.methods.contains(method)
+        }
     }
 
     /// True if an attempt is retried after this kind of failure.
@@ -94,7 +105,8 @@ impl RetryRule {
 
     /// True if a response with this head may cause a retry, by its HTTP status or its gRPC status.
     pub(crate) fn may_allow(&self, status: StatusCode, headers: &HeaderMap) -> bool {
-        self.allows_status(status) || !self.on.statuses.is_empty() && headers.contains_key(GRPC_STATUS)
+        self.allows_status(status)
+            || !self.on.statuses.is_empty() && headers.contains_key(GRPC_STATUS)
     }
 
     /// True if gRPC calls are retried after `UNAVAILABLE`, although their method is POST. A list of
@@ -167,13 +179,19 @@ pub(crate) enum SavedBody {
 impl SavedBody {
     /// Returns the request with its body from the beginning, or `None` if the beginning is no
     /// longer saved.
-    pub(crate) fn restore(&self, request: Box<Request<RequestBody>>) -> Option<Box<Request<RequestBody>>> {
+    pub(crate) fn restore(
+        &self,
+        request: Box<Request<RequestBody>>,
+    ) -> Option<Box<Request<RequestBody>>> {
         self.put_into(request, Replay::restart)
     }
 
     /// Returns a second request with its own copy of the body, for a parallel attempt. Returns
     /// `None` unless the whole body has been received and saved.
-    pub(crate) fn duplicate(&self, request: Box<Request<RequestBody>>) -> Option<Box<Request<RequestBody>>> {
+    pub(crate) fn duplicate(
+        &self,
+        request: Box<Request<RequestBody>>,
+    ) -> Option<Box<Request<RequestBody>>> {
         self.put_into(request, Replay::additional_reader)
     }
 
@@ -213,7 +231,11 @@ pub(crate) fn without_body(request: &Request<RequestBody>) -> Box<Request<Reques
 
 /// Returns the longest backoff before a retry. It doubles with each retry, counted from 0.
 fn longest_backoff(backoff: &Backoff, retry: u32) -> Duration {
-    base::backoff::Backoff { base: backoff.base, max: backoff.max }.delay(retry)
+    base::backoff::Backoff {
+        base: backoff.base,
+        max: backoff.max,
+    }
+    .delay(retry)
 }
 
 /// Returns a random backoff before a retry, up to the longest one.
@@ -232,7 +254,10 @@ mod tests {
     #[test]
     fn by_default_only_broken_connections_and_idempotent_methods_are_retried() {
         let default = rule("{}");
-        assert!(default.allows_failure(FailureKind::Connect) && default.allows_failure(FailureKind::Reset));
+        assert!(
+            default.allows_failure(FailureKind::Connect)
+                && default.allows_failure(FailureKind::Reset)
+        );
         assert!(
             !default.allows_failure(FailureKind::Timeout)
                 && !default.allows_status(StatusCode::SERVICE_UNAVAILABLE)
@@ -244,9 +269,11 @@ mod tests {
     #[test]
     fn configured_conditions_replace_the_default() {
         let rule = rule(r#"{"on":["timeout","gateway_error",429],"methods":["POST"]}"#);
-        assert!(rule.allows_failure(FailureKind::Timeout) && !rule.allows_failure(FailureKind::Connect));
-        let taken =
-            [429, 500, 502, 503, 504].map(|status| rule.allows_status(StatusCode::from_u16(status).unwrap()));
+        assert!(
+            rule.allows_failure(FailureKind::Timeout) && !rule.allows_failure(FailureKind::Connect)
+        );
+        let taken = [429, 500, 502, 503, 504]
+            .map(|status| rule.allows_status(StatusCode::from_u16(status).unwrap()));
         assert_eq!(taken, [true, false, true, true, true]);
         assert!(rule.allows_method(&Method::POST) && !rule.allows_method(&Method::GET));
         for never in [FailureKind::Client, FailureKind::Overflow] {
@@ -257,14 +284,29 @@ mod tests {
 
     #[test]
     fn the_backoff_is_random_and_limited() {
-        let config = Backoff { base: Duration::from_millis(20), max: Duration::from_millis(50) };
+        let config = Backoff {
+            base: Duration::from_millis(20),
+            max: Duration::from_millis(50),
+        };
         for (retry, most_ms) in [(0, 20), (1, 40), (2, 50), (40, 50)] {
             let most = longest_backoff(&config, retry);
             assert_eq!(most, Duration::from_millis(most_ms));
             let waits: Vec<_> = (0..200).map(|_| backoff(&config, retry)).collect();
             assert!(waits.iter().all(|wait| *wait < most));
-            assert!(waits.iter().any(|wait| *wait > most / 2) && waits.iter().any(|wait| *wait < most / 2));
+            assert!(
+                waits.iter().any(|wait| *wait > most / 2)
+                    && waits.iter().any(|wait| *wait < most / 2)
+            );
         }
-        assert_eq!(backoff(&Backoff { base: Duration::ZERO, ..config }, 0), Duration::ZERO);
+        assert_eq!(
+            backoff(
+                &Backoff {
+                    base: Duration::ZERO,
+                    ..config
+                },
+                0
+            ),
+            Duration::ZERO
+        );
     }
 }

@@ -159,7 +159,16 @@ impl Sources {
         let (unresolved, receiver) = mpsc::unbounded_channel();
         let (service_added, changed) = (watch::Sender::new(()), watch::Sender::new(()));
         let (known, outdated) = (Mutex::default(), Mutex::default());
-        (Arc::new(Self { known, outdated, unresolved, service_added, changed }), receiver)
+        (
+            Arc::new(Self {
+                known,
+                outdated,
+                unresolved,
+                service_added,
+                changed,
+            }),
+            receiver,
+        )
     }
 
     /// Returns the entry for a source. Its answer is kept up to date while the entry is referenced.
@@ -195,7 +204,11 @@ impl Sources {
     /// Returns the entries that are in use, and removes the others.
     fn entries(&self) -> Vec<Arc<WatchedSource>> {
         self.remove_unused();
-        self.known.lock().values().filter_map(Weak::upgrade).collect()
+        self.known
+            .lock()
+            .values()
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 
     /// Notified when a source has another answer, or an upstream is outdated for another reason.
@@ -205,14 +218,22 @@ impl Sources {
 
     /// Stores the result of a query. After a failure, the known answer stays in use.
     fn store(&self, watched: &WatchedSource, new: Resolution) {
-        self.update(watched, |old| (new.is_known() || !old.is_known()).then_some(new));
+        self.update(watched, |old| {
+            (new.is_known() || !old.is_known()).then_some(new)
+        });
     }
 
     /// Replaces an answer with the result of `next`, unless that is `None` or equal. The upstreams that
     /// use the source are then outdated.
-    fn update(&self, watched: &WatchedSource, next: impl FnOnce(&Resolution) -> Option<Resolution>) {
+    fn update(
+        &self,
+        watched: &WatchedSource,
+        next: impl FnOnce(&Resolution) -> Option<Resolution>,
+    ) {
         let mut resolution = watched.resolution.lock();
-        let Some(new) = next(&resolution).filter(|new| *new != *resolution) else { return };
+        let Some(new) = next(&resolution).filter(|new| *new != *resolution) else {
+            return;
+        };
         *resolution = new;
         watched.version.fetch_add(1, AcqRel);
         drop(resolution);
@@ -222,7 +243,9 @@ impl Sources {
 
     /// Removes the sources that no upstream uses any more.
     fn remove_unused(&self) {
-        self.known.lock().retain(|_, watched| watched.strong_count() > 0);
+        self.known
+            .lock()
+            .retain(|_, watched| watched.strong_count() > 0);
     }
 }
 
@@ -243,7 +266,10 @@ pub(crate) mod tests {
     }
 
     fn address(ip: &str) -> ResolvedAddress {
-        ResolvedAddress { ip: ip.parse().unwrap(), record: None }
+        ResolvedAddress {
+            ip: ip.parse().unwrap(),
+            record: None,
+        }
     }
 
     #[test]
@@ -258,7 +284,10 @@ pub(crate) mod tests {
         assert!(received.upgrade().is_none());
         let again = sources.watch(query.clone());
         sources.remove_unused();
-        assert!(Arc::ptr_eq(&again, &sources.watch(query)), "a name that is in use again stays");
+        assert!(
+            Arc::ptr_eq(&again, &sources.watch(query)),
+            "a name that is in use again stays"
+        );
         drop(again);
         sources.remove_unused();
         assert!(sources.known.lock().is_empty());
@@ -268,12 +297,16 @@ pub(crate) mod tests {
     fn a_change_outdates_only_the_upstreams_that_use_the_source() {
         let (sources, _asked) = Sources::new();
         let query = |host: &str| DnsQuery::Host(host.into());
-        let subscribe =
-            |host, upstream| sources.subscribe(Source::Dns(query(host)), &Name::new(upstream).unwrap());
+        let subscribe = |host, upstream| {
+            sources.subscribe(Source::Dns(query(host)), &Name::new(upstream).unwrap())
+        };
         let _kept = [subscribe("a", "one"), subscribe("b", "other")];
         drop([subscribe("a", "one"), subscribe("a", "deleted")]);
         answer(&sources, query("a"), &[address("10.0.0.1")]);
-        assert_eq!(sources.take_outdated(), BTreeSet::from([Name::new("one").unwrap()]));
+        assert_eq!(
+            sources.take_outdated(),
+            BTreeSet::from([Name::new("one").unwrap()])
+        );
         assert_eq!(sources.next_outdated_in(), None);
     }
 
@@ -285,7 +318,8 @@ pub(crate) mod tests {
         let mut changed = |answer: Resolution| {
             let before = watched.version();
             sources.store(&watched, answer);
-            let (is_notified, is_new) = (changes.has_changed().unwrap(), watched.version() != before);
+            let (is_notified, is_new) =
+                (changes.has_changed().unwrap(), watched.version() != before);
             changes.mark_unchanged();
             assert_eq!(is_notified, is_new);
             is_notified
@@ -295,7 +329,11 @@ pub(crate) mod tests {
         assert!(changed(Resolution::Resolved([address("10.0.0.1")].into())));
         assert!(!changed(Resolution::Resolved([address("10.0.0.1")].into())));
         assert!(!changed(Resolution::Failed));
-        assert!(changed(Resolution::Resolved([address("10.0.0.1"), address("10.0.0.2")].into())));
-        assert!(matches!(watched.resolution(), (Resolution::Resolved(addresses), 3) if addresses.len() == 2));
+        assert!(changed(Resolution::Resolved(
+            [address("10.0.0.1"), address("10.0.0.2")].into()
+        )));
+        assert!(
+            matches!(watched.resolution(), (Resolution::Resolved(addresses), 3) if addresses.len() == 2)
+        );
     }
 }

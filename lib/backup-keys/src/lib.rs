@@ -92,7 +92,9 @@ pub fn encryptor(keys: &[PublicKey]) -> Result<Encryptor, Error> {
 ///
 /// # Errors
 /// The same as for [`encryptor`].
-pub fn encryptor_with_throwaway_key(keys: &[PublicKey]) -> Result<(Encryptor, Box<dyn Identity>), Error> {
+pub fn encryptor_with_throwaway_key(
+    keys: &[PublicKey],
+) -> Result<(Encryptor, Box<dyn Identity>), Error> {
     if keys.iter().any(PublicKey::is_post_quantum) {
         let key = pq::Identity::generate();
         Ok((encrypt_to(keys, Some(&key.to_public()))?, Box::new(key)))
@@ -102,7 +104,10 @@ pub fn encryptor_with_throwaway_key(keys: &[PublicKey]) -> Result<(Encryptor, Bo
     }
 }
 
-fn encrypt_to<'a>(keys: &'a [PublicKey], extra: Option<&'a dyn Recipient>) -> Result<Encryptor, Error> {
+fn encrypt_to<'a>(
+    keys: &'a [PublicKey],
+    extra: Option<&'a dyn Recipient>,
+) -> Result<Encryptor, Error> {
     if keys.len() > KEYS_MAX {
         return Err(Error::TooMany);
     }
@@ -128,7 +133,11 @@ mod tests {
         assert!(matches!(encryptor(&keys), Err(Error::Mixed)));
         for key in keys.chunks(1) {
             let (encryptor, throwaway) = encryptor_with_throwaway_key(key).unwrap();
-            let file = encryptor.wrap_output(Vec::<u8>::new()).unwrap().finish().unwrap();
+            let file = encryptor
+                .wrap_output(Vec::<u8>::new())
+                .unwrap()
+                .finish()
+                .unwrap();
             let decryptor = age::Decryptor::new_buffered(&file[..]).unwrap();
             assert!(decryptor.decrypt(std::iter::once(&*throwaway)).is_ok());
         }

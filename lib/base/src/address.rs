@@ -19,7 +19,9 @@ pub fn network(address: IpAddr) -> IpAddr {
 /// Removes the brackets around an IPv6 address in a URL or in `HOST:PORT`. Other hosts are
 /// unchanged.
 pub fn without_brackets(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+    host.strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host)
 }
 
 #[cfg(test)]

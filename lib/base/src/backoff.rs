@@ -37,12 +37,19 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_up_to_the_maximum_and_jitter_only_shortens_it() {
-        let backoff = Backoff { base: Duration::from_millis(20), max: Duration::from_millis(50) };
+        let backoff = Backoff {
+            base: Duration::from_millis(20),
+            max: Duration::from_millis(50),
+        };
         for (retry, delay_ms) in [(0, 20), (1, 40), (2, 50), (u32::MAX, 50)] {
             let delay = Duration::from_millis(delay_ms);
             assert_eq!(backoff.delay(retry), delay);
             let jittered: Vec<_> = (0..100).map(|_| backoff.jittered_delay(retry)).collect();
-            assert!(jittered.iter().all(|one| (delay * 9 / 10..=delay).contains(one)));
+            assert!(
+                jittered
+                    .iter()
+                    .all(|one| (delay * 9 / 10..=delay).contains(one))
+            );
             assert!(jittered.iter().any(|one| *one != jittered[0]));
         }
     }

@@ -66,8 +66,15 @@ impl Budget {
     /// Returns an empty permit that can grow. Without a `client`, only the total limit applies, as
     /// suits a trusted proxy that many clients share.
     pub fn empty_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
-        let index = |client| usize::try_from(self.hasher.hash_one(address::network(client)) % COUNTERS).ok();
-        Permit { budget: self.clone(), amount: 0, network: client.and_then(index), is_unauthenticated: false }
+        let index = |client| {
+            usize::try_from(self.hasher.hash_one(address::network(client)) % COUNTERS).ok()
+        };
+        Permit {
+            budget: self.clone(),
+            amount: 0,
+            network: client.and_then(index),
+            is_unauthenticated: false,
+        }
     }
 
     /// Returns an empty permit for an unauthenticated client. Such permits together get at most half
@@ -114,8 +121,16 @@ impl Permit {
     /// that hold little get more: the less is left, the less they may hold. A permit without a network
     /// can grow until `open` units are used.
     pub fn grow_fairly(&mut self, amount: usize, open: usize) -> bool {
-        let Budget { max, used, used_by_network, .. } = &*self.budget;
-        let own = self.network.and_then(|at| used_by_network.get(at)).map(|own| own.load(Relaxed));
+        let Budget {
+            max,
+            used,
+            used_by_network,
+            ..
+        } = &*self.budget;
+        let own = self
+            .network
+            .and_then(|at| used_by_network.get(at))
+            .map(|own| own.load(Relaxed));
         let used = used.load(Relaxed);
         let holds_little = own.is_some_and(|own| own <= max.saturating_sub(used) / LITTLE_DIVISOR);
         (holds_little || used < open && own.is_none_or(|own| own < open / 3)) && self.grow(amount)
@@ -123,11 +138,29 @@ impl Permit {
 
     /// Returns the counters that include this permit, and their limits for a permit of `amount` units.
     fn counters(&self, amount: usize) -> impl Iterator<Item = (&AtomicUsize, usize)> {
-        let Budget { max, max_per_network, used, used_by_network, used_unauthenticated, .. } = &*self.budget;
-        let network = self.network.and_then(|at| Some((used_by_network.get(at)?, *max_per_network)));
-        let kept = if amount > SMALL_AMOUNT_MAX { max / 16 } else { 0 };
-        let unauthenticated = self.is_unauthenticated.then_some((used_unauthenticated, max / 2 - kept));
-        network.into_iter().chain(unauthenticated).chain([(used, *max)])
+        let Budget {
+            max,
+            max_per_network,
+            used,
+            used_by_network,
+            used_unauthenticated,
+            ..
+        } = &*self.budget;
+        let network = self
+            .network
+            .and_then(|at| Some((used_by_network.get(at)?, *max_per_network)));
+        let kept = if amount > SMALL_AMOUNT_MAX {
+            max / 16
+        } else {
+            0
+        };
+        let unauthenticated = self
+            .is_unauthenticated
+            .then_some((used_unauthenticated, max / 2 - kept));
+        network
+            .into_iter()
+            .chain(unauthenticated)
+            .chain([(used, *max)])
     }
 }
 
@@ -166,8 +199,10 @@ mod tests {
     #[test]
     fn unauthenticated_clients_get_half_and_large_permits_leave_room_for_small_ones() {
         let budget = Budget::new(16 * SMALL_AMOUNT_MAX, 1);
-        let (mut large, mut small) =
-            (budget.unauthenticated_permit(None), budget.unauthenticated_permit(None));
+        let (mut large, mut small) = (
+            budget.unauthenticated_permit(None),
+            budget.unauthenticated_permit(None),
+        );
         assert!(large.grow(7 * SMALL_AMOUNT_MAX) && !large.grow(1));
         assert!(small.grow(SMALL_AMOUNT_MAX) && !budget.unauthenticated_permit(None).grow(1));
         assert!(budget.try_acquire(None, 8 * SMALL_AMOUNT_MAX).is_some());
@@ -175,6 +210,10 @@ mod tests {
         let all = budget.try_acquire(None, 16 * SMALL_AMOUNT_MAX);
         assert!(all.is_some() && !budget.unauthenticated_permit(None).grow(1));
         drop(all);
-        assert!(budget.unauthenticated_permit(None).grow(7 * SMALL_AMOUNT_MAX));
+        assert!(
+            budget
+                .unauthenticated_permit(None)
+                .grow(7 * SMALL_AMOUNT_MAX)
+        );
     }
 }

@@ -58,7 +58,10 @@ impl FromStr for Cidr {
 
         // Servers log IPv4 clients as `::ffff:10.0.0.1`, but `contains` compares them as IPv4.
         if address.to_canonical().is_ipv4() && bits >= MAPPED_PREFIX_BITS {
-            return Ok(Self { address: address.to_canonical(), bits: bits - MAPPED_PREFIX_BITS });
+            return Ok(Self {
+                address: address.to_canonical(),
+                bits: bits - MAPPED_PREFIX_BITS,
+            });
         }
         Ok(Self { address, bits })
     }
@@ -92,9 +95,20 @@ mod tests {
             ("fd00::/8", "fe00::1", false),
         ] {
             let range: Cidr = range.parse().unwrap();
-            assert_eq!(range.contains(address.parse().unwrap()), is_contained, "{range} {address}");
+            assert_eq!(
+                range.contains(address.parse().unwrap()),
+                is_contained,
+                "{range} {address}"
+            );
         }
-        for bad in ["", "10.0.0.0/33", "10.0.0.0/-1", "fd00::/129", "a/8", "10.0.0.0/"] {
+        for bad in [
+            "",
+            "10.0.0.0/33",
+            "10.0.0.0/-1",
+            "fd00::/129",
+            "a/8",
+            "10.0.0.0/",
+        ] {
             assert!(bad.parse::<Cidr>().is_err(), "{bad:?}");
         }
     }

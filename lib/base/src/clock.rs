@@ -33,7 +33,10 @@ pub fn system_time() -> Duration {
 /// Sets the time since the Unix epoch for this process. The system clock is not changed.
 pub fn set(now: Duration) {
     let at_origin = now.saturating_sub(ORIGIN.elapsed());
-    ORIGIN_US.store(u64::try_from(at_origin.as_micros()).unwrap_or(u64::MAX), Relaxed);
+    ORIGIN_US.store(
+        u64::try_from(at_origin.as_micros()).unwrap_or(u64::MAX),
+        Relaxed,
+    );
 }
 
 /// Returns the seconds since the Unix epoch.

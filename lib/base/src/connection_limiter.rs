@@ -19,7 +19,12 @@ impl<K: Ord + Copy, C> ConnectionLimiter<K, C> {
     /// Allows `max` connections in total, and `max_per_owner` for each owner. Calls `close` for
     /// each evicted connection.
     pub fn new(max: usize, max_per_owner: usize, close: fn(&C)) -> Self {
-        Self { max, max_per_owner, close, open: VecDeque::new() }
+        Self {
+            max,
+            max_per_owner,
+            close,
+            open: VecDeque::new(),
+        }
     }
 
     /// Adds a connection. Evicts an older one if a limit is exceeded.
@@ -34,7 +39,10 @@ impl<K: Ord + Copy, C> ConnectionLimiter<K, C> {
 
     /// Returns the number of open connections of this owner.
     pub fn count(&self, owner: K) -> usize {
-        self.open.iter().filter(|(other, _)| *other == owner).count()
+        self.open
+            .iter()
+            .filter(|(other, _)| *other == owner)
+            .count()
     }
 
     /// Closes the oldest connection of the busiest owner.
@@ -56,7 +64,10 @@ impl<K: Ord + Copy, C> ConnectionLimiter<K, C> {
 
     /// Stops tracking the first connection that matches, without closing it. Returns its handle.
     pub fn remove(&mut self, matches: impl Fn(&C) -> bool) -> Option<C> {
-        let index = self.open.iter().position(|(_, connection)| matches(connection))?;
+        let index = self
+            .open
+            .iter()
+            .position(|(_, connection)| matches(connection))?;
         self.open.remove(index).map(|(_, connection)| connection)
     }
 }
@@ -71,7 +82,8 @@ mod tests {
     /// connection that was closed.
     fn survivors(max: usize, max_per_owner: usize, owners: &str) -> String {
         let connections: Vec<Cell<char>> = owners.chars().map(Cell::new).collect();
-        let mut limiter = ConnectionLimiter::<char, &Cell<char>>::new(max, max_per_owner, |one| one.set('-'));
+        let mut limiter =
+            ConnectionLimiter::<char, &Cell<char>>::new(max, max_per_owner, |one| one.set('-'));
         for connection in &connections {
             limiter.add(connection.get(), connection);
         }
@@ -91,7 +103,10 @@ mod tests {
     fn a_removed_connection_frees_its_slot() {
         let mut limiter = ConnectionLimiter::<char, u8>::new(1, 1, |id| panic!("{id} was evicted"));
         limiter.add('a', 1);
-        assert_eq!((limiter.remove(|id| *id == 2), limiter.remove(|id| *id == 1)), (None, Some(1)));
+        assert_eq!(
+            (limiter.remove(|id| *id == 2), limiter.remove(|id| *id == 1)),
+            (None, Some(1))
+        );
         limiter.add('a', 2);
     }
 }

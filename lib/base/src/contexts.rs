@@ -56,14 +56,20 @@ pub struct Context {
 
 impl std::fmt::Debug for Context {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Context").field("addresses", &self.addresses).finish_non_exhaustive()
+        f.debug_struct("Context")
+            .field("addresses", &self.addresses)
+            .finish_non_exhaustive()
     }
 }
 
 /// Returns the path of the file: `$PHALANX_CONTEXT`, or `phalanx/contexts.toml` in the user's
 /// configuration directory.
 pub fn path() -> Result<PathBuf, Error> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let set = |name: &str| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     set("PHALANX_CONTEXT")
         .or_else(|| set("XDG_CONFIG_HOME").map(|dir| dir.join("phalanx/contexts.toml")))
         .or_else(|| set("HOME").map(|dir| dir.join(".config/phalanx/contexts.toml")))
@@ -76,16 +82,22 @@ impl Contexts {
         let bad = |what: String| Error::File(path.to_owned(), what);
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                return Ok(Self::default());
+            }
             Err(error) => return Err(bad(error.to_string())),
         };
-        let mode = std::fs::metadata(path).map_err(|error| bad(error.to_string()))?.permissions().mode();
+        let mode = std::fs::metadata(path)
+            .map_err(|error| bad(error.to_string()))?
+            .permissions()
+            .mode();
         if mode & 0o077 != 0 {
             return Err(Error::NotPrivate(path.to_owned()));
         }
         // Do not show the whole message of the parser: it quotes the line, which may contain the
         // token.
-        let mut contexts: Self = toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
+        let mut contexts: Self =
+            toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
         contexts.loaded = Some(Box::new(contexts.clone()));
         Ok(contexts)
     }
@@ -97,9 +109,9 @@ impl Contexts {
         if self.current != loaded.current {
             newest.current.clone_from(&self.current);
         }
-        newest
-            .contexts
-            .retain(|name, _| self.contexts.contains_key(name) || !loaded.contexts.contains_key(name));
+        newest.contexts.retain(|name, _| {
+            self.contexts.contains_key(name) || !loaded.contexts.contains_key(name)
+        });
         for (name, context) in &self.contexts {
             if loaded.contexts.get(name) != Some(context) {
                 newest.contexts.insert(name.clone(), context.clone());
@@ -111,7 +123,10 @@ impl Contexts {
     pub fn save(&self, path: &Path) -> Result<(), Error> {
         // If the path is a symbolic link, replace its target.
         let path = &std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let dir = path
+            .parent()
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         let lock = || -> std::io::Result<std::fs::File> {
             // An existing directory may have other files, which belong into a repository.
             if !dir.exists() {
@@ -136,7 +151,11 @@ impl Contexts {
             let _ = writeln!(text, "current = {}", quote(current));
         }
         for (name, context) in &self.contexts {
-            let addresses: Vec<String> = context.addresses.iter().map(|address| quote(address)).collect();
+            let addresses: Vec<String> = context
+                .addresses
+                .iter()
+                .map(|address| quote(address))
+                .collect();
             let _ = write!(
                 text,
                 "\n[contexts.{}]\naddresses = [{}]\ntoken = {}\nca = {}\n",
@@ -152,7 +171,9 @@ impl Contexts {
 
 /// Formats a TOML string. TOML accepts all JSON escapes, but also requires escaping DEL.
 fn quote(text: &str) -> String {
-    serde_json::Value::from(text).to_string().replace('\x7f', "\\u007F")
+    serde_json::Value::from(text)
+        .to_string()
+        .replace('\x7f', "\\u007F")
 }
 
 #[cfg(test)]
@@ -177,8 +198,14 @@ mod tests {
         contexts.save(&path).unwrap();
         contexts.save(&path).unwrap();
         let loaded = Contexts::load(&path).unwrap();
-        assert_eq!((&loaded.current, &loaded.contexts), (&contexts.current, &contexts.contexts));
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            (&loaded.current, &loaded.contexts),
+            (&contexts.current, &contexts.contexts)
+        );
+        assert_eq!(
+            std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
         assert!(Contexts::load(&path).is_err());
     }
@@ -186,7 +213,10 @@ mod tests {
     #[test]
     fn concurrent_commands_keep_all_contexts_and_symbolic_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("dotfiles.toml"), dir.path().join("contexts.toml"));
+        let (file, link) = (
+            dir.path().join("dotfiles.toml"),
+            dir.path().join("contexts.toml"),
+        );
         std::fs::write(&file, "").unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
@@ -196,10 +226,20 @@ mod tests {
 
         let mut commands = [(); 2].map(|()| Contexts::load(&link).unwrap());
         commands[0].contexts.remove("old");
-        commands[0].contexts.insert("one".to_owned(), Context::default());
-        commands[1].contexts.insert("two".to_owned(), Context::default());
-        commands.iter().for_each(|contexts| contexts.save(&link).unwrap());
-        let names: Vec<String> = Contexts::load(&file).unwrap().contexts.into_keys().collect();
+        commands[0]
+            .contexts
+            .insert("one".to_owned(), Context::default());
+        commands[1]
+            .contexts
+            .insert("two".to_owned(), Context::default());
+        commands
+            .iter()
+            .for_each(|contexts| contexts.save(&link).unwrap());
+        let names: Vec<String> = Contexts::load(&file)
+            .unwrap()
+            .contexts
+            .into_keys()
+            .collect();
         assert_eq!(names, ["one", "two"]);
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
     }

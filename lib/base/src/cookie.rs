@@ -6,14 +6,20 @@ use http::{HeaderMap, header::COOKIE};
 /// Returns the cookies of all `Cookie` lines, each as `NAME=VALUE`.
 pub fn pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(COOKIE).iter();
-    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
+    lines
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
+        .map(<[u8]>::trim_ascii)
 }
 
 /// Returns the value in an item of [`pairs`], if the cookie has this name. Ignores white space
 /// around `=`, as most servers do. Quotes are part of the value.
 pub fn value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let rest = pair.strip_prefix(name.as_bytes())?;
-    Some(rest.trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start())
+    Some(
+        rest.trim_ascii_start()
+            .strip_prefix(b"=")?
+            .trim_ascii_start(),
+    )
 }
 
 /// Returns the value of the first cookie with this name.
@@ -30,8 +36,10 @@ mod tests {
     #[test]
     fn a_cookie_is_found_by_its_whole_name_in_any_line() {
         let lines: [&[u8]; 2] = [b"ab=1; \xff=\xfe;a = 2=3 ", b"a=4; b=\"5\"; c"];
-        let headers: HeaderMap =
-            lines.into_iter().map(|line| (COOKIE, HeaderValue::from_bytes(line).unwrap())).collect();
+        let headers: HeaderMap = lines
+            .into_iter()
+            .map(|line| (COOKIE, HeaderValue::from_bytes(line).unwrap()))
+            .collect();
         assert_eq!(get(&headers, "a"), Some(&b"2=3"[..]));
         assert_eq!(get(&headers, "b"), Some(&b"\"5\""[..]));
         assert_eq!((get(&headers, "c"), get(&headers, "A")), (None, None));

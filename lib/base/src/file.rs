@@ -33,7 +33,11 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
 pub fn create_private(path: &Path) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => OpenOptions::new().write(true).create_new(true).mode(0o600).open(path),
+        _ => OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path),
     }
 }
 
@@ -55,7 +59,9 @@ pub fn hide_from_git(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// The error of the operating system.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
@@ -70,12 +76,19 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for name in ["a.json", "a.json.tmp"] {
             fs::write(directory.path().join(name), "old").unwrap();
-            fs::set_permissions(directory.path().join(name), PermissionsExt::from_mode(0o644)).unwrap();
+            fs::set_permissions(
+                directory.path().join(name),
+                PermissionsExt::from_mode(0o644),
+            )
+            .unwrap();
         }
         let path = directory.path().join("a.json");
         write_atomically(&path, b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 }

@@ -15,7 +15,8 @@ pub fn decode(text: &str) -> Option<Vec<u8>> {
 /// Decodes exactly `N` bytes. Accepts only lower case, so each value has one spelling.
 pub fn decode_array<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
-    (text.len() == 2 * N && HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).is_ok()).then_some(bytes)
+    (text.len() == 2 * N && HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).is_ok())
+        .then_some(bytes)
 }
 
 #[cfg(test)]
@@ -28,9 +29,20 @@ mod tests {
         assert_eq!(encode(&bytes), "00090aabff");
         assert_eq!(decode_array("00090aabff"), Some(bytes));
         assert_eq!(decode("00090AABff"), Some(bytes.to_vec()));
-        for bad in ["", "00090aabf", "00090aabff0", "00090AABFF", "+0090aabff", "00090aabfg", "00090aabé"] {
+        for bad in [
+            "",
+            "00090aabf",
+            "00090aabff0",
+            "00090AABFF",
+            "+0090aabff",
+            "00090aabfg",
+            "00090aabé",
+        ] {
             assert_eq!(decode_array::<5>(bad), None, "{bad}");
         }
-        assert_eq!((decode("abc"), decode("zz"), decode("é")), (None, None, None));
+        assert_eq!(
+            (decode("abc"), decode("zz"), decode("é")),
+            (None, None, None)
+        );
     }
 }

@@ -24,7 +24,13 @@ impl LogLimit {
     /// Allows `lines_max` lines in each interval. An interval begins with its first line.
     pub const fn new(lines_max: u32, interval: Duration) -> Self {
         let (end_us, lines_left) = (AtomicU64::new(0), AtomicU32::new(0));
-        Self { lines_max, interval, first_line: OnceLock::new(), end_us, lines_left }
+        Self {
+            lines_max,
+            interval,
+            first_line: OnceLock::new(),
+            end_us,
+            lines_left,
+        }
     }
 
     /// Counts a line, and returns `true` if the caller may write it.
@@ -40,7 +46,9 @@ impl LogLimit {
         if self.end_us.fetch_update(Relaxed, Relaxed, renew).is_ok() {
             self.lines_left.store(self.lines_max, Relaxed);
         }
-        self.lines_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+        self.lines_left
+            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+            .is_ok()
     }
 }
 
@@ -57,7 +65,8 @@ mod tests {
     #[test]
     fn one_line_is_written_in_each_interval() {
         let (limit, start) = (LogLimit::default(), Instant::now());
-        let lines = [0, 0, 9, 10, 5, 25, 34].map(|s| limit.admit_at(start + Duration::from_secs(s)));
+        let lines =
+            [0, 0, 9, 10, 5, 25, 34].map(|s| limit.admit_at(start + Duration::from_secs(s)));
         assert_eq!(lines, [true, false, false, true, false, true, false]);
     }
 

@@ -32,7 +32,11 @@ struct Shared {
 
 #[derive(Debug)]
 enum Message {
-    Lines { bytes: Vec<u8>, count: u64, memory: Permit },
+    Lines {
+        bytes: Vec<u8>,
+        count: u64,
+        memory: Permit,
+    },
     Fatal(Vec<u8>),
     Flush(Sender<()>),
 }
@@ -50,9 +54,15 @@ impl LogWriter {
     ) -> io::Result<Self> {
         let (queue, messages) = mpsc::channel();
         let memory = Budget::new(bytes_max, bytes_max);
-        let shared =
-            Arc::new(Shared { memory, dropped: AtomicU64::new(0), is_skipping: AtomicBool::new(false) });
-        let writer = Self { queue, shared: shared.clone() };
+        let shared = Arc::new(Shared {
+            memory,
+            dropped: AtomicU64::new(0),
+            is_skipping: AtomicBool::new(false),
+        });
+        let writer = Self {
+            queue,
+            shared: shared.clone(),
+        };
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || shared.write_all(name, bytes_max, &messages, write))?;
         Ok(writer)
@@ -60,8 +70,19 @@ impl LogWriter {
 
     /// Queues `count` complete lines, or drops them if the queue is full. Never blocks.
     pub fn send(&self, bytes: Vec<u8>, count: u64) {
-        let memory = self.shared.memory.try_acquire(None, bytes.capacity() + size_of::<Message>());
-        if memory.is_none_or(|memory| self.queue.send(Message::Lines { bytes, count, memory }).is_err()) {
+        let memory = self
+            .shared
+            .memory
+            .try_acquire(None, bytes.capacity() + size_of::<Message>());
+        if memory.is_none_or(|memory| {
+            self.queue
+                .send(Message::Lines {
+                    bytes,
+                    count,
+                    memory,
+                })
+                .is_err()
+        }) {
             self.shared.dropped.fetch_add(count, Relaxed);
         }
     }
@@ -104,7 +125,11 @@ impl Shared {
                     self.dropped.fetch_add(count, Relaxed);
                     continue;
                 }
-                Message::Lines { bytes, count, memory } => (bytes, count, Some(memory)),
+                Message::Lines {
+                    bytes,
+                    count,
+                    memory,
+                } => (bytes, count, Some(memory)),
                 Message::Fatal(bytes) => {
                     self.is_skipping.store(false, Relaxed);
                     (bytes, 1, None)
@@ -129,7 +154,11 @@ impl Shared {
             // The report may go into this queue, so it waits until there is room.
             let dropped = self.dropped.load(Relaxed);
             if dropped > reported && self.memory.used() <= bytes_max / 2 {
-                tracing::warn!(log, lines = dropped - reported, "a log was blocked, and has dropped lines");
+                tracing::warn!(
+                    log,
+                    lines = dropped - reported,
+                    "a log was blocked, and has dropped lines"
+                );
                 reported = dropped;
             }
         }
@@ -146,7 +175,10 @@ mod tests {
     fn blocked() -> (LogWriter, Receiver<Vec<u8>>) {
         let (destination, written) = mpsc::sync_channel(0);
         let write = move |bytes: &[u8]| destination.send(bytes.to_vec()).map_err(io::Error::other);
-        (LogWriter::start("test", 3 * (2 + size_of::<Message>()), write).unwrap(), written)
+        (
+            LogWriter::start("test", 3 * (2 + size_of::<Message>()), write).unwrap(),
+            written,
+        )
     }
 
     #[test]
@@ -157,7 +189,10 @@ mod tests {
         }
         assert_eq!(log.dropped(), 7);
         assert!(!log.flush(Duration::ZERO));
-        assert_eq!(written.iter().take(3).flatten().collect::<Vec<u8>>(), b"0\n1\n2\n");
+        assert_eq!(
+            written.iter().take(3).flatten().collect::<Vec<u8>>(),
+            b"0\n1\n2\n"
+        );
         assert!(log.flush(LONG));
         log.send(b"a\n".to_vec(), 1);
         assert_eq!(written.recv().unwrap(), b"a\n");
@@ -179,15 +214,27 @@ mod tests {
         let (mut results, (file, written)) = ([false, true, false].into_iter(), mpsc::channel());
         let flaky = move |bytes: &[u8]| -> io::Result<()> {
             let has_room = results.next().unwrap();
-            file.send(if has_room { bytes.to_vec() } else { bytes[..1].to_vec() }).unwrap();
-            if has_room { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+            file.send(if has_room {
+                bytes.to_vec()
+            } else {
+                bytes[..1].to_vec()
+            })
+            .unwrap();
+            if has_room {
+                Ok(())
+            } else {
+                Err(io::ErrorKind::StorageFull.into())
+            }
         };
         let log = LogWriter::start("test", 1_000, flaky).unwrap();
         for count in [1, 10, 100] {
             log.send(b"x\n".to_vec(), count);
         }
         assert!(log.flush(LONG));
-        assert_eq!(written.try_iter().flatten().collect::<Vec<u8>>(), b"x\nx\nx");
+        assert_eq!(
+            written.try_iter().flatten().collect::<Vec<u8>>(),
+            b"x\nx\nx"
+        );
         assert_eq!(log.dropped(), 101);
     }
 }

@@ -2,7 +2,11 @@
 
 /// Returns `type/subtype` without parameters and white space. The case is unchanged.
 pub fn essence(value: &[u8]) -> &[u8] {
-    value.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii()
+    value
+        .split(|byte| *byte == b';')
+        .next()
+        .unwrap_or_default()
+        .trim_ascii()
 }
 
 /// Returns the [`essence`] in lower case.

@@ -2,10 +2,16 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode,
+};
 
 /// All characters except the unreserved ones (RFC 3986, section 2.3).
-const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// Encodes a path segment, or a name or value of a query or form. The result implements `Display`.
 pub fn encode_component(text: &str) -> PercentEncode<'_> {
@@ -28,7 +34,10 @@ mod tests {
 
     #[test]
     fn only_unreserved_characters_stay_unencoded() {
-        assert_eq!(encode_component("aZ0-._~ +/é").to_string(), "aZ0-._~%20%2B%2F%C3%A9");
+        assert_eq!(
+            encode_component("aZ0-._~ +/é").to_string(),
+            "aZ0-._~%20%2B%2F%C3%A9"
+        );
     }
 
     #[test]

@@ -57,7 +57,10 @@ mod tests {
         for _ in 0..7_000 {
             seen[usize::try_from(below(7)).unwrap()] += 1;
         }
-        assert!(seen.iter().all(|count| (700..1_300).contains(count)), "{seen:?}");
+        assert!(
+            seen.iter().all(|count| (700..1_300).contains(count)),
+            "{seen:?}"
+        );
         assert_eq!(below(0), 0);
     }
 }

@@ -31,13 +31,19 @@ pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
     if input.len() as u64 > BYTES_MAX {
         return Err(invalid("it is larger than 1 MiB"));
     }
-    let text = str::from_utf8(input).ok().filter(|text| !text.contains('\0'));
-    let text =
-        text.ok_or_else(|| invalid("it is not text in UTF-8; some programs on Windows write UTF-16"))?;
+    let text = str::from_utf8(input)
+        .ok()
+        .filter(|text| !text.contains('\0'));
+    let text = text
+        .ok_or_else(|| invalid("it is not text in UTF-8; some programs on Windows write UTF-16"))?;
     let text = text.trim_start_matches('\u{feff}');
     let secret = match form {
         Form::Token => text.trim(),
-        Form::Passphrase => text.lines().next().unwrap_or_default().trim_end_matches('\r'),
+        Form::Passphrase => text
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('\r'),
         Form::Text => text.trim_end_matches(['\r', '\n']),
     };
     if secret.trim().is_empty() {
@@ -48,8 +54,9 @@ pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
         }));
     }
     if form == Form::Token
-        && let Some((position, wrong)) =
-            (1_usize..).zip(secret.chars()).find(|(_, one)| !one.is_ascii_graphic())
+        && let Some((position, wrong)) = (1_usize..)
+            .zip(secret.chars())
+            .find(|(_, one)| !one.is_ascii_graphic())
     {
         let what = match wrong {
             '\r' | '\n' => "a line end",
@@ -69,7 +76,9 @@ pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
 /// The error of the operating system, or as for [`clean`].
 pub fn read_file(path: &Path, form: Form) -> io::Result<String> {
     let mut input = Vec::new();
-    File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut input)?;
+    File::open(path)?
+        .take(BYTES_MAX + 1)
+        .read_to_end(&mut input)?;
     clean(&input, form)
 }
 
@@ -81,7 +90,11 @@ mod tests {
     fn only_what_can_not_belong_to_a_secret_is_removed() {
         for (input, form, secret) in [
             ("\u{feff} gwa1.a\u{a0}\r\n\n", Form::Token, "gwa1.a"),
-            ("\u{feff} zwei Wörter \r\ncomment\n", Form::Passphrase, " zwei Wörter "),
+            (
+                "\u{feff} zwei Wörter \r\ncomment\n",
+                Form::Passphrase,
+                " zwei Wörter ",
+            ),
             ("\u{feff} one\ntwo \r\n\n", Form::Text, " one\ntwo "),
         ] {
             assert_eq!(clean(input.as_bytes(), form).unwrap(), secret);
@@ -95,13 +108,22 @@ mod tests {
             (b"\nxyz", Form::Passphrase, "its first line is empty"),
             (b"xyz\nxyz", Form::Token, "character 4 is a line end"),
             (b"Bearer xyz", Form::Token, "character 7 is a space"),
-            ("xyz\u{200b}".as_bytes(), Form::Token, "character 4 is not visible ASCII"),
+            (
+                "xyz\u{200b}".as_bytes(),
+                Form::Token,
+                "character 4 is not visible ASCII",
+            ),
             (b"\xff\xfex\0", Form::Token, "UTF-16"),
             (b"x\0y\0z\0", Form::Passphrase, "UTF-16"),
         ] {
             let error = clean(input, form).unwrap_err().to_string();
             assert!(error.contains(reason) && !error.contains("xyz"), "{error}");
         }
-        assert!(read_file(Path::new("/dev/zero"), Form::Text).unwrap_err().to_string().contains("1 MiB"));
+        assert!(
+            read_file(Path::new("/dev/zero"), Form::Text)
+                .unwrap_err()
+                .to_string()
+                .contains("1 MiB")
+        );
     }
 }

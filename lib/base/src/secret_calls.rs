@@ -11,13 +11,25 @@ struct Function {
     positions: &'static [usize],
 }
 
-const FUNCTIONS: [Function; 2] =
-    [Function { family: "hmac", positions: &[0] }, Function { family: "secureEquals", positions: &[0, 1] }];
+const FUNCTIONS: [Function; 2] = [
+    Function {
+        family: "hmac",
+        positions: &[0],
+    },
+    Function {
+        family: "secureEquals",
+        positions: &[0, 1],
+    },
+];
 
 /// True if the argument of `function` at this position may be a secret.
 pub fn accepts_secret(function: &str, position: usize) -> bool {
-    let family = function.split_once('.').map_or(function, |(family, _)| family);
-    FUNCTIONS.iter().any(|known| known.family == family && known.positions.contains(&position))
+    let family = function
+        .split_once('.')
+        .map_or(function, |(family, _)| family);
+    FUNCTIONS
+        .iter()
+        .any(|known| known.family == family && known.positions.contains(&position))
 }
 
 /// Returns the name in each `secret('NAME')` and `secret("NAME")` of a text. A text without a
@@ -26,12 +38,18 @@ pub fn find_names(text: &str) -> Vec<&str> {
     if !FUNCTIONS.iter().any(|known| text.contains(known.family)) {
         return Vec::new();
     }
-    text.split("secret(").skip(1).filter_map(parse_argument).collect()
+    text.split("secret(")
+        .skip(1)
+        .filter_map(parse_argument)
+        .collect()
 }
 
 /// Returns the name from a text that begins with `'NAME')` or `"NAME")`.
 fn parse_argument(text: &str) -> Option<&str> {
-    let quote = text.chars().next().filter(|first| matches!(first, '\'' | '"'))?;
+    let quote = text
+        .chars()
+        .next()
+        .filter(|first| matches!(first, '\'' | '"'))?;
     let (name, rest) = text[1..].split_once(quote)?;
     rest.starts_with(')').then_some(name)
 }
@@ -44,7 +62,8 @@ mod tests {
     fn the_secrets_of_each_function_that_accepts_them_are_found() {
         for Function { family, positions } in FUNCTIONS {
             assert!(accepts_secret(family, positions[0]));
-            let text = format!(r#"{family}(secret('a'), secret("b"), secret('c' ), secret(é), secret("#);
+            let text =
+                format!(r#"{family}(secret('a'), secret("b"), secret('c' ), secret(é), secret("#);
             assert_eq!(find_names(&text), ["a", "b"]);
         }
         assert!(!accepts_secret("sha256", 0));

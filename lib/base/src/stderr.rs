@@ -22,7 +22,9 @@ static WRITER: OnceLock<LogWriter> = OnceLock::new();
 /// # Errors
 /// Fails if no thread can be started.
 pub fn start() -> io::Result<()> {
-    let writer = LogWriter::start("stderr", WAITING_BYTES_MAX, |bytes| io::stderr().write_all(bytes))?;
+    let writer = LogWriter::start("stderr", WAITING_BYTES_MAX, |bytes| {
+        io::stderr().write_all(bytes)
+    })?;
     WRITER.get_or_init(|| writer);
     Ok(())
 }

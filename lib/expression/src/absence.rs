@@ -30,7 +30,13 @@ pub struct AbsenceEffect {
 }
 
 /// Functions that accept null.
-const ACCEPT_NULL: [&str; 5] = ["dyn", "optional.of", "optional.ofNonZeroValue", "toJson", "type"];
+const ACCEPT_NULL: [&str; 5] = [
+    "dyn",
+    "optional.of",
+    "optional.ofNonZeroValue",
+    "toJson",
+    "type",
+];
 
 /// What is statically known about a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +58,13 @@ pub(crate) fn effect(
     names: &[Name],
     absence: &dyn Fn(&Name) -> Option<Absence>,
 ) -> AbsenceEffect {
-    let mut check = AbsenceAnalysis { names, absence, variables: Vec::new(), asks: false, is_guarded: false };
+    let mut check = AbsenceAnalysis {
+        names,
+        absence,
+        variables: Vec::new(),
+        asks: false,
+        is_guarded: false,
+    };
     let found = check.value(code);
     AbsenceEffect {
         fails: found.is_err(),
@@ -113,7 +125,9 @@ impl AbsenceAnalysis<'_> {
             Code::Matches(parts, _) => self.check_non_null(&parts.0)?,
             Code::All(parts, _) | Code::Any(parts, _) => self.check_logical(parts)?,
             Code::Chain(first, rest, _) => self.chain(first, rest)?,
-            Code::Compare(relation, operands, _) => self.compare(*relation, &operands.0, &operands.1)?,
+            Code::Compare(relation, operands, _) => {
+                self.compare(*relation, &operands.0, &operands.1)?
+            }
             Code::Choice(parts, _) => {
                 let asks = self.check_condition(&parts.0)?;
                 let yes = self.check_guarded(asks, &parts.1)?;
@@ -163,12 +177,20 @@ impl AbsenceAnalysis<'_> {
     }
 
     fn absence(&self, index: usize) -> Option<Absence> {
-        if self.is_guarded { None } else { (self.absence)(&self.names[index]) }
+        if self.is_guarded {
+            None
+        } else {
+            (self.absence)(&self.names[index])
+        }
     }
 
     /// Checks code whose value must not be null.
     fn check_non_null(&mut self, code: &Code) -> Result<Presence, WouldFail> {
-        if self.value(code)? == Presence::Null { Err(WouldFail) } else { Ok(Presence::Value) }
+        if self.value(code)? == Presence::Null {
+            Err(WouldFail)
+        } else {
+            Ok(Presence::Value)
+        }
     }
 
     /// Checks the operand of `has` or `.?`. Returns true if the operand is missing.
@@ -216,7 +238,11 @@ impl AbsenceAnalysis<'_> {
                 Err(WouldFail) => fails = true,
             }
         }
-        if fails && !asks { Err(WouldFail) } else { Ok(Presence::Value) }
+        if fails && !asks {
+            Err(WouldFail)
+        } else {
+            Ok(Presence::Value)
+        }
     }
 
     fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Presence, WouldFail> {
@@ -233,7 +259,12 @@ impl AbsenceAnalysis<'_> {
         Ok(sum)
     }
 
-    fn compare(&mut self, relation: Relation, left: &Code, right: &Code) -> Result<Presence, WouldFail> {
+    fn compare(
+        &mut self,
+        relation: Relation,
+        left: &Code,
+        right: &Code,
+    ) -> Result<Presence, WouldFail> {
         let (left_found, right_found) = (self.value(left)?, self.value(right)?);
         let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
         match relation {
@@ -242,7 +273,9 @@ impl AbsenceAnalysis<'_> {
                     || (is_null(right) && left_found == Presence::Null);
             }
             Relation::In if right_found != Presence::Null => {}
-            _ if left_found == Presence::Null || right_found == Presence::Null => return Err(WouldFail),
+            _ if left_found == Presence::Null || right_found == Presence::Null => {
+                return Err(WouldFail);
+            }
             _ => {}
         }
         Ok(Presence::Value)
@@ -253,9 +286,17 @@ impl AbsenceAnalysis<'_> {
         if over == Presence::Null {
             return Err(WouldFail);
         }
-        let element = if over == Presence::NullElements { Presence::Null } else { Presence::Value };
+        let element = if over == Presence::NullElements {
+            Presence::Null
+        } else {
+            Presence::Value
+        };
         let both = [Presence::Value, element];
-        let variables = if repeat.has_pairs { &both[..] } else { &both[1..] };
+        let variables = if repeat.has_pairs {
+            &both[..]
+        } else {
+            &both[1..]
+        };
         self.check_with_variables(variables, |check| {
             let mut asks = false;
             if let Some(condition) = &repeat.condition {
@@ -264,17 +305,23 @@ impl AbsenceAnalysis<'_> {
             let before = check.is_guarded;
             check.is_guarded |= asks;
             let has_nulls = match repeat.purpose {
-                LoopKind::Map => check.value(&repeat.result).map(|result| result == Presence::Null),
+                LoopKind::Map => check
+                    .value(&repeat.result)
+                    .map(|result| result == Presence::Null),
                 LoopKind::Values | LoopKind::Entries => check.value(&repeat.result).map(|_| false),
-                LoopKind::Filter | LoopKind::SortBy => {
-                    check.check_condition(&repeat.result).map(|asks| element == Presence::Null && !asks)
-                }
+                LoopKind::Filter | LoopKind::SortBy => check
+                    .check_condition(&repeat.result)
+                    .map(|asks| element == Presence::Null && !asks),
                 LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne => {
                     check.check_condition(&repeat.result).map(|_| false)
                 }
             };
             check.is_guarded = before;
-            Ok(if has_nulls? { Presence::NullElements } else { Presence::Value })
+            Ok(if has_nulls? {
+                Presence::NullElements
+            } else {
+                Presence::Value
+            })
         })
     }
 
@@ -302,7 +349,9 @@ mod tests {
     /// Checks an expression in which `a` can be null, `s.status` and `s.headers` can be missing, and
     /// `l` has null elements.
     fn effect(text: &str) -> AbsenceEffect {
-        let scope = ["a", "b", "l", "s.status"].iter().fold(Scope::new(), |scope, name| scope.value(name));
+        let scope = ["a", "b", "l", "s.status"]
+            .iter()
+            .fold(Scope::new(), |scope, name| scope.value(name));
         let program = Program::compile(text, &scope.lookup("s.headers")).unwrap();
         program.absence_effect(&|name| match name.as_str() {
             "a" => Some(Absence::Null),
@@ -384,7 +433,15 @@ mod tests {
             ("has(s.status)", false, true),
             ("l.exists(x, x != null)", false, false),
         ] {
-            assert_eq!(effect(text), AbsenceEffect { fails: false, is_null, asks }, "{text}");
+            assert_eq!(
+                effect(text),
+                AbsenceEffect {
+                    fails: false,
+                    is_null,
+                    asks
+                },
+                "{text}"
+            );
         }
     }
 }

@@ -34,7 +34,15 @@ pub(crate) fn compile(
     scope: &Scope,
 ) -> Result<(Code, Vec<Name>), Vec<SourceError>> {
     let (names, variables, errors) = (Vec::new(), Vec::new(), Vec::new());
-    let mut compiler = Compiler { text, embedding, scope, names, variables, loops: 0, errors };
+    let mut compiler = Compiler {
+        text,
+        embedding,
+        scope,
+        names,
+        variables,
+        loops: 0,
+        errors,
+    };
     let code = compiler.code(tree);
     if compiler.errors.is_empty() {
         return Ok((code, compiler.names));
@@ -78,7 +86,11 @@ impl<'c> Compiler<'c> {
         match &tree.form {
             Form::Literal(value) => Code::Constant(value.clone()),
             Form::Name(_) | Form::Member { .. } | Form::Index { .. } => self.selection(tree),
-            Form::Call { target, name, arguments } => self.call(target.as_deref(), name, arguments, at),
+            Form::Call {
+                target,
+                name,
+                arguments,
+            } => self.call(target.as_deref(), name, arguments, at),
             Form::List(elements) => self.list(elements, at),
             Form::Object(members) => self.object(members, at),
             Form::Not(operand) => Code::Not(self.boxed(operand), at),
@@ -89,7 +101,9 @@ impl<'c> Compiler<'c> {
                 let first = self.boxed(first);
                 Code::Chain(
                     first,
-                    rest.iter().map(|(operation, tree)| (*operation, self.code(tree))).collect(),
+                    rest.iter()
+                        .map(|(operation, tree)| (*operation, self.code(tree)))
+                        .collect(),
                     at,
                 )
             }
@@ -102,15 +116,20 @@ impl<'c> Compiler<'c> {
             }
             Form::Choice(parts) => {
                 let [condition, yes, no] = &**parts;
-                Code::Choice(Box::new((self.code(condition), self.code(yes), self.code(no))), at)
+                Code::Choice(
+                    Box::new((self.code(condition), self.code(yes), self.code(no))),
+                    at,
+                )
             }
         }
     }
 
     /// Compiles a list. A list of constants becomes a constant, so that runs don't build it again.
     fn list(&mut self, elements: &'c [Element], at: Span) -> Code {
-        let elements: Vec<(Code, bool)> =
-            elements.iter().map(|element| (self.code(&element.value), element.is_optional)).collect();
+        let elements: Vec<(Code, bool)> = elements
+            .iter()
+            .map(|element| (self.code(&element.value), element.is_optional))
+            .collect();
         let constants = elements.iter().map(|(code, is_optional)| match code {
             Code::Constant(value) if !is_optional => Some(value.clone()),
             _ => None,
@@ -136,7 +155,9 @@ impl<'c> Compiler<'c> {
             compiled.push((code, self.code(&element.value), element.is_optional));
         }
         let constants = compiled.iter().map(|member| match member {
-            (Code::Constant(key), Code::Constant(value), false) => Some((key.clone(), value.clone())),
+            (Code::Constant(key), Code::Constant(value), false) => {
+                Some((key.clone(), value.clone()))
+            }
             _ => None,
         });
         match constants.collect::<Option<Vec<_>>>() {
@@ -155,9 +176,11 @@ impl<'c> Compiler<'c> {
         }
         let code = self.code(tree);
         match &code {
-            Code::Constant(value) if value.is_key(&mut Cost::unlimited()) != Ok(true) => {
-                self.report_error(tree.at, "the name of a member must be a text, an integer or a boolean")
-            }
+            Code::Constant(value) if value.is_key(&mut Cost::unlimited()) != Ok(true) => self
+                .report_error(
+                    tree.at,
+                    "the name of a member must be a text, an integer or a boolean",
+                ),
             _ => code,
         }
     }

@@ -86,12 +86,22 @@ impl<'f> Cost<'f> {
     fn new(units: u64, supervisor: &'f dyn Supervisor) -> Self {
         let all = units.saturating_mul(TICKS_PER_UNIT);
         let ticks = all.min(TICKS_BETWEEN_CHECKS);
-        Self { ticks, rest: all - ticks, unreserved_bytes: 0, supervisor: Some(supervisor) }
+        Self {
+            ticks,
+            rest: all - ticks,
+            unreserved_bytes: 0,
+            supervisor: Some(supervisor),
+        }
     }
 
     /// Returns an unlimited budget, for callers that have already checked the input size.
     pub(crate) fn unlimited() -> Self {
-        Self { ticks: u64::MAX, rest: 0, unreserved_bytes: 0, supervisor: None }
+        Self {
+            ticks: u64::MAX,
+            rest: 0,
+            unreserved_bytes: 0,
+            supervisor: None,
+        }
     }
 
     /// Charges ticks, and fails if too few remain. Call this before the work.
@@ -133,13 +143,20 @@ impl<'f> Cost<'f> {
     pub(crate) fn spend_fixed_memory(&mut self, bytes: usize) -> Result<(), Failure> {
         self.spend(bytes as u64 / 8 + 1)?;
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
-        if self.unreserved_bytes < BYTES_BETWEEN_CHECKS { Ok(()) } else { self.reserve() }
+        if self.unreserved_bytes < BYTES_BETWEEN_CHECKS {
+            Ok(())
+        } else {
+            self.reserve()
+        }
     }
 
     #[cold]
     fn reserve(&mut self) -> Result<(), Failure> {
         let bytes = std::mem::take(&mut self.unreserved_bytes);
-        if self.supervisor.is_none_or(|supervisor| supervisor.reserve(bytes)) {
+        if self
+            .supervisor
+            .is_none_or(|supervisor| supervisor.reserve(bytes))
+        {
             return Ok(());
         }
         (self.ticks, self.rest) = (0, 0);

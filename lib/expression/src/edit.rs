@@ -52,7 +52,10 @@ impl Edit {
         match &*parse(name)? {
             [Step::Member(name)] => {
                 let path = self.record(path);
-                self.edited.entry(path[..path.len() - 1].to_vec()).or_default().push(name.clone());
+                self.edited
+                    .entry(path[..path.len() - 1].to_vec())
+                    .or_default()
+                    .push(name.clone());
                 self.renamed.push((path, name.clone()));
                 Ok(())
             }
@@ -60,7 +63,10 @@ impl Edit {
                 let message = format!("write only the new name of the member: {last}");
                 Err(Problem { column: 1, message })
             }
-            _ => Err(Problem { column: 1, message: "the new name must be the name of a member".to_owned() }),
+            _ => Err(Problem {
+                column: 1,
+                message: "the new name must be the name of a member".to_owned(),
+            }),
         }
     }
 
@@ -81,7 +87,10 @@ impl Edit {
     /// Records that the members at a path are changed, and returns the path.
     fn record(&mut self, path: Vec<Step>) -> Vec<Step> {
         if let [object @ .., Step::Member(name)] = &*path {
-            self.edited.entry(object.to_vec()).or_default().push(name.clone());
+            self.edited
+                .entry(object.to_vec())
+                .or_default()
+                .push(name.clone());
         }
         path
     }
@@ -104,7 +113,9 @@ impl Edit {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
     ) -> Result<Vec<u8>, Failure> {
-        Cost::limit(cost_max, &facts, |cost| self.apply_within(document, None, facts, cost))
+        Cost::limit(cost_max, &facts, |cost| {
+            self.apply_within(document, None, facts, cost)
+        })
     }
 
     /// Like [`apply`](Self::apply), for a document from a client. Also removes the members that a
@@ -120,7 +131,9 @@ impl Edit {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
     ) -> Result<Vec<u8>, Failure> {
-        Cost::limit(cost_max, &facts, |cost| self.apply_within(document, Some(spelling), facts, cost))
+        Cost::limit(cost_max, &facts, |cost| {
+            self.apply_within(document, Some(spelling), facts, cost)
+        })
     }
 
     fn apply_within(
@@ -131,12 +144,15 @@ impl Edit {
         cost: &mut Cost<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let mut draft = Draft::new(document);
-        let remove_lookalikes = |draft: &mut Draft<'_>, cost: &mut Cost<'_>| -> Result<(), Failure> {
-            let Some(spelling) = spelling else { return Ok(()) };
-            self.edited
-                .iter()
-                .try_for_each(|(path, names)| draft.remove_lookalikes(path, names, spelling, cost))
-        };
+        let remove_lookalikes =
+            |draft: &mut Draft<'_>, cost: &mut Cost<'_>| -> Result<(), Failure> {
+                let Some(spelling) = spelling else {
+                    return Ok(());
+                };
+                self.edited.iter().try_for_each(|(path, names)| {
+                    draft.remove_lookalikes(path, names, spelling, cost)
+                })
+            };
         remove_lookalikes(&mut draft, cost)?;
         for path in &self.removed {
             draft.remove(path, cost)?;
@@ -163,7 +179,10 @@ fn member(path: &str) -> Result<Vec<Step>, Problem> {
     let steps = parse(path)?;
     if steps.last() == Some(&Step::Each) {
         let message = "the path must end with the name of a member, as items[].price";
-        return Err(Problem { column: path.chars().count() - 1, message: message.to_owned() });
+        return Err(Problem {
+            column: path.chars().count() - 1,
+            message: message.to_owned(),
+        });
     }
     Ok(steps)
 }
@@ -182,7 +201,8 @@ mod tests {
             } else if let Some((path, name)) = change.split_once('>') {
                 edit.rename(path, name).unwrap();
             } else if let Some((path, value)) = change.split_once('=') {
-                edit.set(path, Program::compile(value, &Sample::scope()).unwrap()).unwrap();
+                edit.set(path, Program::compile(value, &Sample::scope()).unwrap())
+                    .unwrap();
             }
         }
         edit
@@ -190,27 +210,41 @@ mod tests {
 
     fn edit(json: &str, changes: &[&str]) -> Result<String, String> {
         let edit = compile(changes);
-        let sample = Sample { body: Value::from_json(json.to_owned()).unwrap() };
-        let result = edit.apply(&sample.body, &sample, 20_000).map_err(|failure| failure.to_string())?;
+        let sample = Sample {
+            body: Value::from_json(json.to_owned()).unwrap(),
+        };
+        let result = edit
+            .apply(&sample.body, &sample, 20_000)
+            .map_err(|failure| failure.to_string())?;
         assert!(Value::from_json(result.clone()).is_ok());
         Ok(String::from_utf8(result).unwrap())
     }
 
     #[test]
     fn members_are_removed_then_renamed_then_set() {
-        let json = r#"{"debug":1,"customer":{"mail":"m","id":1.0},"items":[{"price":1,"n":2},{"n":3},4]}"#;
+        let json =
+            r#"{"debug":1,"customer":{"mail":"m","id":1.0},"items":[{"price":1,"n":2},{"n":3},4]}"#;
         for (changes, expected) in [
             (
                 &["-debug", "customer.mail>email", "source='app-1'"][..],
                 r#"{"customer":{"email":"m","id":1.0},"items":[{"price":1,"n":2},{"n":3},4],"source":"app-1"}"#,
             ),
-            (&["-items[].n", "-customer", "-none.a"], r#"{"debug":1,"items":[{"price":1},{},4]}"#),
+            (
+                &["-items[].n", "-customer", "-none.a"],
+                r#"{"debug":1,"items":[{"price":1},{},4]}"#,
+            ),
             (
                 &["items=1", "-items", "items>x", "customer.id>mail"],
                 r#"{"debug":1,"customer":{"mail":1.0},"items":1}"#,
             ),
             (
-                &["-items", "a.b.c=body.debug", "customer.x={}", "customer.x.y=2", "list[].a=1"],
+                &[
+                    "-items",
+                    "a.b.c=body.debug",
+                    "customer.x={}",
+                    "customer.x.y=2",
+                    "list[].a=1",
+                ],
                 r#"{"debug":1,"customer":{"mail":"m","id":1.0,"x":{"y":2}},"a":{"b":{"c":1}}}"#,
             ),
         ] {
@@ -220,52 +254,117 @@ mod tests {
 
     #[test]
     fn everything_else_stays_as_it_was() {
-        let json = "{\n  \"a\" : 19.90 ,\n  \"b\\u0062\" : [ 1,2 ] ,\n  \"c\" : { } ,\n  \"a\" : 1e3\n}";
+        let json =
+            "{\n  \"a\" : 19.90 ,\n  \"b\\u0062\" : [ 1,2 ] ,\n  \"c\" : { } ,\n  \"a\" : 1e3\n}";
         assert_eq!(edit(json, &[]).unwrap(), json);
-        assert_eq!(edit(json, &["-c"]).unwrap(), json.replace("\n  \"c\" : { } ,", ""));
-        assert_eq!(edit(json, &["-a"]).unwrap(), "{\n  \"b\\u0062\" : [ 1,2 ] ,\n  \"c\" : { }\n}");
-        assert_eq!(edit(json, &["bb>b"]).unwrap(), json.replace("b\\u0062", "b"));
-        assert_eq!(edit(json, &["d=0"]).unwrap(), json.replace("1e3", "1e3,\n  \"d\" : 0"));
+        assert_eq!(
+            edit(json, &["-c"]).unwrap(),
+            json.replace("\n  \"c\" : { } ,", "")
+        );
+        assert_eq!(
+            edit(json, &["-a"]).unwrap(),
+            "{\n  \"b\\u0062\" : [ 1,2 ] ,\n  \"c\" : { }\n}"
+        );
+        assert_eq!(
+            edit(json, &["bb>b"]).unwrap(),
+            json.replace("b\\u0062", "b")
+        );
+        assert_eq!(
+            edit(json, &["d=0"]).unwrap(),
+            json.replace("1e3", "1e3,\n  \"d\" : 0")
+        );
     }
 
     #[test]
     fn no_spelling_or_shape_hides_a_member_of_a_client() {
         for (changes, json, expected) in [
-            (&["-is_admin"][..], r#"{"Is_Admin":1,"isAdmin":1,"i\u017f_admin":1,"a":1}"#, r#"{"a":1}"#),
-            (&["owner=1"], r#"{"owner":2,"OWNER":3,"owner":4}"#, r#"{"owner":1,"owner":1}"#),
-            (&["-a.b"], r#"{"A":{"b":1,"B":1,"c":1},"a":[{"b":1}]}"#, r#"{"A":{"c":1},"a":[{}]}"#),
+            (
+                &["-is_admin"][..],
+                r#"{"Is_Admin":1,"isAdmin":1,"i\u017f_admin":1,"a":1}"#,
+                r#"{"a":1}"#,
+            ),
+            (
+                &["owner=1"],
+                r#"{"owner":2,"OWNER":3,"owner":4}"#,
+                r#"{"owner":1,"owner":1}"#,
+            ),
+            (
+                &["-a.b"],
+                r#"{"A":{"b":1,"B":1,"c":1},"a":[{"b":1}]}"#,
+                r#"{"A":{"c":1},"a":[{}]}"#,
+            ),
             (&["a.b=1"], r#"{"A":{"b":2}}"#, r#"{"A":{},"a":{"b":1}}"#),
-            (&["-a[].b"], r#"{"a":{"b":1,"0":{"b":1}}}"#, r#"{"a":{"0":{}}}"#),
+            (
+                &["-a[].b"],
+                r#"{"a":{"b":1,"0":{"b":1}}}"#,
+                r#"{"a":{"0":{}}}"#,
+            ),
             (&["-a"], r#"[{"a":1,"b":{"a":1}}]"#, r#"[{"b":{"a":1}}]"#),
             (&["a>b"], r#"{"a":1,"A":2,"B":3}"#, r#"{"b":1}"#),
             (&["a>b", "b.c=1"], r#"{"a":{"C":2}}"#, r#"{"b":{"c":1}}"#),
-            (&["a=body.x", "a.c=1"], r#"{"x":{"C":2}}"#, r#"{"x":{"C":2},"a":{"c":1}}"#),
+            (
+                &["a=body.x", "a.c=1"],
+                r#"{"x":{"C":2}}"#,
+                r#"{"x":{"C":2},"a":{"c":1}}"#,
+            ),
             // The edit itself names both spellings.
             (&["user_id>userId"], r#"{"user_id":1}"#, r#"{"userId":1}"#),
             (&["id=1", "ID=2"], "{}", r#"{"id":1,"ID":2}"#),
         ] {
-            let sample = Sample { body: Value::from_json(json.to_owned()).unwrap() };
-            let result = compile(changes).apply_untrusted(&sample.body, Spelling::Json, &sample, 20_000);
-            assert_eq!(String::from_utf8(result.unwrap()).unwrap(), expected, "{changes:?}");
+            let sample = Sample {
+                body: Value::from_json(json.to_owned()).unwrap(),
+            };
+            let result =
+                compile(changes).apply_untrusted(&sample.body, Spelling::Json, &sample, 20_000);
+            assert_eq!(
+                String::from_utf8(result.unwrap()).unwrap(),
+                expected,
+                "{changes:?}"
+            );
         }
     }
 
     #[test]
     fn impossible_edits_fail() {
         let message = "a value on the path to set is not";
-        assert_eq!(edit("{\"a\":1}", &["a.b=1"]).unwrap_err(), format!("{message} an object"));
-        assert_eq!(edit("{\"a\":{}}", &["a[].b=1"]).unwrap_err(), format!("{message} a list"));
-        assert_eq!(edit("{\"a\":null}", &["a.b=1"]).unwrap(), "{\"a\":{\"b\":1}}");
+        assert_eq!(
+            edit("{\"a\":1}", &["a.b=1"]).unwrap_err(),
+            format!("{message} an object")
+        );
+        assert_eq!(
+            edit("{\"a\":{}}", &["a[].b=1"]).unwrap_err(),
+            format!("{message} a list")
+        );
+        assert_eq!(
+            edit("{\"a\":null}", &["a.b=1"]).unwrap(),
+            "{\"a\":{\"b\":1}}"
+        );
         assert!(edit("1", &["a=1"]).is_err());
         assert_eq!(Edit::default().remove("a.b[]").unwrap_err().column, 4);
-        let problem = Edit::default().rename("customer.mail", "customer.email").unwrap_err();
-        assert_eq!(problem.message, "write only the new name of the member: email");
-        assert_eq!(edit("{\"a\":1}", &["a>['e.mail']"]).unwrap(), "{\"e.mail\":1}");
+        let problem = Edit::default()
+            .rename("customer.mail", "customer.email")
+            .unwrap_err();
+        assert_eq!(
+            problem.message,
+            "write only the new name of the member: email"
+        );
+        assert_eq!(
+            edit("{\"a\":1}", &["a>['e.mail']"]).unwrap(),
+            "{\"e.mail\":1}"
+        );
     }
 
     #[test]
     fn a_large_value_can_not_be_copied_into_every_element() {
-        let json = format!("{{\"text\":\"{}\",\"items\":[{}{{}}]}}", "x".repeat(10_000), "{},".repeat(2_000));
-        assert!(edit(&json, &["items[].copy=body.text"]).unwrap_err().contains("too much time or memory"));
+        let json = format!(
+            "{{\"text\":\"{}\",\"items\":[{}{{}}]}}",
+            "x".repeat(10_000),
+            "{},".repeat(2_000)
+        );
+        assert!(
+            edit(&json, &["items[].copy=body.text"])
+                .unwrap_err()
+                .contains("too much time or memory")
+        );
     }
 }

@@ -53,7 +53,12 @@ const QUOTE_MAX: usize = 60;
 
 impl Failure {
     fn new(reason: Reason, message: String) -> Self {
-        Self(Box::new(Detail { reason, message, at: None, names: Vec::new() }))
+        Self(Box::new(Detail {
+            reason,
+            message,
+            at: None,
+            names: Vec::new(),
+        }))
     }
 
     /// Returns a failure with the reason [`Reason::Invalid`]. The message must not contain values
@@ -76,17 +81,26 @@ impl Failure {
 
     #[cold]
     pub(crate) fn cancelled() -> Self {
-        Self::new(Reason::Cancelled, "nobody needs the result of the expression any more".to_owned())
+        Self::new(
+            Reason::Cancelled,
+            "nobody needs the result of the expression any more".to_owned(),
+        )
     }
 
     #[cold]
     pub(crate) fn ambiguous() -> Self {
-        Self::new(Reason::Ambiguous, "a member is there twice, or in another case".to_owned())
+        Self::new(
+            Reason::Ambiguous,
+            "a member is there twice, or in another case".to_owned(),
+        )
     }
 
     /// True if the failure aborts the whole run, even if another operand could decide the result.
     pub(crate) fn aborts_run(&self) -> bool {
-        matches!(self.0.reason, Reason::Cost | Reason::Cancelled | Reason::Ambiguous)
+        matches!(
+            self.0.reason,
+            Reason::Cost | Reason::Cancelled | Reason::Ambiguous
+        )
     }
 
     /// Returns the kind of the failure.
@@ -120,7 +134,9 @@ impl Failure {
     /// Quotes the failed span from the expression's source.
     #[cold]
     pub(crate) fn locate(mut self, text: &str) -> Self {
-        let Some(span) = self.0.at.take() else { return self };
+        let Some(span) = self.0.at.take() else {
+            return self;
+        };
         self.quote(text.get(span.start.into()..span.end.into()).unwrap_or(text))
     }
 
@@ -132,7 +148,9 @@ impl Failure {
         self.0.message = match self.0.reason {
             Reason::Cost | Reason::Cancelled => return self,
             Reason::Missing => format!("`{}{more}` {}", &part[..end], self.0.message),
-            Reason::Invalid | Reason::Ambiguous => format!("`{}{more}`: {}", &part[..end], self.0.message),
+            Reason::Invalid | Reason::Ambiguous => {
+                format!("`{}{more}`: {}", &part[..end], self.0.message)
+            }
         };
         self
     }

@@ -45,12 +45,22 @@ type Run = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
 
 /// Returns a function that is called as `value.name(…)`.
 const fn method_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
-    Function { name, style: Style::Method, counts: (min, max), run }
+    Function {
+        name,
+        style: Style::Method,
+        counts: (min, max),
+        run,
+    }
 }
 
 /// Returns a function that is called as `name(…)`.
 const fn free_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
-    Function { name, style: Style::Global, counts: (min, max), run }
+    Function {
+        name,
+        style: Style::Global,
+        counts: (min, max),
+        run,
+    }
 }
 
 const TOPICS: [&[Function]; 10] = [
@@ -100,7 +110,9 @@ fn wrong_type(value: &Value, needed: &str) -> Failure {
 }
 
 fn text<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
-    value.read_text(cost)?.ok_or_else(|| wrong_type(value, "a text"))
+    value
+        .read_text(cost)?
+        .ok_or_else(|| wrong_type(value, "a text"))
 }
 
 /// Returns bytes, or a text as UTF-8.
@@ -116,7 +128,9 @@ fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, Fa
 }
 
 fn number(value: &Value, cost: &mut Cost<'_>) -> Result<Number, Failure> {
-    value.read_number(cost)?.ok_or_else(|| wrong_type(value, "a number"))
+    value
+        .read_number(cost)?
+        .ok_or_else(|| wrong_type(value, "a number"))
 }
 
 fn list(value: &Value) -> Result<Elements<'_>, Failure> {
@@ -125,11 +139,15 @@ fn list(value: &Value) -> Result<Elements<'_>, Failure> {
 
 /// Returns an integer.
 fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
-    number(value, cost)?.to_int().ok_or_else(|| Failure::invalid("expected an integer"))
+    number(value, cost)?
+        .to_int()
+        .ok_or_else(|| Failure::invalid("expected an integer"))
 }
 
 /// Reads an index into a string or list. The index may equal the length.
 fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, Failure> {
-    let position = usize::try_from(to_integer(value, cost)?).ok().filter(|position| *position <= length);
+    let position = usize::try_from(to_integer(value, cost)?)
+        .ok()
+        .filter(|position| *position <= length);
     position.ok_or_else(|| Failure::invalid("a position is outside the text or list"))
 }

@@ -55,16 +55,30 @@ pub(crate) fn count_tokens(json: &[u8]) -> usize {
 /// Returns the tokens of a document.
 pub(crate) fn scan(json: &[u8]) -> Result<Vec<Token>, InvalidJson> {
     if json.len() > SIZE_MAX {
-        return Err(InvalidJson { offset: SIZE_MAX, message: "the document is too large" });
+        return Err(InvalidJson {
+            offset: SIZE_MAX,
+            message: "the document is too large",
+        });
     }
     if let Err(error) = std::str::from_utf8(json) {
-        return Err(InvalidJson { offset: error.valid_up_to(), message: "invalid UTF-8" });
+        return Err(InvalidJson {
+            offset: error.valid_up_to(),
+            message: "invalid UTF-8",
+        });
     }
     // A growing list would need twice the memory.
-    let count =
-        if json.len() > UNCOUNTED_SIZE_MAX { count_tokens(json) } else { (json.len() / 8 + 2).min(4096) };
+    let count = if json.len() > UNCOUNTED_SIZE_MAX {
+        count_tokens(json)
+    } else {
+        (json.len() / 8 + 2).min(4096)
+    };
     let tokens = Vec::with_capacity(count);
-    let mut scanner = Scanner { json, at: 0, tokens, open: Vec::with_capacity(8) };
+    let mut scanner = Scanner {
+        json,
+        at: 0,
+        tokens,
+        open: Vec::with_capacity(8),
+    };
     scanner.document()?;
     Ok(scanner.tokens)
 }
@@ -88,7 +102,11 @@ impl Scanner<'_> {
             loop {
                 let byte = self.skip_space();
                 let Some(&open) = self.open.last() else {
-                    return if byte.is_none() { Ok(()) } else { Err(self.error("text after the document")) };
+                    return if byte.is_none() {
+                        Ok(())
+                    } else {
+                        Err(self.error("text after the document"))
+                    };
                 };
                 let is_object = self.json[self.tokens[open].start as usize] == b'{';
                 match byte {
@@ -102,7 +120,9 @@ impl Scanner<'_> {
                     Some(b'}') if is_object => self.close(),
                     Some(b']') if !is_object => self.close(),
                     None => return Err(self.error("unexpected end")),
-                    Some(_) => return Err(self.error("expected a comma or the end of the list or object")),
+                    Some(_) => {
+                        return Err(self.error("expected a comma or the end of the list or object"));
+                    }
                 }
             }
         }
@@ -168,7 +188,11 @@ impl Scanner<'_> {
         let start = self.at;
         self.at += 1;
         loop {
-            while self.json.get(self.at).is_some_and(|byte| IS_PLAIN[usize::from(*byte)]) {
+            while self
+                .json
+                .get(self.at)
+                .is_some_and(|byte| IS_PLAIN[usize::from(*byte)])
+            {
                 self.at += 1;
             }
             match self.json.get(self.at) {
@@ -228,7 +252,11 @@ impl Scanner<'_> {
         while self.json.get(self.at).is_some_and(u8::is_ascii_digit) {
             self.at += 1;
         }
-        if self.at == start { Err(self.error("expected a digit")) } else { Ok(()) }
+        if self.at == start {
+            Err(self.error("expected a digit"))
+        } else {
+            Ok(())
+        }
     }
 
     fn literal(&mut self, text: &'static [u8]) -> Result<(), InvalidJson> {
@@ -252,11 +280,17 @@ impl Scanner<'_> {
     }
 
     fn push(&mut self, start: usize, info: u32) {
-        self.tokens.push(Token { start: position(start), info });
+        self.tokens.push(Token {
+            start: position(start),
+            info,
+        });
     }
 
     fn error(&self, message: &'static str) -> InvalidJson {
-        InvalidJson { offset: self.at, message }
+        InvalidJson {
+            offset: self.at,
+            message,
+        }
     }
 }
 
@@ -288,8 +322,15 @@ mod tests {
 
     #[test]
     fn documents_are_accepted_as_rfc_8259_says() {
-        for json in ["0", "-0.5e+3", "\"\\u00e9\\n\"", " [ ] ", "{\"a\":{},\"a\":[1, null]}", "true", "\"é\""]
-        {
+        for json in [
+            "0",
+            "-0.5e+3",
+            "\"\\u00e9\\n\"",
+            " [ ] ",
+            "{\"a\":{},\"a\":[1, null]}",
+            "true",
+            "\"é\"",
+        ] {
             assert_eq!(message(json), "valid", "{json}");
         }
         let wrong = [
@@ -329,7 +370,13 @@ mod tests {
     fn a_document_has_at_most_128_levels() {
         let nested = |levels: usize| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
         assert_eq!(message(&nested(JSON_LEVELS_MAX)), "valid");
-        assert_eq!(message(&nested(JSON_LEVELS_MAX + 1)), "too many levels of lists and objects");
-        assert_eq!(message(&"[".repeat(1_000_000)), "too many levels of lists and objects");
+        assert_eq!(
+            message(&nested(JSON_LEVELS_MAX + 1)),
+            "too many levels of lists and objects"
+        );
+        assert_eq!(
+            message(&"[".repeat(1_000_000)),
+            "too many levels of lists and objects"
+        );
     }
 }

@@ -44,15 +44,28 @@ impl Program {
     }
 
     /// Compiles an expression, with hints for the way it is embedded in the config.
-    pub(crate) fn compile_at(embedding: Embedding, text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
+    pub(crate) fn compile_at(
+        embedding: Embedding,
+        text: &str,
+        scope: &Scope,
+    ) -> Result<Self, Vec<Problem>> {
         let problem = |error: SourceError| error.into_problem(text);
         let compiled = parse(text)
             .map_err(|error| {
-                vec![if embedding == Embedding::Field { explain(error, text, scope) } else { error }]
+                vec![if embedding == Embedding::Field {
+                    explain(error, text, scope)
+                } else {
+                    error
+                }]
             })
             .and_then(|tree| compile(&tree, text, embedding, scope));
-        let (code, names) = compiled.map_err(|errors| errors.into_iter().map(problem).collect::<Vec<_>>())?;
-        Ok(Self(Arc::new(Compiled { text: text.into(), code, names })))
+        let (code, names) =
+            compiled.map_err(|errors| errors.into_iter().map(problem).collect::<Vec<_>>())?;
+        Ok(Self(Arc::new(Compiled {
+            text: text.into(),
+            code,
+            names,
+        })))
     }
 
     /// Returns the text of the expression.
@@ -68,7 +81,11 @@ impl Program {
 
     /// Returns the value of an expression that is a constant, such as `'app-1'`.
     pub fn as_constant(&self) -> Option<&Value> {
-        if let Code::Constant(value) = &self.0.code { Some(value) } else { None }
+        if let Code::Constant(value) = &self.0.code {
+            Some(value)
+        } else {
+            None
+        }
     }
 
     /// Returns the effect on the expression if the values of these names are absent, as far as
@@ -94,7 +111,11 @@ impl Program {
     }
 
     /// Evaluates the expression as a part of a larger run.
-    pub(crate) fn run_within(&self, facts: &dyn Facts, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+    pub(crate) fn run_within(
+        &self,
+        facts: &dyn Facts,
+        cost: &mut Cost<'_>,
+    ) -> Result<Value, Failure> {
         let value = self.evaluate(facts, cost)?;
         let value = match value.0 {
             Kind::Optional(inner) => inner.map_or(Value::null(), |value| (*value).clone()),
@@ -111,11 +132,21 @@ impl Program {
     /// # Errors
     ///
     /// As for [`run`](Self::run).
-    pub fn run_json(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<Vec<u8>, Failure> {
+    pub fn run_json(
+        &self,
+        facts: &dyn Facts,
+        cost_max: impl CostLimit,
+    ) -> Result<Vec<u8>, Failure> {
         Cost::limit(cost_max, &facts, |cost| {
             let mut json = Vec::new();
-            let mut run = Run { facts, names: &self.0.names, cost, variables: SmallVec::new() };
-            run.write(&self.0.code, &mut json).map_err(|failure| self.explain(failure))?;
+            let mut run = Run {
+                facts,
+                names: &self.0.names,
+                cost,
+                variables: SmallVec::new(),
+            };
+            run.write(&self.0.code, &mut json)
+                .map_err(|failure| self.explain(failure))?;
             Ok(json)
         })
     }
@@ -125,7 +156,11 @@ impl Program {
     /// # Errors
     ///
     /// As for [`run`](Self::run), or if the result is not a boolean.
-    pub fn run_condition(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<bool, Failure> {
+    pub fn run_condition(
+        &self,
+        facts: &dyn Facts,
+        cost_max: impl CostLimit,
+    ) -> Result<bool, Failure> {
         let value = Cost::limit(cost_max, &facts, |cost| self.evaluate(facts, cost))?;
         value.as_bool().ok_or_else(|| {
             let message = format!("the condition is {}, not true or false", value.describe());
@@ -134,8 +169,14 @@ impl Program {
     }
 
     fn evaluate(&self, facts: &dyn Facts, cost: &mut Cost<'_>) -> Result<Value, Failure> {
-        let mut run = Run { facts, names: &self.0.names, cost, variables: SmallVec::new() };
-        run.value(&self.0.code).map_err(|failure| self.explain(failure))
+        let mut run = Run {
+            facts,
+            names: &self.0.names,
+            cost,
+            variables: SmallVec::new(),
+        };
+        run.value(&self.0.code)
+            .map_err(|failure| self.explain(failure))
     }
 
     /// Adds the text and the names of this expression to its failure.
@@ -148,11 +189,16 @@ impl Program {
 /// Adds a hint to a syntax error.
 fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
-    let inner = trimmed.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+    let inner = trimmed
+        .strip_prefix('{')
+        .and_then(|rest| rest.strip_suffix('}'));
     if inner.is_some_and(|inner| parse(inner).is_ok()) {
         return SourceError::new(0, "this field is an expression: leave out the braces");
     }
-    let is_known = scope.names().iter().any(|name| trimmed.starts_with(name.root()));
+    let is_known = scope
+        .names()
+        .iter()
+        .any(|name| trimmed.starts_with(name.root()));
     if looks_like_unquoted_string(trimmed) && !is_known {
         return SourceError::new(0, quoting_hint(trimmed));
     }
@@ -168,17 +214,29 @@ mod tests {
     fn conditions_read_the_request_and_the_caller() {
         let condition = |text: &str| {
             let program = Program::compile(text, &Sample::scope()).unwrap();
-            program.run_condition(&Sample::default(), 1_000).map_err(|failure| failure.to_string())
+            program
+                .run_condition(&Sample::default(), 1_000)
+                .map_err(|failure| failure.to_string())
         };
-        assert_eq!(condition("request.method == 'GET' && 'admin' in caller.groups"), Ok(true));
+        assert_eq!(
+            condition("request.method == 'GET' && 'admin' in caller.groups"),
+            Ok(true)
+        );
         assert_eq!(condition("request.headers['x-team'] == 'red'"), Ok(false));
-        assert_eq!(condition("'x-team' in request.headers && !has(request.query.size)"), Ok(true));
-        assert_eq!(condition("1"), Err("the condition is a number, not true or false".to_owned()));
+        assert_eq!(
+            condition("'x-team' in request.headers && !has(request.query.size)"),
+            Ok(true)
+        );
+        assert_eq!(
+            condition("1"),
+            Err("the condition is a number, not true or false".to_owned())
+        );
     }
 
     #[test]
     fn names_are_those_of_the_scope_without_variables() {
-        let text = "body.items.filter(i, i.price > 2).map(n, n.name + request.headers.accept) + [body.id]";
+        let text =
+            "body.items.filter(i, i.price > 2).map(n, n.name + request.headers.accept) + [body.id]";
         let program = Program::compile(text, &Sample::scope()).unwrap();
         let names: Vec<&str> = program.names().iter().map(Name::as_str).collect();
         assert_eq!(names, ["body", "request.headers"]);
@@ -190,7 +248,10 @@ mod tests {
             evaluate("{'b': body.price, 'a': body.long}"),
             r#"{"b":19.90,"a":123456789012345678901234567890}"#
         );
-        assert_eq!(evaluate("body.customer"), r#"{"mail":"a@b.example","tags":["x","y"]}"#);
+        assert_eq!(
+            evaluate("body.customer"),
+            r#"{"mail":"a@b.example","tags":["x","y"]}"#
+        );
         assert_eq!(
             evaluate("body.customer.merge({'id': 1, 'mail': null})"),
             r#"{"mail":null,"tags":["x","y"],"id":1}"#
@@ -221,13 +282,22 @@ mod tests {
             ("body.customer.name", "! `body.customer.name` is missing"),
             ("body.items[2].name", "! `body.items[2]` is missing"),
             ("body.items.map(i, i.size)", "! `i.size` is missing"),
-            ("request.headers['x-none']", "! `request.headers['x-none']` is missing"),
+            (
+                "request.headers['x-none']",
+                "! `request.headers['x-none']` is missing",
+            ),
             (
                 "'a' + body.id",
                 "! `'a' + body.id`: a text and a number can't be added; write string(x) for a number",
             ),
-            ("body.customer.mail > 3", "! `body.customer.mail > 3`: a text and a number can't be compared"),
-            ("int(body.customer.mail)", "! `int(body.customer.mail)`: this text is not an integer"),
+            (
+                "body.customer.mail > 3",
+                "! `body.customer.mail > 3`: a text and a number can't be compared",
+            ),
+            (
+                "int(body.customer.mail)",
+                "! `int(body.customer.mail)`: this text is not an integer",
+            ),
             ("body.id / 0", "! `body.id / 0`: division by zero"),
         ] {
             assert_eq!(evaluate(text), expected, "{text}");
@@ -239,7 +309,10 @@ mod tests {
         for (text, expected) in [
             ("now + body.none_such", &["body"][..]),
             ("[now, body.customer['x'].y]", &["body"]),
-            ("{'a': body.id, 'b': request.headers.none}", &["request.headers"]),
+            (
+                "{'a': body.id, 'b': request.headers.none}",
+                &["request.headers"],
+            ),
             ("body.id + request.method", &["body", "request.method"]),
             ("body.items.map(i, i.none + now)", &["body", "now"]),
         ] {
@@ -253,9 +326,18 @@ mod tests {
     #[test]
     fn problems_name_the_column_and_the_nearest_name() {
         for (text, expected) in [
-            ("bdy.id", "! column 1: unknown name `bdy`; did you mean `body`?"),
-            ("1 + method", "! column 5: unknown name `method`; did you mean `request.method`?"),
-            ("request.metod", "! column 1: `request` has no member `metod`; did you mean `request.method`?"),
+            (
+                "bdy.id",
+                "! column 1: unknown name `bdy`; did you mean `body`?",
+            ),
+            (
+                "1 + method",
+                "! column 5: unknown name `method`; did you mean `request.method`?",
+            ),
+            (
+                "request.metod",
+                "! column 1: `request` has no member `metod`; did you mean `request.method`?",
+            ),
             (
                 "request",
                 "! column 1: `request` has no value; use one of its members: method, scheme, host, port, authority, path, query_string, address, id, query, headers, params, cookies",
@@ -264,19 +346,43 @@ mod tests {
                 "request.query",
                 "! column 1: `request.query` is only for one entry at a time: request.query['NAME']",
             ),
-            ("gold == 1", "! column 1: unknown name `gold`; a text needs quotes: 'gold'"),
-            ("'é' + body.id.sizes()", "! column 7: unknown function `sizes`; did you mean `size`?"),
-            ("body.toJson(1)", "! column 1: `toJson` needs no arguments, not 1"),
-            ("toJson(body)", "! column 1: write `toJson` after the value: VALUE.toJson(…)"),
-            ("body.string()", "! column 1: write `string` before the value: string(VALUE)"),
+            (
+                "gold == 1",
+                "! column 1: unknown name `gold`; a text needs quotes: 'gold'",
+            ),
+            (
+                "'é' + body.id.sizes()",
+                "! column 7: unknown function `sizes`; did you mean `size`?",
+            ),
+            (
+                "body.toJson(1)",
+                "! column 1: `toJson` needs no arguments, not 1",
+            ),
+            (
+                "toJson(body)",
+                "! column 1: write `toJson` after the value: VALUE.toJson(…)",
+            ),
+            (
+                "body.string()",
+                "! column 1: write `string` before the value: string(VALUE)",
+            ),
             ("{a: 1}", "! column 2: names of members need quotes: 'a'"),
-            ("{'a': 1, 'a': 2}", "! column 10: the member `a` occurs twice"),
-            ("'a'.matches('(')", "! column 1: invalid regular expression: unclosed group"),
+            (
+                "{'a': 1, 'a': 2}",
+                "! column 10: the member `a` occurs twice",
+            ),
+            (
+                "'a'.matches('(')",
+                "! column 1: invalid regular expression: unclosed group",
+            ),
             (
                 "'a'.matches(body.id)",
                 "! column 1: `matches` needs one regular expression in quotes: matches('^a+$')",
             ),
-            ("body.id = 7", "! column 9: unexpected `=`; to compare two values, write `==`"),
+            (
+                "body.id = 7",
+                "! column 9: unexpected `=`; to compare two values, write `==`",
+            ),
             ("1 +", "! column 4: expected a value, not the end"),
             ("", "! column 1: the expression is empty"),
             (
@@ -292,20 +398,47 @@ mod tests {
     fn frequent_first_tries_get_the_right_expression() {
         const KNOWN: &str = "known here: request, body, caller, now";
         for (text, expected) in [
-            ("web", r#"unknown name `web`; a text needs two pairs of quotes in YAML: "'web'""#),
-            ("app-one", r#"unknown name `app-one`; a text needs two pairs of quotes in YAML: "'app-one'""#),
-            ("blue pen", r#"a text needs two pairs of quotes in YAML: "'blue pen'""#),
-            ("https://a.example/", r#"a text needs two pairs of quotes in YAML: "'https://a.example/'""#),
-            ("request.method == my-app", "unknown name `my-app`; a text needs quotes: 'my-app'"),
+            (
+                "web",
+                r#"unknown name `web`; a text needs two pairs of quotes in YAML: "'web'""#,
+            ),
+            (
+                "app-one",
+                r#"unknown name `app-one`; a text needs two pairs of quotes in YAML: "'app-one'""#,
+            ),
+            (
+                "blue pen",
+                r#"a text needs two pairs of quotes in YAML: "'blue pen'""#,
+            ),
+            (
+                "https://a.example/",
+                r#"a text needs two pairs of quotes in YAML: "'https://a.example/'""#,
+            ),
+            (
+                "request.method == my-app",
+                "unknown name `my-app`; a text needs quotes: 'my-app'",
+            ),
             ("item.id == 1", &format!("unknown name `item`; {KNOWN}")),
-            ("body.first-name", "names with a hyphen need brackets: write body['first-name']"),
-            ("1 + body.a.x-y-z.size()", "names with a hyphen need brackets: write body.a['x-y-z']"),
+            (
+                "body.first-name",
+                "names with a hyphen need brackets: write body['first-name']",
+            ),
+            (
+                "1 + body.a.x-y-z.size()",
+                "names with a hyphen need brackets: write body.a['x-y-z']",
+            ),
             (
                 "request.headers.x-team == 'a'",
                 "names with a hyphen need brackets: write request.headers['x-team']",
             ),
-            ("{body.items}", "this field is an expression: leave out the braces"),
-            (" {body.a == 1} ", "this field is an expression: leave out the braces"),
+            (
+                "{body.items}",
+                "this field is an expression: leave out the braces",
+            ),
+            (
+                " {body.a == 1} ",
+                "this field is an expression: leave out the braces",
+            ),
             ("{'a': 1", "expected `,`, not the end"),
         ] {
             let problems = Program::compile(text, &Sample::scope()).unwrap_err();
@@ -316,10 +449,16 @@ mod tests {
 
     #[test]
     fn deep_and_long_expressions_are_refused() {
-        let nested = |levels: usize| evaluate(&format!("{}1{}", "(".repeat(levels), ")".repeat(levels)));
+        let nested =
+            |levels: usize| evaluate(&format!("{}1{}", "(".repeat(levels), ")".repeat(levels)));
         assert_eq!(nested(60), "1");
         assert!(nested(70).contains("more than 64 levels"));
-        for text in ["!".repeat(1_000), "-".repeat(1_000), "[".repeat(1_000), "{1:".repeat(1_000)] {
+        for text in [
+            "!".repeat(1_000),
+            "-".repeat(1_000),
+            "[".repeat(1_000),
+            "{1:".repeat(1_000),
+        ] {
             assert!(evaluate(&text).contains("more than 64 levels"), "{text}");
         }
         assert!(evaluate(&format!("body{}", ".a".repeat(1_000))).contains("more than 64 levels"));

@@ -53,27 +53,34 @@ impl Run<'_, '_> {
                 // Fast path for the most common form in loops: a member of the loop variable.
                 if let Code::Variable(index) = **of
                     && !self.variables[index].has_strict_members()
-                    && let (Some(found), ticks) = self.variables[index].find(RawText::plain(name.as_bytes()))
+                    && let (Some(found), ticks) =
+                        self.variables[index].find(RawText::plain(name.as_bytes()))
                 {
                     self.cost.spend(ticks)?;
                     return Ok(found);
                 }
                 let of = self.value(of)?;
-                self.member(&of, Key::Name(name))?.ok_or_else(|| self.missing(code, *at))
+                self.member(&of, Key::Name(name))?
+                    .ok_or_else(|| self.missing(code, *at))
             }
             Code::Index(parts, at) => {
                 let of = self.value(&parts.0)?;
                 let key = self.value(&parts.1)?;
-                self.member(&of, Key::Value(&key))?.ok_or_else(|| self.missing(code, *at))
+                self.member(&of, Key::Value(&key))?
+                    .ok_or_else(|| self.missing(code, *at))
             }
             Code::Optional(member) => Ok(Value::optional(self.find(member)?)),
             Code::Has(member) => Ok(self.find(member)?.is_some().into()),
             Code::Not(operand, at) => Ok((!self.boolean(operand, *at)?).into()),
             Code::Negative(operand, at) => {
                 let operand = self.value(operand)?;
-                let number = operand.read_number(self.cost)?.ok_or("only numbers can be negative");
+                let number = operand
+                    .read_number(self.cost)?
+                    .ok_or("only numbers can be negative");
                 let number = number.and_then(Number::negate);
-                number.map(Value::from).map_err(|message| Failure::invalid(message).at(*at))
+                number
+                    .map(Value::from)
+                    .map_err(|message| Failure::invalid(message).at(*at))
             }
             Code::All(parts, at) => self.short_circuit(parts, false, *at),
             Code::Any(parts, at) => self.short_circuit(parts, true, *at),
@@ -101,14 +108,25 @@ impl Run<'_, '_> {
                 Kind::Optional(None) => Ok(Value::optional(None)),
                 Kind::Optional(Some(value)) => {
                     let result = self.with((*value).clone(), &parts.1)?;
-                    Ok(if *is_flat { result } else { Value::optional(Some(result)) })
+                    Ok(if *is_flat {
+                        result
+                    } else {
+                        Value::optional(Some(result))
+                    })
                 }
-                _ => Err(Failure::invalid("expected an optional value, such as body.?note").at(*at)),
+                _ => {
+                    Err(Failure::invalid("expected an optional value, such as body.?note").at(*at))
+                }
             },
         }
     }
 
-    fn call(&mut self, function: &Function, arguments: &[Code], at: Span) -> Result<Value, Failure> {
+    fn call(
+        &mut self,
+        function: &Function,
+        arguments: &[Code],
+        at: Span,
+    ) -> Result<Value, Failure> {
         let mut values: SmallVec<[Value; 3]> = SmallVec::new();
         for argument in arguments {
             values.push(self.value(argument)?);
@@ -122,7 +140,8 @@ impl Run<'_, '_> {
         let Some(text) = value.read_text(self.cost)? else {
             return Err(Failure::invalid("only texts can match a regular expression").at(at));
         };
-        self.cost.spend((text.len() as u64).saturating_mul(*ticks_for_16_bytes) / 16)?;
+        self.cost
+            .spend((text.len() as u64).saturating_mul(*ticks_for_16_bytes) / 16)?;
         Ok(regex.is_match(&text).into())
     }
 
@@ -144,7 +163,12 @@ impl Run<'_, '_> {
 
     /// Evaluates `&&` (short-circuits on false) or `||` (on true). As in all CEL implementations, a
     /// failure is ignored if another operand decides the result.
-    fn short_circuit(&mut self, parts: &[Code], decisive: bool, at: Span) -> Result<Value, Failure> {
+    fn short_circuit(
+        &mut self,
+        parts: &[Code],
+        decisive: bool,
+        at: Span,
+    ) -> Result<Value, Failure> {
         let mut failure = None;
         for part in parts {
             match self.boolean(part, at) {
@@ -196,14 +220,22 @@ impl Run<'_, '_> {
             }
             Key::Value(key) => key,
         };
-        let Some(mut elements) = of.list() else { return of.entry(key, self.cost) };
+        let Some(mut elements) = of.list() else {
+            return of.entry(key, self.cost);
+        };
         let index = key.read_number(self.cost)?.and_then(Number::to_int);
-        let Some(index) = index.and_then(|index| usize::try_from(index).ok()) else { return Ok(None) };
+        let Some(index) = index.and_then(|index| usize::try_from(index).ok()) else {
+            return Ok(None);
+        };
         if let Kind::List(elements) = &of.0 {
             return Ok(elements.get(index).cloned());
         }
         let found = elements.nth(index);
-        let searched = if found.is_some() { index } else { of.list().map_or(0, |elements| elements.size()) };
+        let searched = if found.is_some() {
+            index
+        } else {
+            of.list().map_or(0, |elements| elements.size())
+        };
         // Each skipped element can cause a cache miss.
         self.cost.spend(searched as u64)?;
         Ok(found)
@@ -217,9 +249,12 @@ impl Run<'_, '_> {
     /// Charges the memory of a newly allocated value, such as the request path.
     fn charge_new_value(&mut self, value: Option<Value>) -> Result<Option<Value>, Failure> {
         match value.as_ref().map(|value| &value.0) {
-            Some(Kind::Long(text)) if Arc::strong_count(text) == 1 => self.cost.spend_memory(text.len())?,
+            Some(Kind::Long(text)) if Arc::strong_count(text) == 1 => {
+                self.cost.spend_memory(text.len())?
+            }
             Some(Kind::List(elements)) if Arc::strong_count(elements) == 1 => {
-                self.cost.spend_memory(elements.len() * size_of::<Value>())?;
+                self.cost
+                    .spend_memory(elements.len() * size_of::<Value>())?;
             }
             _ => {}
         }
@@ -237,8 +272,12 @@ impl Run<'_, '_> {
                     return Err(Failure::invalid("names must be texts").at(*at));
                 };
                 let name = &self.names[*index];
-                self.cost.spend_reading(self.facts.search_size(name) + key.len())?;
-                let entry = self.facts.entry(name, &key).map_err(|failure| failure.at(*at))?;
+                self.cost
+                    .spend_reading(self.facts.search_size(name) + key.len())?;
+                let entry = self
+                    .facts
+                    .entry(name, &key)
+                    .map_err(|failure| failure.at(*at))?;
                 self.charge_new_value(entry)
             }
             Code::Member(of, name, _) => {
@@ -273,17 +312,25 @@ impl Run<'_, '_> {
     }
 
     /// Evaluates an element or member. Returns `None` if it is optional and has no value.
-    fn element(&mut self, code: &Code, is_optional: bool, at: Span) -> Result<Option<Value>, Failure> {
+    fn element(
+        &mut self,
+        code: &Code,
+        is_optional: bool,
+        at: Span,
+    ) -> Result<Option<Value>, Failure> {
         let value = self.value(code)?;
         match (is_optional, value.0) {
             (false, kind) => Ok(Some(Value(kind))),
             (true, Kind::Optional(value)) => Ok(value.map(|value| (*value).clone())),
-            (true, _) => Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(at)),
+            (true, _) => {
+                Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(at))
+            }
         }
     }
 
     fn object(&mut self, members: &[(Code, Code, bool)], at: Span) -> Result<Value, Failure> {
-        self.cost.spend_memory(members.len() * 2 * size_of::<Value>())?;
+        self.cost
+            .spend_memory(members.len() * 2 * size_of::<Value>())?;
         let mut values: Vec<(Value, Value)> = Vec::with_capacity(members.len());
         for (key, code, is_optional) in members {
             let is_fixed = matches!(key, Code::Constant(_));
@@ -306,7 +353,12 @@ impl Run<'_, '_> {
     }
 }
 
-fn compare(relation: Relation, left: &Value, right: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+fn compare(
+    relation: Relation,
+    left: &Value,
+    right: &Value,
+    cost: &mut Cost<'_>,
+) -> Result<bool, Failure> {
     let accepts: fn(Ordering) -> bool = match relation {
         Relation::Equal => return left.equals(right, cost),
         Relation::NotEqual => return left.equals(right, cost).map(|is_equal| !is_equal),
@@ -322,7 +374,11 @@ fn compare(relation: Relation, left: &Value, right: &Value, cost: &mut Cost<'_>)
             Ok(left.order(&right).is_some_and(accepts))
         }
         _ => {
-            let message = format!("{} and {} can't be compared", left.describe(), right.describe());
+            let message = format!(
+                "{} and {} can't be compared",
+                left.describe(),
+                right.describe()
+            );
             Err(Failure::invalid(message))
         }
     }
@@ -334,8 +390,15 @@ fn contains(of: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<bool, Fai
         return Ok(of.entry(wanted, cost)?.is_some());
     }
     let Some(elements) = of.list() else {
-        let hint = if of.raw_text().is_some() { "; write text.contains(part)" } else { "" };
-        let message = format!("`in` needs a list or an object, not {}{hint}", of.describe());
+        let hint = if of.raw_text().is_some() {
+            "; write text.contains(part)"
+        } else {
+            ""
+        };
+        let message = format!(
+            "`in` needs a list or an object, not {}{hint}",
+            of.describe()
+        );
         return Err(Failure::invalid(message));
     };
     for element in elements {

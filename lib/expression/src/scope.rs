@@ -101,8 +101,15 @@ impl Scope {
             "request.address",
             "request.id",
         ];
-        let lookups = ["request.query", "request.headers", "request.params", "request.cookies"];
-        lookups.into_iter().fold(values.into_iter().fold(self, Self::value), Self::lookup)
+        let lookups = [
+            "request.query",
+            "request.headers",
+            "request.params",
+            "request.cookies",
+        ];
+        lookups
+            .into_iter()
+            .fold(values.into_iter().fold(self, Self::value), Self::lookup)
     }
 
     /// Adds `response.status`, and a lookup for `response.headers`.
@@ -115,7 +122,10 @@ impl Scope {
     /// is compiled, so a new value needs a new program.
     #[must_use]
     pub fn secrets(self, find: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> Self {
-        Self { secrets: Some(SecretStore(Arc::new(find))), ..self }
+        Self {
+            secrets: Some(SecretStore(Arc::new(find))),
+            ..self
+        }
     }
 
     /// Returns the names in the order in which they were added.
@@ -125,7 +135,12 @@ impl Scope {
 
     fn with(mut self, name: &str, is_lookup: bool) -> Self {
         let index = self.names.len();
-        Arc::make_mut(&mut self.names).push(Name { text: name.into(), index, is_lookup, key: None });
+        Arc::make_mut(&mut self.names).push(Name {
+            text: name.into(),
+            index,
+            is_lookup,
+            key: None,
+        });
         self
     }
 }

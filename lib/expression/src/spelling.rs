@@ -30,9 +30,15 @@ impl Spelling {
             if is_inner && is_separator(wanted) {
                 continue;
             }
-            let mut characters = if is_inner { rest.trim_start_matches(is_separator) } else { rest }.chars();
-            let is_same =
-                |found| fold(found) == fold(wanted) || (is_separator(found) && is_separator(wanted));
+            let mut characters = if is_inner {
+                rest.trim_start_matches(is_separator)
+            } else {
+                rest
+            }
+            .chars();
+            let is_same = |found| {
+                fold(found) == fold(wanted) || (is_separator(found) && is_separator(wanted))
+            };
             if !characters.next().is_some_and(is_same) {
                 return sent == name;
             }
@@ -52,7 +58,11 @@ impl Spelling {
         match self {
             Self::Json => name,
             Self::Parameter => name.trim_start_matches([' ', '\t', '[', ']', '?']),
-            Self::Xml => name.rsplit(':').next().unwrap_or(name).trim_start_matches('@'),
+            Self::Xml => name
+                .rsplit(':')
+                .next()
+                .unwrap_or(name)
+                .trim_start_matches('@'),
         }
     }
 }
@@ -60,7 +70,9 @@ impl Spelling {
 /// Returns the letters of a name in one case. For some parsers, a name ends at a null byte or at a
 /// lone surrogate, which is U+FFFD here.
 pub(crate) fn folded(name: &str) -> impl Iterator<Item = char> {
-    name.chars().take_while(|letter| !matches!(*letter, '\0' | char::REPLACEMENT_CHARACTER)).map(fold)
+    name.chars()
+        .take_while(|letter| !matches!(*letter, '\0' | char::REPLACEMENT_CHARACTER))
+        .map(fold)
 }
 
 /// Case-folds a letter, so that `k`, `K` and the Kelvin sign are equal.
@@ -70,7 +82,11 @@ fn fold(character: char) -> char {
     }
     let mut upper = character.to_uppercase();
     let upper = if upper.len() == 1 { upper.next() } else { None };
-    upper.unwrap_or(character).to_lowercase().next().unwrap_or(character)
+    upper
+        .unwrap_or(character)
+        .to_lowercase()
+        .next()
+        .unwrap_or(character)
 }
 
 #[cfg(test)]
@@ -88,8 +104,19 @@ mod tests {
 
     #[test]
     fn members_differ_in_more_than_case_and_inner_separators() {
-        let same = ["Is_Admin", "isAdmin", "is-admin", "i\u{17f}_adm\u{131}n", "is_admin\0x"];
-        check(Spelling::Json, "is_admin", &same, &["", "is_admins", "_is_admin", "is.admin", "is_admin[]"]);
+        let same = [
+            "Is_Admin",
+            "isAdmin",
+            "is-admin",
+            "i\u{17f}_adm\u{131}n",
+            "is_admin\0x",
+        ];
+        check(
+            Spelling::Json,
+            "is_admin",
+            &same,
+            &["", "is_admins", "_is_admin", "is.admin", "is_admin[]"],
+        );
         check(Spelling::Json, "kind", &["\u{212a}IND"], &["kin"]);
         check(Spelling::Json, "größe", &["GRÖßE"], &["gröse"]);
         check(Spelling::Json, "_id", &["_ID"], &["id"]);
@@ -99,14 +126,31 @@ mod tests {
 
     #[test]
     fn parameters_can_have_brackets_and_the_spellings_of_php() {
-        let same = ["A_B", "a_b[]", "a_b[0]", "[a_b]", "a.b", " a b", "a[b", "?a_b"];
-        check(Spelling::Parameter, "a_b", &same, &["a", "a_bc", "a_b.c", "c[a_b]"]);
-        check(Spelling::Parameter, "page[size]", &["page.size", "page[size][]"], &["page[number]", "page"]);
+        let same = [
+            "A_B", "a_b[]", "a_b[0]", "[a_b]", "a.b", " a b", "a[b", "?a_b",
+        ];
+        check(
+            Spelling::Parameter,
+            "a_b",
+            &same,
+            &["a", "a_bc", "a_b.c", "c[a_b]"],
+        );
+        check(
+            Spelling::Parameter,
+            "page[size]",
+            &["page.size", "page[size][]"],
+            &["page[number]", "page"],
+        );
         check(Spelling::Parameter, "_method", &[".method"], &["method"]);
     }
 
     #[test]
     fn xml_names_are_compared_by_their_local_parts() {
-        check(Spelling::Xml, "n:owner", &["owner", "m:Owner", "@owner", "@n:owner"], &["n:owners"]);
+        check(
+            Spelling::Xml,
+            "n:owner",
+            &["owner", "m:Owner", "@owner", "@n:owner"],
+            &["n:owners"],
+        );
     }
 }

@@ -19,13 +19,22 @@ pub(crate) struct SourceError {
 
 impl SourceError {
     pub(crate) fn new(offset: usize, message: impl Into<String>) -> Self {
-        Self { offset, message: message.into() }
+        Self {
+            offset,
+            message: message.into(),
+        }
     }
 
     /// Returns the error with its column in this text.
     pub(crate) fn into_problem(self, text: &str) -> Problem {
-        let before = text.char_indices().take_while(|(at, _)| *at < self.offset).count();
-        Problem { column: before + 1, message: self.message }
+        let before = text
+            .char_indices()
+            .take_while(|(at, _)| *at < self.offset)
+            .count();
+        Problem {
+            column: before + 1,
+            message: self.message,
+        }
     }
 }
 

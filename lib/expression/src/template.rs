@@ -30,7 +30,8 @@ impl Template {
     ///
     /// All errors that were found, at least one. Columns count from the start of the template.
     pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
-        let problem = |offset, message: &str| vec![SourceError::new(offset, message).into_problem(text)];
+        let problem =
+            |offset, message: &str| vec![SourceError::new(offset, message).into_problem(text)];
         if text.len() > TEXT_MAX {
             return Err(problem(0, "a text with expressions may have at most 4 KiB"));
         }
@@ -47,7 +48,10 @@ impl Template {
                 continue;
             }
             if sign == "}" {
-                return Err(problem(brace, "no expression begins before this brace; write `}}` for a brace"));
+                return Err(problem(
+                    brace,
+                    "no expression begins before this brace; write `}}` for a brace",
+                ));
             }
             let end = find_closing_brace(&text[at..])
                 .map_err(|error| problem(at + error.offset, &error.message))?;
@@ -61,9 +65,10 @@ impl Template {
                 }
                 Err(inner) => {
                     let before = text[..at].chars().count();
-                    problems.extend(
-                        inner.into_iter().map(|inner| Problem { column: before + inner.column, ..inner }),
-                    );
+                    problems.extend(inner.into_iter().map(|inner| Problem {
+                        column: before + inner.column,
+                        ..inner
+                    }));
                 }
             }
             at += end + 1;
@@ -85,9 +90,13 @@ impl Template {
 
     /// Returns the expressions in their order.
     pub fn programs(&self) -> impl Iterator<Item = &Program> {
-        self.parts
-            .iter()
-            .filter_map(|part| if let Part::Value(program) = part { Some(program) } else { None })
+        self.parts.iter().filter_map(|part| {
+            if let Part::Value(program) = part {
+                Some(program)
+            } else {
+                None
+            }
+        })
     }
 
     /// Returns the text if it contains no expressions.
@@ -102,7 +111,11 @@ impl Template {
     /// Returns the expression if the template consists of exactly one, as `{body.id}`. Its value
     /// keeps its type.
     pub fn as_program(&self) -> Option<&Program> {
-        if let [Part::Value(program)] = &*self.parts { Some(program) } else { None }
+        if let [Part::Value(program)] = &*self.parts {
+            Some(program)
+        } else {
+            None
+        }
     }
 
     /// Returns the text with the values of the expressions.
@@ -111,7 +124,13 @@ impl Template {
     ///
     /// If an expression fails, or its value is null, a list or an object.
     pub fn render(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
-        self.fill(facts, cost_max, |text, value| text.push_str(value), &mut |_, _| {}, &|_| None)
+        self.fill(
+            facts,
+            cost_max,
+            |text, value| text.push_str(value),
+            &mut |_, _| {},
+            &|_| None,
+        )
     }
 
     /// Returns the query of a URL. Each value is percent-encoded, so that it stays within its name or
@@ -120,7 +139,11 @@ impl Template {
     /// # Errors
     ///
     /// As for [`render`](Self::render).
-    pub fn render_query(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
+    pub fn render_query(
+        &self,
+        facts: &dyn Facts,
+        cost_max: impl CostLimit,
+    ) -> Result<String, Failure> {
         self.fill(facts, cost_max, push_encoded, &mut |_, _| {}, &|_| None)
     }
 
@@ -131,7 +154,11 @@ impl Template {
     ///
     /// As for [`render`](Self::render), and if a segment with expressions is empty, `.` or `..`, so
     /// that clients can't choose another path.
-    pub fn render_path(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
+    pub fn render_path(
+        &self,
+        facts: &dyn Facts,
+        cost_max: impl CostLimit,
+    ) -> Result<String, Failure> {
         self.render_path_with(facts, cost_max, &|_| None)
     }
 
@@ -153,9 +180,21 @@ impl Template {
         let bytes = path.as_bytes();
         for (range, program) in values {
             // Only the nearest bytes count, because longer segments are never `.` or `..`.
-            let before = bytes[..range.start].iter().rev().take(3).take_while(|byte| **byte != b'/').count();
-            let after = bytes[range.end..].iter().take(3).take_while(|byte| **byte != b'/').count();
-            if matches!(&bytes[range.start - before..range.end + after], b"" | b"." | b"..") {
+            let before = bytes[..range.start]
+                .iter()
+                .rev()
+                .take(3)
+                .take_while(|byte| **byte != b'/')
+                .count();
+            let after = bytes[range.end..]
+                .iter()
+                .take(3)
+                .take_while(|byte| **byte != b'/')
+                .count();
+            if matches!(
+                &bytes[range.start - before..range.end + after],
+                b"" | b"." | b".."
+            ) {
                 let message = "an expression makes a segment of the path empty, `.` or `..`";
                 return Err(program.explain(Failure::invalid(message)));
             }
@@ -170,8 +209,14 @@ impl Template {
     /// # Errors
     ///
     /// If an expression fails, or a value is no text, number or boolean.
-    pub fn render_all(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<Vec<String>, Failure> {
-        let Some(program) = self.as_program() else { return Ok(vec![self.render(facts, cost_max)?]) };
+    pub fn render_all(
+        &self,
+        facts: &dyn Facts,
+        cost_max: impl CostLimit,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(program) = self.as_program() else {
+            return Ok(vec![self.render(facts, cost_max)?]);
+        };
         let value = program.run(facts, cost_max)?;
         match value.list() {
             _ if value.is_null() => Ok(Vec::new()),
@@ -243,7 +288,9 @@ mod tests {
     }
 
     fn render(text: &str) -> String {
-        compile(text).render(&Sample::default(), 1_000).unwrap_or_else(|failure| format!("! {failure}"))
+        compile(text)
+            .render(&Sample::default(), 1_000)
+            .unwrap_or_else(|failure| format!("! {failure}"))
     }
 
     #[test]
@@ -251,16 +298,26 @@ mod tests {
         assert_eq!(render("a-{body.id}-{request.method}"), "a-7-GET");
         assert_eq!(render("{{}} {'}' + {'a': '{'}.a}"), "{} }{");
         assert_eq!(render("{body.price}"), "19.90");
-        assert_eq!(render("{body.none}!"), "! `body.none`: expected a text or a number, not null");
+        assert_eq!(
+            render("{body.none}!"),
+            "! `body.none`: expected a text or a number, not null"
+        );
         assert_eq!(compile("a{{b").as_literal(), Some("a{b"));
         assert_eq!(compile("").as_literal(), Some(""));
     }
 
     #[test]
     fn problems_have_the_column_in_the_whole_text() {
-        let problem = |text: &str| Template::compile(text, &Sample::scope()).unwrap_err()[0].to_string();
-        assert_eq!(problem("é{1}/{bdy}"), "column 7: unknown name `bdy`; did you mean `body`?");
-        assert_eq!(problem("a}"), "column 2: no expression begins before this brace; write `}}` for a brace");
+        let problem =
+            |text: &str| Template::compile(text, &Sample::scope()).unwrap_err()[0].to_string();
+        assert_eq!(
+            problem("é{1}/{bdy}"),
+            "column 7: unknown name `bdy`; did you mean `body`?"
+        );
+        assert_eq!(
+            problem("a}"),
+            "column 2: no expression begins before this brace; write `}}` for a brace"
+        );
         assert!(problem("a{body.id").contains("has no closing brace"));
         assert!(problem("{}").contains("empty"));
         let known = "known here: request, body, caller, now";
@@ -270,7 +327,10 @@ mod tests {
                 "column 2: unknown name `id`; for a variable of the path, write request.params.id; {known}"
             )
         );
-        assert_eq!(problem("{item.id}"), format!("column 2: unknown name `item`; {known}"));
+        assert_eq!(
+            problem("{item.id}"),
+            format!("column 2: unknown name `item`; {known}")
+        );
     }
 
     #[test]
@@ -286,7 +346,8 @@ mod tests {
     #[test]
     fn parts_of_a_path_and_values_of_a_query_can_have_slashes() {
         let template = compile("/v2/{request.method}/{body.id}");
-        let part = |program: &Program| (program.text() == "request.method").then(|| "a/b%20c".to_owned());
+        let part =
+            |program: &Program| (program.text() == "request.method").then(|| "a/b%20c".to_owned());
         let path = template.render_path_with(&Sample::default(), 1_000, &part);
         assert_eq!(path.unwrap(), "/v2/a/b%20c/7");
         let query = compile("a={'b&c=/d'}&e={body.id}").render_query(&Sample::default(), 1_000);

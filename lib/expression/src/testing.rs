@@ -14,13 +14,19 @@ const BODY: &str = r#"{"id":7,"price":19.90,"none":null,"total":20,"long":123456
 
 impl Default for Sample {
     fn default() -> Self {
-        Self { body: Value::from_json(BODY).unwrap() }
+        Self {
+            body: Value::from_json(BODY).unwrap(),
+        }
     }
 }
 
 impl Sample {
     pub(crate) fn scope() -> Scope {
-        Scope::new().request().value("body").value("caller.groups").value("now")
+        Scope::new()
+            .request()
+            .value("body")
+            .value("caller.groups")
+            .value("now")
     }
 }
 

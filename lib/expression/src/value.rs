@@ -86,7 +86,9 @@ impl Value {
 
     /// Returns an object. The order of the members is kept. Each name must occur only once.
     pub fn object<N: AsRef<str>>(members: impl IntoIterator<Item = (N, Value)>) -> Self {
-        let members = members.into_iter().map(|(name, value)| (name.as_ref().into(), value));
+        let members = members
+            .into_iter()
+            .map(|(name, value)| (name.as_ref().into(), value));
         Self::from_members(members.collect())
     }
 
@@ -98,7 +100,11 @@ impl Value {
     /// Returns a view of the value in its JSON document, or `None` if it is not part of a document.
     #[inline]
     pub(crate) fn view(&self) -> Option<View<'_>> {
-        if let Kind::Json(index, document) = &self.0 { Some(View::new(document, *index)) } else { None }
+        if let Kind::Json(index, document) = &self.0 {
+            Some(View::new(document, *index))
+        } else {
+            None
+        }
     }
 
     /// Returns true for null.
@@ -130,7 +136,10 @@ impl Value {
         match &self.0 {
             Kind::Short(text) => Some(Cow::Borrowed(text.as_str())),
             Kind::Long(text) => Some(Cow::Borrowed(text)),
-            _ => self.view().filter(|view| view.first_byte() == b'"').map(View::text),
+            _ => self
+                .view()
+                .filter(|view| view.first_byte() == b'"')
+                .map(View::text),
         }
     }
 
@@ -143,7 +152,9 @@ impl Value {
         if let Some(view) = self.view().filter(|view| view.is_number()) {
             return std::str::from_utf8(view.raw()).ok().map(Cow::Borrowed);
         }
-        let Some(number) = self.number() else { return self.as_text() };
+        let Some(number) = self.number() else {
+            return self.as_text();
+        };
         let mut text = Vec::new();
         number.write(&mut text);
         String::from_utf8(text).ok().map(Cow::Owned)
@@ -181,7 +192,8 @@ impl Value {
     /// Returns the names and values of an object in their order, or `None` for other types.
     pub fn members(&self) -> Option<Vec<(String, Value)>> {
         let name = |key: Value| key.to_text().unwrap_or_default().into_owned();
-        self.object_members().map(|members| members.map(|(key, value)| (name(key), value)).collect())
+        self.object_members()
+            .map(|members| members.map(|(key, value)| (name(key), value)).collect())
     }
 
     /// Returns the value's type in the expression language.
@@ -204,7 +216,9 @@ impl Value {
                 b'{' => Type::Map,
                 // A longer number can't be a 64-bit integer.
                 _ if View::new(document, *index).raw().len() > 20 => Type::Double,
-                _ => self.number().map_or(Type::Double, |number| Self::from(number).type_of()),
+                _ => self
+                    .number()
+                    .map_or(Type::Double, |number| Self::from(number).type_of()),
             },
         }
     }
@@ -221,7 +235,10 @@ impl Value {
             Kind::Int(value) => Some(Number::Int(*value)),
             Kind::Uint(value) => Some(Number::Uint(*value)),
             Kind::Double(value) => Some(Number::Double(*value)),
-            _ => self.view().filter(|view| view.is_number()).map(|view| Number::from_json(view.raw())),
+            _ => self
+                .view()
+                .filter(|view| view.is_number())
+                .map(|view| Number::from_json(view.raw())),
         }
     }
 
@@ -295,7 +312,9 @@ impl<V: Into<Value>> From<Vec<V>> for Value {
 
 impl<V: Into<Value>> FromIterator<V> for Value {
     fn from_iter<I: IntoIterator<Item = V>>(elements: I) -> Self {
-        Self(Kind::List(Arc::new(elements.into_iter().map(Into::into).collect())))
+        Self(Kind::List(Arc::new(
+            elements.into_iter().map(Into::into).collect(),
+        )))
     }
 }
 

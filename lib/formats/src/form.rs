@@ -104,7 +104,11 @@ impl Form {
                 form.extend(form_urlencoded::byte_serialize(name.as_bytes()));
                 form.push('=');
                 form.extend(form_urlencoded::byte_serialize(text.as_bytes()));
-                if form.len() > bytes_max { Err(FormError::TooLarge) } else { Ok(()) }
+                if form.len() > bytes_max {
+                    Err(FormError::TooLarge)
+                } else {
+                    Ok(())
+                }
             };
             match value.iter_elements() {
                 Some(mut elements) => elements.try_for_each(add)?,
@@ -132,15 +136,24 @@ mod tests {
         form.boolean("['is.new']").unwrap();
         let read = |text: &str| String::from_utf8(form.read(text.as_bytes())).unwrap();
         assert_eq!(read("b=2&a=1&b=%2B+%C3%A9"), r#"{"b":["2","+ é"],"a":"1"}"#);
-        assert_eq!(read("tag=x&count=07&is.new=1&"), r#"{"tag":["x"],"count":7,"is.new":true}"#);
-        assert_eq!(read("a&=b&%zz=%ff"), "{\"a\":\"\",\"\":\"b\",\"%zz\":\"\u{fffd}\"}");
+        assert_eq!(
+            read("tag=x&count=07&is.new=1&"),
+            r#"{"tag":["x"],"count":7,"is.new":true}"#
+        );
+        assert_eq!(
+            read("a&=b&%zz=%ff"),
+            "{\"a\":\"\",\"\":\"b\",\"%zz\":\"\u{fffd}\"}"
+        );
         assert_eq!(read(""), "{}");
     }
 
     #[test]
     fn only_objects_with_plain_values_become_forms() {
         let json = r#"{"a b": "é&=", "n": 1.50, "l": [1, true, null], "none": null, "e": []}"#;
-        assert_eq!(written(json, 100).unwrap(), "a+b=%C3%A9%26%3D&n=1.50&l=1&l=true");
+        assert_eq!(
+            written(json, 100).unwrap(),
+            "a+b=%C3%A9%26%3D&n=1.50&l=1&l=true"
+        );
         assert_eq!(written("[1]", 100), Err(FormError::NoObject));
         assert_eq!(written(r#"{"a": {"b": 1}}"#, 100), Err(FormError::Nested));
         assert_eq!(written(r#"{"a": [[1]]}"#, 100), Err(FormError::Nested));

@@ -25,7 +25,10 @@ const LINEAR_SEARCH_MAX: usize = 8;
 
 impl<'a, V> Members<'a, V> {
     pub(crate) fn new() -> Self {
-        Self { groups: Vec::new(), indexes: HashMap::new() }
+        Self {
+            groups: Vec::new(),
+            indexes: HashMap::new(),
+        }
     }
 
     /// Adds a value at the end of the list of its name.
@@ -39,7 +42,8 @@ impl<'a, V> Members<'a, V> {
         if new >= LINEAR_SEARCH_MAX {
             let first = if new == LINEAR_SEARCH_MAX { 0 } else { new };
             let names = self.groups[first..].iter().zip(first..);
-            self.indexes.extend(names.map(|((name, _), index)| (name.clone(), index)));
+            self.indexes
+                .extend(names.map(|((name, _), index)| (name.clone(), index)));
         }
     }
 
@@ -110,7 +114,10 @@ mod tests {
             let groups: Vec<_> = members.into_groups().collect();
             assert_eq!(groups.len(), count);
             for (number, (name, values)) in groups.iter().enumerate() {
-                assert_eq!((&**name, &**values), (&*format!("n{number}"), &[(0, number), (1, number)][..]));
+                assert_eq!(
+                    (&**name, &**values),
+                    (&*format!("n{number}"), &[(0, number), (1, number)][..])
+                );
             }
         }
     }

@@ -128,7 +128,10 @@ mod tests {
             (".5", "0.5"),
             ("5.", "5"),
             ("1E+03", "1e+03"),
-            ("123456789012345678901234567890", "123456789012345678901234567890"),
+            (
+                "123456789012345678901234567890",
+                "123456789012345678901234567890",
+            ),
         ] {
             assert_eq!(written(Scalar::Number, text), number);
         }
@@ -136,7 +139,9 @@ mod tests {
 
     #[test]
     fn texts_of_another_type_stay_texts() {
-        for text in ["", ".", "-", "1e", "1e+", "INF", "NaN", "0x1f", "1 2", "1,5", "--1", "٣"] {
+        for text in [
+            "", ".", "-", "1e", "1e+", "INF", "NaN", "0x1f", "1 2", "1,5", "--1", "٣",
+        ] {
             assert_eq!(written(Scalar::Number, text), format!("\"{text}\""));
         }
         assert_eq!(written(Scalar::Boolean, " true "), "true");

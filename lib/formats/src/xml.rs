@@ -51,7 +51,11 @@ pub struct Xml {
 impl Default for Xml {
     /// Returns rules for documents whose root element is `root`.
     fn default() -> Self {
-        Self { root: "root".into(), namespaces: Vec::new(), shape: Shape::default() }
+        Self {
+            root: "root".into(),
+            namespaces: Vec::new(),
+            shape: Shape::default(),
+        }
     }
 }
 
@@ -63,9 +67,15 @@ impl Xml {
     /// If the name is empty.
     pub fn new(root: &str) -> Result<Self, Problem> {
         if root.is_empty() {
-            return Err(Problem { column: 1, message: "the root element needs a name".to_owned() });
+            return Err(Problem {
+                column: 1,
+                message: "the root element needs a name".to_owned(),
+            });
         }
-        Ok(Self { root: root.into(), ..Self::default() })
+        Ok(Self {
+            root: root.into(),
+            ..Self::default()
+        })
     }
 
     /// Defines the prefix of a namespace, whatever prefix a document uses. Names have no prefix if
@@ -88,10 +98,14 @@ impl Xml {
         if !prefix.is_empty() && !name::is_valid(prefix) {
             return wrong("the prefix may only have letters, digits, `-`, `_` and `.`".to_owned());
         }
-        if let Some((other, _)) =
-            self.namespaces.iter().find(|(other, own)| **other == *prefix || **own == *namespace)
+        if let Some((other, _)) = self
+            .namespaces
+            .iter()
+            .find(|(other, own)| **other == *prefix || **own == *namespace)
         {
-            return wrong(format!("the prefix `{other}` is defined already, or has the same namespace"));
+            return wrong(format!(
+                "the prefix `{other}` is defined already, or has the same namespace"
+            ));
         }
         self.namespaces.push((prefix.into(), namespace.into()));
         Ok(())
@@ -132,7 +146,10 @@ impl Xml {
         if namespace == XML {
             return "xml";
         }
-        self.namespaces.iter().find(|(_, own)| **own == *namespace).map_or("", |(prefix, _)| prefix)
+        self.namespaces
+            .iter()
+            .find(|(_, own)| **own == *namespace)
+            .map_or("", |(prefix, _)| prefix)
     }
 
     fn has_prefix(&self, prefix: &str) -> bool {
@@ -160,7 +177,10 @@ mod tests {
             ("1", "urn:a"),
             ("a", ""),
         ] {
-            assert!(xml.namespace(prefix, namespace).is_err(), "{prefix} {namespace}");
+            assert!(
+                xml.namespace(prefix, namespace).is_err(),
+                "{prefix} {namespace}"
+            );
         }
         assert!(Xml::new("a").unwrap().namespace("xsi", "urn:a").is_err());
         assert!(Xml::new("").is_err());

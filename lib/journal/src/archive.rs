@@ -80,13 +80,21 @@ impl Archive {
     ) -> Result<Self, Error> {
         let shelf = |series: &Series| SeriesStore::open(&*files, folder.join(series.name), *series);
         let shelves = series.iter().map(shelf).collect::<Result<_, _>>()?;
-        Ok(Self { files, shelves, bytes_max })
+        Ok(Self {
+            files,
+            shelves,
+            bytes_max,
+        })
     }
 
     /// The size of all files.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.shelves.iter().flat_map(|shelf| &shelf.segments).map(|segment| segment.bytes).sum()
+        self.shelves
+            .iter()
+            .flat_map(|shelf| &shelf.segments)
+            .map(|segment| segment.bytes)
+            .sum()
     }
 
     /// Changes the size that the files may have, and deletes the oldest records until they fit.
@@ -108,10 +116,19 @@ impl Archive {
     pub fn append(&mut self, series: usize, time_s: u64, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = segment::bytes_max(self.bytes_max);
-        let Some(shelf) = self.shelves.get(series) else { return Ok(()) };
+        let Some(shelf) = self.shelves.get(series) else {
+            return Ok(());
+        };
         if bytes > segment_bytes {
-            let (file, max) = (shelf.folder.clone(), segment_bytes.saturating_sub(OVERHEAD_BYTES));
-            return Err(Error::TooLarge { file, bytes: record.len(), max });
+            let (file, max) = (
+                shelf.folder.clone(),
+                segment_bytes.saturating_sub(OVERHEAD_BYTES),
+            );
+            return Err(Error::TooLarge {
+                file,
+                bytes: record.len(),
+                max,
+            });
         }
         while self.bytes() + bytes > self.bytes_max && self.remove_oldest()? {}
         self.shelves[series].append(&*self.files, time_s, record, segment_bytes)
@@ -123,16 +140,24 @@ impl Archive {
     /// # Errors
     /// If the disk fails.
     pub fn remove_expired(&mut self, now_s: u64) -> Result<(), Error> {
-        self.shelves.iter_mut().try_for_each(|shelf| shelf.remove_expired(&*self.files, now_s))
+        self.shelves
+            .iter_mut()
+            .try_for_each(|shelf| shelf.remove_expired(&*self.files, now_s))
     }
 
     /// Removes the oldest segment of the first series that has several. Returns `false` if there is
     /// none left.
     fn remove_oldest(&mut self) -> Result<bool, Error> {
         let has = |count| move |shelf: &SeriesStore| shelf.segments.len() >= count;
-        let shelf = self.shelves.iter().position(has(2)).or_else(|| self.shelves.iter().position(has(1)));
+        let shelf = self
+            .shelves
+            .iter()
+            .position(has(2))
+            .or_else(|| self.shelves.iter().position(has(1)));
         match shelf {
-            Some(shelf) => self.shelves[shelf].remove_oldest(&*self.files).map(|()| true),
+            Some(shelf) => self.shelves[shelf]
+                .remove_oldest(&*self.files)
+                .map(|()| true),
             None => Ok(false),
         }
     }
@@ -155,16 +180,32 @@ impl SeriesStore {
         let mut segments = Vec::new();
         for number in segment::list(files, &folder)? {
             let segment = Segment::open(files, &folder, number)?;
-            match segment.head()?.ok().and_then(|head| State::decode(&head.state[..]).ok()) {
+            match segment
+                .head()?
+                .ok()
+                .and_then(|head| State::decode(&head.state[..]).ok())
+            {
                 Some(State { first_s }) => {
-                    let bytes = segment.file.length().map_err(|error| Error::io(&segment.path, &error))?;
-                    segments.push(Stored { number, bytes, first_s });
+                    let bytes = segment
+                        .file
+                        .length()
+                        .map_err(|error| Error::io(&segment.path, &error))?;
+                    segments.push(Stored {
+                        number,
+                        bytes,
+                        first_s,
+                    });
                 }
                 // The process ended while it created this segment, or the file is damaged.
                 None => segment::remove(files, &folder, number)?,
             }
         }
-        Ok(Self { series, folder, segments, newest: None })
+        Ok(Self {
+            series,
+            folder,
+            segments,
+            newest: None,
+        })
     }
 
     fn remove_oldest(&mut self, files: &dyn Files) -> Result<(), Error> {
@@ -186,7 +227,10 @@ impl SeriesStore {
 
     /// Removes the segments that contain only records that are too old at this time.
     fn remove_expired(&mut self, files: &dyn Files, now_s: u64) -> Result<(), Error> {
-        while self.end_s(0).is_some_and(|end_s| end_s.saturating_add(self.series.keep_s) < now_s) {
+        while self
+            .end_s(0)
+            .is_some_and(|end_s| end_s.saturating_add(self.series.keep_s) < now_s)
+        {
             self.remove_oldest(files)?;
         }
         Ok(())
@@ -206,17 +250,27 @@ impl SeriesStore {
         };
         // A much older record gets a new segment, because reading skips segments by the time of
         // their first record. This happens when a wrong clock was corrected.
-        let is_too_old =
-            self.segments.last().is_some_and(|last| time_s.saturating_add(self.series.late_s) < last.first_s);
-        let has_room = |newest: &Segment| newest.end + record.len() as u64 + OVERHEAD_BYTES <= segment_bytes;
+        let is_too_old = self
+            .segments
+            .last()
+            .is_some_and(|last| time_s.saturating_add(self.series.late_s) < last.first_s);
+        let has_room =
+            |newest: &Segment| newest.end + record.len() as u64 + OVERHEAD_BYTES <= segment_bytes;
         let mut newest = match newest.filter(|newest| !is_too_old && has_room(newest)) {
             Some(newest) => newest,
             None => self.next_segment(files, time_s)?,
         };
         let payload = [&[RECORD], &time_s.to_le_bytes()[..], record].concat();
-        let (file, bytes, max) = (newest.path.clone(), record.len(), frame::PAYLOAD_BYTES_MAX as u64);
-        let frame =
-            frame::seal(newest.number, newest.end, &payload).ok_or(Error::TooLarge { file, bytes, max })?;
+        let (file, bytes, max) = (
+            newest.path.clone(),
+            record.len(),
+            frame::PAYLOAD_BYTES_MAX as u64,
+        );
+        let frame = frame::seal(newest.number, newest.end, &payload).ok_or(Error::TooLarge {
+            file,
+            bytes,
+            max,
+        })?;
         let appended = newest.append(&frame, 1).and_then(|()| newest.file.sync());
         // A failed write may have made the file longer, too.
         if let (Some(stored), Ok(length)) = (self.segments.last_mut(), newest.file.length()) {
@@ -228,19 +282,32 @@ impl SeriesStore {
     }
 
     fn next_segment(&mut self, files: &dyn Files, first_s: u64) -> Result<Segment, Error> {
-        let number = self.segments.last().map_or(Some(0), |last| last.number.checked_add(1));
-        let number =
-            number.ok_or_else(|| Error::damaged(&self.folder, "the newest segment", "no number is left"))?;
-        let head = Head { previous: None, state: State { first_s }.encode_to_vec() };
+        let number = self
+            .segments
+            .last()
+            .map_or(Some(0), |last| last.number.checked_add(1));
+        let number = number.ok_or_else(|| {
+            Error::damaged(&self.folder, "the newest segment", "no number is left")
+        })?;
+        let head = Head {
+            previous: None,
+            state: State { first_s }.encode_to_vec(),
+        };
         let segment = Segment::create(files, &self.folder, number, &head)?;
-        self.segments.push(Stored { number, bytes: segment.end, first_s });
+        self.segments.push(Stored {
+            number,
+            bytes: segment.end,
+            first_s,
+        });
         Ok(segment)
     }
 
     /// Opens the newest segment for writing. Zeroes a torn record at its end, so that its bytes
     /// can't be read as part of later records.
     fn resume(&mut self, files: &dyn Files) -> Result<Option<Segment>, Error> {
-        let Some(newest) = self.segments.last() else { return Ok(None) };
+        let Some(newest) = self.segments.last() else {
+            return Ok(None);
+        };
         let mut segment = Segment::open(files, &self.folder, newest.number)?;
         let bytes = segment.bytes()?;
         let stop = loop {
@@ -252,7 +319,9 @@ impl SeriesStore {
         if stop != Stop::End {
             let rest = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
             let cleared = segment.file.write_at(&vec![0; rest], segment.end);
-            cleared.and_then(|()| segment.file.sync()).map_err(|error| Error::io(&segment.path, &error))?;
+            cleared
+                .and_then(|()| segment.file.sync())
+                .map_err(|error| Error::io(&segment.path, &error))?;
         }
         Ok(Some(segment))
     }

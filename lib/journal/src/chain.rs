@@ -107,8 +107,8 @@ impl Stored {
     /// If the file can't be read, or the record is damaged.
     pub fn read<T>(&self, decode: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, Error> {
         let Position { segment, at, bytes } = self.position;
-        let frame =
-            segment::read(&*self.file, at, bytes as u64).map_err(|error| Error::io(&self.path, &error))?;
+        let frame = segment::read(&*self.file, at, bytes as u64)
+            .map_err(|error| Error::io(&self.path, &error))?;
         let payload = match frame::open(segment, at, &frame) {
             Ok(Some((payload, _))) => Ok(payload),
             Ok(None) => Err("the record is not there any more".to_owned()),
@@ -142,10 +142,14 @@ impl Chain {
     #[must_use]
     pub fn end(&self) -> (PathBuf, String) {
         match (&self.torn, self.segments.values().next_back()) {
-            (Some(torn), _) => (torn.file.clone(), format!("byte {} ({})", torn.at, torn.reason)),
-            (None, Some(newest)) => {
-                (newest.path.clone(), format!("byte {}, the end of the file", newest.end))
-            }
+            (Some(torn), _) => (
+                torn.file.clone(),
+                format!("byte {} ({})", torn.at, torn.reason),
+            ),
+            (None, Some(newest)) => (
+                newest.path.clone(),
+                format!("byte {}, the end of the file", newest.end),
+            ),
             (None, None) => (self.folder.clone(), "the whole folder".to_owned()),
         }
     }
@@ -159,8 +163,13 @@ impl Chain {
         // Records that a killed process wrote can be read, but may not be on the disk yet. They
         // must be durable before anyone else learns of them.
         if let Some(newest) = self.segments.values().next_back() {
-            newest.file.sync().map_err(|error| Error::io(&newest.path, &error))?;
-            self.files.sync_folder(&self.folder).map_err(|error| Error::io(&self.folder, &error))?;
+            newest
+                .file
+                .sync()
+                .map_err(|error| Error::io(&newest.path, &error))?;
+            self.files
+                .sync_folder(&self.folder)
+                .map_err(|error| Error::io(&self.folder, &error))?;
         }
         // Segment numbers are never reused. Otherwise an old file could be read as the next
         // segment.
@@ -170,7 +179,11 @@ impl Chain {
                 None => 0,
                 Some(u64::MAX) => {
                     let location = format!("segment {}", u64::MAX);
-                    return Err(Error::damaged(&self.folder, location, "no number is left for the next"));
+                    return Err(Error::damaged(
+                        &self.folder,
+                        location,
+                        "no number is left for the next",
+                    ));
                 }
                 Some(highest) => highest + 1,
             };
@@ -184,7 +197,12 @@ impl Chain {
 
     fn next_segment(&mut self, number: u64, state: Vec<u8>) -> Result<(), Error> {
         let previous = self.segments.values().next_back().map(Segment::ends);
-        let segment = Segment::create(&*self.files, &self.folder, number, &Head { previous, state })?;
+        let segment = Segment::create(
+            &*self.files,
+            &self.folder,
+            number,
+            &Head { previous, state },
+        )?;
         self.segments.insert(number, segment);
         Ok(())
     }
@@ -193,7 +211,11 @@ impl Chain {
     #[must_use]
     pub fn stored(&self, position: Position) -> Option<Stored> {
         let segment = self.segments.get(&position.segment)?;
-        Some(Stored { file: segment.file.clone(), path: segment.path.clone(), position })
+        Some(Stored {
+            file: segment.file.clone(),
+            path: segment.path.clone(),
+            position,
+        })
     }
 
     /// Appends these records in one write, and returns their positions. They are durable after the
@@ -218,7 +240,10 @@ impl Chain {
             return Ok(());
         }
         let reason = "an earlier write failed; nothing is written until a restart".to_owned();
-        Err(Error::Io { file: self.folder.clone(), reason })
+        Err(Error::Io {
+            file: self.folder.clone(),
+            reason,
+        })
     }
 
     fn append_frames(
@@ -227,17 +252,28 @@ impl Chain {
         state: impl FnOnce() -> Vec<u8>,
     ) -> Result<Vec<Position>, Error> {
         let full = |segment: &Segment| segment.end >= self.segment_bytes;
-        if let Some(newest) = self.segments.values().next_back().filter(|newest| full(newest)) {
+        if let Some(newest) = self
+            .segments
+            .values()
+            .next_back()
+            .filter(|newest| full(newest))
+        {
             // The header of the next segment says where this one ends, so everything before that
             // must be durable.
-            newest.file.sync().map_err(|error| Error::io(&newest.path, &error))?;
+            newest
+                .file
+                .sync()
+                .map_err(|error| Error::io(&newest.path, &error))?;
             self.synced = self.written;
             let number = newest.number + 1;
             self.next_segment(number, state())?;
         }
         let Some(mut newest) = self.segments.last_entry() else {
             let reason = "the journal is not open for writing".to_owned();
-            return Err(Error::Io { file: self.folder.clone(), reason });
+            return Err(Error::Io {
+                file: self.folder.clone(),
+                reason,
+            });
         };
         let newest = newest.get_mut();
         let (mut frames, mut positions) = (Vec::new(), Vec::with_capacity(payloads.len()));
@@ -248,7 +284,11 @@ impl Chain {
                 bytes: payload.len(),
                 max: PAYLOAD_BYTES_MAX as u64,
             })?;
-            positions.push(Position { segment: newest.number, at, bytes: frame.len() });
+            positions.push(Position {
+                segment: newest.number,
+                at,
+                bytes: frame.len(),
+            });
             frames.extend_from_slice(&frame);
         }
         newest
@@ -265,7 +305,11 @@ impl Chain {
     /// If an earlier write failed.
     pub fn pending_sync(&self) -> Result<Option<PendingSync>, Error> {
         self.check_poisoned()?;
-        let newest = self.segments.values().next_back().filter(|_| self.synced < self.written);
+        let newest = self
+            .segments
+            .values()
+            .next_back()
+            .filter(|_| self.synced < self.written);
         let pending = |newest: &Segment| PendingSync {
             file: newest.file.clone(),
             path: newest.path.clone(),
@@ -278,7 +322,11 @@ impl Chain {
     ///
     /// # Errors
     /// If the sync failed. Then all further writes fail, too.
-    pub fn finish_sync(&mut self, pending: &PendingSync, synced: io::Result<()>) -> Result<(), Error> {
+    pub fn finish_sync(
+        &mut self,
+        pending: &PendingSync,
+        synced: io::Result<()>,
+    ) -> Result<(), Error> {
         self.poisoned |= synced.is_err();
         self.synced = self.synced.max(pending.written);
         synced.map_err(|error| Error::io(&pending.path, &error))

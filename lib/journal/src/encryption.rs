@@ -61,7 +61,11 @@ impl Cipher {
     /// Returns the cipher that was mounted last on a directory of this path.
     #[must_use]
     pub fn for_path(path: &Path) -> Option<Self> {
-        MOUNTS.lock().iter().rfind(|(folder, _)| path.starts_with(folder)).map(|(_, cipher)| cipher.clone())
+        MOUNTS
+            .lock()
+            .iter()
+            .rfind(|(folder, _)| path.starts_with(folder))
+            .map(|(_, cipher)| cipher.clone())
     }
 
     fn derive(&self, salt: &[u8]) -> LessSafeKey {
@@ -76,7 +80,11 @@ impl Cipher {
         let (mut salt, mut sealed) = ([0; SALT_BYTES], plain.to_vec());
         aws_lc_rs::rand::fill(&mut salt).expect("the system has random numbers");
         self.derive(&salt)
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(NONCE), Aad::from(context), &mut sealed)
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(NONCE),
+                Aad::from(context),
+                &mut sealed,
+            )
             .expect("a message is smaller than 64 GiB");
         [&salt[..], &sealed[..]].concat()
     }
@@ -87,7 +95,11 @@ impl Cipher {
     pub fn decrypt(&self, context: &[u8], message: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = message.split_at_checked(SALT_BYTES)?;
         let (mut plain, nonce) = (sealed.to_vec(), Nonce::assume_unique_for_key(NONCE));
-        let length = self.derive(salt).open_in_place(nonce, Aad::from(context), &mut plain).ok()?.len();
+        let length = self
+            .derive(salt)
+            .open_in_place(nonce, Aad::from(context), &mut plain)
+            .ok()?
+            .len();
         plain.truncate(length);
         Some(plain)
     }
@@ -113,11 +125,17 @@ struct EncryptedFiles {
 
 impl Files for EncryptedFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(EncryptedFile::open(self.files.create(path)?, self.cipher.clone())?))
+        Ok(Arc::new(EncryptedFile::open(
+            self.files.create(path)?,
+            self.cipher.clone(),
+        )?))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(EncryptedFile::open(self.files.open(path)?, self.cipher.clone())?))
+        Ok(Arc::new(EncryptedFile::open(
+            self.files.open(path)?,
+            self.cipher.clone(),
+        )?))
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -187,15 +205,23 @@ pub fn is_encrypted(file: &dyn OpenFile) -> io::Result<bool> {
 /// The error of the operating system.
 pub fn rewrite(files: &dyn Files, cipher: &Cipher, path: &Path) -> io::Result<()> {
     // The rewrite of its original replaces an unfinished copy.
-    if path.extension().is_some_and(|extension| extension == UNFINISHED) {
+    if path
+        .extension()
+        .is_some_and(|extension| extension == UNFINISHED)
+    {
         return Ok(());
     }
     let plain = files.open(path)?;
     if !is_encrypted(&*plain)? {
         let temporary = path.with_added_extension(UNFINISHED);
-        let copy: Arc<dyn OpenFile> =
-            Arc::new(EncryptedFile::open(files.create(&temporary)?, cipher.clone())?);
-        io::copy(&mut Sequential::new(plain), &mut Sequential::new(copy.clone()))?;
+        let copy: Arc<dyn OpenFile> = Arc::new(EncryptedFile::open(
+            files.create(&temporary)?,
+            cipher.clone(),
+        )?);
+        io::copy(
+            &mut Sequential::new(plain),
+            &mut Sequential::new(copy.clone()),
+        )?;
         copy.sync()?;
         files.rename(&temporary, path)?;
     }

@@ -37,7 +37,10 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn io(file: impl Into<PathBuf>, error: &io::Error) -> Self {
-        Self::Io { file: file.into(), reason: error.to_string() }
+        Self::Io {
+            file: file.into(),
+            reason: error.to_string(),
+        }
     }
 
     pub(crate) fn damaged(
@@ -45,6 +48,10 @@ impl Error {
         location: impl Into<String>,
         reason: impl Into<String>,
     ) -> Self {
-        Self::Damaged { file: file.into(), location: location.into(), reason: reason.into() }
+        Self::Damaged {
+            file: file.into(),
+            location: location.into(),
+            reason: reason.into(),
+        }
     }
 }

@@ -67,11 +67,20 @@ impl OpenFile for File {
 
 impl Files for SystemFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?))
+        Ok(Arc::new(
+            OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .open(path)?,
+        ))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(path)?))
+        Ok(Arc::new(
+            OpenOptions::new().read(true).write(true).open(path)?,
+        ))
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -88,7 +97,9 @@ impl Files for SystemFiles {
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         std::fs::create_dir_all(folder)?;
-        std::fs::read_dir(folder)?.map(|file| Ok(file?.path())).collect()
+        std::fs::read_dir(folder)?
+            .map(|file| Ok(file?.path()))
+            .collect()
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {

@@ -33,9 +33,17 @@ pub fn seal(segment: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the payload of the frame at byte `at` of a segment, and the size of the frame. Returns
 /// `None` at the end of the segment.
-pub(crate) fn open(segment: u64, at: u64, bytes: &[u8]) -> Result<Option<(&[u8], usize)>, BadRecord> {
+pub(crate) fn open(
+    segment: u64,
+    at: u64,
+    bytes: &[u8],
+) -> Result<Option<(&[u8], usize)>, BadRecord> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else {
-        return if is_zero(bytes) { Ok(None) } else { Err(BadRecord::Short) };
+        return if is_zero(bytes) {
+            Ok(None)
+        } else {
+            Err(BadRecord::Short)
+        };
     };
     let length = u32::from_le_bytes(*length) as usize;
     if length == 0 {

@@ -22,7 +22,11 @@ pub use crate::{
 #[must_use]
 pub fn head(previous: Option<(u64, u64)>) -> Vec<u8> {
     let previous = previous.map(|(segment, at)| End { segment, at });
-    Head { previous, state: Vec::new() }.encode()
+    Head {
+        previous,
+        state: Vec::new(),
+    }
+    .encode()
 }
 
 type Bytes = Arc<Mutex<Vec<u8>>>;
@@ -34,13 +38,19 @@ pub struct MemoryFiles(Mutex<BTreeMap<PathBuf, Bytes>>);
 impl MemoryFiles {
     /// Creates a file with these bytes.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
-        self.0.lock().insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
+        self.0
+            .lock()
+            .insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
     }
 
     /// The contents of a file.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
-        self.0.lock().get(path).map(|bytes| bytes.lock().clone()).unwrap_or_default()
+        self.0
+            .lock()
+            .get(path)
+            .map(|bytes| bytes.lock().clone())
+            .unwrap_or_default()
     }
 }
 
@@ -49,7 +59,10 @@ struct MemoryFile(Bytes);
 impl OpenFile for MemoryFile {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
         let file = self.0.lock();
-        let rest = usize::try_from(at).ok().and_then(|at| file.get(at..)).unwrap_or_default();
+        let rest = usize::try_from(at)
+            .ok()
+            .and_then(|at| file.get(at..))
+            .unwrap_or_default();
         let count = rest.len().min(bytes.len());
         bytes[..count].copy_from_slice(&rest[..count]);
         Ok(count)
@@ -99,11 +112,21 @@ impl Files for MemoryFiles {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.lock().remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.0
+            .lock()
+            .remove(path)
+            .map(drop)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self.0.lock().keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+        Ok(self
+            .0
+            .lock()
+            .keys()
+            .filter(|path| path.parent() == Some(folder))
+            .cloned()
+            .collect())
     }
 
     fn sync_folder(&self, _: &Path) -> io::Result<()> {

@@ -15,7 +15,9 @@ pub enum BadRecord {
     #[error("the record is incomplete")]
     Short,
     /// A newer version wrote it.
-    #[error("the record's format is {0}, and this version knows 1: was it written by a newer version?")]
+    #[error(
+        "the record's format is {0}, and this version knows 1: was it written by a newer version?"
+    )]
     Format(u8),
     /// Its bytes have changed, or it belongs to another key.
     #[error("the checksum does not match")]
@@ -45,7 +47,9 @@ pub fn seal(key: &[u8], payload: &[u8]) -> Vec<u8> {
 /// # Errors
 /// If the record is damaged, or was sealed with another key.
 pub fn open<'r>(key: &[u8], record: &'r [u8]) -> Result<&'r [u8], BadRecord> {
-    let (head, payload) = record.split_at_checked(HEAD_BYTES).ok_or(BadRecord::Short)?;
+    let (head, payload) = record
+        .split_at_checked(HEAD_BYTES)
+        .ok_or(BadRecord::Short)?;
     if head[0] != FORMAT {
         return Err(BadRecord::Format(head[0]));
     }

@@ -58,7 +58,9 @@ impl Head {
     /// Returns the payload of the header's frame.
     pub(crate) fn encode(&self) -> Vec<u8> {
         // Concatenating protobuf messages merges them.
-        let link = Link { previous: self.previous.clone() };
+        let link = Link {
+            previous: self.previous.clone(),
+        };
         [&[HEAD], &link.encode_to_vec()[..], &self.state].concat()
     }
 
@@ -69,7 +71,10 @@ impl Head {
             return Err("the segment does not begin with a header".to_owned());
         };
         let link = Link::decode(state).map_err(|error| error.to_string())?;
-        Ok(Self { previous: link.previous, state: state.to_owned() })
+        Ok(Self {
+            previous: link.previous,
+            state: state.to_owned(),
+        })
     }
 }
 
@@ -109,7 +114,9 @@ pub fn path(folder: &Path, number: u64) -> PathBuf {
 
 /// Returns the numbers of the segments in a directory, in ascending order.
 pub(crate) fn list(files: &dyn Files, folder: &Path) -> Result<Vec<u64>, Error> {
-    let paths = files.list(folder).map_err(|error| Error::io(folder, &error))?;
+    let paths = files
+        .list(folder)
+        .map_err(|error| Error::io(folder, &error))?;
     let mut numbers: Vec<u64> = paths.iter().filter_map(|path| number(path)).collect();
     numbers.sort_unstable();
     Ok(numbers)
@@ -118,7 +125,9 @@ pub(crate) fn list(files: &dyn Files, folder: &Path) -> Result<Vec<u64>, Error> 
 /// Removes the file of a segment.
 pub(crate) fn remove(files: &dyn Files, folder: &Path, number: u64) -> Result<(), Error> {
     let path = path(folder, number);
-    files.remove(&path).map_err(|error| Error::io(&path, &error))
+    files
+        .remove(&path)
+        .map_err(|error| Error::io(&path, &error))
 }
 
 /// Returns the size at which a segment is full, in an archive or spool of at most `total_bytes`.
@@ -128,10 +137,21 @@ pub(crate) fn bytes_max(total_bytes: u64) -> u64 {
 
 impl Segment {
     /// Creates a segment. The file and its name are durable when this returns.
-    pub(crate) fn create(files: &dyn Files, folder: &Path, number: u64, head: &Head) -> Result<Self, Error> {
+    pub(crate) fn create(
+        files: &dyn Files,
+        folder: &Path,
+        number: u64,
+        head: &Head,
+    ) -> Result<Self, Error> {
         let path = path(folder, number);
         let created = files.create(&path).and_then(|file| {
-            let mut segment = Self { number, path: path.clone(), file, end: 0, reserved: 0 };
+            let mut segment = Self {
+                number,
+                path: path.clone(),
+                file,
+                end: 0,
+                reserved: 0,
+            };
             let head = frame::seal(number, 0, &head.encode()).ok_or(io::ErrorKind::FileTooLarge)?;
             segment.append(&head, head.len() as u64)?;
             segment.file.sync()?;
@@ -144,14 +164,23 @@ impl Segment {
     /// Opens an existing segment without reading its records.
     pub(crate) fn open(files: &dyn Files, folder: &Path, number: u64) -> Result<Self, Error> {
         let path = path(folder, number);
-        let file = files.open(&path).map_err(|error| Error::io(&path, &error))?;
+        let file = files
+            .open(&path)
+            .map_err(|error| Error::io(&path, &error))?;
         let reserved = file.length().map_err(|error| Error::io(&path, &error))?;
-        Ok(Self { number, path, file, end: 0, reserved })
+        Ok(Self {
+            number,
+            path,
+            file,
+            end: 0,
+            reserved,
+        })
     }
 
     /// Reads the header, or returns why it is invalid.
     pub(crate) fn head(&self) -> Result<Result<Head, String>, Error> {
-        let bytes = read(&*self.file, 0, HEAD_BYTES_MAX).map_err(|error| Error::io(&self.path, &error))?;
+        let bytes =
+            read(&*self.file, 0, HEAD_BYTES_MAX).map_err(|error| Error::io(&self.path, &error))?;
         Ok(match frame::open(self.number, 0, &bytes) {
             Ok(found) => Head::decode(found.map(|(payload, _)| payload).unwrap_or_default()),
             Err(error) => Err(error.to_string()),
@@ -160,7 +189,10 @@ impl Segment {
 
     /// Reads the whole file.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
-        let bytes = self.file.length().and_then(|length| read(&*self.file, 0, length));
+        let bytes = self
+            .file
+            .length()
+            .and_then(|length| read(&*self.file, 0, length));
         bytes.map_err(|error| Error::io(&self.path, &error))
     }
 
@@ -171,7 +203,10 @@ impl Segment {
         if end > self.reserved {
             let reserved = end.next_multiple_of(reserve);
             let mut bytes = frames.to_vec();
-            bytes.resize(usize::try_from(reserved - self.end).map_err(io::Error::other)?, 0);
+            bytes.resize(
+                usize::try_from(reserved - self.end).map_err(io::Error::other)?,
+                0,
+            );
             self.file.write_at(&bytes, self.end)?;
             self.reserved = reserved;
         } else {
@@ -183,7 +218,10 @@ impl Segment {
 
     /// The number of the segment and the position after its last frame.
     pub(crate) fn ends(&self) -> End {
-        End { segment: self.number, at: self.end }
+        End {
+            segment: self.number,
+            at: self.end,
+        }
     }
 }
 
@@ -199,18 +237,26 @@ pub(crate) enum Stop {
 /// Reads the frame at byte `at` in the bytes of a whole segment. Returns its payload and its
 /// position.
 pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], Position), Stop> {
-    let rest = usize::try_from(at).ok().and_then(|at| bytes.get(at..)).unwrap_or_default();
+    let rest = usize::try_from(at)
+        .ok()
+        .and_then(|at| bytes.get(at..))
+        .unwrap_or_default();
     match frame::open(segment, at, rest) {
         Ok(Some((payload, bytes))) => Ok((payload, Position { segment, at, bytes })),
         Ok(None) if frame::is_zero(rest) => Err(Stop::End),
-        Ok(None) => Err(Stop::Torn("there are unknown bytes after the last record".to_owned())),
+        Ok(None) => Err(Stop::Torn(
+            "there are unknown bytes after the last record".to_owned(),
+        )),
         Err(error) => Err(Stop::Torn(error.to_string())),
     }
 }
 
 /// Reads `length` bytes at offset `at`, or fewer at the end of the file.
 pub(crate) fn read(file: &dyn OpenFile, at: u64, length: u64) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut read) = (vec![0; usize::try_from(length).map_err(io::Error::other)?], 0);
+    let (mut bytes, mut read) = (
+        vec![0; usize::try_from(length).map_err(io::Error::other)?],
+        0,
+    );
     while read < bytes.len() {
         match file.read_at(&mut bytes[read..], at + read as u64)? {
             0 => bytes.truncate(read),

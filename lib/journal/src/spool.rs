@@ -60,21 +60,40 @@ impl Spool {
     /// # Errors
     /// If the disk fails.
     pub fn open(files: Arc<dyn Files>, folder: &Path) -> Result<Self, Error> {
-        let there = files.list(folder).map_err(|error| Error::io(folder, &error))?;
+        let there = files
+            .list(folder)
+            .map_err(|error| Error::io(folder, &error))?;
         let mut ends = Vec::new();
-        for (segment, path) in there.iter().filter_map(|path| Some((segment::number(path)?, path))) {
+        for (segment, path) in there
+            .iter()
+            .filter_map(|path| Some((segment::number(path)?, path)))
+        {
             let length = files.open(path).and_then(|file| file.length());
-            ends.push(Position { segment, at: length.map_err(|error| Error::io(path, &error))? });
+            ends.push(Position {
+                segment,
+                at: length.map_err(|error| Error::io(path, &error))?,
+            });
         }
         ends.sort_unstable();
         // Without this position, some records are read a second time.
         let confirmed = read_position(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
-        let last = ends.last().map_or(0, |end| end.segment).max(confirmed.segment);
+        let last = ends
+            .last()
+            .map_or(0, |end| end.segment)
+            .max(confirmed.segment);
         let next_number = last
             .checked_add(1)
             .ok_or_else(|| Error::damaged(folder, "the newest segment", "no number is left"))?;
         let (folder, ends) = (folder.to_owned(), ends.into());
-        Ok(Self { files, folder, ends, newest: None, next_number, confirmed, read: confirmed })
+        Ok(Self {
+            files,
+            folder,
+            ends,
+            newest: None,
+            next_number,
+            confirmed,
+            read: confirmed,
+        })
     }
 
     /// The size of all segments.
@@ -95,20 +114,30 @@ impl Spool {
     ///
     /// # Errors
     /// If the disk fails. Then no record counts as stored, and later calls can succeed.
-    pub fn append(&mut self, records: impl Iterator<Item = Vec<u8>>, bytes_max: u64) -> Result<usize, Error> {
+    pub fn append(
+        &mut self,
+        records: impl Iterator<Item = Vec<u8>>,
+        bytes_max: u64,
+    ) -> Result<usize, Error> {
         let segment_bytes = segment::bytes_max(bytes_max);
         let mut room = bytes_max.saturating_sub(self.bytes());
         let mut fitting = records.map_while(|record| {
             room = room.checked_sub(record.len() as u64 + OVERHEAD_BYTES)?;
             Some(record)
         });
-        let Some(first) = fitting.next() else { return Ok(0) };
+        let Some(first) = fitting.next() else {
+            return Ok(0);
+        };
         let mut newest = match self.newest.take() {
             Some(newest) => newest,
             None => self.next_segment()?,
         };
         let before = newest.end;
-        let written = write(&mut newest, std::iter::once(first).chain(fitting), segment_bytes);
+        let written = write(
+            &mut newest,
+            std::iter::once(first).chain(fitting),
+            segment_bytes,
+        );
         let written = written.map_err(|error| Error::io(&newest.path, &error));
         if written.is_err() {
             // The next records overwrite any bytes that have reached the file.
@@ -125,7 +154,10 @@ impl Spool {
         let number = self.next_number;
         let segment = Segment::create(&*self.files, &self.folder, number, &Head::default())?;
         self.next_number = number.saturating_add(1);
-        self.ends.push_back(Position { segment: number, at: segment.end });
+        self.ends.push_back(Position {
+            segment: number,
+            at: segment.end,
+        });
         Ok(segment)
     }
 
@@ -134,12 +166,16 @@ impl Spool {
     /// # Errors
     /// If the disk fails.
     pub fn read(&mut self, bytes: usize) -> Result<Unconfirmed, Error> {
-        let (mut found, mut found_bytes, mut position) = (Unconfirmed::default(), 0, self.confirmed);
+        let (mut found, mut found_bytes, mut position) =
+            (Unconfirmed::default(), 0, self.confirmed);
         for end in &self.ends {
             if *end <= position || found_bytes >= bytes {
                 continue;
             }
-            position = position.max(Position { segment: end.segment, at: 0 });
+            position = position.max(Position {
+                segment: end.segment,
+                at: 0,
+            });
             let path = segment::path(&self.folder, end.segment);
             let file = match self.files.open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -150,11 +186,17 @@ impl Spool {
                 opened => opened.map_err(|error| Error::io(&path, &error))?,
             };
             while position < *end && found_bytes < bytes {
-                let bytes =
-                    read_frame(&*file, position.at, end.at).map_err(|error| Error::io(&path, &error))?;
-                let Ok(Some((payload, length))) = frame::open(position.segment, position.at, &bytes) else {
+                let bytes = read_frame(&*file, position.at, end.at)
+                    .map_err(|error| Error::io(&path, &error))?;
+                let Ok(Some((payload, length))) =
+                    frame::open(position.segment, position.at, &bytes)
+                else {
                     let reason = "a record is incomplete or damaged";
-                    found.damage.push(Error::damaged(&path, format!("byte {}", position.at), reason));
+                    found.damage.push(Error::damaged(
+                        &path,
+                        format!("byte {}", position.at),
+                        reason,
+                    ));
                     position = *end;
                     break;
                 };
@@ -181,8 +223,10 @@ impl Spool {
         }
         self.confirmed = self.read;
         let written = self.newest.as_ref().map(|newest| newest.number);
-        while let Some(end) =
-            self.ends.front().filter(|end| **end <= self.read && Some(end.segment) != written)
+        while let Some(end) = self
+            .ends
+            .front()
+            .filter(|end| **end <= self.read && Some(end.segment) != written)
         {
             let path = segment::path(&self.folder, end.segment);
             match self.files.remove(&path) {
@@ -193,17 +237,31 @@ impl Spool {
             };
         }
         let (path, Position { segment, at }) = (self.folder.join(CONFIRMED), self.confirmed);
-        let record = record::seal(CONFIRMED.as_bytes(), &[segment.to_le_bytes(), at.to_le_bytes()].concat());
-        let stored = self.files.create(&path).and_then(|file| file.write_at(&record, 0));
+        let record = record::seal(
+            CONFIRMED.as_bytes(),
+            &[segment.to_le_bytes(), at.to_le_bytes()].concat(),
+        );
+        let stored = self
+            .files
+            .create(&path)
+            .and_then(|file| file.write_at(&record, 0));
         stored.map_err(|error| Error::io(&path, &error))
     }
 }
 
 /// Writes records until the segment has this size, and makes them durable. Returns their number.
-fn write(segment: &mut Segment, records: impl Iterator<Item = Vec<u8>>, bytes_max: u64) -> io::Result<usize> {
+fn write(
+    segment: &mut Segment,
+    records: impl Iterator<Item = Vec<u8>>,
+    bytes_max: u64,
+) -> io::Result<usize> {
     let mut count = 0;
     for record in records {
-        let frame = frame::seal(segment.number, segment.end, &[&[RECORD], &record[..]].concat());
+        let frame = frame::seal(
+            segment.number,
+            segment.end,
+            &[&[RECORD], &record[..]].concat(),
+        );
         segment.append(&frame.ok_or(io::ErrorKind::FileTooLarge)?, 1)?;
         count += 1;
         if segment.end >= bytes_max {
@@ -217,7 +275,9 @@ fn write(segment: &mut Segment, records: impl Iterator<Item = Vec<u8>>, bytes_ma
 /// Reads the length-prefixed frame at offset `at`, without reading past `end`.
 fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
     let start = segment::read(file, at, frame::LENGTH_BYTES as u64)?;
-    let Some(length) = start.first_chunk() else { return Ok(start) };
+    let Some(length) = start.first_chunk() else {
+        return Ok(start);
+    };
     segment::read(
         file,
         at,
@@ -227,6 +287,11 @@ fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
 
 fn read_position(files: &dyn Files, path: &Path) -> Option<Position> {
     let bytes = segment::read(&*files.open(path).ok()?, 0, 32).ok()?;
-    let (segment, at) = record::open(CONFIRMED.as_bytes(), &bytes).ok()?.split_first_chunk()?;
-    Some(Position { segment: u64::from_le_bytes(*segment), at: u64::from_le_bytes(at.try_into().ok()?) })
+    let (segment, at) = record::open(CONFIRMED.as_bytes(), &bytes)
+        .ok()?
+        .split_first_chunk()?;
+    Some(Position {
+        segment: u64::from_le_bytes(*segment),
+        at: u64::from_le_bytes(at.try_into().ok()?),
+    })
 }

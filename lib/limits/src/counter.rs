@@ -148,7 +148,9 @@ impl Counter {
         }
 
         let newest = self.log.entries().last();
-        if rule.window().is_some() && newest.is_some_and(|entry| entry.at > context.now + CLOCK_LAG_MAX) {
+        if rule.window().is_some()
+            && newest.is_some_and(|entry| entry.at > context.now + CLOCK_LAG_MAX)
+        {
             self.log.clamp(context.now);
             self.push.include_all();
         }
@@ -157,9 +159,16 @@ impl Counter {
 
     /// Removes the entries that are at least one window old.
     pub(crate) fn expire(&mut self, now: Timestamp) {
-        let Some(window) = self.rule.window() else { return };
+        let Some(window) = self.rule.window() else {
+            return;
+        };
         let mut expired = 0;
-        for entry in self.log.entries().iter().take_while(|entry| entry.at + window <= now) {
+        for entry in self
+            .log
+            .entries()
+            .iter()
+            .take_while(|entry| entry.at + window <= now)
+        {
             self.push.record_expiry(entry);
             expired += 1;
         }
@@ -171,7 +180,9 @@ impl Counter {
     /// If a client floods several nodes, each would admit a request at the moment when an old one
     /// expires. So each node waits for a random time, in which it can hear from a faster node.
     fn jitter(&self, key: Key, context: Context) -> Duration {
-        let Some(window) = self.rule.window() else { return Duration::ZERO };
+        let Some(window) = self.rule.window() else {
+            return Duration::ZERO;
+        };
         if !self.is_flooded(context.now) || self.nodes(context) == 1 {
             return Duration::ZERO;
         }
@@ -215,7 +226,12 @@ impl Counter {
         let entry = self.add(kind, request.cost, context.now, context);
         self.allowance = self.allowance.saturating_sub(request.cost);
 
-        let receipt = Receipt { request, at: context.now, entry, resets: self.resets };
+        let receipt = Receipt {
+            request,
+            at: context.now,
+            entry,
+            resets: self.resets,
+        };
         let remaining = self.remaining();
         Decision {
             admission: Some(Admission { remaining, receipt }),
@@ -230,7 +246,11 @@ impl Counter {
 
         let wait = self.time_until_room_for(request.cost, context.now);
         // The jitter keeps entries for longer, until the flood pauses.
-        let wait_min = if self.nodes(context) > 1 { FLOODED_FOR } else { Duration::ZERO };
+        let wait_min = if self.nodes(context) > 1 {
+            FLOODED_FOR
+        } else {
+            Duration::ZERO
+        };
         Decision {
             admission: None,
             refill_after: wait.map(|wait| wait.max(wait_min)),
@@ -278,14 +298,22 @@ impl Counter {
     /// Returns the entry for a request at the time `at`: the latest one before it, or a new one.
     fn entry_for(&self, kind: Kind, cost: u32, at: Timestamp, context: Context) -> Entry {
         let mut newest_first = self.log.entries().iter().rev();
-        let new = Entry { at, node: Node::LOCAL, id: EntryId::new(kind, at), cost: 0, refunds: 0 };
+        let new = Entry {
+            at,
+            node: Node::LOCAL,
+            id: EntryId::new(kind, at),
+            cost: 0,
+            refunds: 0,
+        };
         let is_same_kind = |entry: &&Entry| entry.is_local() && entry.id.kind() == kind;
 
         let shared = match self.rule.window() {
             Some(window) => {
                 let parts = ENTRY_COST_DIVISOR * u64::from(self.nodes(context));
                 let cost_max = u64::from(self.rule.limit()) / parts;
-                let latest = newest_first.filter(is_same_kind).find(|entry| entry.at <= at);
+                let latest = newest_first
+                    .filter(is_same_kind)
+                    .find(|entry| entry.at <= at);
                 latest.filter(|entry| {
                     u64::from(entry.cost) + u64::from(cost) <= cost_max
                         || at.since(entry.at) <= window / ENTRY_TIME_DIVISOR
@@ -298,14 +326,21 @@ impl Counter {
             None => newest_first.find(is_same_kind),
         };
         // The sum of the released costs must not overflow.
-        shared.filter(|entry| entry.refunds < Rule::LIMIT_MAX).copied().unwrap_or(new)
+        shared
+            .filter(|entry| entry.refunds < Rule::LIMIT_MAX)
+            .copied()
+            .unwrap_or(new)
     }
 
     /// Takes a cost out of one of this node's entries, unless the entry has expired.
     fn subtract(&mut self, id: EntryId, cost: u32) {
-        let Some(mut entry) = self.log.get(Node::LOCAL, id).filter(|_| cost > 0) else { return };
+        let Some(mut entry) = self.log.get(Node::LOCAL, id).filter(|_| cost > 0) else {
+            return;
+        };
         entry.cost = entry.cost.saturating_sub(cost);
-        entry.refunds = entry.refunds.saturating_add(if entry.is_hold() { cost } else { 1 });
+        entry.refunds = entry
+            .refunds
+            .saturating_add(if entry.is_hold() { cost } else { 1 });
         self.merge_local(entry);
     }
 
@@ -313,7 +348,8 @@ impl Counter {
     pub(crate) fn merge_local(&mut self, entry: Entry) {
         let before = self.log.used();
         self.log.merge(entry);
-        self.push.record_change(entry.at, self.log.used().wrapping_sub(before).cast_signed());
+        self.push
+            .record_change(entry.at, self.log.used().wrapping_sub(before).cast_signed());
     }
 
     /// Removes all counts.
@@ -331,7 +367,11 @@ impl Counter {
         }
 
         let overload = self.overload.get_or_insert_default();
-        if self.rule.window().is_some_and(|window| overload.excess_since + window <= now) {
+        if self
+            .rule
+            .window()
+            .is_some_and(|window| overload.excess_since + window <= now)
+        {
             overload.excess_max = 0;
             overload.excess_since = now;
         }
@@ -347,7 +387,9 @@ impl Counter {
 
     /// Returns the sum of the costs that this node has refused. Wraps around.
     pub(crate) fn refused(&self) -> u32 {
-        self.overload.as_ref().map_or(0, |overload| overload.refused)
+        self.overload
+            .as_ref()
+            .map_or(0, |overload| overload.refused)
     }
 
     fn is_flooded(&self, now: Timestamp) -> bool {
@@ -359,7 +401,10 @@ impl Counter {
     }
 
     fn was_overloaded_within(&self, time: Duration, now: Timestamp) -> bool {
-        let refused_at = self.overload.as_ref().and_then(|overload| overload.refused_at);
+        let refused_at = self
+            .overload
+            .as_ref()
+            .and_then(|overload| overload.refused_at);
         refused_at.is_some_and(|at| at < now + CLOCK_LAG_MAX && now < at + time)
     }
 

@@ -51,7 +51,11 @@ pub struct Gradient {
 impl Gradient {
     /// Returns how many requests may be in flight now.
     pub fn limit(&self, bounds: Bounds) -> u32 {
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the bounds are u32")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "the bounds are u32"
+        )]
         let limit = self.current(bounds) as u32;
         limit
     }
@@ -68,9 +72,15 @@ impl Gradient {
         let samples = self.samples.fetch_add(1, AcqRel) + 1;
         let started_us = self.started_us.load(Acquire);
         let age_us = now_us.abs_diff(started_us);
-        let is_over = age_us >= MEASUREMENT_US && samples >= SAMPLES_MIN || age_us >= MEASUREMENT_MAX_US;
+        let is_over =
+            age_us >= MEASUREMENT_US && samples >= SAMPLES_MIN || age_us >= MEASUREMENT_MAX_US;
         // Only one thread ends the measurement.
-        if is_over && self.started_us.compare_exchange(started_us, now_us, AcqRel, Relaxed).is_ok() {
+        if is_over
+            && self
+                .started_us
+                .compare_exchange(started_us, now_us, AcqRel, Relaxed)
+                .is_ok()
+        {
             let (samples, sum_us) = (self.samples.swap(0, AcqRel), self.sum_us.swap(0, AcqRel));
             let peak = self.peak.swap(0, Relaxed);
             if samples > 0 {
@@ -82,15 +92,19 @@ impl Gradient {
     fn end_measurement(&self, bounds: Bounds, latest_us: f64, peak: u32) {
         let latest_us = latest_us.max(1.0);
         let before = f64::from_bits(self.average_us.load(Relaxed));
-        let mut average_us =
-            if before == 0.0 { latest_us } else { before + (latest_us - before) / AVERAGE_SAMPLES };
+        let mut average_us = if before == 0.0 {
+            latest_us
+        } else {
+            before + (latest_us - before) / AVERAGE_SAMPLES
+        };
         if average_us > 2.0 * latest_us {
             // The target has recovered. Let the average follow faster.
             average_us *= 0.95;
         }
         self.average_us.store(average_us.to_bits(), Relaxed);
         let limit = self.current(bounds);
-        let gradient = (bounds.tolerance.max(1.0) * average_us / latest_us).clamp(GRADIENT_MIN, 1.0);
+        let gradient =
+            (bounds.tolerance.max(1.0) * average_us / latest_us).clamp(GRADIENT_MIN, 1.0);
         // Headroom for bursts.
         let room = limit.sqrt().max(4.0);
         if gradient >= 1.0 && f64::from(peak) < limit / 2.0 {
@@ -100,9 +114,16 @@ impl Gradient {
         let target = limit * gradient + room;
         // Raise the limit at once, because only more requests can show whether the target handles
         // them. Lower it gradually.
-        let next = if target > limit { target } else { limit + (target - limit) * SMOOTHING };
+        let next = if target > limit {
+            target
+        } else {
+            limit + (target - limit) * SMOOTHING
+        };
         // `limit()` applies the bounds. This only prevents unbounded growth.
-        self.limit.store(next.clamp(1.0, f64::from(bounds.max.max(1))).to_bits(), Relaxed);
+        self.limit.store(
+            next.clamp(1.0, f64::from(bounds.max.max(1))).to_bits(),
+            Relaxed,
+        );
     }
 }
 
@@ -110,7 +131,11 @@ impl Gradient {
 mod tests {
     use super::*;
 
-    const BOUNDS: Bounds = Bounds { min: 4, max: 1_000, tolerance: 1.5 };
+    const BOUNDS: Bounds = Bounds {
+        min: 4,
+        max: 1_000,
+        tolerance: 1.5,
+    };
 
     /// Simulates a target that handles `workers` requests at once, each in 10 ms, and queues the
     /// others.
@@ -138,16 +163,28 @@ mod tests {
         let fewer = gradient.limit(BOUNDS);
         assert!(fewer < found / 2, "{fewer}");
         run(&gradient, 40, 200, end_us);
-        assert!(gradient.limit(BOUNDS) > fewer + 10, "{}", gradient.limit(BOUNDS));
+        assert!(
+            gradient.limit(BOUNDS) > fewer + 10,
+            "{}",
+            gradient.limit(BOUNDS)
+        );
     }
 
     #[test]
     fn the_limit_stays_within_its_bounds_and_rises_only_if_it_is_used() {
         let gradient = Gradient::default();
-        let bounds = Bounds { min: 5, max: 20, tolerance: 1.0 };
+        let bounds = Bounds {
+            min: 5,
+            max: 20,
+            tolerance: 1.0,
+        };
         assert_eq!(gradient.limit(bounds), 5);
         (1..200).for_each(|at| gradient.sample(bounds, 1_000, 1, at * 20_000));
-        assert_eq!(gradient.limit(bounds), 5, "the limit must not rise while it is not used");
+        assert_eq!(
+            gradient.limit(bounds),
+            5,
+            "the limit must not rise while it is not used"
+        );
         (200..2_000).for_each(|at| gradient.sample(bounds, 1_000, 20, at * 20_000));
         assert_eq!(gradient.limit(bounds), 20);
         (2_000..4_000).for_each(|at| gradient.sample(bounds, 1_000 * at, 20, at * 20_000));

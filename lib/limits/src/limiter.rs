@@ -15,7 +15,8 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Timestamp, UsageStore,
+    Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Timestamp,
+    UsageStore,
     counter::{Context, Counter, HoldSize, Priority},
     log::Kind,
     table::{self, Table},
@@ -98,7 +99,9 @@ pub struct Limiter {
 
 impl fmt::Debug for Limiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Limiter").field("nodes", &self.nodes).finish_non_exhaustive()
+        f.debug_struct("Limiter")
+            .field("nodes", &self.nodes)
+            .finish_non_exhaustive()
     }
 }
 
@@ -122,7 +125,9 @@ impl Limiter {
     /// Charges a request to a rate limit or quota, if the requests that this node knows leave room.
     pub fn acquire(&self, request: Request, now: Timestamp) -> Decision {
         let context = self.context(now);
-        self.update_refreshed(request, context, |counter| counter.decide(request, Kind::Charge, context))
+        self.update_refreshed(request, context, |counter| {
+            counter.decide(request, Kind::Charge, context)
+        })
     }
 
     /// Holds a permit of a concurrency limit, or a cost that the response may lower, until the
@@ -159,10 +164,15 @@ impl Limiter {
         waiter: impl FnOnce() -> Box<dyn Waiter>,
     ) -> Option<Decision> {
         let context = self.context(now);
-        let decision =
-            self.update_refreshed(request, context, |counter| counter.decide_hold(request, size, context));
+        let decision = self.update_refreshed(request, context, |counter| {
+            counter.decide_hold(request, size, context)
+        });
         if decision.is_none() {
-            let waiting = WaitingRequest { request, arrived_at: context.now, waiter: waiter() };
+            let waiting = WaitingRequest {
+                request,
+                arrived_at: context.now,
+                waiter: waiter(),
+            };
             self.queues.lock().waiting.push(waiting);
             (self.wake_pusher)();
         }
@@ -200,12 +210,17 @@ impl Limiter {
     /// Returns the context at the time of a request. Without an additional cost, a settlement needs
     /// no later time.
     fn context_of(&self, receipt: Receipt) -> Context {
-        Context { now: receipt.at, ..self.context(Timestamp::EPOCH) }
+        Context {
+            now: receipt.at,
+            ..self.context(Timestamp::EPOCH)
+        }
     }
 
     fn settle_in(&self, receipt: Receipt, cost: u32, context: Context) {
         let Request { key, rule, .. } = receipt.request;
-        self.update(key, rule, context, |counter| counter.settle(receipt, cost, context));
+        self.update(key, rule, context, |counter| {
+            counter.settle(receipt, cost, context)
+        });
     }
 
     /// Sets the name that reports show for a key. Does nothing if the key is not counted.
@@ -237,8 +252,15 @@ impl Limiter {
     }
 
     pub(crate) fn context(&self, clock: Timestamp) -> Context {
-        let now_us = clock.as_micros().saturating_sub_signed(self.clock_steps_us.load(Relaxed));
-        Context { now: Timestamp::from_micros(now_us), clock, nodes: self.nodes(), seed: self.seed }
+        let now_us = clock
+            .as_micros()
+            .saturating_sub_signed(self.clock_steps_us.load(Relaxed));
+        Context {
+            now: Timestamp::from_micros(now_us),
+            clock,
+            nodes: self.nodes(),
+            seed: self.seed,
+        }
     }
 
     /// Merges a record of the process `from`, which it wrote at `sent_at` by its own clock.
@@ -259,7 +281,13 @@ impl Limiter {
         // refund.
         let window = record.rule.window().unwrap_or(Duration::MAX);
         let is_expired = entries.iter().all(|entry| entry.at + window <= context.now);
-        if is_expired && !self.table.lock(record.key).counters.contains_key(&record.key) {
+        if is_expired
+            && !self
+                .table
+                .lock(record.key)
+                .counters
+                .contains_key(&record.key)
+        {
             return MergeEffect::default();
         }
 
@@ -279,7 +307,10 @@ impl Limiter {
             counter.refresh(record.key, record.rule, context);
 
             let growth = counter.log.used().saturating_sub(used_before);
-            MergeEffect { growth, excess: counter.take_new_excess(context.now).min(growth) }
+            MergeEffect {
+                growth,
+                excess: counter.take_new_excess(context.now).min(growth),
+            }
         })
     }
 
@@ -323,7 +354,15 @@ impl Limiter {
         let mut must_wake = false;
         if counter.is_push_due(context) {
             let is_new = !counter.push.was_pushed && counter.push.queued.is_none();
-            must_wake = self.queue_push(key, counter, if is_new { Priority::Bulk } else { Priority::Urgent });
+            must_wake = self.queue_push(
+                key,
+                counter,
+                if is_new {
+                    Priority::Bulk
+                } else {
+                    Priority::Urgent
+                },
+            );
         }
         self.table.make_room(shard, context);
         drop(locked);

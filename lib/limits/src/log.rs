@@ -25,13 +25,20 @@ pub(crate) struct EntryId(u32);
 impl EntryId {
     /// Returns the id of an entry that its node writes at this time.
     pub(crate) fn new(kind: Kind, at: Timestamp) -> Self {
-        #[expect(clippy::cast_possible_truncation, reason = "the lower bits tell entries apart")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the lower bits tell entries apart"
+        )]
         let time = at.as_micros() as u32;
         Self(time << 1 | u32::from(kind == Kind::Hold))
     }
 
     pub(crate) fn kind(self) -> Kind {
-        if self.0 & 1 == 1 { Kind::Hold } else { Kind::Charge }
+        if self.0 & 1 == 1 {
+            Kind::Hold
+        } else {
+            Kind::Charge
+        }
     }
 }
 
@@ -52,12 +59,21 @@ impl Entry {
     /// Returns the entry of a process in a quota, without any cost.
     pub(crate) fn for_process(process: Process) -> Self {
         let id = EntryId::new(Kind::Charge, process.started_at);
-        Self { at: process.started_at, node: process.node, id, cost: 0, refunds: 0 }
+        Self {
+            at: process.started_at,
+            node: process.node,
+            id,
+            cost: 0,
+            refunds: 0,
+        }
     }
 
     /// Returns the process of a charge in a quota.
     pub(crate) fn process(&self) -> Process {
-        Process { node: self.node, started_at: self.at }
+        Process {
+            node: self.node,
+            started_at: self.at,
+        }
     }
 
     pub(crate) fn is_local(&self) -> bool {
@@ -94,7 +110,11 @@ impl Log {
 
     /// Returns the sum of the costs of the selected entries.
     pub(crate) fn sum(&self, is_selected: impl Fn(&Entry) -> bool) -> u64 {
-        self.entries.iter().filter(|entry| is_selected(entry)).map(|entry| u64::from(entry.cost)).sum()
+        self.entries
+            .iter()
+            .filter(|entry| is_selected(entry))
+            .map(|entry| u64::from(entry.cost))
+            .sum()
     }
 
     /// Returns the number of entries for which memory is allocated.
@@ -109,16 +129,28 @@ impl Log {
     /// Stores an entry, unless the log has a newer version of it. Of two times for one entry, the
     /// earlier one stays, because the delay of a report can only make a time later.
     pub(crate) fn merge(&mut self, entry: Entry) {
-        let Some(index) = self.position(entry.node, entry.id) else { return self.insert(entry) };
+        let Some(index) = self.position(entry.node, entry.id) else {
+            return self.insert(entry);
+        };
         let known = self.entries[index];
-        let newest = if entry.is_newer_than(&known) { entry } else { known };
+        let newest = if entry.is_newer_than(&known) {
+            entry
+        } else {
+            known
+        };
         self.used -= u64::from(known.cost);
 
         if entry.at < known.at {
             self.entries.remove(index);
-            self.insert(Entry { at: entry.at, ..newest });
+            self.insert(Entry {
+                at: entry.at,
+                ..newest
+            });
         } else {
-            self.entries[index] = Entry { at: known.at, ..newest };
+            self.entries[index] = Entry {
+                at: known.at,
+                ..newest
+            };
             self.used += u64::from(newest.cost);
         }
     }
@@ -150,7 +182,9 @@ impl Log {
     }
 
     fn position(&self, node: Node, id: EntryId) -> Option<usize> {
-        self.entries.iter().rposition(|entry| entry.id == id && entry.node == node)
+        self.entries
+            .iter()
+            .rposition(|entry| entry.id == id && entry.node == node)
     }
 
     fn insert(&mut self, entry: Entry) {
@@ -171,15 +205,15 @@ mod tests {
     use super::*;
 
     fn entry() -> impl Strategy<Value = Entry> {
-        (0_u64..50, 0_u64..3, 0_u32..4, any::<u32>(), 0_u32..3).prop_map(|(at, node, id, cost, refunds)| {
-            Entry {
+        (0_u64..50, 0_u64..3, 0_u32..4, any::<u32>(), 0_u32..3).prop_map(
+            |(at, node, id, cost, refunds)| Entry {
                 at: Timestamp::from_micros(at),
                 node: Node::from_id(node),
                 id: EntryId(id),
                 cost,
                 refunds,
-            }
-        })
+            },
+        )
     }
 
     fn merge_all<'e>(entries: impl Iterator<Item = &'e Entry>) -> Log {

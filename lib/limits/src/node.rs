@@ -12,7 +12,10 @@ impl Node {
     pub const LOCAL: Self = Self(0);
 
     /// Returns the node with this id.
-    #[expect(clippy::cast_possible_truncation, reason = "the members differ in the lower bits")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the members differ in the lower bits"
+    )]
     pub const fn from_id(id: u64) -> Self {
         Self(id as u32)
     }
@@ -34,5 +37,8 @@ pub struct Process {
 
 impl Process {
     /// The process of this limiter.
-    pub const LOCAL: Self = Self { node: Node::LOCAL, started_at: Timestamp::EPOCH };
+    pub const LOCAL: Self = Self {
+        node: Node::LOCAL,
+        started_at: Timestamp::EPOCH,
+    };
 }

@@ -46,7 +46,12 @@ pub struct Peers {
 
 impl Default for Peers {
     fn default() -> Self {
-        Self { me: Node::LOCAL, reachable: Vec::new(), has_members: false, is_isolated: false }
+        Self {
+            me: Node::LOCAL,
+            reachable: Vec::new(),
+            has_members: false,
+            is_isolated: false,
+        }
     }
 }
 
@@ -69,7 +74,11 @@ pub struct Datagram {
 
 impl Datagram {
     fn new(to: Option<Node>, message: &Message) -> Self {
-        Self { to, body: message.encode(), records: message.records().len() }
+        Self {
+            to,
+            body: message.encode(),
+            records: message.records().len(),
+        }
     }
 }
 
@@ -130,7 +139,10 @@ impl Pusher {
         if before.reachable == self.peers.reachable {
             return;
         }
-        let gone = before.reachable.iter().filter(|process| !self.peers.reachable.contains(process));
+        let gone = before
+            .reachable
+            .iter()
+            .filter(|process| !self.peers.reachable.contains(process));
         let gone: Vec<Node> = gone.map(|process| process.node).collect();
         for shard in self.limiter.table.shards() {
             for counter in shard.lock().counters.values_mut() {
@@ -142,7 +154,8 @@ impl Pusher {
                 }
             }
         }
-        self.history.announce_position(self.limiter.context(now).now);
+        self.history
+            .announce_position(self.limiter.context(now).now);
     }
 
     /// Handles a datagram from a peer. Poll afterwards.
@@ -150,18 +163,24 @@ impl Pusher {
     /// # Errors
     /// [`Malformed`] if it can't be decoded. Nothing changes then.
     pub fn receive(&mut self, from: Process, body: &[u8], now: Timestamp) -> Result<(), Malformed> {
-        let Some(message) = Message::decode(body)? else { return Ok(()) };
+        let Some(message) = Message::decode(body)? else {
+            return Ok(());
+        };
         let context = self.limiter.context(now);
         match message {
             Message::Push(push) => {
                 self.gaps_of(from).record_push(push.number, context.now);
                 // If the clock of the sender is ahead, only `resent_after_us` shows the delay.
-                let sent_at = push.sent_at.min(now - Duration::from_micros(push.resent_after_us));
+                let sent_at = push
+                    .sent_at
+                    .min(now - Duration::from_micros(push.resent_after_us));
                 for record in &push.records {
                     self.merge(from, record, sent_at, context);
                 }
             }
-            Message::Position(position) => self.gaps_of(from).record_position(position, context.now),
+            Message::Position(position) => {
+                self.gaps_of(from).record_position(position, context.now)
+            }
             Message::Resend(numbers) => self.resend(from.node, &numbers, context.now),
             Message::Query(query) => self.reply(from.node, query, context),
             Message::Reply(reply) => self.receive_reply(from, &reply, context),
@@ -173,9 +192,17 @@ impl Pusher {
     /// the next poll, or `None` if there is nothing to wait for.
     pub fn poll(&mut self, now: Timestamp, send: impl FnMut(Datagram)) -> Option<Duration> {
         let context = self.limiter.context(now);
-        let due_times = [self.advance_exchanges(context), self.push(context), self.repair(context.now)];
+        let due_times = [
+            self.advance_exchanges(context),
+            self.push(context),
+            self.repair(context.now),
+        ];
         self.outbox.drain(..).for_each(send);
-        due_times.into_iter().flatten().min().map(|at| at.since(context.now))
+        due_times
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|at| at.since(context.now))
     }
 
     fn merge(&mut self, from: Process, record: &Record, sent_at: Timestamp, context: Context) {
@@ -193,14 +220,20 @@ impl Pusher {
         let interval = ROUND_INTERVAL_PER_PEER * (context.nodes - 1).max(1);
         let burst = interval * ROUND_BURST;
         // Only a clock that was set back can put the next round much further away.
-        self.next_round_at = self.next_round_at.clamp(context.now, context.now + 2 * burst);
+        self.next_round_at = self
+            .next_round_at
+            .clamp(context.now, context.now + 2 * burst);
 
         if self.next_round_at - burst <= context.now {
             let bytes = self.push_round(context);
             let intervals = u32::try_from(bytes.div_ceil(BYTES_PER_INTERVAL)).unwrap_or(u32::MAX);
             self.next_round_at = self.next_round_at + interval * intervals;
         }
-        self.limiter.queues.lock().has_pushes().then(|| self.next_round_at - burst)
+        self.limiter
+            .queues
+            .lock()
+            .has_pushes()
+            .then(|| self.next_round_at - burst)
     }
 
     /// Pushes the keys at the front of the queues. Returns the size of their records.
@@ -230,27 +263,42 @@ impl Pusher {
 
     fn next_queued_key(&self) -> Option<Key> {
         let mut queues = self.limiter.queues.lock();
-        queues.urgent.pop_front().or_else(|| queues.bulk.pop_front())
+        queues
+            .urgent
+            .pop_front()
+            .or_else(|| queues.bulk.pop_front())
     }
 
     /// Returns the records with this node's unpushed entries of a key.
     fn take_records(&mut self, key: Key, context: Context) -> Vec<Record> {
         let mut shard = self.limiter.table.lock(key);
         // The key may be evicted, or already pushed from the other queue.
-        let counter = shard.counters.get_mut(&key).filter(|counter| counter.push.queued.is_some());
-        let Some(counter) = counter else { return Vec::new() };
+        let counter = shard
+            .counters
+            .get_mut(&key)
+            .filter(|counter| counter.push.queued.is_some());
+        let Some(counter) = counter else {
+            return Vec::new();
+        };
 
         if !counter.rule().is_in_flight() {
             self.totals.admitted += u64::from(counter.push.unpushed_cost());
         }
         let unpushed = counter.take_unpushed();
         let parts = unpushed.chunks(ENTRIES_MAX);
-        parts.map(|entries| Record::new(key, counter, entries, context)).collect()
+        parts
+            .map(|entries| Record::new(key, counter, entries, context))
+            .collect()
     }
 
     fn send_push(&mut self, records: Vec<Record>, context: Context) {
         let number = self.history.position().next;
-        let push = Push { number, sent_at: context.clock, resent_after_us: 0, records };
+        let push = Push {
+            number,
+            sent_at: context.clock,
+            resent_after_us: 0,
+            records,
+        };
         let datagram = Datagram::new(None, &Message::Push(push));
         self.history.record(datagram.body.clone(), context.now);
         self.outbox.push(datagram);

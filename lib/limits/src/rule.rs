@@ -88,7 +88,9 @@ pub struct PolicyId(u32);
 impl PolicyId {
     /// Returns the id of the policy with this name, which is the same on all nodes.
     pub fn from_name(name: &str) -> Self {
-        let digest = name.bytes().fold(1, |digest, byte| mix_bits(digest ^ u64::from(byte)));
+        let digest = name
+            .bytes()
+            .fold(1, |digest, byte| mix_bits(digest ^ u64::from(byte)));
         Self((digest >> 32) as u32)
     }
 }
@@ -104,7 +106,12 @@ impl Rule {
 
     /// Creates a rule. Returns `None` if the limit or the window is 0 or too large.
     pub fn new(limit: u32, span: Span, policy: PolicyId) -> Option<Self> {
-        Some(Self { limit, span, policy }).filter(|rule| rule.is_valid())
+        Some(Self {
+            limit,
+            span,
+            policy,
+        })
+        .filter(|rule| rule.is_valid())
     }
 
     /// True if [`Self::new`] accepts the numbers. Peers may send any.
@@ -118,7 +125,10 @@ impl Rule {
 
     /// Returns the same limit for another calendar period.
     pub fn for_period(self, period: Period) -> Self {
-        Self { span: Span::Period(period), ..self }
+        Self {
+            span: Span::Period(period),
+            ..self
+        }
     }
 
     /// Returns the maximum sum of the costs that count at one time.
@@ -167,7 +177,8 @@ impl Rule {
 
     /// True for a rate limit whose counts are kept through a restart, and can be reset.
     pub fn has_long_window(self) -> bool {
-        self.window().is_some_and(|window| window >= Self::LONG_WINDOW_MIN)
+        self.window()
+            .is_some_and(|window| window >= Self::LONG_WINDOW_MIN)
     }
 }
 
@@ -177,8 +188,16 @@ mod tests {
 
     #[test]
     fn invalid_numbers_are_refused() {
-        for (limit, length_ms) in [(0, 1), (1, 0), (Rule::LIMIT_MAX + 1, 1), (1, Rule::WINDOW_MS_MAX + 1)] {
-            let span = Span::Window { length_ms, scope: Scope::Cluster };
+        for (limit, length_ms) in [
+            (0, 1),
+            (1, 0),
+            (Rule::LIMIT_MAX + 1, 1),
+            (1, Rule::WINDOW_MS_MAX + 1),
+        ] {
+            let span = Span::Window {
+                length_ms,
+                scope: Scope::Cluster,
+            };
             assert_eq!(Rule::new(limit, span, PolicyId::default()), None);
         }
     }

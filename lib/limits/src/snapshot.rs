@@ -78,7 +78,10 @@ impl Limiter {
     fn restore_record(&self, node: Node, record: &Record, taken_at: Timestamp, context: Context) {
         if record.rule.has_long_window() {
             // The entries of a window belong to a node, and not to one of its processes.
-            let from = Process { node, started_at: Timestamp::EPOCH };
+            let from = Process {
+                node,
+                started_at: Timestamp::EPOCH,
+            };
             self.merge(from, record, taken_at, context);
         }
     }
@@ -90,5 +93,8 @@ fn lasting_entries(counter: &Counter, node: Node) -> Vec<Entry> {
         return Vec::new();
     }
     let entries = counter.log.entries().iter();
-    entries.filter(|entry| entry.node == node && !entry.is_hold()).copied().collect()
+    entries
+        .filter(|entry| entry.node == node && !entry.is_hold())
+        .copied()
+        .collect()
 }

@@ -51,7 +51,11 @@ pub struct UnstoredUsage {
 
 impl ProcessCount {
     fn to_entry(self) -> Entry {
-        Entry { cost: self.used, refunds: self.refunds, ..Entry::for_process(self.process) }
+        Entry {
+            cost: self.used,
+            refunds: self.refunds,
+            ..Entry::for_process(self.process)
+        }
     }
 }
 
@@ -59,7 +63,11 @@ impl StoredUsage {
     /// True if the count of this process is part of the sum of its node's old processes.
     fn is_summed(&self, process: Process) -> bool {
         let mut has_sum = false;
-        for count in self.counts.iter().filter(|count| count.process.node == process.node) {
+        for count in self
+            .counts
+            .iter()
+            .filter(|count| count.process.node == process.node)
+        {
             if count.process.started_at == Timestamp::EPOCH {
                 has_sum = true;
             } else if count.process.started_at <= process.started_at {
@@ -71,7 +79,11 @@ impl StoredUsage {
 
     /// True if an entry has usage that is not stored.
     pub(crate) fn lacks(&self, entry: &Entry) -> bool {
-        match self.counts.iter().find(|count| count.process == entry.process()) {
+        match self
+            .counts
+            .iter()
+            .find(|count| count.process == entry.process())
+        {
             Some(stored) => entry.is_newer_than(&stored.to_entry()),
             // Requests that were refunded at once must not fill the store.
             None => entry.cost > 0 && !self.is_summed(entry.process()),
@@ -86,7 +98,9 @@ impl StoredUsage {
         counter.resets = self.resets;
 
         if counter.rule().period().is_some() {
-            counter.log.retain(|entry| entry.is_hold() || !self.is_summed(entry.process()));
+            counter
+                .log
+                .retain(|entry| entry.is_hold() || !self.is_summed(entry.process()));
             for count in &self.counts {
                 counter.log.merge(count.to_entry());
             }

@@ -150,16 +150,19 @@ impl Shard {
     fn eviction_order(&self) -> Vec<Candidate> {
         let mut candidates = Vec::with_capacity(self.counters.len());
         for (key, counter) in &self.counters {
-            let usage = counter.log.used().saturating_mul(1_000_000) / u64::from(counter.rule().limit());
+            let usage =
+                counter.log.used().saturating_mul(1_000_000) / u64::from(counter.rule().limit());
             let newest = counter.log.entries().last();
             candidates.push(Candidate {
                 policy: counter.rule().policy(),
                 // The peers must hear of a refund before its key goes.
-                usage: Reverse(if counter.push.has_refund() && counter.push.queued.is_some() {
-                    u64::MAX
-                } else {
-                    usage
-                }),
+                usage: Reverse(
+                    if counter.push.has_refund() && counter.push.queued.is_some() {
+                        u64::MAX
+                    } else {
+                        usage
+                    },
+                ),
                 used_at: Reverse(newest.map_or(Timestamp::EPOCH, |entry| entry.at)),
                 key: *key,
                 room: room(counter),

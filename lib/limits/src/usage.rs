@@ -33,7 +33,9 @@ impl Usage {
 
     /// Returns how much of the limit is left.
     pub fn remaining(&self) -> u32 {
-        self.rule.limit().saturating_sub(u32::try_from(self.used).unwrap_or(u32::MAX))
+        self.rule
+            .limit()
+            .saturating_sub(u32::try_from(self.used).unwrap_or(u32::MAX))
     }
 
     /// Returns the used fraction of the limit: 1 if nothing remains.

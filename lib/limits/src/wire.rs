@@ -111,7 +111,12 @@ impl Record {
     pub(crate) fn new(key: Key, counter: &Counter, entries: &[Entry], context: Context) -> Self {
         let to_sent = |entry: &Entry| {
             let age_us = micros(context.now.since(entry.at));
-            SentEntry { id: entry.id, age_us, cost: entry.cost, refunds: entry.refunds }
+            SentEntry {
+                id: entry.id,
+                age_us,
+                cost: entry.cost,
+                refunds: entry.refunds,
+            }
         };
         Self {
             key,
@@ -123,15 +128,36 @@ impl Record {
 
     /// Returns the entries as those of the process `from`. `sent_at` is the time of the record by
     /// the clock of its sender.
-    pub(crate) fn entries(&self, from: Process, sent_at: Timestamp, context: Context) -> Vec<Entry> {
+    pub(crate) fn entries(
+        &self,
+        from: Process,
+        sent_at: Timestamp,
+        context: Context,
+    ) -> Vec<Entry> {
         let delay = context.clock.since(sent_at);
         let mut entries = Vec::with_capacity(self.entries.len());
-        for &SentEntry { id, age_us, cost, refunds } in &self.entries {
+        for &SentEntry {
+            id,
+            age_us,
+            cost,
+            refunds,
+        } in &self.entries
+        {
             let age = delay.saturating_add(Duration::from_micros(age_us));
             if self.rule.period().is_some() && id.kind() == Kind::Charge {
-                entries.push(Entry { cost, refunds, ..Entry::for_process(from) });
+                entries.push(Entry {
+                    cost,
+                    refunds,
+                    ..Entry::for_process(from)
+                });
             } else {
-                entries.push(Entry { at: context.now - age, node: from.node, id, cost, refunds });
+                entries.push(Entry {
+                    at: context.now - age,
+                    node: from.node,
+                    id,
+                    cost,
+                    refunds,
+                });
             }
         }
         entries
@@ -144,7 +170,9 @@ impl Record {
 
     /// Returns the size of the encoded record.
     pub(crate) fn bytes(&self) -> u64 {
-        bincode::options().serialized_size(self).expect("plain data has a size")
+        bincode::options()
+            .serialized_size(self)
+            .expect("plain data has a size")
     }
 }
 
@@ -179,12 +207,17 @@ impl Message {
 
 /// Encodes a value at the end of `bytes`.
 pub(crate) fn append(value: &impl Serialize, bytes: &mut Vec<u8>) {
-    bincode::options().serialize_into(bytes, value).expect("plain data can be written to memory");
+    bincode::options()
+        .serialize_into(bytes, value)
+        .expect("plain data can be written to memory");
 }
 
 /// Decodes a value from the start of `bytes`, and removes it there.
 pub(crate) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, Malformed> {
-    bincode::options().with_limit(DATAGRAM_BYTES_MAX).deserialize_from(bytes).map_err(|_| Malformed)
+    bincode::options()
+        .with_limit(DATAGRAM_BYTES_MAX)
+        .deserialize_from(bytes)
+        .map_err(|_| Malformed)
 }
 
 #[cfg(test)]
@@ -197,10 +230,23 @@ mod tests {
     #[test]
     fn the_largest_record_fits_into_a_datagram() {
         let id = EntryId::new(Kind::Hold, Timestamp::NEVER);
-        let entry = SentEntry { id, age_us: u64::MAX, cost: u32::MAX, refunds: u32::MAX };
-        let span = Span::Period(Period { number: u32::MAX, ends_at_minute: u32::MAX });
+        let entry = SentEntry {
+            id,
+            age_us: u64::MAX,
+            cost: u32::MAX,
+            refunds: u32::MAX,
+        };
+        let span = Span::Period(Period {
+            number: u32::MAX,
+            ends_at_minute: u32::MAX,
+        });
         let rule = Rule::new(Rule::LIMIT_MAX, span, PolicyId::from_name("quota")).unwrap();
-        let record = Record { key: Key::MAX, rule, resets: u32::MAX, entries: vec![entry; ENTRIES_MAX] };
+        let record = Record {
+            key: Key::MAX,
+            rule,
+            resets: u32::MAX,
+            entries: vec![entry; ENTRIES_MAX],
+        };
         assert!(record.bytes() <= RECORDS_BYTES_MAX);
 
         let sent_at = Timestamp::NEVER;
@@ -210,7 +256,9 @@ mod tests {
             resent_after_us: u64::MAX,
             records: vec![record.clone()],
         });
-        assert!(push.encode().len() as u64 - record.bytes() <= DATAGRAM_BYTES_MAX - RECORDS_BYTES_MAX);
+        assert!(
+            push.encode().len() as u64 - record.bytes() <= DATAGRAM_BYTES_MAX - RECORDS_BYTES_MAX
+        );
 
         let reply = Message::Reply(Reply {
             key: Key::MAX,

@@ -47,7 +47,8 @@ pub fn install_hook() {
 /// environment variable `PHALANX_TEST_FAULTS`.
 #[inline]
 pub fn has_test_faults() -> bool {
-    static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("PHALANX_TEST_FAULTS").is_some());
+    static IS_SET: LazyLock<bool> =
+        LazyLock::new(|| std::env::var_os("PHALANX_TEST_FAULTS").is_some());
     cfg!(debug_assertions) && *IS_SET
 }
 
@@ -77,7 +78,11 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
 /// Runs `work`. If it panics, the log line contains `key=value`. This costs nothing without a
 /// panic.
 #[inline]
-pub fn with_label<'v, T>(key: &'static str, value: impl Fn() -> &'v str, work: impl FnOnce() -> T) -> T {
+pub fn with_label<'v, T>(
+    key: &'static str,
+    value: impl Fn() -> &'v str,
+    work: impl FnOnce() -> T,
+) -> T {
     struct OnUnwind<F: Fn()>(F);
 
     impl<F: Fn()> Drop for OnUnwind<F> {

@@ -16,7 +16,8 @@ const LINES_MAX: u32 = 5;
 /// The maximum length of a logged message, in characters.
 const MESSAGE_CHARS_MAX: usize = 300;
 
-static COUNTS: [AtomicU64; Operation::ALL.len()] = [const { AtomicU64::new(0) }; Operation::ALL.len()];
+static COUNTS: [AtomicU64; Operation::ALL.len()] =
+    [const { AtomicU64::new(0) }; Operation::ALL.len()];
 static LOG_LIMITS: [LogLimit; Operation::ALL.len()] =
     [const { LogLimit::new(LINES_MAX, LOG_WINDOW) }; Operation::ALL.len()];
 
@@ -46,8 +47,14 @@ pub enum Operation {
 
 impl Operation {
     /// All kinds of operations.
-    pub const ALL: [Self; 6] =
-        [Self::Request, Self::Connection, Self::Admin, Self::Check, Self::Install, Self::Background];
+    pub const ALL: [Self; 6] = [
+        Self::Request,
+        Self::Connection,
+        Self::Admin,
+        Self::Check,
+        Self::Install,
+        Self::Background,
+    ];
 
     /// Returns the name in logs and metrics.
     pub fn as_str(self) -> &'static str {
@@ -77,8 +84,13 @@ struct Details {
 /// Records the location of a panic that begins. Returns `false` if the thread already unwinds.
 pub(crate) fn begin(location: Option<&Location<'_>>) -> bool {
     let location = location.map(ToString::to_string).unwrap_or_default();
-    let details = Box::new(Details { location, ..Details::default() });
-    UNWINDING.try_with(|unwinding| unwinding.replace(Some(details)).is_none()).unwrap_or(false)
+    let details = Box::new(Details {
+        location,
+        ..Details::default()
+    });
+    UNWINDING
+        .try_with(|unwinding| unwinding.replace(Some(details)).is_none())
+        .unwrap_or(false)
 }
 
 /// Adds a label to the panic that unwinds this thread.
@@ -92,7 +104,11 @@ pub(crate) fn add_label(key: &str, value: &str) {
 impl Panic {
     #[cold]
     pub(crate) fn new(payload: Box<dyn Any + Send>) -> Self {
-        let mut details = UNWINDING.try_with(Cell::take).ok().flatten().unwrap_or_default();
+        let mut details = UNWINDING
+            .try_with(Cell::take)
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         match payload.downcast::<Self>() {
             Ok(mut resumed) => {
                 resumed.0.labels.append(&mut details.labels);
@@ -101,7 +117,11 @@ impl Panic {
             Err(payload) => {
                 let formatted = payload.downcast_ref::<String>().map(String::as_str);
                 let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied());
-                details.message = message.unwrap_or_default().chars().take(MESSAGE_CHARS_MAX).collect();
+                details.message = message
+                    .unwrap_or_default()
+                    .chars()
+                    .take(MESSAGE_CHARS_MAX)
+                    .collect();
                 Self(details)
             }
         }
@@ -132,7 +152,12 @@ impl Panic {
     }
 
     pub(crate) fn log(&self) {
-        let Details { operation, location, message, labels } = &*self.0;
+        let Details {
+            operation,
+            location,
+            message,
+            labels,
+        } = &*self.0;
         let (operation, context) = (operation.as_str(), labels.join(" "));
         tracing::error!(
             operation,

@@ -14,7 +14,10 @@ use tokio::task::JoinError;
 use crate::{IS_CATCHING, Operation, Panic, catch};
 
 /// The backoff before a task is restarted.
-const RESTART_BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(300) };
+const RESTART_BACKOFF: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    max: Duration::from_secs(300),
+};
 
 pin_project! {
     struct Catching<F> {
@@ -66,7 +69,9 @@ impl<F: Future> Future for Contained<F> {
     #[inline]
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        let Some(task) = this.task.as_pin_mut() else { return Poll::Ready(()) };
+        let Some(task) = this.task.as_pin_mut() else {
+            return Poll::Ready(());
+        };
         match catch(|| task.poll(cx).map(drop)) {
             Ok(polled) => polled,
             Err(panic) => {
@@ -81,14 +86,19 @@ impl<F: Future> Future for Contained<F> {
 /// the task is being cancelled.
 #[inline]
 pub fn contain<F: Future>(operation: Operation, task: F) -> impl Future<Output = ()> {
-    Contained { task: Some(task), operation }
+    Contained {
+        task: Some(task),
+        operation,
+    }
 }
 
 /// Runs a long-lived task until it returns. After a panic, `start` creates the task again, with a
 /// backoff from 1 s to 5 min.
 pub async fn restart<F: Future<Output = ()>>(mut start: impl FnMut() -> F) {
     for retry in 0.. {
-        let Err(panic) = catch_future(start()).await else { return };
+        let Err(panic) = catch_future(start()).await else {
+            return;
+        };
         panic.report(Operation::Background);
         tokio::time::sleep(RESTART_BACKOFF.delay(retry)).await;
     }
@@ -116,5 +126,9 @@ where
     F: FnOnce() -> T + Send + 'static,
 {
     let working = tokio::task::spawn_blocking(|| catch(work));
-    async move { working.await.map(|result| result.unwrap_or_else(|panic| panic.resume())) }
+    async move {
+        working
+            .await
+            .map(|result| result.unwrap_or_else(|panic| panic.resume()))
+    }
 }

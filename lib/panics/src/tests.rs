@@ -22,7 +22,9 @@ impl Drop for PanicsOnDrop {
 async fn run_case(case: &str) {
     match case {
         "caught" => assert!(catch(bug).unwrap_err().location().contains("tests.rs")),
-        "contained task" => tokio::spawn(contain(Operation::Request, async { bug() })).await.unwrap(),
+        "contained task" => tokio::spawn(contain(Operation::Request, async { bug() }))
+            .await
+            .unwrap(),
         "cancelled task" => {
             let value = PanicsOnDrop;
             drop(contain(Operation::Request, async move { drop(value) }));
@@ -67,14 +69,29 @@ async fn only_a_panic_that_nothing_catches_aborts_the_process() {
     }
     let run = |case: &str| {
         let mut child = Command::new("sh");
-        child.args(["-c", r#"ulimit -c 0; exec "$0" only_a_panic_that_nothing_catches --nocapture"#]);
-        let output = child.arg(env::current_exe().unwrap()).env(CASE, case).output().unwrap();
+        child.args([
+            "-c",
+            r#"ulimit -c 0; exec "$0" only_a_panic_that_nothing_catches --nocapture"#,
+        ]);
+        let output = child
+            .arg(env::current_exe().unwrap())
+            .env(CASE, case)
+            .output()
+            .unwrap();
         (output.status, String::from_utf8(output.stderr).unwrap())
     };
-    for case in ["caught", "contained task", "cancelled task", "helper of a contained task", "restarted task"]
-    {
+    for case in [
+        "caught",
+        "contained task",
+        "cancelled task",
+        "helper of a contained task",
+        "restarted task",
+    ] {
         let (status, printed) = run(case);
-        assert!(status.success() && printed.is_empty(), "{case}: {status}: {printed}");
+        assert!(
+            status.success() && printed.is_empty(),
+            "{case}: {status}: {printed}"
+        );
     }
     assert_eq!(run("blocked log").0.signal(), Some(SIGABRT));
     for case in [

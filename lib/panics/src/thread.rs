@@ -15,9 +15,13 @@ pub const CHECK_STACK_BYTES: usize = STACK_BYTES / 4;
 /// # Panics
 /// A panic of `work` continues in the caller. Also panics if no thread can be started.
 pub fn with_stack<T: Send>(name: &str, stack_bytes: usize, work: impl FnOnce() -> T + Send) -> T {
-    let builder = thread::Builder::new().name(name.to_owned()).stack_size(stack_bytes);
+    let builder = thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(stack_bytes);
     let result = thread::scope(|scope| {
-        let working = builder.spawn_scoped(scope, || catch(work)).expect("the system can start a thread");
+        let working = builder
+            .spawn_scoped(scope, || catch(work))
+            .expect("the system can start a thread");
         working.join().expect("the thread catches its panics")
     });
     result.unwrap_or_else(|panic| panic.resume())

@@ -47,7 +47,11 @@ pub enum LookupFailure {
 
 impl From<NetError> for LookupFailure {
     fn from(error: NetError) -> Self {
-        if error.is_no_records_found() { Self::NoAddress } else { Self::Server(error.to_string()) }
+        if error.is_no_records_found() {
+            Self::NoAddress
+        } else {
+            Self::Server(error.to_string())
+        }
     }
 }
 
@@ -73,12 +77,19 @@ impl Default for Resolver {
 impl Resolver {
     /// Uses these name servers, or those of the machine if the list is empty.
     pub fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers, strategy: LookupIpStrategy::Ipv4AndIpv6, sources: Arc::default() }
+        Self {
+            servers,
+            strategy: LookupIpStrategy::Ipv4AndIpv6,
+            sources: Arc::default(),
+        }
     }
 
     /// Like [`Self::new`], but returns IPv6 addresses only for hosts without IPv4 addresses.
     pub fn preferring_ipv4(servers: Vec<SocketAddr>) -> Self {
-        Self { strategy: LookupIpStrategy::Ipv4thenIpv6, ..Self::new(servers) }
+        Self {
+            strategy: LookupIpStrategy::Ipv4thenIpv6,
+            ..Self::new(servers)
+        }
     }
 
     /// Returns the resolver for the names of nodes. It uses the name servers of the machine, so that
@@ -96,18 +107,29 @@ impl Resolver {
             return Ok((listed, HOSTS_TTL));
         }
         let answer = Box::pin(sources.dns.lookup_ip(name)).await?;
-        Ok((answer.iter().collect(), answer.valid_until().saturating_duration_since(Instant::now())))
+        Ok((
+            answer.iter().collect(),
+            answer
+                .valid_until()
+                .saturating_duration_since(Instant::now()),
+        ))
     }
 
     /// Returns the records of the answer to a query. For a negative answer, returns only the SOA
     /// record of the zone, if the name server has sent it.
-    pub async fn lookup_records(&self, name: &str, kind: RecordType) -> Result<Vec<Record>, LookupFailure> {
+    pub async fn lookup_records(
+        &self,
+        name: &str,
+        kind: RecordType,
+    ) -> Result<Vec<Record>, LookupFailure> {
         let (name, sources) = (parse_name(name)?, self.sources()?);
         match Box::pin(sources.dns.lookup(name, kind)).await {
             Ok(answer) => Ok(answer.answers().to_vec()),
-            Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => {
-                Ok(negative.soa.into_iter().map(|soa| soa.into_record_of_rdata()).collect())
-            }
+            Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => Ok(negative
+                .soa
+                .into_iter()
+                .map(|soa| soa.into_record_of_rdata())
+                .collect()),
             Err(error) => Err(error.into()),
         }
     }
@@ -117,24 +139,39 @@ impl Resolver {
         if let Ok(address) = address.parse::<SocketAddr>() {
             return Ok(vec![address]);
         }
-        let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-        let (host, port) = parts.ok_or_else(|| io::Error::other(format!("{address:?} is not HOST:PORT")))?;
+        let parts = address
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        let (host, port) =
+            parts.ok_or_else(|| io::Error::other(format!("{address:?} is not HOST:PORT")))?;
         match self.lookup_ips(host).await {
-            Ok((ips, _)) => Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()),
-            Err(failure) => Err(io::Error::other(format!("can't resolve the name {host}: {failure}"))),
+            Ok((ips, _)) => Ok(ips
+                .into_iter()
+                .map(|ip| SocketAddr::new(ip, port))
+                .collect()),
+            Err(failure) => Err(io::Error::other(format!(
+                "can't resolve the name {host}: {failure}"
+            ))),
         }
     }
 
     /// Connects to the first address of `HOST:PORT` that accepts. The caller must limit the time.
     pub async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         let addresses = self.resolve(address).await?;
-        let attempts: Vec<_> = addresses.into_iter().take(ATTEMPTS_MAX).map(TcpStream::connect).collect();
-        first_success(attempts, ATTEMPT_DELAY).await.map_err(|errors| {
-            // A refusal says more than the error for an address family that this machine lacks.
-            let error =
-                errors.into_iter().max_by_key(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-            error.unwrap_or_else(|| io::Error::other(LookupFailure::NoAddress))
-        })
+        let attempts: Vec<_> = addresses
+            .into_iter()
+            .take(ATTEMPTS_MAX)
+            .map(TcpStream::connect)
+            .collect();
+        first_success(attempts, ATTEMPT_DELAY)
+            .await
+            .map_err(|errors| {
+                // A refusal says more than the error for an address family that this machine lacks.
+                let error = errors
+                    .into_iter()
+                    .max_by_key(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+                error.unwrap_or_else(|| io::Error::other(LookupFailure::NoAddress))
+            })
     }
 
     /// Returns the sources of names, after reading the machine's files again if they have changed.
@@ -143,7 +180,9 @@ impl Resolver {
         if let Some(current) = sources.as_ref().filter(|known| known.is_current()) {
             return Ok(current.clone());
         }
-        Ok(sources.insert(Arc::new(Sources::read(&self.servers, self.strategy)?)).clone())
+        Ok(sources
+            .insert(Arc::new(Sources::read(&self.servers, self.strategy)?))
+            .clone())
     }
 }
 

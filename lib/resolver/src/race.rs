@@ -41,7 +41,10 @@ mod tests {
     #[tokio::test]
     async fn an_attempt_that_never_ends_does_not_hide_the_others() {
         let first = |numbers: [u8; 3]| {
-            first_success(numbers.into_iter().map(attempt).collect(), Duration::from_millis(1))
+            first_success(
+                numbers.into_iter().map(attempt).collect(),
+                Duration::from_millis(1),
+            )
         };
         assert_eq!(first([0, 1, 3]).await, Ok(3));
         assert_eq!(first([2, 1, 1]).await, Err(vec![2, 1, 1]));

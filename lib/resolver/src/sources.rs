@@ -9,7 +9,8 @@ use std::{
 use hickory_resolver::{
     Hosts, TokioResolver,
     config::{
-        ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
+        ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig,
+        ResolverOpts,
     },
     net::{NetError, runtime::TokioRuntimeProvider},
     proto::{
@@ -35,7 +36,10 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// Reads the machine's files. `servers` replaces `/etc/resolv.conf`, unless it is empty.
-    pub(crate) fn read(servers: &[SocketAddr], strategy: LookupIpStrategy) -> Result<Self, NetError> {
+    pub(crate) fn read(
+        servers: &[SocketAddr],
+        strategy: LookupIpStrategy,
+    ) -> Result<Self, NetError> {
         let modified = read_modified();
         let (config, mut options) = if servers.is_empty() {
             read_system_config().unwrap_or_else(|error| {
@@ -53,7 +57,11 @@ impl Sources {
         let mut dns = builder.with_options(options).build()?;
         let hosts = Arc::new(parse_hosts(&std::fs::read(HOSTS_FILE).unwrap_or_default()));
         dns.set_hosts(hosts.clone());
-        Ok(Self { dns, hosts, modified })
+        Ok(Self {
+            dns,
+            hosts,
+            modified,
+        })
     }
 
     /// True if the files have not changed since they were read.
@@ -67,9 +75,16 @@ impl Sources {
         let mut ips = Vec::new();
         for kind in [RecordType::A, RecordType::AAAA] {
             if (ips.is_empty() || strategy == LookupIpStrategy::Ipv4AndIpv6)
-                && let Some(found) = self.hosts.lookup_static_host(&Query::query(name.clone(), kind))
+                && let Some(found) = self
+                    .hosts
+                    .lookup_static_host(&Query::query(name.clone(), kind))
             {
-                ips.extend(found.answers().iter().filter_map(|record| record.data.ip_addr()));
+                ips.extend(
+                    found
+                        .answers()
+                        .iter()
+                        .filter_map(|record| record.data.ip_addr()),
+                );
             }
         }
         ips
@@ -101,8 +116,12 @@ fn read_system_config() -> Result<(ResolverConfig, ResolverOpts), NetError> {
 #[cfg(not(target_vendor = "apple"))]
 fn without_invalid_domains(bytes: &[u8]) -> String {
     let clean = |line: &str| {
-        let mut words: Vec<_> =
-            line.split(['#', ';']).next().unwrap_or_default().split_whitespace().collect();
+        let mut words: Vec<_> = line
+            .split(['#', ';'])
+            .next()
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
         if matches!(words.first(), Some(&("search" | "domain"))) {
             words.retain(|word| Name::from_str_relaxed(word).is_ok());
         }
@@ -112,15 +131,20 @@ fn without_invalid_domains(bytes: &[u8]) -> String {
 }
 
 fn read_modified() -> [Option<SystemTime>; SYSTEM_FILES.len()] {
-    SYSTEM_FILES.map(|file| std::fs::metadata(file).and_then(|file| file.modified()).ok())
+    SYSTEM_FILES.map(|file| {
+        std::fs::metadata(file)
+            .and_then(|file| file.modified())
+            .ok()
+    })
 }
 
 fn config_for(servers: &[SocketAddr]) -> ResolverConfig {
     let servers = servers.iter().map(|server| {
-        let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
-            connection.port = server.port();
-            connection
-        });
+        let connections =
+            [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
+                connection.port = server.port();
+                connection
+            });
         NameServerConfig::new(server.ip(), true, connections.into())
     });
     ResolverConfig::from_parts(None, Vec::new(), servers.collect())
@@ -139,6 +163,8 @@ mod tests {
         assert_eq!(config.name_servers()[0].ip, IpAddr::from([10, 0, 0, 2]));
         assert_eq!(config.search(), [Name::from_ascii("good.test").unwrap()]);
         assert_eq!(options.ndots, 5);
-        assert!(parse_resolv_conf(without_invalid_domains(b"domain a..test\nnameserver ::1")).is_ok());
+        assert!(
+            parse_resolv_conf(without_invalid_domains(b"domain a..test\nnameserver ::1")).is_ok()
+        );
     }
 }

@@ -24,12 +24,17 @@ async fn start_name_server() -> (Vec<SocketAddr>, Zone) {
             if ips.is_empty() {
                 response.metadata.response_code = ResponseCode::NXDomain;
             }
-            for data in
-                ips.into_iter().map(RData::from).filter(|data| data.record_type() == query.query_type())
+            for data in ips
+                .into_iter()
+                .map(RData::from)
+                .filter(|data| data.record_type() == query.query_type())
             {
                 response.add_answer(Record::from_rdata(query.name().clone(), 3_600, data));
             }
-            socket.send_to(&response.to_vec().unwrap(), from).await.unwrap();
+            socket
+                .send_to(&response.to_vec().unwrap(), from)
+                .await
+                .unwrap();
         }
     });
     (vec![address], zone)
@@ -47,7 +52,10 @@ async fn lookup(resolver: &Resolver, host: &str) -> Result<Vec<IpAddr>, LookupFa
 async fn neither_a_missing_name_nor_an_address_is_cached() {
     let (servers, zone) = start_name_server().await;
     let resolver = Resolver::new(servers);
-    assert_eq!(lookup(&resolver, "gw_1.test").await, Err(LookupFailure::NoAddress));
+    assert_eq!(
+        lookup(&resolver, "gw_1.test").await,
+        Err(LookupFailure::NoAddress)
+    );
     for address in ["10.0.0.1", "10.0.0.2"] {
         *zone.lock() = ips(&[address]);
         assert_eq!(lookup(&resolver, "gw_1.test").await, Ok(ips(&[address])));
@@ -57,9 +65,15 @@ async fn neither_a_missing_name_nor_an_address_is_cached() {
 #[tokio::test]
 async fn ipv4_addresses_come_first_or_alone() {
     let (servers, zone) = start_name_server().await;
-    let (both, preferring) = (Resolver::new(servers.clone()), Resolver::preferring_ipv4(servers));
+    let (both, preferring) = (
+        Resolver::new(servers.clone()),
+        Resolver::preferring_ipv4(servers),
+    );
     *zone.lock() = ips(&["fd00::1", "10.0.0.1"]);
-    assert_eq!(lookup(&both, "a.test").await, Ok(ips(&["10.0.0.1", "fd00::1"])));
+    assert_eq!(
+        lookup(&both, "a.test").await,
+        Ok(ips(&["10.0.0.1", "fd00::1"]))
+    );
     assert_eq!(lookup(&preferring, "a.test").await, Ok(ips(&["10.0.0.1"])));
     *zone.lock() = ips(&["fd00::1"]);
     assert_eq!(lookup(&preferring, "a.test").await, Ok(ips(&["fd00::1"])));
@@ -70,7 +84,9 @@ async fn a_name_in_the_hosts_file_gets_no_addresses_from_the_name_server() {
     let (servers, zone) = start_name_server().await;
     *zone.lock() = ips(&["10.0.0.9", "fd00::9"]);
     let (resolver, mut hosts) = (Resolver::new(servers.clone()), Hosts::default());
-    hosts.read_hosts_conf(&b"10.0.0.1 gw-1\nfd00::2 gw-2\n"[..]).unwrap();
+    hosts
+        .read_hosts_conf(&b"10.0.0.1 gw-1\nfd00::2 gw-2\n"[..])
+        .unwrap();
     let mut sources = Sources::read(&servers, resolver.strategy).unwrap();
     sources.hosts = Arc::new(hosts);
     *resolver.sources.lock() = Some(Arc::new(sources));
@@ -91,11 +107,17 @@ async fn a_comment_in_another_encoding_hides_no_name_of_the_hosts_file() {
 #[tokio::test]
 async fn a_connection_tries_each_address_of_a_host() {
     let (servers, zone) = start_name_server().await;
-    let (resolver, listener) = (Resolver::new(servers), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (resolver, listener) = (
+        Resolver::new(servers),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let address = listener.local_addr().unwrap();
     *zone.lock() = ips(&["127.0.0.2", "127.0.0.1"]);
     for host in ["a.test", "localhost", "127.0.0.1"] {
-        let stream = resolver.connect(&format!("{host}:{}", address.port())).await.unwrap();
+        let stream = resolver
+            .connect(&format!("{host}:{}", address.port()))
+            .await
+            .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), address);
     }
 }
@@ -103,7 +125,16 @@ async fn a_connection_tries_each_address_of_a_host() {
 #[tokio::test]
 async fn an_invalid_address_is_an_error() {
     let resolver = Resolver::new(start_name_server().await.0);
-    for address in ["", "a.test", "a.test:", "a.test:99999", ":1", "[::1:1", "a b:1", "a.test:1"] {
+    for address in [
+        "",
+        "a.test",
+        "a.test:",
+        "a.test:99999",
+        ":1",
+        "[::1:1",
+        "a b:1",
+        "a.test:1",
+    ] {
         assert!(resolver.connect(address).await.is_err(), "{address:?}");
     }
 }

@@ -66,13 +66,21 @@ impl Counts {
 
     /// Returns the id in `keys` for the id of a route.
     fn route_key(&mut self, route: u32) -> u32 {
-        self.key_ids.routes.translate(route, &self.routes.names.list, &mut self.keys)
+        self.key_ids
+            .routes
+            .translate(route, &self.routes.names.list, &mut self.keys)
     }
 
     /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is the
     /// status and the time until the response began, in microseconds. With retries, one client
     /// request causes several attempts.
-    pub fn count_attempt(&mut self, route: u32, upstream: &str, target: &str, response: Option<(u16, u64)>) {
+    pub fn count_attempt(
+        &mut self,
+        route: u32,
+        upstream: &str,
+        target: &str,
+        response: Option<(u16, u64)>,
+    ) {
         let ids = [route, self.keys.id(upstream), self.keys.id(target)];
         self.count_attempt_by_ids(ids, response);
     }
@@ -99,8 +107,13 @@ impl Counts {
         let (tally, bucket) = (Tally::from(record), histogram::bucket(record.duration_us));
         self.totals.stats.count(&tally, bucket, record.status, code);
         let route = self.routes.names.known(record.route);
-        self.routes.row(route).count(&tally, bucket, record.status, code);
-        let caller = Caller { tally, last_s: record.ended_ms / 1_000 };
+        self.routes
+            .row(route)
+            .count(&tally, bucket, record.status, code);
+        let caller = Caller {
+            tally,
+            last_s: record.ended_ms / 1_000,
+        };
         let consumer = self.consumers.known(record.consumer);
         self.add_caller(route, consumer, &caller);
         if record.upstream != NONE_ID {
@@ -114,11 +127,19 @@ impl Counts {
         if code != NONE_ID || tally.errors > 0 {
             let key = [
                 self.route_key(route),
-                self.key_ids.codes.translate(code, &self.codes.list, &mut self.keys),
+                self.key_ids
+                    .codes
+                    .translate(code, &self.codes.list, &mut self.keys),
                 self.keys.known(record.policy),
-                self.key_ids.consumers.translate(consumer, &self.consumers.list, &mut self.keys),
+                self.key_ids
+                    .consumers
+                    .translate(consumer, &self.consumers.list, &mut self.keys),
             ];
-            self.failures.row(key).tally.merge(&Tally { requests: 1, cost: tally.cost, ..Tally::default() });
+            self.failures.row(key).tally.merge(&Tally {
+                requests: 1,
+                cost: tally.cost,
+                ..Tally::default()
+            });
         }
     }
 
@@ -127,15 +148,28 @@ impl Counts {
         let codes: Vec<u32> = other.codes.iter().map(|name| self.codes.id(name)).collect();
         self.totals.merge(&other.totals, &codes);
         self.sampled.merge(&other.sampled);
-        let routes: Vec<u32> = other.routes.names.iter().map(|name| self.routes.id(name)).collect();
+        let routes: Vec<u32> = other
+            .routes
+            .names
+            .iter()
+            .map(|name| self.routes.id(name))
+            .collect();
         for (route, (_, stats)) in routes.iter().zip(other.routes.iter()) {
             if stats.tally.requests > 0 {
                 self.routes.row(*route).merge_with(stats, &codes);
             }
         }
-        let consumers: Vec<u32> = other.consumers.iter().map(|name| self.consumers.id(name)).collect();
+        let consumers: Vec<u32> = other
+            .consumers
+            .iter()
+            .map(|name| self.consumers.id(name))
+            .collect();
         for ((route, consumer), caller) in &other.callers {
-            self.add_caller(routes[*route as usize], consumers[*consumer as usize], caller);
+            self.add_caller(
+                routes[*route as usize],
+                consumers[*consumer as usize],
+                caller,
+            );
         }
         let keys: Vec<u32> = other.keys.iter().map(|name| self.keys.id(name)).collect();
         self.upstreams.merge(&other.upstreams, &keys);
@@ -164,12 +198,17 @@ impl Counts {
 
     /// Returns the routes with requests.
     pub fn routes(&self) -> impl Iterator<Item = &str> {
-        self.routes.iter().filter(|(_, stats)| stats.tally.requests > 0).map(|(name, _)| name)
+        self.routes
+            .iter()
+            .filter(|(_, stats)| stats.tally.requests > 0)
+            .map(|(name, _)| name)
     }
 
     /// The statistics of a route. `None` if it had no requests.
     #[must_use]
     pub fn route(&self, name: &str) -> Option<&RequestStats> {
-        self.routes.find(name).filter(|stats| stats.tally.requests > 0)
+        self.routes
+            .find(name)
+            .filter(|stats| stats.tally.requests > 0)
     }
 }

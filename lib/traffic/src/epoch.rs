@@ -44,7 +44,9 @@ impl IdMap {
 
     #[cold]
     fn add(&mut self, id: u32, from: &NameList, to: &mut Names) -> u32 {
-        let Some(name) = from.get(id) else { return NONE_ID };
+        let Some(name) = from.get(id) else {
+            return NONE_ID;
+        };
         let at = id as usize;
         self.0.resize(self.0.len().max(at + 1), Self::UNUSED);
         self.0[at] = to.id(name);

@@ -58,15 +58,22 @@ impl Frequent {
     }
 
     fn merge(&mut self, other: &Self) {
-        other.counts.iter().for_each(|(name, requests)| self.add(name, *requests));
+        other
+            .counts
+            .iter()
+            .for_each(|(name, requests)| self.add(name, *requests));
         self.add_others(other.others);
     }
 
     /// Lowers all counts equally, so that at most [`NAMES_AFTER_EVICTION`] stay above 0.
     fn evict_rare_names(&mut self) {
         let mut counts: Vec<u64> = self.counts.values().copied().collect();
-        let lowest = *counts.select_nth_unstable_by_key(NAMES_AFTER_EVICTION, |count| Reverse(*count)).1;
-        counts.iter().for_each(|count| self.add_others(lowest.min(*count)));
+        let lowest = *counts
+            .select_nth_unstable_by_key(NAMES_AFTER_EVICTION, |count| Reverse(*count))
+            .1;
+        counts
+            .iter()
+            .for_each(|count| self.add_others(lowest.min(*count)));
         self.counts.retain(|_, count| {
             *count = count.saturating_sub(lowest);
             *count > 0
@@ -77,10 +84,18 @@ impl Frequent {
     /// all other requests.
     #[must_use]
     pub fn top(&self, max: usize) -> (Vec<(&str, u64)>, u64) {
-        let mut rows: Vec<(&str, u64)> = self.counts.iter().map(|(name, count)| (&**name, *count)).collect();
+        let mut rows: Vec<(&str, u64)> = self
+            .counts
+            .iter()
+            .map(|(name, count)| (&**name, *count))
+            .collect();
         rows.sort_unstable_by_key(|(name, count)| (Reverse(*count), *name));
         let rest = rows.split_off(max.min(rows.len()));
-        (rows, rest.iter().fold(self.others, |sum, (_, count)| sum.saturating_add(*count)))
+        (
+            rows,
+            rest.iter()
+                .fold(self.others, |sum, (_, count)| sum.saturating_add(*count)),
+        )
     }
 }
 
@@ -88,12 +103,18 @@ impl Frequent {
 /// The result is short, and has only visible ASCII characters.
 #[must_use]
 pub fn path_shape(path: &str) -> String {
-    shape_segments(path).flat_map(|segment| ["/", segment]).collect()
+    shape_segments(path)
+        .flat_map(|segment| ["/", segment])
+        .collect()
 }
 
 /// Returns the segments of [`path_shape`] without an allocation.
 pub fn shape_segments(path: &str) -> impl Iterator<Item = &str> {
-    let segments = path.strip_prefix('/').unwrap_or(path).split('/').take(SEGMENTS_MAX + 1);
+    let segments = path
+        .strip_prefix('/')
+        .unwrap_or(path)
+        .split('/')
+        .take(SEGMENTS_MAX + 1);
     segments.enumerate().map(|(number, segment)| match number {
         SEGMENTS_MAX => "...",
         _ if is_id(segment) => "{id}",
@@ -131,8 +152,13 @@ mod tests {
             assert!(frequent.counts.len() <= 2 * NAMES_AFTER_EVICTION);
         }
         let (rows, others) = frequent.top(2);
-        let [("busy", busy), ("late", late)] = rows[..] else { panic!("{rows:?}") };
-        assert!((8_985..=10_000).contains(&busy) && (3_985..=5_000).contains(&late), "{rows:?}");
+        let [("busy", busy), ("late", late)] = rows[..] else {
+            panic!("{rows:?}")
+        };
+        assert!(
+            (8_985..=10_000).contains(&busy) && (3_985..=5_000).contains(&late),
+            "{rows:?}"
+        );
         assert_eq!(busy + late + others, 1_015_000);
     }
 
@@ -142,9 +168,15 @@ mod tests {
             ("/", "/"),
             ("/users/42/", "/users/{id}/"),
             ("/v2/oauth2/.env", "/v2/oauth2/.env"),
-            ("/orders/3f2504e0-4f89-11d3-9a0c-0305e82c3301/items", "/orders/{id}/items"),
+            (
+                "/orders/3f2504e0-4f89-11d3-9a0c-0305e82c3301/items",
+                "/orders/{id}/items",
+            ),
             ("/reset/kQzXwVbNmLpRtYuHgFdSaZxCvBn", "/reset/{id}"),
-            ("/people/ana@example.org/a%0Ab/\u{1b}[2J", "/people/{id}/{id}/{id}"),
+            (
+                "/people/ana@example.org/a%0Ab/\u{1b}[2J",
+                "/people/{id}/{id}/{id}",
+            ),
             ("/shop/cart;sid=hush", "/shop/{id}"),
             ("/a/b/c/d/e/f/g/h", "/a/b/c/d/e/f/..."),
         ] {

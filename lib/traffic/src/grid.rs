@@ -26,8 +26,13 @@ impl<const N: usize> Grid<N> {
     }
 
     /// Returns all rows in any order, with the names of their keys.
-    pub(crate) fn iter<'a>(&'a self, names: &'a Names) -> impl Iterator<Item = ([&'a str; N], &'a Timed)> {
-        self.0.iter().map(move |(key, row)| (key.map(|id| names.name(id)), row))
+    pub(crate) fn iter<'a>(
+        &'a self,
+        names: &'a Names,
+    ) -> impl Iterator<Item = ([&'a str; N], &'a Timed)> {
+        self.0
+            .iter()
+            .map(move |(key, row)| (key.map(|id| names.name(id)), row))
     }
 
     /// Merges `other`. `ids` maps its ids to the ids of `self`.
@@ -47,6 +52,9 @@ mod tests {
         let (mut grid, requests) = (Grid::<2>::default(), u32::try_from(3 * ROWS_MAX).unwrap());
         (2..requests + 2).for_each(|id| grid.row([id, id]).tally.requests += 1);
         assert_eq!(grid.0.len(), 2 * ROWS_MAX + 1);
-        assert_eq!(grid.0.values().map(Timed::requests).sum::<u64>(), u64::from(requests));
+        assert_eq!(
+            grid.0.values().map(Timed::requests).sum::<u64>(),
+            u64::from(requests)
+        );
     }
 }

@@ -68,7 +68,10 @@ enum Buckets {
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self::Narrow { counts: Vec::new(), sum: 0 }
+        Self::Narrow {
+            counts: Vec::new(),
+            sum: 0,
+        }
     }
 }
 
@@ -102,7 +105,9 @@ impl Histogram {
         // Each request comes here, and mostly finds its bucket.
         let index = bucket.wrapping_sub(self.first);
         match &mut self.counts {
-            Buckets::Narrow { counts, sum } if count == 1 && index < counts.len() && *sum < u16::MAX => {
+            Buckets::Narrow { counts, sum }
+                if count == 1 && index < counts.len() && *sum < u16::MAX =>
+            {
                 *sum += 1;
                 counts[index] += 1;
             }
@@ -124,16 +129,25 @@ impl Histogram {
     #[inline]
     pub(crate) fn merge_counts<T: Copy + Into<u64>>(&mut self, first: usize, counts: &[T]) {
         let is_used = |count: &T| Into::<u64>::into(*count) > 0;
-        let (Some(skipped), Some(last)) = (counts.iter().position(is_used), counts.iter().rposition(is_used))
-        else {
+        let (Some(skipped), Some(last)) = (
+            counts.iter().position(is_used),
+            counts.iter().rposition(is_used),
+        ) else {
             return;
         };
         let (from, length) = (first + skipped, last + 1 - skipped);
-        let added = counts[skipped..=last].iter().map(|count| Into::<u64>::into(*count));
+        let added = counts[skipped..=last]
+            .iter()
+            .map(|count| Into::<u64>::into(*count));
         if let Buckets::Narrow { counts, sum } = &mut self.counts {
-            if let Ok(new_sum) = u16::try_from(added.clone().fold(u64::from(*sum), u64::saturating_add)) {
+            if let Ok(new_sum) =
+                u16::try_from(added.clone().fold(u64::from(*sum), u64::saturating_add))
+            {
                 *sum = new_sum;
-                for (own, count) in cover(&mut self.first, counts, from, length).iter_mut().zip(added) {
+                for (own, count) in cover(&mut self.first, counts, from, length)
+                    .iter_mut()
+                    .zip(added)
+                {
                     *own += u16::try_from(count).unwrap_or_default();
                 }
                 return;
@@ -143,7 +157,10 @@ impl Histogram {
         if let Buckets::Wide(counts) = &mut self.counts {
             // Real counts never overflow, and this loop is several times faster without an overflow
             // check.
-            for (own, count) in cover(&mut self.first, counts, from, length).iter_mut().zip(added) {
+            for (own, count) in cover(&mut self.first, counts, from, length)
+                .iter_mut()
+                .zip(added)
+            {
                 *own = own.wrapping_add(count);
             }
         }
@@ -160,7 +177,11 @@ impl Histogram {
             Buckets::Narrow { counts, .. } => (counts.as_slice(), &[]),
             Buckets::Wide(counts) => (&[], counts.as_slice()),
         };
-        narrow.iter().copied().map(u64::from).chain(wide.iter().copied())
+        narrow
+            .iter()
+            .copied()
+            .map(u64::from)
+            .chain(wide.iter().copied())
     }
 
     /// The number of durations.
@@ -183,7 +204,9 @@ impl Histogram {
     }
 
     pub(crate) fn percentile_bucket(&self, percent: u64) -> Option<usize> {
-        let rank = (u128::from(self.count()) * u128::from(percent)).div_ceil(100).max(1);
+        let rank = (u128::from(self.count()) * u128::from(percent))
+            .div_ceil(100)
+            .max(1);
         let mut seen = 0;
         let reaches = |count: u64| {
             seen += u128::from(count);
@@ -201,13 +224,18 @@ mod tests {
 
     fn histogram(durations: &[u64]) -> Histogram {
         let mut histogram = Histogram::default();
-        durations.iter().for_each(|us| histogram.add(bucket(*us), 1));
+        durations
+            .iter()
+            .for_each(|us| histogram.add(bucket(*us), 1));
         histogram
     }
 
     /// Returns durations of up to 12 days, most of them short.
     fn durations() -> impl Strategy<Value = Vec<u64>> {
-        prop::collection::vec((0..40_u32, any::<u64>()).prop_map(|(bits, any)| any % (2 << bits)), 1..200)
+        prop::collection::vec(
+            (0..40_u32, any::<u64>()).prop_map(|(bits, any)| any % (2 << bits)),
+            1..200,
+        )
     }
 
     proptest! {
@@ -231,11 +259,22 @@ mod tests {
     #[test]
     fn counts_take_two_bytes_until_their_sum_is_too_large() {
         let mut histogram = Histogram::default();
-        [(11, 65_533), (13, 1), (10, 1)].into_iter().for_each(|(bucket, count)| histogram.add(bucket, count));
-        assert_eq!(histogram.counts, Buckets::Narrow { counts: vec![1, 65_533, 0, 1], sum: u16::MAX });
+        [(11, 65_533), (13, 1), (10, 1)]
+            .into_iter()
+            .for_each(|(bucket, count)| histogram.add(bucket, count));
+        assert_eq!(
+            histogram.counts,
+            Buckets::Narrow {
+                counts: vec![1, 65_533, 0, 1],
+                sum: u16::MAX
+            }
+        );
         histogram.merge(&histogram.clone());
         histogram.add(9, 1);
-        assert_eq!((histogram.first, histogram.counts), (9, Buckets::Wide(vec![1, 2, 131_066, 0, 2])));
+        assert_eq!(
+            (histogram.first, histogram.counts),
+            (9, Buckets::Wide(vec![1, 2, 131_066, 0, 2]))
+        );
     }
 
     #[test]
@@ -243,8 +282,13 @@ mod tests {
         let mut last = 0;
         for exponent in 0..BUCKETS - 1 {
             #[allow(clippy::cast_possible_truncation, reason = "buckets end below 2^64")]
-            let end = (exponent as f64 / BUCKETS_PER_DOUBLING as f64).exp2().floor() as u64;
-            assert!(bucket(end) <= exponent && bucket(end + 1) > exponent, "bucket {exponent} at {end}");
+            let end = (exponent as f64 / BUCKETS_PER_DOUBLING as f64)
+                .exp2()
+                .floor() as u64;
+            assert!(
+                bucket(end) <= exponent && bucket(end + 1) > exponent,
+                "bucket {exponent} at {end}"
+            );
             assert!(bucket(end) >= last);
             last = bucket(end);
         }

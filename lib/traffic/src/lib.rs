@@ -44,8 +44,8 @@ pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, path_shape, shape_segments};
 pub use histogram::Histogram;
 pub use judge::{
-    Client, Doubt, Failure, Harm, History, Outcomes, Regression, Responses, SLICE_S, Symptom, Trial, Watcher,
-    compare_stored,
+    Client, Doubt, Failure, Harm, History, Outcomes, Regression, Responses, SLICE_S, Symptom,
+    Trial, Watcher, compare_stored,
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};

@@ -36,7 +36,9 @@ impl NameList {
     }
 
     pub(crate) fn get(&self, id: u32) -> Option<&Arc<str>> {
-        self.0.get(id as usize / CHUNK_NAMES)?.get(id as usize % CHUNK_NAMES)
+        self.0
+            .get(id as usize / CHUNK_NAMES)?
+            .get(id as usize % CHUNK_NAMES)
     }
 }
 
@@ -49,7 +51,10 @@ pub(crate) struct Names {
 
 impl Default for Names {
     fn default() -> Self {
-        let mut names = Self { ids: HashMap::default(), list: NameList::default() };
+        let mut names = Self {
+            ids: HashMap::default(),
+            list: NameList::default(),
+        };
         names.id(NONE);
         names.id(OTHERS);
         names
@@ -76,7 +81,11 @@ impl Names {
 
     /// Returns this id, or the id of [`NONE`] if it is unknown.
     pub(crate) fn known(&self, id: u32) -> u32 {
-        if (id as usize) < self.ids.len() { id } else { NONE_ID }
+        if (id as usize) < self.ids.len() {
+            id
+        } else {
+            NONE_ID
+        }
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<u32> {
@@ -88,7 +97,11 @@ impl Names {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
-        self.list.0.iter().flat_map(|chunk| chunk.iter()).map(|name| &**name)
+        self.list
+            .0
+            .iter()
+            .flat_map(|chunk| chunk.iter())
+            .map(|name| &**name)
     }
 
     /// True if new names don't get an id of their own.

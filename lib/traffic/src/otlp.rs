@@ -168,7 +168,11 @@ impl Attributes<'_> {
     /// Writes a `KeyValue` up to the content of its `AnyValue`, which has this size.
     #[inline]
     fn begin(&mut self, key: &str, value_size: usize) {
-        write_field_header(self.to, self.field, delimited_size(key.len()) + delimited_size(value_size));
+        write_field_header(
+            self.to,
+            self.field,
+            delimited_size(key.len()) + delimited_size(value_size),
+        );
         write_bytes(self.to, 1, key.as_bytes());
         write_field_header(self.to, 2, value_size);
     }
@@ -179,7 +183,9 @@ impl Attributes<'_> {
 pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) -> Vec<u8> {
     let (mut resource, mut scope_bytes) = (Vec::new(), Vec::new());
     write_message(&mut resource, 1, |to| {
-        service.iter().for_each(|(key, value)| Attributes { to, field: 1 }.text(key, value));
+        service
+            .iter()
+            .for_each(|(key, value)| Attributes { to, field: 1 }.text(key, value));
     });
     write_message(&mut scope_bytes, 1, |to| {
         write_bytes(to, 1, scope.0.as_bytes());
@@ -192,7 +198,9 @@ pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) 
     body.extend_from_slice(&resource);
     write_field_header(&mut body, 2, scope_size);
     body.extend_from_slice(&scope_bytes);
-    buffers.iter().for_each(|buffer| body.extend_from_slice(buffer));
+    buffers
+        .iter()
+        .for_each(|buffer| body.extend_from_slice(buffer));
     body
 }
 
@@ -217,7 +225,10 @@ pub struct Rejected {
 impl Rejected {
     /// Parses the body of a successful response. Returns `None` if nothing was rejected.
     pub fn from_response(body: &[u8]) -> Option<Self> {
-        ExportResponse::decode(body).ok()?.partial_success.filter(|rejected| rejected.count > 0)
+        ExportResponse::decode(body)
+            .ok()?
+            .partial_success
+            .filter(|rejected| rejected.count > 0)
     }
 }
 
@@ -237,7 +248,12 @@ fn write_varint(to: &mut Vec<u8>, number: u64) {
 /// Returns the encoded size of a length-delimited field with `size` bytes of content.
 #[inline]
 fn delimited_size(size: usize) -> usize {
-    1 + size + if size < 0x80 { 1 } else { prost::length_delimiter_len(size) }
+    1 + size
+        + if size < 0x80 {
+            1
+        } else {
+            prost::length_delimiter_len(size)
+        }
 }
 
 /// Writes the tag and length of a length-delimited field.
@@ -255,7 +271,15 @@ fn write_bytes(to: &mut Vec<u8>, field: u8, content: &[u8]) {
 
 /// Writes a string field that consists of `words` joined with spaces.
 fn write_words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
-    write_field_header(to, field, words.iter().map(|word| word.len() + 1).sum::<usize>().saturating_sub(1));
+    write_field_header(
+        to,
+        field,
+        words
+            .iter()
+            .map(|word| word.len() + 1)
+            .sum::<usize>()
+            .saturating_sub(1),
+    );
     for (at, word) in words.iter().enumerate() {
         if at > 0 {
             to.push(b' ');
@@ -278,7 +302,8 @@ fn write_message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)
     content(to);
     let size = to.len() - start;
     if (0x80..0x4000).contains(&size) {
-        (to[start - 2], to[start - 1]) = (size.to_le_bytes()[0] | 0x80, (size >> 7).to_le_bytes()[0]);
+        (to[start - 2], to[start - 1]) =
+            (size.to_le_bytes()[0] | 0x80, (size >> 7).to_le_bytes()[0]);
     } else if size < 0x80 {
         to[start - 2] = size.to_le_bytes()[0];
         to.remove(start - 1);
@@ -304,7 +329,10 @@ mod tests {
     fn export_one(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut item = Vec::new();
         write(&mut item);
-        export(&[("a", "b")], ("n", "v"), &[&item]).iter().map(|byte| format!("{byte:02x}")).collect()
+        export(&[("a", "b")], ("n", "v"), &[&item])
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
     }
 
     #[test]
@@ -328,9 +356,17 @@ mod tests {
             attributes.double("d", 0.5);
         };
         assert_eq!(export_one(|to| span.write(to, attributes)), SPANS);
-        let record =
-            LogRecord { time_ns: 1, is_error: true, body: &["x"], span: Some(([1; 16], [2; 8])), event: "" };
-        assert_eq!(export_one(|to| record.write(to, |attributes| attributes.text("t", "x"))), LOGS);
+        let record = LogRecord {
+            time_ns: 1,
+            is_error: true,
+            body: &["x"],
+            span: Some(([1; 16], [2; 8])),
+            event: "",
+        };
+        assert_eq!(
+            export_one(|to| record.write(to, |attributes| attributes.text("t", "x"))),
+            LOGS
+        );
     }
 
     /// Any message, of which only field 2 is read.
@@ -360,7 +396,13 @@ mod tests {
     #[test]
     fn a_successful_response_can_reject_some_data() {
         let rejected = Rejected::from_response(b"\x0a\x07\x08\x03\x12\x03old");
-        assert_eq!(rejected, Some(Rejected { count: 3, message: "old".to_owned() }));
+        assert_eq!(
+            rejected,
+            Some(Rejected {
+                count: 3,
+                message: "old".to_owned()
+            })
+        );
         for other in [&b""[..], b"\x0a\x00", b"{}", b"\x0a\xff"] {
             assert_eq!(Rejected::from_response(other), None);
         }

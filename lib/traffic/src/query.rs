@@ -128,7 +128,10 @@ impl Sum {
     /// Adds a summary from the node named `node`.
     pub fn add(&mut self, node: &str, summary: &Summary) {
         self.counts.add(summary);
-        self.nodes.entry(node.to_owned()).or_default().push(summary.clone());
+        self.nodes
+            .entry(node.to_owned())
+            .or_default()
+            .push(summary.clone());
     }
 
     /// The traffic of all nodes together.
@@ -142,21 +145,41 @@ impl Query {
     /// A query without filters, for 20 rows.
     #[must_use]
     pub fn new(by: By) -> Self {
-        Self { by, route: None, consumer: None, upstream: None, top: 20 }
+        Self {
+            by,
+            route: None,
+            consumer: None,
+            upstream: None,
+            top: 20,
+        }
     }
 
     /// The parts of summaries that the answer needs.
     #[must_use]
     pub fn parts(&self) -> Parts {
         let rows = match &self.by {
-            By::Route | By::Label(_) => Parts { consumers: true, ..Parts::ROUTES },
-            By::Consumer | By::RouteConsumer | By::LabelConsumer(_) | By::Reason | By::ReasonPolicy => {
-                Parts { consumers: true, ..Parts::default() }
-            }
+            By::Route | By::Label(_) => Parts {
+                consumers: true,
+                ..Parts::ROUTES
+            },
+            By::Consumer
+            | By::RouteConsumer
+            | By::LabelConsumer(_)
+            | By::Reason
+            | By::ReasonPolicy => Parts {
+                consumers: true,
+                ..Parts::default()
+            },
             By::Upstream => Parts::ROUTES,
-            By::Target => Parts { targets: true, ..Parts::default() },
+            By::Target => Parts {
+                targets: true,
+                ..Parts::default()
+            },
             By::Node | By::Status => Parts::default(),
-            By::Address | By::Path => Parts { sampled: true, ..Parts::default() },
+            By::Address | By::Path => Parts {
+                sampled: true,
+                ..Parts::default()
+            },
         };
         Parts {
             routes: rows.routes || self.route.is_some() || self.upstream.is_some(),
@@ -175,14 +198,20 @@ impl Query {
         }
         let (filter, instead) = match &self.by {
             By::Address | By::Path if self.route.is_some() => ("route", "without the filter"),
-            By::Upstream | By::Target | By::Status | By::Address | By::Path if self.consumer.is_some() => {
+            By::Upstream | By::Target | By::Status | By::Address | By::Path
+                if self.consumer.is_some() =>
+            {
                 ("consumer", "by reason, route or node")
             }
             By::Route | By::Upstream | By::Target | By::Node => return Ok(()),
             _ if self.upstream.is_some() => ("upstream", "by target, route or node"),
             _ => return Ok(()),
         };
-        Err(QueryError::Filter { by: self.by.to_string(), filter, instead })
+        Err(QueryError::Filter {
+            by: self.by.to_string(),
+            filter,
+            instead,
+        })
     }
 
     /// Answers the query. `label` returns the value that a route has for the label of the query

@@ -31,7 +31,9 @@ pub enum Fault {
 }
 
 /// The upstream that served a request of a route with a canary.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub enum Variant {
     /// The route has no canary, or the request was not sent to an upstream.
     #[default]
@@ -107,7 +109,11 @@ impl Record {
 
     /// Returns the code's id in a name table whose first entries are "none" and "others".
     pub(crate) fn code_id(&self) -> u32 {
-        if self.code == 0 { NONE_ID } else { u32::from(self.code) + OTHERS_ID }
+        if self.code == 0 {
+            NONE_ID
+        } else {
+            u32::from(self.code) + OTHERS_ID
+        }
     }
 
     /// True for the failed requests and gRPC calls that are not server errors.
@@ -122,7 +128,14 @@ mod tests {
 
     #[test]
     fn grpc_errors_of_the_server_count_as_errors_and_those_of_clients_do_not() {
-        let is_error = |status, grpc_status| Record { status, grpc_status, ..Record::default() }.is_error();
+        let is_error = |status, grpc_status| {
+            Record {
+                status,
+                grpc_status,
+                ..Record::default()
+            }
+            .is_error()
+        };
         let errors: Vec<u8> = (0..=16).filter(|status| is_error(200, *status)).collect();
         assert_eq!(errors, [2, 4, 13, 14, 15]);
         assert!(is_error(500, 0) && !is_error(499, 0));
@@ -131,7 +144,12 @@ mod tests {
     #[test]
     fn refused_calls_and_the_deadlines_of_clients_are_client_errors() {
         for grpc_status in [4, 7, 8, 12, 16] {
-            let record = Record { status: 200, grpc_status, is_past_deadline: true, ..Record::default() };
+            let record = Record {
+                status: 200,
+                grpc_status,
+                is_past_deadline: true,
+                ..Record::default()
+            };
             assert!(record.is_client_error(), "{grpc_status}");
         }
     }

@@ -60,8 +60,15 @@ impl Recorder {
     /// order of [`Record::code`].
     #[must_use]
     pub fn new(codes: &[&str]) -> Self {
-        let names = ByKind { codes: Counts::new(codes).codes, ..ByKind::default() };
-        Self { epoch: Epoch::next(), names, records: Records::default() }
+        let names = ByKind {
+            codes: Counts::new(codes).codes,
+            ..ByKind::default()
+        };
+        Self {
+            epoch: Epoch::next(),
+            names,
+            records: Records::default(),
+        }
     }
 
     /// Returns the current epoch.
@@ -105,16 +112,28 @@ impl Recorder {
         target: &str,
         response: Option<(u16, u64)>,
     ) {
-        let route = if epoch == self.epoch || route == NONE_ID { route } else { OTHERS_ID };
+        let route = if epoch == self.epoch || route == NONE_ID {
+            route
+        } else {
+            OTHERS_ID
+        };
         let (status, response_us) = response.unwrap_or_default();
         let target = self.names.keys.id(target);
-        self.records.attempts.push(Attempt { response_us, route, upstream, target, status });
+        self.records.attempts.push(Attempt {
+            response_us,
+            route,
+            upstream,
+            target,
+            status,
+        });
     }
 
     /// True if nothing was recorded since the last batch was taken.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.records.requests.is_empty() && self.records.attempts.is_empty() && self.records.earlier.is_none()
+        self.records.requests.is_empty()
+            && self.records.attempts.is_empty()
+            && self.records.earlier.is_none()
     }
 
     /// True if the batch should be taken now.
@@ -125,7 +144,12 @@ impl Recorder {
 
     /// Takes the batch out, and starts the next one. This may end the epoch.
     pub fn take(&mut self) -> Batch {
-        let ByKind { routes, consumers, keys, codes } = &self.names;
+        let ByKind {
+            routes,
+            consumers,
+            keys,
+            codes,
+        } = &self.names;
         let next = Records {
             requests: Vec::with_capacity(self.records.requests.len()),
             attempts: Vec::with_capacity(self.records.attempts.len()),
@@ -142,7 +166,10 @@ impl Recorder {
             records: std::mem::replace(&mut self.records, next),
         };
         if routes.is_full() || consumers.is_full() || keys.is_full() {
-            self.names = ByKind { codes: codes.clone(), ..ByKind::default() };
+            self.names = ByKind {
+                codes: codes.clone(),
+                ..ByKind::default()
+            };
             self.epoch = Epoch::next();
         }
         batch
@@ -162,18 +189,53 @@ impl Recorder {
 
 impl Counts {
     /// Adds the requests of a batch.
-    pub fn add_batch(&mut self, Batch { epoch, names, records }: &Batch) {
+    pub fn add_batch(
+        &mut self,
+        Batch {
+            epoch,
+            names,
+            records,
+        }: &Batch,
+    ) {
         let mut ids = self.translations.remove(epoch).unwrap_or_default();
         for record in &records.requests {
-            let route = ids.routes.translate(record.route, &names.routes, &mut self.routes.names);
-            let consumer = ids.consumers.translate(record.consumer, &names.consumers, &mut self.consumers);
-            let code = ids.codes.translate(record.code_id(), &names.codes, &mut self.codes);
-            let upstream = ids.keys.translate(record.upstream, &names.keys, &mut self.keys);
-            let policy = ids.keys.translate(record.policy, &names.keys, &mut self.keys);
-            self.count_with_code(&Record { route, consumer, upstream, policy, ..*record }, code);
+            let route = ids
+                .routes
+                .translate(record.route, &names.routes, &mut self.routes.names);
+            let consumer =
+                ids.consumers
+                    .translate(record.consumer, &names.consumers, &mut self.consumers);
+            let code = ids
+                .codes
+                .translate(record.code_id(), &names.codes, &mut self.codes);
+            let upstream = ids
+                .keys
+                .translate(record.upstream, &names.keys, &mut self.keys);
+            let policy = ids
+                .keys
+                .translate(record.policy, &names.keys, &mut self.keys);
+            self.count_with_code(
+                &Record {
+                    route,
+                    consumer,
+                    upstream,
+                    policy,
+                    ..*record
+                },
+                code,
+            );
         }
-        for &Attempt { response_us, route, upstream, target, status } in &records.attempts {
-            let route = ids.routes.translate(route, &names.routes, &mut self.routes.names);
+        for &Attempt {
+            response_us,
+            route,
+            upstream,
+            target,
+            status,
+        } in &records.attempts
+        {
+            let route = ids
+                .routes
+                .translate(route, &names.routes, &mut self.routes.names);
             let upstream = ids.keys.translate(upstream, &names.keys, &mut self.keys);
             let target = ids.keys.translate(target, &names.keys, &mut self.keys);
             self.count_attempt_by_ids(

@@ -75,7 +75,11 @@ pub(crate) struct Breakdown(Vec<(u32, u64)>);
 impl Breakdown {
     pub(crate) fn add(&mut self, key: u32, count: u64) {
         let is_full = self.0.len() >= KEYS_MAX;
-        let key = if is_full && self.0.iter().all(|(known, _)| *known != key) { OTHERS_ID } else { key };
+        let key = if is_full && self.0.iter().all(|(known, _)| *known != key) {
+            OTHERS_ID
+        } else {
+            key
+        };
         match self.0.iter_mut().find(|(known, _)| *known == key) {
             Some((_, sum)) => *sum = sum.saturating_add(count),
             None => {
@@ -118,14 +122,22 @@ impl RequestStats {
 
     /// Merges `other`. `codes` maps its code ids to the code ids of `self`.
     pub(crate) fn merge_with(&mut self, other: &Self, codes: &[u32]) {
-        self.merge_counts(other, |code| codes.get(code as usize).copied().unwrap_or(OTHERS_ID));
+        self.merge_counts(other, |code| {
+            codes.get(code as usize).copied().unwrap_or(OTHERS_ID)
+        });
     }
 
     fn merge_counts(&mut self, other: &Self, code_id: impl Fn(u32) -> u32) {
         self.tally.merge(&other.tally);
         self.durations.merge(&other.durations);
-        other.statuses.iter().for_each(|(status, count)| self.statuses.add(status, count));
-        other.codes.iter().for_each(|(code, count)| self.codes.add(code_id(code), count));
+        other
+            .statuses
+            .iter()
+            .for_each(|(status, count)| self.statuses.add(status, count));
+        other
+            .codes
+            .iter()
+            .for_each(|(code, count)| self.codes.add(code_id(code), count));
     }
 }
 
@@ -209,7 +221,10 @@ impl Totals {
     pub(crate) fn merge(&mut self, other: &Self, codes: &[u32]) {
         self.stats.merge_with(&other.stats, codes);
         self.response_times.merge(&other.response_times);
-        other.installs.iter().for_each(|(revision, at_s)| self.install(*revision, *at_s));
+        other
+            .installs
+            .iter()
+            .for_each(|(revision, at_s)| self.install(*revision, *at_s));
     }
 
     /// Records when a revision was installed. Other nodes may have installed it earlier.

@@ -40,9 +40,19 @@ pub struct Parts {
 
 impl Parts {
     /// Every part.
-    pub const ALL: Self = Self { routes: true, consumers: true, targets: true, sampled: true };
+    pub const ALL: Self = Self {
+        routes: true,
+        consumers: true,
+        targets: true,
+        sampled: true,
+    };
     /// Only the statistics of each route.
-    pub const ROUTES: Self = Self { routes: true, consumers: false, targets: false, sampled: false };
+    pub const ROUTES: Self = Self {
+        routes: true,
+        consumers: false,
+        targets: false,
+        sampled: false,
+    };
 }
 
 /// The sums of a minute, an hour or a day.
@@ -69,7 +79,9 @@ pub struct Summary {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSummary {
     /// A newer version wrote it.
-    #[error("the summary has format {0}, and this version reads format {FORMAT}: upgrade this node")]
+    #[error(
+        "the summary has format {0}, and this version reads format {FORMAT}: upgrade this node"
+    )]
     Newer(u32),
     /// Its content is inconsistent.
     #[error("the summary is damaged: its {0} can't be read")]
@@ -116,7 +128,10 @@ struct Packed {
 fn pack(message: &impl Message) -> Packed {
     let bytes = message.encode_to_vec();
     let compressed = zstd::bulk::compress(&bytes, LEVEL).expect("zstd has enough memory");
-    Packed { size: u32::try_from(bytes.len()).expect("a part is smaller than 4 GiB"), compressed }
+    Packed {
+        size: u32::try_from(bytes.len()).expect("a part is smaller than 4 GiB"),
+        compressed,
+    }
 }
 
 /// Returns the message of a part, or `None` if the part is missing or `is_read` is false.
@@ -126,10 +141,16 @@ fn unpack<M: Message + Default>(
     name: &'static str,
     is_valid: impl Fn(&M) -> bool,
 ) -> Result<Option<M>, InvalidSummary> {
-    let Some(packed) = packed.as_ref().filter(|_| is_read) else { return Ok(None) };
-    let size = usize::try_from(packed.size).ok().filter(|size| *size <= PART_BYTES_MAX);
+    let Some(packed) = packed.as_ref().filter(|_| is_read) else {
+        return Ok(None);
+    };
+    let size = usize::try_from(packed.size)
+        .ok()
+        .filter(|size| *size <= PART_BYTES_MAX);
     let bytes = size.and_then(|size| zstd::bulk::decompress(&packed.compressed, size).ok());
-    let message = bytes.and_then(|bytes| M::decode(&bytes[..]).ok()).filter(is_valid);
+    let message = bytes
+        .and_then(|bytes| M::decode(&bytes[..]).ok())
+        .filter(is_valid);
     message.map(Some).ok_or(InvalidSummary::Damaged(name))
 }
 
@@ -182,9 +203,20 @@ impl Summary {
             0 => return Err(InvalidSummary::Damaged("format")),
             newer => return Err(InvalidSummary::Newer(newer)),
         }
-        let all =
-            [&envelope.totals, &envelope.routes, &envelope.callers, &envelope.targets, &envelope.sampled];
-        if all.into_iter().flatten().map(|packed| u64::from(packed.size)).sum::<u64>() > BYTES_MAX {
+        let all = [
+            &envelope.totals,
+            &envelope.routes,
+            &envelope.callers,
+            &envelope.targets,
+            &envelope.sampled,
+        ];
+        if all
+            .into_iter()
+            .flatten()
+            .map(|packed| u64::from(packed.size))
+            .sum::<u64>()
+            > BYTES_MAX
+        {
             return Err(InvalidSummary::Damaged("size"));
         }
         let totals = unpack(&envelope.totals, true, "totals", TotalsPart::is_valid)?;
@@ -196,9 +228,24 @@ impl Summary {
             has_gap: envelope.has_gap,
             totals: totals.ok_or(InvalidSummary::Damaged("totals"))?,
             routes: unpack(&envelope.routes, parts.routes, "routes", Routes::is_valid)?,
-            callers: unpack(&envelope.callers, parts.consumers, "consumers", Callers::is_valid)?,
-            targets: unpack(&envelope.targets, parts.targets, "targets", GridColumns::is_valid::<3>)?,
-            sampled: unpack(&envelope.sampled, parts.sampled, "samples", SampledPart::is_valid)?,
+            callers: unpack(
+                &envelope.callers,
+                parts.consumers,
+                "consumers",
+                Callers::is_valid,
+            )?,
+            targets: unpack(
+                &envelope.targets,
+                parts.targets,
+                "targets",
+                GridColumns::is_valid::<3>,
+            )?,
+            sampled: unpack(
+                &envelope.sampled,
+                parts.sampled,
+                "samples",
+                SampledPart::is_valid,
+            )?,
         })
     }
 }

@@ -32,7 +32,10 @@ enum PathSegment<'a> {
 
 impl<'a> NodeDeserializer<'a> {
     pub(crate) fn root(node: &'a Node) -> Self {
-        Self { node, segment: PathSegment::None }
+        Self {
+            node,
+            segment: PathSegment::None,
+        }
     }
 
     fn locate<T>(self, result: Result<T, Error>) -> Result<T, Error> {
@@ -50,7 +53,10 @@ impl<'a> NodeDeserializer<'a> {
 /// Returns the first key of a map that repeats an earlier key.
 fn repeated_key(children: &[Node]) -> Option<&Node> {
     let mut seen = HashSet::new();
-    children.iter().step_by(2).find(|key| key.text().is_some_and(|text| !seen.insert(text)))
+    children
+        .iter()
+        .step_by(2)
+        .find(|key| key.text().is_some_and(|text| !seen.insert(text)))
 }
 
 impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
@@ -63,7 +69,10 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
             Content::String(text) => visitor.visit_str(text),
             Content::List(items) => {
                 let items = items.iter().enumerate();
-                let items = items.map(|(index, node)| Self { node, segment: PathSegment::Index(index) });
+                let items = items.map(|(index, node)| Self {
+                    node,
+                    segment: PathSegment::Index(index),
+                });
                 SeqDeserializer::new(items).deserialize_any(visitor)
             }
             Content::Map(children) => {
@@ -71,7 +80,8 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
                     let segment = PathSegment::Key(key.text().unwrap_or("?"));
                     (Self::root(key), Self { node, segment })
                 });
-                let map: Result<V::Value, Error> = MapDeserializer::new(entries).deserialize_any(visitor);
+                let map: Result<V::Value, Error> =
+                    MapDeserializer::new(entries).deserialize_any(visitor);
                 // The start of a long map would be far from a duplicate key.
                 map.map_err(|error| match repeated_key(children) {
                     Some(key) => error.at(key.position),
@@ -94,7 +104,11 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.node.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.node.is_null() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     /// Supports only variants without content.
@@ -131,9 +145,11 @@ fn visit_plain<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value,
         ("true" | "True" | "TRUE", _) => visitor.visit_bool(true),
         ("false" | "False" | "FALSE", _) => visitor.visit_bool(false),
         (".nan" | ".NaN" | ".NAN", _) => visitor.visit_f64(f64::NAN),
-        (_, ".inf" | ".Inf" | ".INF") => {
-            visitor.visit_f64(if is_negative { f64::NEG_INFINITY } else { f64::INFINITY })
-        }
+        (_, ".inf" | ".Inf" | ".INF") => visitor.visit_f64(if is_negative {
+            f64::NEG_INFINITY
+        } else {
+            f64::INFINITY
+        }),
         // `007` is octal in YAML 1.1 and decimal in YAML 1.2, so it stays a string.
         _ if unsigned.len() > 1
             && unsigned.starts_with('0')
@@ -141,17 +157,19 @@ fn visit_plain<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value,
         {
             visitor.visit_str(text)
         }
-        _ => match parse_digits(unsigned).map(|number| if is_negative { -number } else { number }) {
-            Some(number) => match (u64::try_from(number), i64::try_from(number)) {
-                (Ok(number), _) => visitor.visit_u64(number),
-                (_, Ok(number)) => visitor.visit_i64(number),
-                _ => visitor.visit_i128(number),
-            },
-            None => match text.parse::<f64>() {
-                Ok(number) if number.is_finite() => visitor.visit_f64(number),
-                _ => visitor.visit_str(text),
-            },
-        },
+        _ => {
+            match parse_digits(unsigned).map(|number| if is_negative { -number } else { number }) {
+                Some(number) => match (u64::try_from(number), i64::try_from(number)) {
+                    (Ok(number), _) => visitor.visit_u64(number),
+                    (_, Ok(number)) => visitor.visit_i64(number),
+                    _ => visitor.visit_i128(number),
+                },
+                None => match text.parse::<f64>() {
+                    Ok(number) if number.is_finite() => visitor.visit_f64(number),
+                    _ => visitor.visit_str(text),
+                },
+            }
+        }
     }
 }
 
@@ -163,7 +181,9 @@ fn parse_digits(text: &str) -> Option<i128> {
         Some(("0b", digits)) => (2, digits),
         _ => (10, text),
     };
-    i128::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-']))
+    i128::from_str_radix(digits, radix)
+        .ok()
+        .filter(|_| !digits.starts_with(['+', '-']))
 }
 
 #[cfg(test)]
@@ -178,13 +198,22 @@ mod tests {
     fn plain_scalars_have_the_types_of_the_core_schema() {
         for (text, expected) in [
             ("[~, null, True, false]", json!([null, null, true, false])),
-            ("[0, -5, +5, 0x1f, -0o17, 0b11, 1.5, 1e3]", json!([0, -5, 5, 31, -15, 3, 1.5, 1000.0])),
+            (
+                "[0, -5, +5, 0x1f, -0o17, 0b11, 1.5, 1e3]",
+                json!([0, -5, 5, 31, -15, 3, 1.5, 1000.0]),
+            ),
             (
                 "[no, 007, 1_000, inf, 1e999, 0x, --1]",
                 json!(["no", "007", "1_000", "inf", "1e999", "0x", "--1"]),
             ),
-            ("['1', \"true\", !!str 2, !!int '3']", json!(["1", "true", "2", 3])),
-            ("\u{feff}200: &a {b: }\ntrue: *a", json!({"200": {"b": null}, "true": {"b": null}})),
+            (
+                "['1', \"true\", !!str 2, !!int '3']",
+                json!(["1", "true", "2", 3]),
+            ),
+            (
+                "\u{feff}200: &a {b: }\ntrue: *a",
+                json!({"200": {"b": null}, "true": {"b": null}}),
+            ),
             ("# empty", json!(null)),
         ] {
             assert_eq!(from_str::<Value>(text), Ok(expected), "{text}");
@@ -199,13 +228,20 @@ mod tests {
             ("x:\n  m: [\n  1,\n  2]\n", json!([1, 2])),
             ("x:\n  m: \"a\n  b\"\n", json!("a b")),
         ] {
-            assert_eq!(from_str::<Value>(text), Ok(json!({"x": {"m": expected}})), "{text}");
+            assert_eq!(
+                from_str::<Value>(text),
+                Ok(json!({"x": {"m": expected}})),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_type_error_has_a_path_and_a_position() {
         let error = from_str::<BTreeMap<String, Vec<u8>>>("a:\n  - 1\n  - x").unwrap_err();
-        assert_eq!(error.to_string(), "a[1]: invalid type: string \"x\", expected u8 at line 3 column 5");
+        assert_eq!(
+            error.to_string(),
+            "a[1]: invalid type: string \"x\", expected u8 at line 3 column 5"
+        );
     }
 }

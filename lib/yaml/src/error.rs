@@ -33,7 +33,12 @@ pub(crate) struct Position {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
-        Self { kind, message: message.to_string(), path: String::new(), position: None }
+        Self {
+            kind,
+            message: message.to_string(),
+            path: String::new(),
+            position: None,
+        }
     }
 
     /// Sets the position, unless the error already has a more precise one.
@@ -59,7 +64,9 @@ impl fmt::Display for Error {
             write!(f, "{}: ", self.path.strip_prefix('.').unwrap_or(&self.path))?;
         }
         f.write_str(&self.message)?;
-        self.position.map_or(Ok(()), |Position { line, column }| write!(f, " at line {line} column {column}"))
+        self.position.map_or(Ok(()), |Position { line, column }| {
+            write!(f, " at line {line} column {column}")
+        })
     }
 }
 

@@ -37,7 +37,10 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 ///
 /// # Errors
 /// The text is not valid YAML, exceeds a limit, or is rejected by the seed.
-pub fn from_str_seed<T>(text: &str, seed: impl for<'de> DeserializeSeed<'de, Value = T>) -> Result<T, Error> {
+pub fn from_str_seed<T>(
+    text: &str,
+    seed: impl for<'de> DeserializeSeed<'de, Value = T>,
+) -> Result<T, Error> {
     let root = tree::parse(text)?;
     seed.deserialize(deserialize::NodeDeserializer::root(&root))
 }

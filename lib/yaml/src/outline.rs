@@ -43,7 +43,9 @@ impl Outline {
             if let Event::Scalar { tag, style, .. } = event
                 && !matches!(style, ScalarStyle::Plain { implicit: true, .. })
                 && let Some(range) = span.tag_span().and_then(|span| span.byte_range())
-                && let Some(name) = allowed.iter().find(|name| text.get(range.clone()) == Some(**name))
+                && let Some(name) = allowed
+                    .iter()
+                    .find(|name| text.get(range.clone()) == Some(**name))
             {
                 *tag = None;
                 tags.insert(tree::position(&span.start), (*name, range));
@@ -87,7 +89,12 @@ impl Outline {
                         || Error::custom("the tags make this document too large").at(node.position);
                     *budget = budget.checked_sub(bytes).ok_or_else(too_large)?;
                     let (text, pointer) = (text.to_string(), pointer.clone());
-                    found.push(Tagged { tag, text, pointer, line: node.position.line });
+                    found.push(Tagged {
+                        tag,
+                        text,
+                        pointer,
+                        line: node.position.line,
+                    });
                 }
             }
             Content::List(items) => {
@@ -103,7 +110,11 @@ impl Outline {
                     if self.tags.contains_key(&key.position) {
                         return Err(Error::custom("a key can't have a tag").at(key.position));
                     }
-                    let name = key.text().unwrap_or_default().replace('~', "~0").replace('/', "~1");
+                    let name = key
+                        .text()
+                        .unwrap_or_default()
+                        .replace('~', "~0")
+                        .replace('/', "~1");
                     pointer.push('/');
                     pointer.push_str(&name);
                     self.collect(value, pointer, budget, found)?;
@@ -121,7 +132,11 @@ impl Outline {
             Content::Map(children) => children,
             _ => &[],
         };
-        children.as_chunks::<2>().0.iter().filter_map(|[key, value]| key.text().zip(value.text()))
+        children
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .filter_map(|[key, value]| key.text().zip(value.text()))
     }
 
     /// Returns the line of the value at a path such as `routes.a.hosts[0]`. If there is no such
@@ -146,10 +161,14 @@ fn descend<'n, 'p>(node: &'n Node, path: &'p str) -> Option<(&'n Node, &'n Node,
         }
         Content::Map(children) => {
             let path = path.strip_prefix('.').unwrap_or(path);
-            let entries = children.as_chunks::<2>().0.iter().filter_map(|[key, value]| {
-                let rest = path.strip_prefix(key.text()?)?;
-                (rest.is_empty() || rest.starts_with(['.', '['])).then_some((key, value, rest))
-            });
+            let entries = children
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .filter_map(|[key, value]| {
+                    let rest = path.strip_prefix(key.text()?)?;
+                    (rest.is_empty() || rest.starts_with(['.', '['])).then_some((key, value, rest))
+                });
             // Keys may contain dots, so the longest key wins.
             entries.min_by_key(|(_, _, rest)| rest.len())
         }
@@ -181,17 +200,29 @@ mod tests {
     fn tagged_scalars_are_found_also_through_aliases() {
         let text = "é: '!v no'\na/b: &x [1, !v one]\nc: *x\n";
         let outline = Outline::parse(text, &["!v"]).unwrap();
-        let at = |pointer: &str| Tagged { tag: "!v", text: "one".into(), pointer: pointer.into(), line: 2 };
+        let at = |pointer: &str| Tagged {
+            tag: "!v",
+            text: "one".into(),
+            pointer: pointer.into(),
+            line: 2,
+        };
         assert_eq!(outline.tagged(1_000).unwrap(), [at("/a~1b/1"), at("/c/1")]);
-        assert_eq!(outline.remove_tags(text), "é: '!v no'\na/b: &x [1,    one]\nc: *x\n");
+        assert_eq!(
+            outline.remove_tags(text),
+            "é: '!v no'\na/b: &x [1,    one]\nc: *x\n"
+        );
     }
 
     #[test]
     fn each_copy_is_charged_for_its_pointer_and_text() {
         let (long, aliases) = ("x".repeat(1_000), ", *a".repeat(20));
-        for (key, name, fits) in [("k", "v", true), (long.as_str(), "v", false), ("k", long.as_str(), false)]
-        {
-            let outline = Outline::parse(&format!("? {key}\n: [&a !v {name}{aliases}]"), &["!v"]).unwrap();
+        for (key, name, fits) in [
+            ("k", "v", true),
+            (long.as_str(), "v", false),
+            ("k", long.as_str(), false),
+        ] {
+            let outline =
+                Outline::parse(&format!("? {key}\n: [&a !v {name}{aliases}]"), &["!v"]).unwrap();
             assert_eq!(outline.tagged(10_000).is_ok(), fits);
         }
     }
@@ -200,7 +231,9 @@ mod tests {
     fn only_scalar_values_may_have_an_allowed_tag() {
         for text in ["a: !other b", "a: !v [b]", "!v a: b"] {
             assert!(
-                Outline::parse(text, &["!v"]).and_then(|outline| outline.tagged(1_000)).is_err(),
+                Outline::parse(text, &["!v"])
+                    .and_then(|outline| outline.tagged(1_000))
+                    .is_err(),
                 "{text}"
             );
         }

@@ -2,7 +2,9 @@
 
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
-use granit_parser::{ErrorKind as ScanErrorKind, Event, Marker, Parser, ScalarStyle, Span, Tag, options};
+use granit_parser::{
+    ErrorKind as ScanErrorKind, Event, Marker, Parser, ScalarStyle, Span, Tag, options,
+};
 use serde::de::Error as _;
 
 use crate::error::{Error, ErrorKind, Position};
@@ -64,7 +66,11 @@ pub enum Content {
 
 /// Parses a text with at most one document. An empty text is null.
 pub(crate) fn parse(text: &str) -> Result<Node, Error> {
-    parse_with(text.strip_prefix('\u{feff}').unwrap_or(text), VALUES_MAX, |_, _| {})
+    parse_with(
+        text.strip_prefix('\u{feff}').unwrap_or(text),
+        VALUES_MAX,
+        |_, _| {},
+    )
 }
 
 /// Parses a text with at most `values_max` values. `prepare` may change each event first.
@@ -74,7 +80,12 @@ pub(crate) fn parse_with(
     prepare: impl FnMut(&mut Event<'_>, &Span),
 ) -> Result<Node, Error> {
     check_characters(text)?;
-    let root = Builder { values_max, ..Builder::default() }.read(text, prepare)?.pop();
+    let root = Builder {
+        values_max,
+        ..Builder::default()
+    }
+    .read(text, prepare)?
+    .pop();
     Ok(root.unwrap_or_else(|| Node {
         position: Position { line: 1, column: 1 },
         content: Content::Plain("".into()),
@@ -88,7 +99,12 @@ pub(crate) fn parse_with(
 /// # Errors
 /// The text is not valid YAML, or exceeds a limit.
 pub fn parse_documents(text: &str) -> Result<Vec<Node>, Error> {
-    Builder { values_max: VALUES_MAX, allows_several: true, ..Builder::default() }.read(text, |event, _| {
+    Builder {
+        values_max: VALUES_MAX,
+        allows_several: true,
+        ..Builder::default()
+    }
+    .read(text, |event, _| {
         if let Event::Scalar { tag, .. }
         | Event::SequenceStart { tag, .. }
         | Event::MappingStart { tag, .. } = event
@@ -101,20 +117,33 @@ pub fn parse_documents(text: &str) -> Result<Vec<Node>, Error> {
 /// Rejects control characters (YAML 1.2, section 5.1). In particular, NUL must never end the text
 /// early.
 fn check_characters(text: &str) -> Result<(), Error> {
-    let is_forbidden = |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r' | '\u{85}');
-    let Some(offset) = text.find(is_forbidden) else { return Ok(()) };
+    let is_forbidden =
+        |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r' | '\u{85}');
+    let Some(offset) = text.find(is_forbidden) else {
+        return Ok(());
+    };
     let before = &text[..offset];
     let line = before.matches('\n').count() + 1;
-    let column = before.chars().rev().take_while(|char| *char != '\n').count() + 1;
+    let column = before
+        .chars()
+        .rev()
+        .take_while(|char| *char != '\n')
+        .count()
+        + 1;
     Err(Error::custom("control characters are not allowed").at(Position { line, column }))
 }
 
 pub(crate) fn position(marker: &Marker) -> Position {
-    Position { line: marker.line(), column: marker.col() + 1 }
+    Position {
+        line: marker.line(),
+        column: marker.col() + 1,
+    }
 }
 
 fn too_deep() -> Error {
-    Error::custom(format_args!("values are nested more than {DEPTH_MAX} levels deep"))
+    Error::custom(format_args!(
+        "values are nested more than {DEPTH_MAX} levels deep"
+    ))
 }
 
 /// The size of a node with its aliases expanded.
@@ -159,7 +188,8 @@ impl Builder {
             })?;
             prepare(&mut event, &span);
             let position = position(&span.start);
-            self.add(event, position).map_err(|error| error.at(position))?;
+            self.add(event, position)
+                .map_err(|error| error.at(position))?;
         }
         Ok(self.documents)
     }
@@ -167,23 +197,49 @@ impl Builder {
     fn add(&mut self, event: Event<'_>, position: Position) -> Result<(), Error> {
         match event {
             Event::DocumentStart { .. } if !self.allows_several && !self.documents.is_empty() => {
-                return Err(Error::new(ErrorKind::SeveralDocuments, "there is more than one document"));
+                return Err(Error::new(
+                    ErrorKind::SeveralDocuments,
+                    "there is more than one document",
+                ));
             }
-            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 self.count_value()?;
                 let is_plain = match core_type(tag.as_deref())? {
                     Some(name) => matches!(&*name, "null" | "bool" | "int" | "float"),
                     None => matches!(style, ScalarStyle::Plain { .. }),
                 };
                 // The parser writes `~` for an omitted value.
-                let text =
-                    if matches!(style, ScalarStyle::Plain { implicit: true, .. }) { "" } else { &*text };
-                let content = if is_plain { Content::Plain } else { Content::String }(Arc::from(text));
-                self.attach(Node { position, content }, Size { values: 1, depth: 0 }, anchor);
+                let text = if matches!(style, ScalarStyle::Plain { implicit: true, .. }) {
+                    ""
+                } else {
+                    &*text
+                };
+                let content = if is_plain {
+                    Content::Plain
+                } else {
+                    Content::String
+                }(Arc::from(text));
+                self.attach(
+                    Node { position, content },
+                    Size {
+                        values: 1,
+                        depth: 0,
+                    },
+                    anchor,
+                );
             }
-            Event::Alias { anchor_id: anchor, .. } => {
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => {
                 let anchored = self.anchors.get(&anchor).cloned();
-                let (node, size) = anchored.ok_or_else(|| Error::custom("an alias is inside its anchor"))?;
+                let (node, size) =
+                    anchored.ok_or_else(|| Error::custom("an alias is inside its anchor"))?;
                 self.values += size.values;
                 if self.values > self.values_max {
                     return Err(Error::custom("the aliases make this document too large"));
@@ -191,13 +247,29 @@ impl Builder {
                 self.check_depth(size.depth)?;
                 self.attach(node, size, 0);
             }
-            Event::SequenceStart { anchor_id: anchor, tag, .. }
-            | Event::MappingStart { anchor_id: anchor, tag, .. } => {
+            Event::SequenceStart {
+                anchor_id: anchor,
+                tag,
+                ..
+            }
+            | Event::MappingStart {
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 self.count_value()?;
                 self.check_depth(1)?;
                 core_type(tag.as_deref())?;
-                let size = Size { values: 1, depth: 1 };
-                self.open.push(OpenCollection { position, anchor, children: Vec::new(), size });
+                let size = Size {
+                    values: 1,
+                    depth: 1,
+                };
+                self.open.push(OpenCollection {
+                    position,
+                    anchor,
+                    children: Vec::new(),
+                    size,
+                });
             }
             Event::SequenceEnd { .. } => self.close(Content::List),
             Event::MappingEnd { .. } => self.close(Content::Map),
@@ -209,18 +281,38 @@ impl Builder {
     fn count_value(&mut self) -> Result<(), Error> {
         self.values += 1;
         if self.values > self.values_max {
-            return Err(Error::new(ErrorKind::TooManyValues, "the document has too many values"));
+            return Err(Error::new(
+                ErrorKind::TooManyValues,
+                "the document has too many values",
+            ));
         }
         Ok(())
     }
 
     fn check_depth(&self, added: usize) -> Result<(), Error> {
-        if self.open.len() + added > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
+        if self.open.len() + added > DEPTH_MAX {
+            Err(too_deep())
+        } else {
+            Ok(())
+        }
     }
 
     fn close(&mut self, content: fn(Arc<[Node]>) -> Content) {
-        if let Some(OpenCollection { position, anchor, children, size }) = self.open.pop() {
-            self.attach(Node { position, content: content(children.into()) }, size, anchor);
+        if let Some(OpenCollection {
+            position,
+            anchor,
+            children,
+            size,
+        }) = self.open.pop()
+        {
+            self.attach(
+                Node {
+                    position,
+                    content: content(children.into()),
+                },
+                size,
+                anchor,
+            );
         }
     }
 
@@ -243,9 +335,14 @@ impl Builder {
 /// Returns the name in a standard tag, such as `str` for `!!str`. Custom tags are errors.
 fn core_type(tag: Option<&Tag>) -> Result<Option<Cow<'_, str>>, Error> {
     let Some(tag) = tag else { return Ok(None) };
-    let unsupported =
-        || Error::custom(format_args!("the tag {tag} is not supported: put the value in quotes"));
-    tag.suffix_in_namespace("tag:yaml.org,2002:").map(Some).ok_or_else(unsupported)
+    let unsupported = || {
+        Error::custom(format_args!(
+            "the tag {tag} is not supported: put the value in quotes"
+        ))
+    };
+    tag.suffix_in_namespace("tag:yaml.org,2002:")
+        .map(Some)
+        .ok_or_else(unsupported)
 }
 
 #[cfg(test)]
@@ -261,19 +358,35 @@ mod tests {
         for (text, cause, position) in [
             ("a: 1\nb: c: d", "not allowed", "line 2 column 5"),
             ("a: 1\nb: \0\nc: 2", "control characters", "line 2 column 4"),
-            ("a: 1\n---\nb: 2", "more than one document", "line 2 column 1"),
+            (
+                "a: 1\n---\nb: 2",
+                "more than one document",
+                "line 2 column 1",
+            ),
             ("a: !env B", "the tag !env", "line 1"),
             ("a: &a [*a]", "inside its anchor", "line 1 column 8"),
         ] {
             let error = error(text);
-            assert!(error.contains(cause) && error.contains(position), "{text:?}: {error}");
+            assert!(
+                error.contains(cause) && error.contains(position),
+                "{text:?}: {error}"
+            );
         }
     }
 
     #[test]
     fn files_of_other_programs_may_have_several_documents_and_any_tags() {
         let documents = parse_documents("!a [&b !c d, *b, d]\n---\n!e {f: ~}").unwrap();
-        let [Node { content: Content::List(items), .. }, second] = &documents[..] else { panic!("no list") };
+        let [
+            Node {
+                content: Content::List(items),
+                ..
+            },
+            second,
+        ] = &documents[..]
+        else {
+            panic!("no list")
+        };
         assert!(items[0].id() == items[1].id() && items[0].id() != items[2].id());
         assert_eq!((items[1].text(), second.line()), (Some("d"), 3));
     }
@@ -281,12 +394,23 @@ mod tests {
     #[test]
     fn the_depth_is_limited() {
         assert!(parse(&("[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX))).is_ok());
-        for level in ["[", "{a: ", "[']',", "[\"\\\"]\",", "[ #]\n ", "[&a ']',", "{a: '}', b: ", "- ", "? "]
-        {
+        for level in [
+            "[",
+            "{a: ",
+            "[']',",
+            "[\"\\\"]\",",
+            "[ #]\n ",
+            "[&a ']',",
+            "{a: '}', b: ",
+            "- ",
+            "? ",
+        ] {
             let error = error(&level.repeat(100_000));
             assert!(error.contains("nested"), "{level:?}: {error}");
         }
-        let aliases: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
+        let aliases: String = (1..200)
+            .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
+            .collect();
         assert!(error(&format!("a0: &a0 x\n{aliases}")).contains("nested"));
     }
 
@@ -294,8 +418,16 @@ mod tests {
     fn the_number_of_values_is_limited_with_aliases_expanded() {
         let parse = |text: &str| parse_with(text, 10, |_, _| {}).map(drop);
         assert_eq!(parse(&"- a\n".repeat(9)), Ok(()));
-        assert_eq!(parse(&"- a\n".repeat(10)).unwrap_err().kind(), ErrorKind::TooManyValues);
+        assert_eq!(
+            parse(&"- a\n".repeat(10)).unwrap_err().kind(),
+            ErrorKind::TooManyValues
+        );
         assert_eq!(parse("[&a [1, 2], *a, *a]"), Ok(()));
-        assert!(parse("[&a [1, 2], *a, *a, *a]").unwrap_err().to_string().contains("aliases"));
+        assert!(
+            parse("[&a [1, 2], *a, *a, *a]")
+                .unwrap_err()
+                .to_string()
+                .contains("aliases")
+        );
     }
 }

@@ -26,7 +26,11 @@ impl ValueBuilder<'_> {
 
     /// Returns the substitute for a number that JSON lacks.
     fn substitute<E: Error>(self, value: Value) -> Result<Value, E> {
-        if self.allows_any_number { Ok(value) } else { Err(E::custom("JSON does not support this number")) }
+        if self.allows_any_number {
+            Ok(value)
+        } else {
+            Err(E::custom("JSON does not support this number"))
+        }
     }
 }
 
@@ -58,12 +62,14 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
     }
 
     fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
-        self.consume(0).and_then(|()| self.substitute(Value::from(value as f64)))
+        self.consume(0)
+            .and_then(|()| self.substitute(Value::from(value as f64)))
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
         self.consume::<E>(0)?;
-        Number::from_f64(value).map_or_else(|| self.substitute(Value::Null), |number| Ok(number.into()))
+        Number::from_f64(value)
+            .map_or_else(|| self.substitute(Value::Null), |number| Ok(number.into()))
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {

@@ -33,7 +33,11 @@ pub fn to_string<T: Serialize>(value: &T) -> serde_json::Result<String> {
 
 /// Formats a string as a single-line YAML scalar, with quotes if necessary.
 pub fn word(text: &str) -> String {
-    if is_plain(text) { text.to_owned() } else { quoted(text) }
+    if is_plain(text) {
+        text.to_owned()
+    } else {
+        quoted(text)
+    }
 }
 
 /// Writes the value after `key:` or `-`. A scalar is written in the same line. A map or list starts
@@ -124,7 +128,9 @@ fn is_plain(text: &str) -> bool {
                 })
         }
         // `10.0.0.1:80` is not a number either, not even in base 60.
-        Some(first) if first.is_ascii_digit() => is_duration(text) || text.parse::<SocketAddrV4>().is_ok(),
+        Some(first) if first.is_ascii_digit() => {
+            is_duration(text) || text.parse::<SocketAddrV4>().is_ok()
+        }
         _ => false,
     }
 }
@@ -145,7 +151,9 @@ fn quoted(text: &str) -> String {
             '\n' => quoted.push_str("\\n"),
             '\t' => quoted.push_str("\\t"),
             char if is_printable(char) => quoted.push(char),
-            char if u32::from(char) <= 0xffff => quoted.push_str(&format!("\\u{:04x}", u32::from(char))),
+            char if u32::from(char) <= 0xffff => {
+                quoted.push_str(&format!("\\u{:04x}", u32::from(char)))
+            }
             char => quoted.push_str(&format!("\\U{:08x}", u32::from(char))),
         }
     }
@@ -231,7 +239,10 @@ url: https://a.example:80/b c
             b: f64,
             a: Option<bool>,
         }
-        assert_eq!(to_string(&Fields { b: 1.5, a: None }).unwrap(), "b: 1.5\na: null\n");
+        assert_eq!(
+            to_string(&Fields { b: 1.5, a: None }).unwrap(),
+            "b: 1.5\na: null\n"
+        );
     }
 
     /// Returns true if an unquoted text has another type than text, according to YAML 1.1
@@ -247,7 +258,11 @@ url: https://a.example:80/b c
             r"[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}([Tt \t].*)?",
             r"=|<<",
         ];
-        patterns.iter().any(|pattern| regex::Regex::new(&format!("^(?:{pattern})$")).unwrap().is_match(text))
+        patterns.iter().any(|pattern| {
+            regex::Regex::new(&format!("^(?:{pattern})$"))
+                .unwrap()
+                .is_match(text)
+        })
     }
 
     #[test]
@@ -290,7 +305,10 @@ url: https://a.example:80/b c
             "1.2",
         ] {
             let text = to_string(&json!({ word: word })).unwrap();
-            assert!(text.starts_with('"') && text.ends_with("\"\n"), "{word:?}: {text}");
+            assert!(
+                text.starts_with('"') && text.ends_with("\"\n"),
+                "{word:?}: {text}"
+            );
         }
     }
 

@@ -23,7 +23,10 @@ impl Origins {
     /// Adds the file and line to an error of the form `PATH: MESSAGE`, if it is about a part of the
     /// document.
     pub fn locate_error(&self, error: &str) -> String {
-        match error.split_once(": ").and_then(|(path, _)| self.locate(path)) {
+        match error
+            .split_once(": ")
+            .and_then(|(path, _)| self.locate(path))
+        {
             Some(location) => format!("{location}: {error}"),
             None => error.to_owned(),
         }
@@ -32,19 +35,30 @@ impl Origins {
     /// Returns `FILE:LINE` for a path. `None` if its object is not in the document.
     fn locate(&self, path: &str) -> Option<String> {
         // Names may contain dots, so try each prefix that has a kind and a name.
-        let objects = path.rmatch_indices('.').map(|(end, _)| &path[..end]).filter(|path| path.contains('.'));
-        let index = std::iter::once(path).chain(objects).find_map(|path| self.by_path.get(path))?;
+        let objects = path
+            .rmatch_indices('.')
+            .map(|(end, _)| &path[..end])
+            .filter(|path| path.contains('.'));
+        let index = std::iter::once(path)
+            .chain(objects)
+            .find_map(|path| self.by_path.get(path))?;
         Some(self.sources.get(*index)?.locate(path))
     }
 }
 
 /// Reads files, folders and standard input (`-`), and returns them as one JSON document. Without
 /// paths, there is no document.
-pub fn document(paths: &[String], options: &ValueOptions) -> Result<(Option<String>, Origins), Error> {
+pub fn document(
+    paths: &[String],
+    options: &ValueOptions,
+) -> Result<(Option<String>, Origins), Error> {
     if paths.is_empty() {
         return Ok((None, Origins::default()));
     }
-    let mut merger = Merger { values: Values::read(options)?, ..Merger::default() };
+    let mut merger = Merger {
+        values: Values::read(options)?,
+        ..Merger::default()
+    };
     let mut seen = BTreeSet::new();
     for path in paths {
         for file in folder::files(path, &mut merger.problems)? {
@@ -59,16 +73,28 @@ pub fn document(paths: &[String], options: &ValueOptions) -> Result<(Option<Stri
     }
     if !merger.problems.is_empty() {
         let error = Error::invalid("the documents have errors; nothing was sent");
-        return Err(Error { lines: merger.problems, ..error });
+        return Err(Error {
+            lines: merger.problems,
+            ..error
+        });
     }
     if let Some(name) = merger.values.unused.first() {
-        return Err(Error::usage(format!("--value {name}: no document uses this value")).hint(format!(
-            "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
-        )));
+        return Err(
+            Error::usage(format!("--value {name}: no document uses this value")).hint(format!(
+                "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
+            )),
+        );
     }
     // A missing version is reported at the start of the first file.
-    merger.origins.by_path.entry("version".to_owned()).or_default();
-    Ok((Some(Value::Object(merger.document).to_string()), merger.origins))
+    merger
+        .origins
+        .by_path
+        .entry("version".to_owned())
+        .or_default();
+    Ok((
+        Some(Value::Object(merger.document).to_string()),
+        merger.origins,
+    ))
 }
 
 #[derive(Default)]
@@ -84,7 +110,8 @@ impl Merger {
         let sources = file.split();
         // A file may be empty because a script has failed. `--prune` would delete its objects.
         if sources.is_empty() {
-            self.problems.push(format!("{}: the document is empty", file.name));
+            self.problems
+                .push(format!("{}: the document is empty", file.name));
         }
         for source in sources {
             match self.parse(&source) {
@@ -109,17 +136,24 @@ impl Merger {
                     let field = document.pointer_mut(&scalar.pointer);
                     *field.ok_or_else(|| located("a value can't be used here"))? = value;
                 }
-                Err(problem) if self.values.is_over_budget() || self.problems.len() >= PROBLEMS_MAX => {
+                Err(problem)
+                    if self.values.is_over_budget() || self.problems.len() >= PROBLEMS_MAX =>
+                {
                     return Err(located(&problem));
                 }
                 Err(problem) => self.problems.push(located(&problem)),
             }
         }
         match document {
-            Value::Object(fields) => match fields.keys().find(|field| field.len() > FIELD_BYTES_MAX) {
-                Some(field) => Err(format!("{}: {field:.20}…: there is no such field", source.locate(field))),
-                None => Ok(fields),
-            },
+            Value::Object(fields) => {
+                match fields.keys().find(|field| field.len() > FIELD_BYTES_MAX) {
+                    Some(field) => Err(format!(
+                        "{}: {field:.20}…: there is no such field",
+                        source.locate(field)
+                    )),
+                    None => Ok(fields),
+                }
+            }
             _ => Err(format!(
                 "{}: the document must be a map: version, upstreams, routes, …",
                 source.locate("")
@@ -131,10 +165,15 @@ impl Merger {
     fn add_field(&mut self, source: &Source, field: String, value: Value) {
         let index = self.origins.sources.len();
         let mut conflicts = Vec::new();
-        match (self.document.entry(field.clone()).or_insert(Value::Null), value) {
+        match (
+            self.document.entry(field.clone()).or_insert(Value::Null),
+            value,
+        ) {
             (known @ Value::Null, value) => {
                 for name in value.as_object().into_iter().flat_map(Map::keys) {
-                    self.origins.by_path.insert(format!("{field}.{name}"), index);
+                    self.origins
+                        .by_path
+                        .insert(format!("{field}.{name}"), index);
                 }
                 self.origins.by_path.insert(field, index);
                 *known = value;
@@ -154,9 +193,15 @@ impl Merger {
             (known, value) if *known == value => {}
             _ => conflicts.push((field, "has another value in")),
         }
-        for (path, conflict) in conflicts.into_iter().take(PROBLEMS_MAX.saturating_sub(self.problems.len())) {
+        for (path, conflict) in conflicts
+            .into_iter()
+            .take(PROBLEMS_MAX.saturating_sub(self.problems.len()))
+        {
             let other = self.origins.locate(&path).unwrap_or_default();
-            self.problems.push(format!("{}: {path} {conflict} {other}", source.locate(&path)));
+            self.problems.push(format!(
+                "{}: {path} {conflict} {other}",
+                source.locate(&path)
+            ));
         }
     }
 }
@@ -192,27 +237,48 @@ mod tests {
 
         /// Returns the details of an error, with relative file names.
         fn lines(&self, error: &Error) -> Vec<String> {
-            error.lines.iter().map(|line| line.replace(&self.path(""), "")).collect()
+            error
+                .lines
+                .iter()
+                .map(|line| line.replace(&self.path(""), ""))
+                .collect()
         }
     }
 
     #[test]
     fn files_folders_and_streams_are_merged() {
         let folder = Folder::new(&[
-            ("a.yaml", "---\nversion: 1\nroutes: {a: {}}\n---\nroutes: {b: {}}\n---\n"),
-            ("more/c.JSON", "\u{feff}{\"version\": 1, \"routes\": {\"c\": {}}, \"upstreams\": {}}"),
+            (
+                "a.yaml",
+                "---\nversion: 1\nroutes: {a: {}}\n---\nroutes: {b: {}}\n---\n",
+            ),
+            (
+                "more/c.JSON",
+                "\u{feff}{\"version\": 1, \"routes\": {\"c\": {}}, \"upstreams\": {}}",
+            ),
             ("more/shop/d.Yml", "{routes: {d: {}}, upstreams: }"),
         ]);
-        let (value, _) = folder.read(&["a.yaml", "more"], &ValueOptions::default()).unwrap();
+        let (value, _) = folder
+            .read(&["a.yaml", "more"], &ValueOptions::default())
+            .unwrap();
         let routes = json!({"a": {}, "b": {}, "c": {}, "d": {}});
-        assert_eq!(value, json!({"version": 1, "routes": routes, "upstreams": {}}));
+        assert_eq!(
+            value,
+            json!({"version": 1, "routes": routes, "upstreams": {}})
+        );
     }
 
     #[test]
     fn all_problems_are_reported_at_once_with_their_lines() {
         let folder = Folder::new(&[
-            ("a.yaml", "version: 1\nroutes: {a: {}}\n---\ngroups: {}\ngroups: {}"),
-            ("b.yaml", "version: 2\nroutes:\n  a: {}\n---\nroutes:\n  b: !value missing"),
+            (
+                "a.yaml",
+                "version: 1\nroutes: {a: {}}\n---\ngroups: {}\ngroups: {}",
+            ),
+            (
+                "b.yaml",
+                "version: 2\nroutes:\n  a: {}\n---\nroutes:\n  b: !value missing",
+            ),
             ("e.yaml.bak", "routes: {e: {}}"),
             ("f.yml", "---\n# nothing\n"),
         ]);
@@ -227,7 +293,10 @@ mod tests {
         ];
         assert_eq!(problems.len(), causes.len(), "{problems:#?}");
         for cause in causes {
-            assert!(problems.iter().any(|problem| problem.contains(cause)), "{cause}: {problems:#?}");
+            assert!(
+                problems.iter().any(|problem| problem.contains(cause)),
+                "{cause}: {problems:#?}"
+            );
         }
     }
 
@@ -235,17 +304,27 @@ mod tests {
     fn long_keys_are_not_copied_without_a_limit() {
         let key = "k".repeat(100_000);
         let tags = format!("x:\n  ? {key}\n  : [&a !value v{}]", ", *a".repeat(20_000));
-        for (text, cause) in [(tags, "too large"), (format!("? {key}\n: {{a: 1}}"), "no such field")] {
+        for (text, cause) in [
+            (tags, "too large"),
+            (format!("? {key}\n: {{a: 1}}"), "no such field"),
+        ] {
             let folder = Folder::new(&[("a.yaml", text.as_str())]);
-            let problems = folder.lines(&folder.read(&[""], &ValueOptions::default()).err().unwrap());
-            assert!(problems.len() == 1 && problems[0].contains(cause), "{cause}");
+            let problems =
+                folder.lines(&folder.read(&[""], &ValueOptions::default()).err().unwrap());
+            assert!(
+                problems.len() == 1 && problems[0].contains(cause),
+                "{cause}"
+            );
         }
     }
 
     #[test]
     fn a_file_that_is_given_twice_is_reported_as_such() {
         let folder = Folder::new(&[("o/s.yaml", "routes: {a: {}, b: {}}")]);
-        let error = folder.read(&["o", "o/../o/s.yaml"], &ValueOptions::default()).err().unwrap();
+        let error = folder
+            .read(&["o", "o/../o/s.yaml"], &ValueOptions::default())
+            .err()
+            .unwrap();
         let problems = folder.lines(&error);
         assert!(
             problems.len() == 1 && problems[0].contains("s.yaml: the file was given twice"),
@@ -256,22 +335,41 @@ mod tests {
     #[test]
     fn values_replace_only_tagged_scalars() {
         let folder = Folder::new(&[
-            ("a.yaml", "a: [!value number, !value list, !sub '${text}.', '${text}', '!value text']"),
+            (
+                "a.yaml",
+                "a: [!value number, !value list, !sub '${text}.', '${text}', '!value text']",
+            ),
             ("base.yaml", "{number: 1, list: [x], text: x}"),
             ("production.yaml", "number: 2"),
         ]);
         let values = vec![folder.path("base.yaml"), folder.path("production.yaml")];
-        let mut options = ValueOptions { values, value: vec!["text=']\nb: c".to_owned()] };
+        let mut options = ValueOptions {
+            values,
+            value: vec!["text=']\nb: c".to_owned()],
+        };
         let (value, _) = folder.read(&["a.yaml"], &options).unwrap();
-        assert_eq!(value, json!({"a": [2, ["x"], "']\nb: c.", "${text}", "!value text"]}));
+        assert_eq!(
+            value,
+            json!({"a": [2, ["x"], "']\nb: c.", "${text}", "!value text"]})
+        );
         options.value.push("numbr=3".to_owned());
-        assert!(folder.read(&["a.yaml"], &options).err().unwrap().text.contains("numbr"));
+        assert!(
+            folder
+                .read(&["a.yaml"], &options)
+                .err()
+                .unwrap()
+                .text
+                .contains("numbr")
+        );
     }
 
     #[test]
     fn errors_of_a_node_get_the_file_and_line_of_their_path() {
         let folder = Folder::new(&[
-            ("a.yaml", "version: 1\n---\nroutes:\n  a:\n    upstream: u\nrotes: {}"),
+            (
+                "a.yaml",
+                "version: 1\n---\nroutes:\n  a:\n    upstream: u\nrotes: {}",
+            ),
             ("b.json", "{\"routes\": {\n\"a.b\": {\n\"hosts\": [1]}}}"),
         ]);
         let (_, origins) = folder.read(&[""], &ValueOptions::default()).unwrap();

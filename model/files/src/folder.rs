@@ -18,7 +18,9 @@ pub fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Erro
     let mut files = Vec::new();
     list(Path::new(path), &EXTENSIONS, 0, &mut files, problems)?;
     if files.is_empty() {
-        problems.push(format!("{path}: the folder has no .yaml, .yml or .json file"));
+        problems.push(format!(
+            "{path}: the folder has no .yaml, .yml or .json file"
+        ));
     }
     Ok(files)
 }
@@ -41,23 +43,38 @@ pub fn list(
         )));
     }
     let entries = std::fs::read_dir(folder).and_then(|entries| {
-        entries.map(|entry| entry.map(|entry| entry.path())).collect::<std::io::Result<Vec<PathBuf>>>()
+        entries
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect::<std::io::Result<Vec<PathBuf>>>()
     });
     let mut entries = entries.map_err(bad)?;
     entries.sort();
     for path in entries {
-        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .to_lowercase();
         if name.starts_with(['.', '#']) || name.ends_with('~') || name == "lost+found" {
             continue;
         }
-        let has_ending = |ending: &&str| name.strip_suffix(*ending).is_some_and(|stem| stem.ends_with('.'));
+        let has_ending = |ending: &&str| {
+            name.strip_suffix(*ending)
+                .is_some_and(|stem| stem.ends_with('.'))
+        };
         if path.is_dir() {
             list(&path, extensions, depth + 1, files, problems)?;
         } else if extensions.iter().any(has_ending) {
             files.push(path.display().to_string());
         } else if !path.exists() {
-            problems.push(format!("{}: the target of this link is missing", path.display()));
-        } else if extensions.iter().any(|ending| name.contains(&format!(".{ending}"))) {
+            problems.push(format!(
+                "{}: the target of this link is missing",
+                path.display()
+            ));
+        } else if extensions
+            .iter()
+            .any(|ending| name.contains(&format!(".{ending}")))
+        {
             problems.push(format!(
                 "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin with a dot if not",
                 path.display()
@@ -75,12 +92,26 @@ mod tests {
     fn a_folder_with_only_ignored_files_is_a_problem() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join(".git")).unwrap();
-        for ignored in [".#a.yaml", "._a.yaml", ".git/x.yaml", "a.yaml~", "#a.yaml#", "README.md"] {
+        for ignored in [
+            ".#a.yaml",
+            "._a.yaml",
+            ".git/x.yaml",
+            "a.yaml~",
+            "#a.yaml#",
+            "README.md",
+        ] {
             std::fs::write(folder.path().join(ignored), "").unwrap();
         }
         let mut problems = Vec::new();
-        assert!(files(folder.path().to_str().unwrap(), &mut problems).unwrap().is_empty());
-        assert!(problems.len() == 1 && problems[0].contains("no .yaml"), "{problems:?}");
+        assert!(
+            files(folder.path().to_str().unwrap(), &mut problems)
+                .unwrap()
+                .is_empty()
+        );
+        assert!(
+            problems.len() == 1 && problems[0].contains("no .yaml"),
+            "{problems:?}"
+        );
     }
 
     #[test]
@@ -90,13 +121,21 @@ mod tests {
         std::os::unix::fs::symlink("missing", folder.path().join("team")).unwrap();
         let mut problems = Vec::new();
         files(folder.path().to_str().unwrap(), &mut problems).unwrap();
-        assert!(problems.len() == 1 && problems[0].contains("team: the target"), "{problems:?}");
+        assert!(
+            problems.len() == 1 && problems[0].contains("team: the target"),
+            "{problems:?}"
+        );
     }
 
     #[test]
     fn a_folder_that_contains_itself_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(folder.path(), folder.path().join("self")).unwrap();
-        assert!(files(folder.path().to_str().unwrap(), &mut Vec::new()).unwrap_err().text.contains("nested"));
+        assert!(
+            files(folder.path().to_str().unwrap(), &mut Vec::new())
+                .unwrap_err()
+                .text
+                .contains("nested")
+        );
     }
 }

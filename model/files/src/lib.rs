@@ -36,15 +36,24 @@ pub struct Error {
 
 impl Error {
     fn invalid(text: impl Into<String>) -> Self {
-        Self { text: text.into(), ..Self::default() }
+        Self {
+            text: text.into(),
+            ..Self::default()
+        }
     }
 
     fn usage(text: impl Into<String>) -> Self {
-        Self { is_usage: true, ..Self::invalid(text) }
+        Self {
+            is_usage: true,
+            ..Self::invalid(text)
+        }
     }
 
     fn hint(self, hint: impl Into<String>) -> Self {
-        Self { hint: Some(hint.into()), ..self }
+        Self {
+            hint: Some(hint.into()),
+            ..self
+        }
     }
 
     /// Creates the error for a source that can't be read.
@@ -70,7 +79,9 @@ pub fn read(path: &str) -> Result<String, Error> {
         return std::fs::read_to_string(path).map_err(|error| Error::unreadable(path, &error));
     }
     if IS_STDIN_READ.swap(true, Ordering::Relaxed) {
-        return Err(Error::usage("only one option can be `-`, because standard input can only be read once"));
+        return Err(Error::usage(
+            "only one option can be `-`, because standard input can only be read once",
+        ));
     }
     io::read_to_string(io::stdin()).map_err(|error| Error::unreadable("standard input", &error))
 }

@@ -27,11 +27,20 @@ impl Source {
     /// Reads a file, or standard input for `-`.
     pub fn read(path: &str) -> Result<Self, Error> {
         let name = if path == "-" { "standard input" } else { path };
-        Ok(Self::new(name, 0, read(path)?.trim_start_matches('\u{feff}')))
+        Ok(Self::new(
+            name,
+            0,
+            read(path)?.trim_start_matches('\u{feff}'),
+        ))
     }
 
     fn new(name: &str, offset: usize, text: &str) -> Self {
-        Self { name: name.to_owned(), offset, text: text.to_owned(), outline: OnceLock::new() }
+        Self {
+            name: name.to_owned(),
+            offset,
+            text: text.to_owned(),
+            outline: OnceLock::new(),
+        }
     }
 
     /// Parses the text as YAML or JSON without tags.
@@ -71,15 +80,23 @@ impl Source {
         // With empty lines before the text, the parser's errors have the lines of the whole file.
         let (value, mut tagged) = parse_template(&self.text).map_err(|error| {
             let padded = "\n".repeat(self.offset) + self.text.as_str();
-            format!("{}: {}", self.name, parse_template(&padded).err().unwrap_or(error))
+            format!(
+                "{}: {}",
+                self.name,
+                parse_template(&padded).err().unwrap_or(error)
+            )
         })?;
-        tagged.iter_mut().for_each(|scalar| scalar.line += self.offset);
+        tagged
+            .iter_mut()
+            .for_each(|scalar| scalar.line += self.offset);
         Ok((value, tagged))
     }
 
     /// Returns the outline, or `None` if the text is not valid YAML.
     pub(crate) fn outline(&self) -> Option<&Outline> {
-        self.outline.get_or_init(|| Outline::parse(&self.text, &TAGS).ok()).as_ref()
+        self.outline
+            .get_or_init(|| Outline::parse(&self.text, &TAGS).ok())
+            .as_ref()
     }
 
     /// Returns `FILE:LINE` for a path such as `routes.a.hosts[0]`.
@@ -91,9 +108,15 @@ impl Source {
     /// Adds the file and line to a node's errors about the object at the path `object`, such as
     /// `routes.a`. The file has the fields of this object, or the output of `get`.
     pub fn locate_object_errors(&self, object: &str, errors: &mut [String]) {
-        let root = if self.parse().is_ok_and(|value| value.get("spec").is_some()) { "spec" } else { "" };
+        let root = if self.parse().is_ok_and(|value| value.get("spec").is_some()) {
+            "spec"
+        } else {
+            ""
+        };
         for error in errors {
-            let field = error.split_once(": ").and_then(|(path, _)| path.strip_prefix(object));
+            let field = error
+                .split_once(": ")
+                .and_then(|(path, _)| path.strip_prefix(object));
             if let Some(field) = field.filter(|field| field.is_empty() || field.starts_with('.')) {
                 *error = format!("{}: {error}", self.locate(&format!("{root}{field}")));
             }
@@ -107,7 +130,10 @@ fn parse_template(text: &str) -> Result<(Value, Vec<Tagged>), String> {
         Err(_) if TAGS.iter().any(|tag| text.contains(*tag)) => {
             let invalid = |error: yaml::Error| format!("the document is not valid YAML: {error}");
             let outline = Outline::parse(text, &TAGS).map_err(invalid)?;
-            Ok((parse(&outline.remove_tags(text))?, outline.tagged(DOCUMENT_BYTES_MAX).map_err(invalid)?))
+            Ok((
+                parse(&outline.remove_tags(text))?,
+                outline.tagged(DOCUMENT_BYTES_MAX).map_err(invalid)?,
+            ))
         }
         parsed => parsed.map(|value| (value, Vec::new())),
     }
@@ -119,18 +145,37 @@ mod tests {
 
     #[test]
     fn a_stream_is_split_only_at_its_markers() {
-        let text = "%YAML 1.2\n---\na: |\n  ---\n---b: 1\n--- # empty\n...\n---\r\nc: 1\n--- {d: 1}\n---";
+        let text =
+            "%YAML 1.2\n---\na: |\n  ---\n---b: 1\n--- # empty\n...\n---\r\nc: 1\n--- {d: 1}\n---";
         let documents = Source::new("f", 0, text).split();
-        assert_eq!(documents.iter().map(|document| document.offset).collect::<Vec<_>>(), [0, 7, 9]);
+        assert_eq!(
+            documents
+                .iter()
+                .map(|document| document.offset)
+                .collect::<Vec<_>>(),
+            [0, 7, 9]
+        );
         assert_eq!(documents[1].locate("c"), "f:9");
     }
 
     #[test]
     fn errors_of_a_single_object_get_their_lines() {
-        for (text, line) in [("hosts: []\nupstream: u\n", 2), ("name: a\nspec:\n  upstream: u\n", 3)] {
-            let mut errors = ["routes.a.upstream: no".to_owned(), "routes.ab: no".to_owned()];
+        for (text, line) in [
+            ("hosts: []\nupstream: u\n", 2),
+            ("name: a\nspec:\n  upstream: u\n", 3),
+        ] {
+            let mut errors = [
+                "routes.a.upstream: no".to_owned(),
+                "routes.ab: no".to_owned(),
+            ];
             Source::new("f", 0, text).locate_object_errors("routes.a", &mut errors);
-            assert_eq!(errors, [format!("f:{line}: routes.a.upstream: no"), "routes.ab: no".to_owned()]);
+            assert_eq!(
+                errors,
+                [
+                    format!("f:{line}: routes.a.upstream: no"),
+                    "routes.ab: no".to_owned()
+                ]
+            );
         }
     }
 }

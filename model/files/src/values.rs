@@ -50,9 +50,13 @@ impl Values {
         for file in &options.values {
             let source = Source::read(file)?;
             let Value::Object(by_name) = source.parse()? else {
-                return Err(Error::invalid(format!("{file}: the file must be a map of names to values")));
+                return Err(Error::invalid(format!(
+                    "{file}: the file must be a map of names to values"
+                )));
             };
-            values.spellings.retain(|name, _| !by_name.contains_key(name));
+            values
+                .spellings
+                .retain(|name, _| !by_name.contains_key(name));
             for (name, text) in source.outline().into_iter().flat_map(Outline::scalars) {
                 if by_name.get(name).is_some_and(|value| !value.is_string()) {
                     values.spellings.insert(name.to_owned(), text.to_owned());
@@ -61,7 +65,8 @@ impl Values {
             values.by_name.extend(by_name);
         }
         for option in &options.value {
-            let malformed = || Error::usage(format!("--value {option:?} must have the form NAME=VALUE"));
+            let malformed =
+                || Error::usage(format!("--value {option:?} must have the form NAME=VALUE"));
             let (name, text) = option.split_once('=').ok_or_else(malformed)?;
             values.by_name.insert(name.to_owned(), parse_scalar(text));
             values.spellings.insert(name.to_owned(), text.to_owned());
@@ -89,14 +94,20 @@ impl Values {
 
     fn charge(&mut self, bytes: usize) -> Result<(), String> {
         self.inserted_bytes = self.inserted_bytes.saturating_add(bytes);
-        if self.is_over_budget() { Err("the values make the document too large".to_owned()) } else { Ok(()) }
+        if self.is_over_budget() {
+            Err("the values make the document too large".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     fn get(&mut self, name: &str) -> Result<&Value, String> {
         self.unused.remove(name);
         // Null would turn a field into its default, such as all hosts.
         let value = self.by_name.get(name).filter(|value| !value.is_null());
-        value.ok_or_else(|| format!("the value {name:?} is not set: use --values FILE or --value {name}=…"))
+        value.ok_or_else(|| {
+            format!("the value {name:?} is not set: use --values FILE or --value {name}=…")
+        })
     }
 
     /// Replaces each `${NAME}` with its value, and each `$${` with `${`.
@@ -109,15 +120,20 @@ impl Values {
                 template = after;
                 continue;
             }
-            let (name, rest) = after.split_once('}').ok_or("`${` has no `}`: write `$${` for this text")?;
+            let (name, rest) = after
+                .split_once('}')
+                .ok_or("`${` has no `}`: write `$${` for this text")?;
             let length = result.len();
             match self.get(name)? {
                 Value::String(text) => result.push_str(text),
                 Value::Array(_) | Value::Object(_) => {
-                    return Err(format!("the value {name:?} is a list or map: write !value {name}"));
+                    return Err(format!(
+                        "the value {name:?} is a list or map: write !value {name}"
+                    ));
                 }
                 _ => {
-                    let unknown = || format!("put the value {name:?} in quotes to use it in a text");
+                    let unknown =
+                        || format!("put the value {name:?} in quotes to use it in a text");
                     result.push_str(self.spellings.get(name).ok_or_else(unknown)?);
                 }
             }
@@ -147,12 +163,18 @@ mod tests {
     fn values() -> Values {
         let by_name = json!({"a": "${b}", "port": 80, "version": 1.1, "list": [1], "empty": null});
         let spellings = BTreeMap::from([("port".to_owned(), "80".to_owned())]);
-        Values { spellings, by_name: serde_json::from_value(by_name).unwrap(), ..Values::default() }
+        Values {
+            spellings,
+            by_name: serde_json::from_value(by_name).unwrap(),
+            ..Values::default()
+        }
     }
 
     #[test]
     fn only_references_are_replaced_and_only_once() {
-        let text = values().substitute("${a}:${port}/$1/$${port}/{x}$").unwrap();
+        let text = values()
+            .substitute("${a}:${port}/$1/$${port}/{x}$")
+            .unwrap();
         assert_eq!(text, "${b}:80/$1/${port}/{x}$");
     }
 
@@ -165,29 +187,52 @@ mod tests {
             ("${list}", "list or map"),
             ("${port", "has no `}`"),
         ] {
-            assert!(values().substitute(template).unwrap_err().contains(cause), "{template}");
+            assert!(
+                values().substitute(template).unwrap_err().contains(cause),
+                "{template}"
+            );
         }
     }
 
     #[test]
     fn a_text_stops_growing_when_the_budget_is_spent() {
-        let mut values = Values { inserted_bytes: DOCUMENT_BYTES_MAX - 3, ..values() };
-        assert!(values.substitute("${port}${port}${missing}").unwrap_err().contains("too large"));
+        let mut values = Values {
+            inserted_bytes: DOCUMENT_BYTES_MAX - 3,
+            ..values()
+        };
+        assert!(
+            values
+                .substitute("${port}${port}${missing}")
+                .unwrap_err()
+                .contains("too large")
+        );
     }
 
     #[test]
     fn a_text_gets_values_as_they_are_written() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "{a: +4930123, b: 0x1F, c: True, d: 1.10, e: 1}").unwrap();
-        let options =
-            ValueOptions { values: vec![file.path().display().to_string()], value: vec!["e= 2".to_owned()] };
-        let text = Values::read(&options).unwrap().substitute("${a},${b},${c},${d},${e}").unwrap();
+        std::fs::write(
+            file.path(),
+            "{a: +4930123, b: 0x1F, c: True, d: 1.10, e: 1}",
+        )
+        .unwrap();
+        let options = ValueOptions {
+            values: vec![file.path().display().to_string()],
+            value: vec!["e= 2".to_owned()],
+        };
+        let text = Values::read(&options)
+            .unwrap()
+            .substitute("${a},${b},${c},${d},${e}")
+            .unwrap();
         assert_eq!(text, "+4930123,0x1F,True,1.10, 2");
     }
 
     #[test]
     fn an_option_is_never_a_list_or_map() {
-        assert_eq!((parse_scalar("-5"), parse_scalar("true")), (json!(-5), json!(true)));
+        assert_eq!(
+            (parse_scalar("-5"), parse_scalar("true")),
+            (json!(-5), json!(true))
+        );
         for text in ["[1]", "{\"a\": 1}", "null", "1.10", "007", "a\nb: c"] {
             assert_eq!(parse_scalar(text), json!(text));
         }

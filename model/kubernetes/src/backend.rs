@@ -49,7 +49,8 @@ impl References for Resolver<'_, '_> {
     }
 
     fn cors(&mut self, policy: Value) -> String {
-        self.add((Kind::Policy, self.name.clone(), policy)).to_string()
+        self.add((Kind::Policy, self.name.clone(), policy))
+            .to_string()
     }
 
     fn closed_upstream(&mut self) -> Option<String> {
@@ -68,7 +69,11 @@ impl Resolver<'_, '_> {
 
     fn add(&mut self, draft: Draft) -> Name {
         let name = draft.1.clone();
-        if !self.drafts.iter().any(|(kind, known, _)| *kind == draft.0 && *known == name) {
+        if !self
+            .drafts
+            .iter()
+            .any(|(kind, known, _)| *kind == draft.0 && *known == name)
+        {
             self.drafts.push(draft);
         }
         name
@@ -77,16 +82,22 @@ impl Resolver<'_, '_> {
     /// Returns the upstream or policy that a reference names, if `uses` allows it.
     fn gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, Fault> {
         let (uses, name) = (&self.context.settings.uses, &reference.name);
-        let (expected, allowed) =
-            if kind == Kind::Policy { ("Policy", &uses.policies) } else { ("Upstream", &uses.upstreams) };
-        if reference.group.as_deref() != Some(PHALANX_GROUP) || reference.kind.as_deref() != Some(expected) {
+        let (expected, allowed) = if kind == Kind::Policy {
+            ("Policy", &uses.policies)
+        } else {
+            ("Upstream", &uses.upstreams)
+        };
+        if reference.group.as_deref() != Some(PHALANX_GROUP)
+            || reference.kind.as_deref() != Some(expected)
+        {
             let message = format!(
                 "{name} has an unsupported group or kind: use a Service, or {expected} of {PHALANX_GROUP}"
             );
             return Err(Fault::new("InvalidKind", message));
         }
-        let Some(name) =
-            allowed.iter().find(|allowed| allowed.as_str() == name && !allowed.belongs_to_controller())
+        let Some(name) = allowed
+            .iter()
+            .find(|allowed| allowed.as_str() == name && !allowed.belongs_to_controller())
         else {
             let message = format!("the {kind} {name} is not in gateway_api.uses of the registry");
             return Err(Fault::new("RefNotPermitted", message));
@@ -102,8 +113,7 @@ impl Resolver<'_, '_> {
         let key = backend.key(ResourceKind::Service, self.route);
         self.context.check_grant(self.route, &key)?;
         let port = find_port(self.context, &key, backend.port)?;
-        let mut target =
-            json!({"registry": self.context.registry, "service": format!("{}/{}", key.namespace, key.name)});
+        let mut target = json!({"registry": self.context.registry, "service": format!("{}/{}", key.namespace, key.name)});
         if !port.name.is_empty() {
             target["port"] = json!(port.name);
         }
@@ -130,16 +140,26 @@ impl Resolver<'_, '_> {
         port: &ServicePort,
     ) -> Result<(), Fault> {
         let policies = tls_policy::for_service(self.context, service);
-        self.tls_policies.extend(policies.iter().map(|&(key, _)| key.clone()));
-        let find =
-            |wanted: Option<&str>| policies.iter().find(|(_, port)| *port == wanted).map(|&(key, _)| key);
+        self.tls_policies
+            .extend(policies.iter().map(|&(key, _)| key.clone()));
+        let find = |wanted: Option<&str>| {
+            policies
+                .iter()
+                .find(|(_, port)| *port == wanted)
+                .map(|&(key, _)| key)
+        };
         if let Some(policy) = find(Some(&port.name)).or(find(None)) {
-            let invalid =
-                |fault: Fault| Fault::new("InvalidBackendTLSPolicy", format!("{policy}: {}", fault.message));
+            let invalid = |fault: Fault| {
+                Fault::new(
+                    "InvalidBackendTLSPolicy",
+                    format!("{policy}: {}", fault.message),
+                )
+            };
             upstream["tls"] = tls_policy::settings(self.context, policy).map_err(invalid)?;
         } else if port.app_protocol == "kubernetes.io/wss" {
-            let message =
-                format!("{service} has the appProtocol kubernetes.io/wss, so it needs a BackendTLSPolicy");
+            let message = format!(
+                "{service} has the appProtocol kubernetes.io/wss, so it needs a BackendTLSPolicy"
+            );
             return Err(Fault::new("UnsupportedProtocol", message));
         }
         if port.app_protocol == "kubernetes.io/h2c" {
@@ -164,9 +184,12 @@ fn find_port<'c>(
             format!("{key} has the type ExternalName: use an upstream from gwctl"),
         ));
     }
-    let number =
-        number.ok_or_else(|| Fault::new(NOT_FOUND, format!("the reference to {key} needs a port")))?;
-    let mut ports = service.ports.iter().filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    let number = number
+        .ok_or_else(|| Fault::new(NOT_FOUND, format!("the reference to {key} needs a port")))?;
+    let mut ports = service
+        .ports
+        .iter()
+        .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
     ports
         .find(|port| port.port == number)
         .ok_or_else(|| Fault::new(NOT_FOUND, format!("{key} has no TCP port {number}")))

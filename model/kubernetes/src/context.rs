@@ -71,7 +71,11 @@ impl<'c> Context<'c> {
     }
 
     /// Returns the objects of a namespace, oldest first. An empty namespace stands for all.
-    pub(crate) fn list(&mut self, kind: ResourceKind, namespace: &str) -> Vec<(&'c ObjectKey, &'c Object)> {
+    pub(crate) fn list(
+        &mut self,
+        kind: ResourceKind,
+        namespace: &str,
+    ) -> Vec<(&'c ObjectKey, &'c Object)> {
         let scope = ObjectKey::from_parts(kind, namespace, "");
         let objects = self.objects.list(&scope);
         self.trace.reads.insert(scope);
@@ -85,10 +89,12 @@ impl<'c> Context<'c> {
     /// Fails if a reference to a Service or Secret leaves its namespace without a ReferenceGrant.
     pub(crate) fn check_grant(&mut self, from: &ObjectKey, to: &ObjectKey) -> Result<(), Fault> {
         let has_kind = |entry: &Reference, group: &str, kind: ResourceKind| {
-            entry.group.as_deref().unwrap_or_default() == group && entry.kind.as_deref() == Some(kind.kind())
+            entry.group.as_deref().unwrap_or_default() == group
+                && entry.kind.as_deref() == Some(kind.kind())
         };
         let is_source = |entry: &Reference| {
-            has_kind(entry, GATEWAY_GROUP, from.kind) && entry.namespace.as_ref() == Some(&from.namespace)
+            has_kind(entry, GATEWAY_GROUP, from.kind)
+                && entry.namespace.as_ref() == Some(&from.namespace)
         };
         let is_target = |entry: &Reference| {
             has_kind(entry, "", to.kind) && (entry.name.is_empty() || entry.name == to.name)
@@ -102,23 +108,48 @@ impl<'c> Context<'c> {
         {
             return Ok(());
         }
-        Err(Fault::new("RefNotPermitted", format!("no ReferenceGrant allows {from} to use {to}")))
+        Err(Fault::new(
+            "RefNotPermitted",
+            format!("no ReferenceGrant allows {from} to use {to}"),
+        ))
     }
 
     /// Checks objects that belong together. Returns their documents, or the messages of the checks.
-    pub(crate) fn check(&mut self, source: &ObjectKey, drafts: &[Draft]) -> Result<Vec<Checked>, String> {
+    pub(crate) fn check(
+        &mut self,
+        source: &ObjectKey,
+        drafts: &[Draft],
+    ) -> Result<Vec<Checked>, String> {
         let source = Arc::new(source.clone());
         let (mut ops, mut checked) = (Vec::new(), Vec::new());
         for (kind, name, value) in drafts {
             let doc = document::read_object(*kind, &format!("{}.{name}", kind.plural()), value);
             let doc = doc.map_err(|invalid| describe(&invalid.violations))?;
-            ops.push(Op::Put { kind: *kind, name: name.clone(), doc: doc.clone() });
-            checked.push(((*kind, name.clone()), Generated { doc, source: source.clone() }));
+            ops.push(Op::Put {
+                kind: *kind,
+                name: name.clone(),
+                doc: doc.clone(),
+            });
+            checked.push((
+                (*kind, name.clone()),
+                Generated {
+                    doc,
+                    source: source.clone(),
+                },
+            ));
         }
-        let result = match self.trace.checks.iter().chain(&self.last.checks).find(|(known, _)| *known == ops)
+        let result = match self
+            .trace
+            .checks
+            .iter()
+            .chain(&self.last.checks)
+            .find(|(known, _)| *known == ops)
         {
             Some((_, result)) => result.clone(),
-            None => self.checker.check(&ops).map_err(|violations| describe(&violations)),
+            None => self
+                .checker
+                .check(&ops)
+                .map_err(|violations| describe(&violations)),
         };
         if self.trace.checks.iter().all(|(known, _)| *known != ops) {
             self.trace.checks.push((ops, result.clone()));
@@ -128,5 +159,9 @@ impl<'c> Context<'c> {
 }
 
 fn describe(violations: &[Violation]) -> String {
-    violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    violations
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("; ")
 }

@@ -78,27 +78,38 @@ pub(crate) struct Gateway {
 
 impl Gateways {
     pub(crate) fn translate(context: &mut Context<'_>) -> Self {
-        let mut all = Self { addresses: addresses(context), ..Self::default() };
+        let mut all = Self {
+            addresses: addresses(context),
+            ..Self::default()
+        };
         let mut class_faults = BTreeMap::new();
         for (key, object) in context.list(ResourceKind::GatewayClass, "") {
-            let Body::Class(spec) = &object.body else { continue };
+            let Body::Class(spec) = &object.body else {
+                continue;
+            };
             if spec.controller_name == context.settings.controller {
                 let fault = parameters_fault(&spec.parameters_ref);
                 let features = FEATURES.map(|name| json!({"name": name}));
                 let status = json!({"conditions": [condition("Accepted", fault.as_ref())], "supportedFeatures": features});
-                all.classes.push((key.clone(), Status::new(&object.version, status)));
+                all.classes
+                    .push((key.clone(), Status::new(&object.version, status)));
                 class_faults.insert(&key.name, fault);
             }
         }
         for (key, object) in context.list(ResourceKind::Gateway, "") {
-            let Body::Gateway(spec) = &object.body else { continue };
-            let Some(class_fault) = class_faults.get(&spec.gateway_class_name) else { continue };
+            let Body::Gateway(spec) = &object.body else {
+                continue;
+            };
+            let Some(class_fault) = class_faults.get(&spec.gateway_class_name) else {
+                continue;
+            };
             let refusal = class_fault.clone().or_else(|| all.refusal(object, spec));
             let start = all.listeners.len();
             for listener in &spec.listeners {
                 let mut listener = Listener::new(key, spec, listener, context.settings.ports);
                 if let Some(fault) = &refusal {
-                    (listener.owns, listener.refusal) = (None, Some(Fault::new("Invalid", &fault.message)));
+                    (listener.owns, listener.refusal) =
+                        (None, Some(Fault::new("Invalid", &fault.message)));
                 }
                 all.listeners.push(listener);
             }
@@ -120,10 +131,16 @@ impl Gateways {
             return Some(Fault::new("Invalid", error));
         }
         // A Gateway that asks for a private address must not be served at a public one.
-        let mut requested = spec.addresses.iter().filter_map(|address| address["value"].as_str());
-        if let Some(address) = requested.find(|address| !self.addresses.iter().any(|own| own == address)) {
-            let message =
-                format!("all Gateways share the addresses of the nodes, and {address} is not among them");
+        let mut requested = spec
+            .addresses
+            .iter()
+            .filter_map(|address| address["value"].as_str());
+        if let Some(address) =
+            requested.find(|address| !self.addresses.iter().any(|own| own == address))
+        {
+            let message = format!(
+                "all Gateways share the addresses of the nodes, and {address} is not among them"
+            );
             return Some(Fault::new("UnsupportedAddress", message));
         }
 
@@ -151,11 +168,14 @@ impl Gateways {
     fn settle_conflicts(&mut self) {
         let mut owners: HashMap<_, ObjectKey> = HashMap::new();
         for listener in &mut self.listeners {
-            let Some(served_by) = listener.owns else { continue };
+            let Some(served_by) = listener.owns else {
+                continue;
+            };
             let claim = (served_by, listener.spec.hostname.clone());
             if let Some(owner) = owners.get(&claim) {
                 let message = format!("{owner} already has a listener with this port and hostname");
-                (listener.owns, listener.refusal) = (None, Some(Fault::new("HostnameConflict", message)));
+                (listener.owns, listener.refusal) =
+                    (None, Some(Fault::new("HostnameConflict", message)));
             } else {
                 owners.insert(claim, listener.gateway.clone());
             }
@@ -165,8 +185,11 @@ impl Gateways {
     /// Returns the status of a Gateway. `attached` has the number of routes of each listener.
     pub(crate) fn status(&self, gateway: &Gateway, attached: &[usize]) -> Status {
         let listeners = &self.listeners[gateway.listeners.clone()];
-        let outages: Vec<String> =
-            listeners.iter().filter_map(Listener::outage).map(|fault| fault.message).collect();
+        let outages: Vec<String> = listeners
+            .iter()
+            .filter_map(Listener::outage)
+            .map(|fault| fault.message)
+            .collect();
         let message = outages.join("; ");
         let accepted = match &gateway.refusal {
             None if !outages.is_empty() => {
@@ -178,11 +201,18 @@ impl Gateways {
         };
         let outage = (outages.len() == listeners.len()).then(|| Fault::new("Invalid", message));
         let addresses = self.addresses.iter().take(ADDRESSES_MAX).map(|address| {
-            let kind = if address.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" };
+            let kind = if address.parse::<IpAddr>().is_ok() {
+                "IPAddress"
+            } else {
+                "Hostname"
+            };
             json!({"type": kind, "value": address})
         });
-        let listeners: Value =
-            gateway.listeners.clone().map(|at| self.listeners[at].status(attached[at])).collect();
+        let listeners: Value = gateway
+            .listeners
+            .clone()
+            .map(|at| self.listeners[at].status(attached[at]))
+            .collect();
         let conditions = [accepted, condition("Programmed", outage.as_ref())];
         let status = json!({"addresses": Value::from_iter(addresses), "conditions": conditions, "listeners": listeners});
         Status::new(&gateway.version, status)
@@ -195,23 +225,37 @@ fn ignored_fields(spec: &GatewaySpec) -> String {
     if has_entries(&spec.tls["backend"]) {
         warnings.push("tls.backend is not supported, so backends get no client certificate");
     }
-    if spec.allowed_listeners["namespaces"]["from"].as_str().is_some_and(|from| from != "None") {
+    if spec.allowed_listeners["namespaces"]["from"]
+        .as_str()
+        .is_some_and(|from| from != "None")
+    {
         warnings.push("allowedListeners is not supported, so no ListenerSet is served");
     }
     warnings.join("; ")
 }
 
 fn parameters_fault(reference: &Value) -> Option<Fault> {
-    (!reference.is_null())
-        .then(|| Fault::new("InvalidParameters", "parametersRef is not supported: remove it"))
+    (!reference.is_null()).then(|| {
+        Fault::new(
+            "InvalidParameters",
+            "parametersRef is not supported: remove it",
+        )
+    })
 }
 
 /// Returns the addresses at which clients reach the nodes.
 fn addresses(context: &mut Context<'_>) -> Vec<String> {
     let settings = context.settings;
-    let service = settings.service.as_deref().and_then(|service| service.split_once('/'));
-    let key = service.map(|(namespace, name)| ObjectKey::from_parts(ResourceKind::Service, namespace, name));
-    match key.and_then(|key| context.get(&key)).map(|object| &object.body) {
+    let service = settings
+        .service
+        .as_deref()
+        .and_then(|service| service.split_once('/'));
+    let key = service
+        .map(|(namespace, name)| ObjectKey::from_parts(ResourceKind::Service, namespace, name));
+    match key
+        .and_then(|key| context.get(&key))
+        .map(|object| &object.body)
+    {
         Some(Body::Service(service)) => service.addresses.clone(),
         _ => settings.addresses.clone(),
     }

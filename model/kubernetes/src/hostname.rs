@@ -7,19 +7,32 @@ use std::collections::BTreeSet;
 pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty()
         || outer == inner
-        || outer.strip_prefix('*').is_some_and(|suffix| inner.ends_with(suffix))
+        || outer
+            .strip_prefix('*')
+            .is_some_and(|suffix| inner.ends_with(suffix))
 }
 
 /// Returns the hostname that matches the hosts that both match, or `None` if there are none.
 pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
-    if covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
+    if covers(one, other) {
+        Some(other)
+    } else {
+        covers(other, one).then_some(one)
+    }
 }
 
 /// Returns the sorted hosts of a route with these `hostnames` on listeners with these hostnames. An
 /// empty list stands for all hosts, and `None` for no host.
 pub fn route_hosts(hostnames: &[String], listeners: &[&str]) -> Option<Vec<String>> {
-    let own = hostnames.iter().map(String::as_str).chain(hostnames.is_empty().then_some(""));
-    let common = own.flat_map(|own| listeners.iter().filter_map(move |listener| intersect(own, listener)));
+    let own = hostnames
+        .iter()
+        .map(String::as_str)
+        .chain(hostnames.is_empty().then_some(""));
+    let common = own.flat_map(|own| {
+        listeners
+            .iter()
+            .filter_map(move |listener| intersect(own, listener))
+    });
     let hosts: BTreeSet<&str> = common.collect();
     match hosts.first() {
         None => None,
@@ -31,11 +44,16 @@ pub fn route_hosts(hostnames: &[String], listeners: &[&str]) -> Option<Vec<Strin
 /// True for a DNS name in lower case, or a wildcard. An IP address is no hostname.
 pub(crate) fn is_valid(hostname: &str) -> bool {
     let is_label = |label: &str| {
-        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed) && label.trim_matches('-') == label
+        let is_allowed =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        (1..=63).contains(&label.len())
+            && label.bytes().all(is_allowed)
+            && label.trim_matches('-') == label
     };
     let name = hostname.strip_prefix("*.").unwrap_or(hostname);
-    hostname.len() <= 253 && name.split('.').all(is_label) && name.parse::<std::net::Ipv4Addr>().is_err()
+    hostname.len() <= 253
+        && name.split('.').all(is_label)
+        && name.parse::<std::net::Ipv4Addr>().is_err()
 }
 
 #[cfg(test)]
@@ -52,7 +70,10 @@ mod tests {
             ("*.b.example", "ab.example", None),
             ("a.example", "b.example", None),
         ] {
-            assert_eq!((intersect(one, other), intersect(other, one)), (common, common));
+            assert_eq!(
+                (intersect(one, other), intersect(other, one)),
+                (common, common)
+            );
         }
     }
 }

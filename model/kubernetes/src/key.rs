@@ -93,13 +93,23 @@ impl ObjectKey {
     }
 
     pub(crate) fn from_parts(kind: ResourceKind, namespace: &str, name: &str) -> Self {
-        Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
+        Self {
+            kind,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
     }
 }
 
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
-        write!(f, "{} {}{slash}{}", self.kind.kind(), self.namespace, self.name)
+        write!(
+            f,
+            "{} {}{slash}{}",
+            self.kind.kind(),
+            self.namespace,
+            self.name
+        )
     }
 }

@@ -43,23 +43,38 @@ impl Listener {
             _ => &[],
         };
         let named = &spec.allowed_routes.kinds;
-        let names = |entry: &Reference, kind: &ResourceKind| entry.is_to(GATEWAY_GROUP, kind.kind());
-        let kinds =
-            supported.iter().filter(|kind| named.is_empty() || named.iter().any(|entry| names(entry, kind)));
-        let unknown = named.iter().find(|entry| !supported.iter().any(|kind| names(entry, kind)));
+        let names =
+            |entry: &Reference, kind: &ResourceKind| entry.is_to(GATEWAY_GROUP, kind.kind());
+        let kinds = supported
+            .iter()
+            .filter(|kind| named.is_empty() || named.iter().any(|entry| names(entry, kind)));
+        let unknown = named
+            .iter()
+            .find(|entry| !supported.iter().any(|kind| names(entry, kind)));
         let kinds_fault = unknown.map(|entry| {
             let kind = entry.kind.as_deref().unwrap_or_default();
-            Fault::new("InvalidRouteKinds", format!("the kind {kind} is not supported on this listener"))
+            Fault::new(
+                "InvalidRouteKinds",
+                format!("the kind {kind} is not supported on this listener"),
+            )
         });
         let served_by = node_listener(spec, ports);
         // Serving without the requested validation would let all clients in.
-        let validates_clients = !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
+        let validates_clients =
+            !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
         let unsupported = (spec.protocol == "HTTPS" && validates_clients).then(|| {
-            Fault::new("UnsupportedValue", "the validation of client certificates is not supported")
+            Fault::new(
+                "UnsupportedValue",
+                "the validation of client certificates is not supported",
+            )
         });
         // Options can restrict the versions and ciphers of TLS.
-        let options_fault = has_entries(&spec.tls.options)
-            .then(|| Fault::new("UnsupportedValue", "tls.options is not supported: remove it"));
+        let options_fault = has_entries(&spec.tls.options).then(|| {
+            Fault::new(
+                "UnsupportedValue",
+                "tls.options is not supported: remove it",
+            )
+        });
         Self {
             gateway: key.clone(),
             spec: spec.clone(),
@@ -74,14 +89,20 @@ impl Listener {
     /// Returns why the listener serves no routes, or `None` if it serves them.
     pub(crate) fn outage(&self) -> Option<Fault> {
         let fault = self.refusal.as_ref().or(self.certificate_fault.as_ref())?;
-        Some(Fault::new("Invalid", format!("listener {}: {}", self.spec.name, fault.message)))
+        Some(Fault::new(
+            "Invalid",
+            format!("listener {}: {}", self.spec.name, fault.message),
+        ))
     }
 
     /// True if `allowedRoutes` admits the kind and the namespace of a route.
     pub(crate) fn allows(&self, context: &mut Context<'_>, route: &ObjectKey) -> bool {
         let namespaces = &self.spec.allowed_routes.namespaces;
         self.kinds.contains(&route.kind)
-            && match (namespaces.from.as_deref().unwrap_or("Same"), &namespaces.selector) {
+            && match (
+                namespaces.from.as_deref().unwrap_or("Same"),
+                &namespaces.selector,
+            ) {
                 ("All", _) => true,
                 ("Same", _) => route.namespace == self.gateway.namespace,
                 ("Selector", Some(selector)) => selects(context, selector, &route.namespace),
@@ -90,18 +111,30 @@ impl Listener {
     }
 
     pub(crate) fn status(&self, attached_routes: usize) -> Value {
-        let conflicted = match self.refusal.as_ref().filter(|fault| fault.reason == "HostnameConflict") {
+        let conflicted = match self
+            .refusal
+            .as_ref()
+            .filter(|fault| fault.reason == "HostnameConflict")
+        {
             Some(conflict) => conflict.condition("Conflicted", true),
             None => Fault::new("NoConflicts", "").condition("Conflicted", false),
         };
         let conditions = [
             condition("Accepted", self.refusal.as_ref()),
-            condition("ResolvedRefs", self.certificate_fault.as_ref().or(self.kinds_fault.as_ref())),
+            condition(
+                "ResolvedRefs",
+                self.certificate_fault
+                    .as_ref()
+                    .or(self.kinds_fault.as_ref()),
+            ),
             conflicted,
             condition("Programmed", self.outage().as_ref()),
         ];
-        let kinds: Value =
-            self.kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.kind()})).collect();
+        let kinds: Value = self
+            .kinds
+            .iter()
+            .map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.kind()}))
+            .collect();
         json!({"name": self.spec.name, "supportedKinds": kinds, "attachedRoutes": attached_routes, "conditions": conditions})
     }
 }
@@ -123,13 +156,15 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
             ));
         }
         _ => {
-            let message = format!("the protocol {protocol} is not supported: use HTTP, HTTPS or TLS");
+            let message =
+                format!("the protocol {protocol} is not supported: use HTTP, HTTPS or TLS");
             return Err(Fault::new("UnsupportedProtocol", message));
         }
     };
     if spec.port != port {
-        let message =
-            format!("the port for {protocol} must be {port}, as in gateway_api.ports of the registry");
+        let message = format!(
+            "the port for {protocol} must be {port}, as in gateway_api.ports of the registry"
+        );
         return Err(Fault::new("PortUnavailable", message));
     }
     if !spec.hostname.is_empty() && !hostname::is_valid(&spec.hostname) {
@@ -143,16 +178,26 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
 
 /// True if a label selector selects a namespace. Of an unknown namespace, only the name can fit.
 fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> bool {
-    let object = context.get(&ObjectKey::from_parts(ResourceKind::Namespace, "", namespace));
+    let object = context.get(&ObjectKey::from_parts(
+        ResourceKind::Namespace,
+        "",
+        namespace,
+    ));
     let label = |key: &str| match object.map(|object| &object.body) {
         _ if key == NAME_LABEL => Some(namespace),
         Some(Body::Labels(labels)) => labels.get(key).map(String::as_str),
         _ => None,
     };
-    selector.match_labels.iter().all(|(key, value)| label(key) == Some(value.as_str()))
+    selector
+        .match_labels
+        .iter()
+        .all(|(key, value)| label(key) == Some(value.as_str()))
         && selector.match_expressions.iter().all(|expression| {
             let value = label(&expression.key);
-            let is_listed = expression.values.iter().any(|listed| Some(listed.as_str()) == value);
+            let is_listed = expression
+                .values
+                .iter()
+                .any(|listed| Some(listed.as_str()) == value);
             match expression.operator.as_str() {
                 "In" => is_listed,
                 "Exists" => value.is_some(),

@@ -12,8 +12,13 @@ pub(crate) fn generate(registry: &Name, namespace: &str, rest: &str) -> Name {
     let full = format!("{NAME_PREFIX}{registry}.{namespace}.{rest}");
     Name::new(&full).unwrap_or_else(|_| {
         let is_allowed = |char: &char| matches!(char, 'a'..='z' | '0'..='9' | '-' | '_' | '.');
-        let kept: String = full.chars().filter(is_allowed).take(KEPT_BYTES_MAX).collect();
-        Name::new(&format!("{kept}_{}", hash(full.as_bytes()))).expect("has only allowed characters")
+        let kept: String = full
+            .chars()
+            .filter(is_allowed)
+            .take(KEPT_BYTES_MAX)
+            .collect();
+        Name::new(&format!("{kept}_{}", hash(full.as_bytes())))
+            .expect("has only allowed characters")
     })
 }
 
@@ -29,7 +34,10 @@ mod tests {
     #[test]
     fn long_names_end_with_a_hash() {
         let name = |rest: &str| generate(&Name::new("prod").unwrap(), "shop", rest);
-        assert_eq!(name("orders.http-0").as_str(), "k8s.prod.shop.orders.http-0");
+        assert_eq!(
+            name("orders.http-0").as_str(),
+            "k8s.prod.shop.orders.http-0"
+        );
         let long = |rule: u8| name(&format!("{}.http-{rule}", "a".repeat(253)));
         assert_ne!(long(0), long(1));
         assert_eq!(long(0).controller(), Some("prod"));

@@ -52,7 +52,9 @@ pub(crate) enum Body {
 impl Objects {
     /// Adds or replaces an object. Returns true if a field that the translation reads has changed.
     pub fn put(&mut self, key: ObjectKey, object: &Value) -> bool {
-        let Some(object) = Object::read(key.kind, object) else { return self.remove(&key) };
+        let Some(object) = Object::read(key.kind, object) else {
+            return self.remove(&key);
+        };
         let is_changed = self.get(&key) != Some(&object);
         if is_changed {
             self.0.insert(key, Arc::new(object));
@@ -73,9 +75,13 @@ impl Objects {
     /// namespace, it stands for all namespaces.
     pub(crate) fn list(&self, scope: &ObjectKey) -> Vec<(&ObjectKey, &Object)> {
         let is_inside = |key: &ObjectKey| {
-            key.kind == scope.kind && (scope.namespace.is_empty() || key.namespace == scope.namespace)
+            key.kind == scope.kind
+                && (scope.namespace.is_empty() || key.namespace == scope.namespace)
         };
-        let inside = self.0.range(scope.clone()..).take_while(|(key, _)| is_inside(key));
+        let inside = self
+            .0
+            .range(scope.clone()..)
+            .take_while(|(key, _)| is_inside(key));
         let mut objects: Vec<_> = inside.map(|(key, object)| (key, &**object)).collect();
         objects.sort_by_key(|(_, object)| object.created_s);
         objects
@@ -85,8 +91,9 @@ impl Objects {
     pub(crate) fn changes_since(&self, before: &Self) -> BTreeSet<ObjectKey> {
         let mut changes = BTreeSet::new();
         for item in before.0.diff(&self.0) {
-            let (DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. }) =
-                item;
+            let (DiffItem::Add(key, _)
+            | DiffItem::Remove(key, _)
+            | DiffItem::Update { new: (key, _), .. }) = item;
             let scope = |namespace: &str| ObjectKey::from_parts(key.kind, namespace, "");
             changes.extend([key.clone(), scope(&key.namespace), scope("")]);
         }
@@ -100,7 +107,9 @@ impl Object {
         let (metadata, spec, data) = (&object["metadata"], &object["spec"], &object["data"]);
         let mut error = None;
         let body = match kind {
-            ResourceKind::GatewayClass => Body::Class(read_spec(spec, "controllerName", &mut error)),
+            ResourceKind::GatewayClass => {
+                Body::Class(read_spec(spec, "controllerName", &mut error))
+            }
             ResourceKind::Gateway => Body::Gateway(GatewaySpec {
                 internal_annotation: find_internal_annotation(metadata),
                 ..read_spec(spec, "gatewayClassName", &mut error)
@@ -109,28 +118,48 @@ impl Object {
                 Body::Route(read_spec(spec, "parentRefs", &mut error))
             }
             ResourceKind::ReferenceGrant => Body::Grant(read_spec(spec, "from", &mut error)),
-            ResourceKind::BackendTlsPolicy => Body::TlsPolicy(read_spec(spec, "targetRefs", &mut error)),
+            ResourceKind::BackendTlsPolicy => {
+                Body::TlsPolicy(read_spec(spec, "targetRefs", &mut error))
+            }
             ResourceKind::Service => {
-                let ingress = object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
+                let ingress = object["status"]["loadBalancer"]["ingress"]
+                    .as_array()
+                    .into_iter()
+                    .flatten();
                 let addresses =
                     ingress.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()));
                 let addresses = addresses.map(str::to_owned).collect();
-                Body::Service(ServiceSpec { addresses, ..read_spec(spec, "type", &mut error) })
+                Body::Service(ServiceSpec {
+                    addresses,
+                    ..read_spec(spec, "type", &mut error)
+                })
             }
-            ResourceKind::Secret => {
-                Body::Secret { chain: decode(&data["tls.crt"])?, key: decode(&data["tls.key"])? }
-            }
+            ResourceKind::Secret => Body::Secret {
+                chain: decode(&data["tls.crt"])?,
+                key: decode(&data["tls.key"])?,
+            },
             ResourceKind::ConfigMap => Body::CaCertificates(data["ca.crt"].as_str()?.to_owned()),
             ResourceKind::Namespace => {
                 Body::Labels(BTreeMap::deserialize(&metadata["labels"]).unwrap_or_default())
             }
         };
-        let created =
-            metadata["creationTimestamp"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
-        let created_s = created.and_then(|time| u64::try_from(time.as_second()).ok()).unwrap_or(0);
+        let created = metadata["creationTimestamp"]
+            .as_str()
+            .and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        let created_s = created
+            .and_then(|time| u64::try_from(time.as_second()).ok())
+            .unwrap_or(0);
         let uid = metadata["uid"].as_str().unwrap_or_default().to_owned();
-        let version = Version { uid, generation: metadata["generation"].as_u64().unwrap_or(1) };
-        Some(Self { version, created_s, error, body })
+        let version = Version {
+            uid,
+            generation: metadata["generation"].as_u64().unwrap_or(1),
+        };
+        Some(Self {
+            version,
+            created_s,
+            error,
+            body,
+        })
     }
 }
 
@@ -149,7 +178,11 @@ fn find_internal_annotation(metadata: &Value) -> Option<String> {
 }
 
 /// Parses a `spec`. If that fails, it sets `error`, and parses only the field `essential`.
-fn read_spec<T: DeserializeOwned + Default>(spec: &Value, essential: &str, error: &mut Option<String>) -> T {
+fn read_spec<T: DeserializeOwned + Default>(
+    spec: &Value,
+    essential: &str,
+    error: &mut Option<String>,
+) -> T {
     T::deserialize(spec).unwrap_or_else(|cause| {
         *error = Some(format!("the spec is unreadable: {cause}"));
         serde_json::from_value(json!({essential: spec[essential]})).unwrap_or_default()

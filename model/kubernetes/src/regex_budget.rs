@@ -10,8 +10,14 @@ const COST_MAX: u64 = 128_000;
 /// The cost of an empty regular expression.
 const BASE_COST: u64 = 250;
 /// The costs of the classes that have many ranges in Unicode.
-const CLASS_COSTS: [(&str, u64); 6] =
-    [(r"\w", 1_000), (r"\W", 1_000), (r"\p", 1_000), (r"\P", 1_000), (r"\d", 80), (r"\D", 80)];
+const CLASS_COSTS: [(&str, u64); 6] = [
+    (r"\w", 1_000),
+    (r"\W", 1_000),
+    (r"\p", 1_000),
+    (r"\P", 1_000),
+    (r"\d", 80),
+    (r"\D", 80),
+];
 /// With one of these parts, a class can contain most of Unicode.
 const WIDE_PARTS: [&str; 9] = ["[", r"\W", r"\S", r"\D", r"\p", r"\P", r"\x", r"\u", r"\U"];
 /// The cost for each byte of such a class under the flag `i`, which folds its characters one by one.
@@ -24,13 +30,22 @@ pub(crate) struct RegexBudget(u64);
 impl RegexBudget {
     /// Returns the entry of `match` if its regular expressions fit into the rest of the budget.
     pub(crate) fn admit(&mut self, entry: Value) -> Result<Value, String> {
-        let values = |field: &str| entry[field].as_object().into_iter().flat_map(|named| named.values());
-        let conditions = values("headers").chain(values("query")).chain([&entry["path"]]);
+        let values = |field: &str| {
+            entry[field]
+                .as_object()
+                .into_iter()
+                .flat_map(|named| named.values())
+        };
+        let conditions = values("headers")
+            .chain(values("query"))
+            .chain([&entry["path"]]);
         let regexes = conditions.filter_map(|condition| condition["regex"].as_str());
         let spent = regexes.map(cost).fold(self.0, u64::saturating_add);
         if spent > COST_MAX {
             let advice = r"write [a-z0-9] instead of \w, repeat less, or split the route";
-            return Err(format!("the regular expressions of the route are too large together: {advice}"));
+            return Err(format!(
+                "the regular expressions of the route are too large together: {advice}"
+            ));
         }
         self.0 = spent;
         Ok(entry)
@@ -40,15 +55,23 @@ impl RegexBudget {
 /// Uses only the syntax tree, because the next stage of the parser can already take seconds. The checks
 /// refuse an expression that can't be parsed.
 fn cost(regex: &str) -> u64 {
-    let has_flag = |rest: &str| rest.chars().take_while(char::is_ascii_alphabetic).any(|flag| flag == 'i');
+    let has_flag = |rest: &str| {
+        rest.chars()
+            .take_while(char::is_ascii_alphabetic)
+            .any(|flag| flag == 'i')
+    };
     let ignores_case = regex.split('?').skip(1).any(has_flag);
     let parsed = Parser::new().parse(regex);
-    parsed.map_or(0, |ast| tree_cost(&ast, regex, ignores_case)).saturating_add(BASE_COST)
+    parsed
+        .map_or(0, |ast| tree_cost(&ast, regex, ignores_case))
+        .saturating_add(BASE_COST)
 }
 
 fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
     let inner = |part: &Ast| tree_cost(part, regex, ignores_case);
-    let text = regex.get(ast.span().start.offset..ast.span().end.offset).unwrap_or(regex);
+    let text = regex
+        .get(ast.span().start.offset..ast.span().end.offset)
+        .unwrap_or(regex);
     let is_wide = || {
         let items = text.strip_prefix('[').unwrap_or(text);
         !items.is_ascii() || WIDE_PARTS.iter().any(|part| items.contains(part))
@@ -60,17 +83,23 @@ fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
         Ast::Repetition(repetition) => {
             use RepetitionRange::{AtLeast, Bounded, Exactly};
             let copies = match repetition.op.kind {
-                RepetitionKind::Range(Exactly(most) | AtLeast(most) | Bounded(_, most)) => most.max(1),
+                RepetitionKind::Range(Exactly(most) | AtLeast(most) | Bounded(_, most)) => {
+                    most.max(1)
+                }
                 _ => 1,
             };
-            inner(&repetition.ast).saturating_add(1).saturating_mul(copies.into())
+            inner(&repetition.ast)
+                .saturating_add(1)
+                .saturating_mul(copies.into())
         }
         Ast::Empty(_) | Ast::Flags(_) | Ast::Literal(_) | Ast::Assertion(_) => 2,
         Ast::ClassBracketed(_) | Ast::ClassUnicode(_) if ignores_case && is_wide() => {
             text.len() as u64 * FOLD_COST
         }
         Ast::ClassBracketed(_) | Ast::ClassUnicode(_) | Ast::ClassPerl(_) | Ast::Dot(_) => {
-            let classes = CLASS_COSTS.iter().map(|&(class, cost)| text.matches(class).count() as u64 * cost);
+            let classes = CLASS_COSTS
+                .iter()
+                .map(|&(class, cost)| text.matches(class).count() as u64 * cost);
             classes.sum::<u64>() + text.len().max(12) as u64
         }
     }
@@ -84,7 +113,10 @@ mod tests {
 
     /// Returns how many matches with this regular expression a route may have.
     fn count_max(regex: &str) -> usize {
-        let (mut budget, entry) = (RegexBudget::default(), json!({"query": {"a": {"regex": regex}}}));
+        let (mut budget, entry) = (
+            RegexBudget::default(),
+            json!({"query": {"a": {"regex": regex}}}),
+        );
         std::iter::from_fn(|| budget.admit(entry.clone()).ok()).count()
     }
 

@@ -41,13 +41,31 @@ struct Faults {
     unresolved: Option<Fault>,
 }
 
-pub(crate) fn translate(context: &mut Context<'_>, gateways: &Gateways, key: &ObjectKey) -> TranslatedRoute {
+pub(crate) fn translate(
+    context: &mut Context<'_>,
+    gateways: &Gateways,
+    key: &ObjectKey,
+) -> TranslatedRoute {
     let mut route = TranslatedRoute::default();
-    let Some(object @ Object { body: Body::Route(spec), .. }) = context.get(key) else { return route };
+    let Some(
+        object @ Object {
+            body: Body::Route(spec),
+            ..
+        },
+    ) = context.get(key)
+    else {
+        return route;
+    };
     let parents = attachment::parents(context, gateways, key, spec);
-    route.listeners = parents.iter().flat_map(|parent| parent.listeners.iter().flatten().copied()).collect();
+    route.listeners = parents
+        .iter()
+        .flat_map(|parent| parent.listeners.iter().flatten().copied())
+        .collect();
     let faults = if let Some(error) = &object.error {
-        Faults { refusal: Some(Fault::new(UNSUPPORTED, error)), ..Faults::default() }
+        Faults {
+            refusal: Some(Fault::new(UNSUPPORTED, error)),
+            ..Faults::default()
+        }
     } else if parents.is_empty() {
         Faults::default()
     } else {
@@ -60,11 +78,18 @@ pub(crate) fn translate(context: &mut Context<'_>, gateways: &Gateways, key: &Ob
     if faults.refusal.is_some() {
         route.listeners.clear();
     }
-    let entries = parents
-        .iter()
-        .map(|parent| (parent.reference.clone(), faults.conditions(parent, &gateways.listeners)));
-    route.status =
-        Arc::new(Status::shared(&object.version, &PARENTS, &context.settings.controller, entries.collect()));
+    let entries = parents.iter().map(|parent| {
+        (
+            parent.reference.clone(),
+            faults.conditions(parent, &gateways.listeners),
+        )
+    });
+    route.status = Arc::new(Status::shared(
+        &object.version,
+        &PARENTS,
+        &context.settings.controller,
+        entries.collect(),
+    ));
     route
 }
 
@@ -79,15 +104,22 @@ impl TranslatedRoute {
         placement: Option<&Placement>,
     ) -> Faults {
         let (name, tls_policies) = (Name::min(), BTreeSet::new());
-        let mut resolver =
-            Resolver { context, route: key, name, drafts: Vec::new(), unresolved: None, tls_policies };
+        let mut resolver = Resolver {
+            context,
+            route: key,
+            name,
+            drafts: Vec::new(),
+            unresolved: None,
+            tls_policies,
+        };
         let (kind, name) = (key.kind.kind(), format!("{}/{}", key.namespace, key.name));
         let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
         let (mut errors, mut budget) = (Vec::new(), RegexBudget::default());
         let mut warnings = Vec::new();
         for (number, rule) in (0..u16::MAX).zip(rules) {
-            resolver.name =
-                resolver.context.name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
+            resolver.name = resolver
+                .context
+                .name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
             resolver.drafts.clear();
             let action = rule::action(key.kind, rule, &mut resolver);
             let Some(placement) = placement else { continue };
@@ -107,10 +139,16 @@ impl TranslatedRoute {
             }
         }
         self.tls_policies = resolver.tls_policies;
-        let mut faults = Faults { unresolved: resolver.unresolved, ..Faults::default() };
+        let mut faults = Faults {
+            unresolved: resolver.unresolved,
+            ..Faults::default()
+        };
         if errors.len() == rules.len() {
-            let message =
-                if rules.is_empty() { "the route has no rules".to_owned() } else { errors.join(". ") };
+            let message = if rules.is_empty() {
+                "the route has no rules".to_owned()
+            } else {
+                errors.join(". ")
+            };
             faults.refusal = Some(Fault::new(UNSUPPORTED, message));
         } else if !errors.is_empty() {
             // The Gateway API requires the message to begin with "Dropped Rule".
@@ -136,12 +174,18 @@ impl TranslatedRoute {
         if kind == ResourceKind::TlsRoute {
             base["listeners"] = json!([PROXY_TLS]);
         } else {
-            let matches: Vec<_> =
-                rule::matches(kind, rule).into_iter().map(|entry| budget.admit(entry?)).collect();
-            action = matches.iter().find_map(|entry| entry.clone().err()).map_or(action, Err);
+            let matches: Vec<_> = rule::matches(kind, rule)
+                .into_iter()
+                .map(|entry| budget.admit(entry?))
+                .collect();
+            action = matches
+                .iter()
+                .find_map(|entry| entry.clone().err())
+                .map_or(action, Err);
 
             // Beside a working match, such as `/a` for `/a/*`, a wildcard only gets a warning.
-            let wildcards: Vec<String> = matches.iter().flatten().filter_map(find_wildcard).collect();
+            let wildcards: Vec<String> =
+                matches.iter().flatten().filter_map(find_wildcard).collect();
             if wildcards.len() == matches.len() {
                 action = Err(wildcards.join("; "));
             }
@@ -175,7 +219,9 @@ fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
         if let Some(wildcard) = find_wildcard(entry) {
             return Some(wildcard);
         }
-        if let Some(regex) = entry["path"]["regex"].as_str().filter(|regex| regex.contains("/*"))
+        if let Some(regex) = entry["path"]["regex"]
+            .as_str()
+            .filter(|regex| regex.contains("/*"))
             && let Err(glob) = foreign_syntax::check_regex(regex)
         {
             return Some(glob);
@@ -189,7 +235,9 @@ fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
 
 /// Describes an entry of `match` whose exact path or prefix seems to be a pattern.
 fn find_wildcard(entry: &Value) -> Option<String> {
-    let path = entry["path"]["prefix"].as_str().or(entry["path"]["exact"].as_str())?;
+    let path = entry["path"]["prefix"]
+        .as_str()
+        .or(entry["path"]["exact"].as_str())?;
     foreign_syntax::check_literal(path).is_err().then(|| {
         format!(
             "{path:?} is compared literally: a PathPrefix without wildcards takes all paths below it, and \
@@ -210,7 +258,11 @@ fn check_route(
     let mut drafts = std::mem::take(&mut resolver.drafts);
     // A rule that answers by itself has resolved its references only for the status.
     drafts.retain(|(kind, name, _)| mentions(action, *kind, name));
-    let kind = if resolver.route.kind == ResourceKind::TlsRoute { Kind::TcpRoute } else { Kind::Route };
+    let kind = if resolver.route.kind == ResourceKind::TlsRoute {
+        Kind::TcpRoute
+    } else {
+        Kind::Route
+    };
     drafts.push((kind, resolver.name.clone(), route));
     resolver.context.check(resolver.route, &drafts)
 }
@@ -221,7 +273,10 @@ fn mentions(action: &Value, kind: Kind, name: &Name) -> bool {
     if kind == Kind::Policy {
         return list("policies").any(|policy| policy == name.as_str());
     }
-    list("upstreams").chain(list("mirror")).chain([action]).any(|entry| entry["upstream"] == name.as_str())
+    list("upstreams")
+        .chain(list("mirror"))
+        .chain([action])
+        .any(|entry| entry["upstream"] == name.as_str())
 }
 
 impl Faults {
@@ -230,7 +285,11 @@ impl Faults {
         let outage = match refusal {
             Some(refusal) => Some(Fault::new("Invalid", &refusal.message)),
             None => {
-                let outages = parent.listeners.iter().flatten().map(|at| listeners[*at].outage());
+                let outages = parent
+                    .listeners
+                    .iter()
+                    .flatten()
+                    .map(|at| listeners[*at].outage());
                 outages.reduce(Option::and).flatten()
             }
         };

@@ -68,8 +68,13 @@ struct Retry {
 /// # Errors
 ///
 /// Fails if the rule is unreadable, or has an unsupported filter.
-pub fn action(kind: ResourceKind, rule: &Value, references: &mut dyn References) -> Result<Value, String> {
-    let rule = Rule::deserialize(rule).map_err(|error| format!("the rule is unreadable: {error}"))?;
+pub fn action(
+    kind: ResourceKind,
+    rule: &Value,
+    references: &mut dyn References,
+) -> Result<Value, String> {
+    let rule =
+        Rule::deserialize(rule).map_err(|error| format!("the rule is unreadable: {error}"))?;
     let settings = upstream_settings(kind, &rule);
     let shares = shares(kind, &rule.backend_refs, &settings, references)?;
     let mut route = json!({});
@@ -79,9 +84,15 @@ pub fn action(kind: ResourceKind, rule: &Value, references: &mut dyn References)
         };
         route = filtered;
     }
-    let forwards = shares.iter().any(|share| share["upstream"].is_string() && share["weight"] != 0);
+    let forwards = shares
+        .iter()
+        .any(|share| share["upstream"].is_string() && share["weight"] != 0);
     if !forwards || route["redirect"].is_object() {
-        let mut answer = if route["redirect"].is_object() { json!({}) } else { refusal(kind, references) };
+        let mut answer = if route["redirect"].is_object() {
+            json!({})
+        } else {
+            refusal(kind, references)
+        };
         for field in ["redirect", "policies", "response"] {
             set(&mut answer, field, route[field].clone());
         }
@@ -93,7 +104,10 @@ pub fn action(kind: ResourceKind, rule: &Value, references: &mut dyn References)
         }
         _ => route["upstreams"] = json!(shares),
     }
-    for (field, time) in [("request", &rule.timeouts.request), ("attempt", &rule.timeouts.backend_request)] {
+    for (field, time) in [
+        ("request", &rule.timeouts.request),
+        ("attempt", &rule.timeouts.backend_request),
+    ] {
         if let Some(time) = time {
             route["timeout"][field] = json!(time);
         }
@@ -117,7 +131,11 @@ fn shares(
     references: &mut dyn References,
 ) -> Result<Vec<Value>, String> {
     // Weights of the Gateway API go up to 1,000,000.
-    let largest = backends.iter().filter_map(|backend| backend.weight).max().unwrap_or(1);
+    let largest = backends
+        .iter()
+        .filter_map(|backend| backend.weight)
+        .max()
+        .unwrap_or(1);
     let divisor = largest.div_ceil(u32::from(u16::MAX)).max(1);
     let mut shares = Vec::new();
     for backend in backends {
@@ -140,7 +158,10 @@ fn upstream_settings(kind: ResourceKind, rule: &Rule) -> Value {
     }
     if let Some(retry) = &rule.retry {
         let failures = ["connect", "reset", "timeout"].map(Value::from);
-        let on: Value = failures.into_iter().chain(retry.codes.iter().map(|code| json!(code))).collect();
+        let on: Value = failures
+            .into_iter()
+            .chain(retry.codes.iter().map(|code| json!(code)))
+            .collect();
         settings["retry"] = json!({"on": on});
         set(
             &mut settings["retry"],

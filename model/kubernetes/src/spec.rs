@@ -28,12 +28,17 @@ pub struct Reference {
 impl Reference {
     /// True if the reference has this group and kind, which are the defaults of its field.
     pub(crate) fn is_to(&self, group: &str, kind: &str) -> bool {
-        self.group.as_deref().unwrap_or(group) == group && self.kind.as_deref().unwrap_or(kind) == kind
+        self.group.as_deref().unwrap_or(group) == group
+            && self.kind.as_deref().unwrap_or(kind) == kind
     }
 
     /// Returns the key of the object to which `from` refers.
     pub(crate) fn key(&self, kind: ResourceKind, from: &ObjectKey) -> ObjectKey {
-        ObjectKey::from_parts(kind, self.namespace.as_ref().unwrap_or(&from.namespace), &self.name)
+        ObjectKey::from_parts(
+            kind,
+            self.namespace.as_ref().unwrap_or(&from.namespace),
+            &self.name,
+        )
     }
 
     /// True if this entry of `parentRefs` selects a listener of its Gateway.

@@ -6,8 +6,14 @@ use crate::objects::Version;
 
 const MESSAGE_CHARS_MAX: usize = 2_000;
 /// The types of conditions that the controller writes. It keeps all others.
-const OWN_TYPES: [&str; 6] =
-    ["Accepted", "Programmed", "ResolvedRefs", "Conflicted", "PartiallyInvalid", LOST_REQUESTS];
+const OWN_TYPES: [&str; 6] = [
+    "Accepted",
+    "Programmed",
+    "ResolvedRefs",
+    "Conflicted",
+    "PartiallyInvalid",
+    LOST_REQUESTS,
+];
 /// The condition of a route that loses requests to another route, or takes protected ones.
 const LOST_REQUESTS: &str = "phalanx.internal/LostRequests";
 const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible reasons: a freeze, an \
@@ -22,7 +28,10 @@ pub(crate) struct Fault {
 
 impl Fault {
     pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
+        Self {
+            reason,
+            message: message.into(),
+        }
     }
 
     /// Returns a condition with this reason and message.
@@ -35,7 +44,9 @@ impl Fault {
 
 /// Returns a condition that is true unless there is a fault.
 pub(crate) fn condition(kind: &'static str, fault: Option<&Fault>) -> Value {
-    fault.unwrap_or(&Fault::new(kind, "")).condition(kind, fault.is_none())
+    fault
+        .unwrap_or(&Fault::new(kind, ""))
+        .condition(kind, fault.is_none())
 }
 
 /// A list in a status in which each controller has its own entries.
@@ -47,10 +58,16 @@ pub(crate) struct SharedList {
     entries_max: usize,
 }
 
-pub(crate) const PARENTS: SharedList =
-    SharedList { field: "parents", reference: "parentRef", entries_max: 32 };
-pub(crate) const ANCESTORS: SharedList =
-    SharedList { field: "ancestors", reference: "ancestorRef", entries_max: 16 };
+pub(crate) const PARENTS: SharedList = SharedList {
+    field: "parents",
+    reference: "parentRef",
+    entries_max: 32,
+};
+pub(crate) const ANCESTORS: SharedList = SharedList {
+    field: "ancestors",
+    reference: "ancestorRef",
+    entries_max: 16,
+};
 
 /// The status that an object has once all members serve the config of its translation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,7 +83,11 @@ pub struct Status {
 impl Status {
     /// Creates the status of a GatewayClass or Gateway.
     pub(crate) fn new(version: &Version, wanted: Value) -> Self {
-        Self { version: version.clone(), wanted, shared: None }
+        Self {
+            version: version.clone(),
+            wanted,
+            shared: None,
+        }
     }
 
     /// Creates the status of a route or policy from references to Gateways, each with its
@@ -109,8 +130,16 @@ impl Status {
         if !is_served && self.has_observed_generation(current) {
             return None;
         }
-        let stamp = Stamp { generation: self.version.generation, is_served, now };
-        let mut merged = if current.is_object() { current.clone() } else { json!({}) };
+        let stamp = Stamp {
+            generation: self.version.generation,
+            is_served,
+            now,
+        };
+        let mut merged = if current.is_object() {
+            current.clone()
+        } else {
+            json!({})
+        };
         if let Some((list, controller)) = &self.shared {
             let entries = self.merge_entries(list, controller, items(&current[list.field]), &stamp);
             if entries == items(&current[list.field]) {
@@ -120,8 +149,15 @@ impl Status {
             return Some(merged);
         }
         let mut wanted = stamp.apply(&self.wanted, current);
-        for listener in wanted.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
-            let old = items(&current["listeners"]).iter().find(|old| old["name"] == listener["name"]);
+        for listener in wanted
+            .get_mut("listeners")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let old = items(&current["listeners"])
+                .iter()
+                .find(|old| old["name"] == listener["name"]);
             *listener = stamp.apply(listener, old.unwrap_or(&Value::Null));
         }
         for (field, value) in wanted.as_object().into_iter().flatten() {
@@ -136,12 +172,18 @@ impl Status {
     /// True if the controller has written `current` for this generation.
     fn has_observed_generation(&self, current: &Value) -> bool {
         let is_observed = |owner: &Value| {
-            let accepted = items(&owner["conditions"]).iter().find(|old| old["type"] == "Accepted");
+            let accepted = items(&owner["conditions"])
+                .iter()
+                .find(|old| old["type"] == "Accepted");
             accepted.is_some_and(|old| old["observedGeneration"] == self.version.generation)
         };
-        let Some((list, controller)) = &self.shared else { return is_observed(current) };
+        let Some((list, controller)) = &self.shared else {
+            return is_observed(current);
+        };
         let entries = items(&current[list.field]);
-        entries.iter().any(|entry| entry["controllerName"] == controller.as_str() && is_observed(entry))
+        entries
+            .iter()
+            .any(|entry| entry["controllerName"] == controller.as_str() && is_observed(entry))
     }
 
     /// Entries keep their positions, so that two controllers don't reorder the list forever.
@@ -157,13 +199,20 @@ impl Status {
         for old in current {
             if old["controllerName"] != controller {
                 entries.push(old.clone());
-            } else if let Some(at) = missing.iter().position(|new| new[list.reference] == old[list.reference])
+            } else if let Some(at) = missing
+                .iter()
+                .position(|new| new[list.reference] == old[list.reference])
             {
                 entries.push(stamp.apply(missing.remove(at), old));
             }
         }
         let room = list.entries_max.saturating_sub(entries.len());
-        entries.extend(missing.into_iter().take(room).map(|new| stamp.apply(new, &Value::Null)));
+        entries.extend(
+            missing
+                .into_iter()
+                .take(room)
+                .map(|new| stamp.apply(new, &Value::Null)),
+        );
         entries
     }
 }
@@ -180,9 +229,17 @@ impl Stamp<'_> {
     fn apply(&self, wanted: &Value, current: &Value) -> Value {
         let current = items(&current["conditions"]);
         let own = items(&wanted["conditions"]).iter().map(|new| {
-            self.complete(new, current.iter().find(|old| old["type"] == new["type"]).unwrap_or(&Value::Null))
+            self.complete(
+                new,
+                current
+                    .iter()
+                    .find(|old| old["type"] == new["type"])
+                    .unwrap_or(&Value::Null),
+            )
         });
-        let foreign = current.iter().filter(|old| OWN_TYPES.iter().all(|kind| old["type"] != *kind));
+        let foreign = current
+            .iter()
+            .filter(|old| OWN_TYPES.iter().all(|kind| old["type"] != *kind));
         let mut stamped = wanted.clone();
         stamped["conditions"] = own.chain(foreign.cloned()).collect();
         stamped
@@ -193,7 +250,9 @@ impl Stamp<'_> {
         if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served {
             new = Fault::new("Pending", PENDING_MESSAGE).condition("Programmed", false);
         }
-        let since = old["lastTransitionTime"].as_str().filter(|_| old["status"] == new["status"]);
+        let since = old["lastTransitionTime"]
+            .as_str()
+            .filter(|_| old["status"] == new["status"]);
         new["lastTransitionTime"] = since.unwrap_or(self.now).into();
         new["observedGeneration"] = self.generation.into();
         new

@@ -21,7 +21,9 @@ pub(crate) fn for_service<'c>(
 ) -> Vec<(&'c ObjectKey, Option<&'c str>)> {
     let mut policies = Vec::new();
     for (key, object) in context.list(ResourceKind::BackendTlsPolicy, &service.namespace) {
-        let Body::TlsPolicy(spec) = &object.body else { continue };
+        let Body::TlsPolicy(spec) = &object.body else {
+            continue;
+        };
         let targets = spec
             .target_refs
             .iter()
@@ -34,22 +36,35 @@ pub(crate) fn for_service<'c>(
 /// Returns the checked `tls` of an upstream, or why the policy is invalid.
 pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Value, Fault> {
     let validation = match context.get(key) {
-        Some(Object { body: Body::TlsPolicy(spec), .. }) if has_entries(&spec.options) => {
+        Some(Object {
+            body: Body::TlsPolicy(spec),
+            ..
+        }) if has_entries(&spec.options) => {
             return Err(Fault::new("Invalid", "options is not supported: remove it"));
         }
-        Some(Object { error: None, body: Body::TlsPolicy(spec), .. }) => &spec.validation,
+        Some(Object {
+            error: None,
+            body: Body::TlsPolicy(spec),
+            ..
+        }) => &spec.validation,
         _ => return Err(Fault::new("Invalid", "the spec is unreadable")),
     };
     let references = validation.ca_certificate_refs.iter();
-    let authorities: Vec<&str> =
-        references.map(|reference| read_ca(context, key, reference)).collect::<Result<_, _>>()?;
+    let authorities: Vec<&str> = references
+        .map(|reference| read_ca(context, key, reference))
+        .collect::<Result<_, _>>()?;
     // A route can have hundreds of backends, and each would copy up to 8 MiB.
     let bytes_max = Kind::Upstream.bytes_max();
     if authorities.iter().map(|pem| pem.len()).sum::<usize>() > bytes_max {
-        return Err(Fault::new(INVALID_CA, format!("the CAs have more than {bytes_max} bytes: remove some")));
+        return Err(Fault::new(
+            INVALID_CA,
+            format!("the CAs have more than {bytes_max} bytes: remove some"),
+        ));
     }
-    let names =
-        validation.subject_alt_names.iter().map(|name| name.get("hostname").unwrap_or(&name["uri"]).clone());
+    let names = validation
+        .subject_alt_names
+        .iter()
+        .map(|name| name.get("hostname").unwrap_or(&name["uri"]).clone());
     let mut tls = json!({"sni": validation.hostname, "names": Value::from_iter(names)});
     // The settings are checked without and with the CAs, because the status must name the cause.
     check(context, key, &tls).map_err(|message| Fault::new("Invalid", message))?;
@@ -57,7 +72,10 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
         tls["ca"] = authorities.join("\n").into();
         check(context, key, &tls).map_err(|message| Fault::new(INVALID_CA, message))?;
     } else if validation.well_known_ca_certificates != "System" {
-        return Err(Fault::new("Invalid", "set caCertificateRefs, or wellKnownCACertificates: System"));
+        return Err(Fault::new(
+            "Invalid",
+            "set caCertificateRefs, or wellKnownCACertificates: System",
+        ));
     }
     Ok(tls)
 }
@@ -65,7 +83,9 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
 fn check(context: &mut Context<'_>, key: &ObjectKey, tls: &Value) -> Result<(), String> {
     let upstream = json!({"targets": [{"address": "192.0.2.1:443"}], "tls": tls});
     let name = context.name(&key.namespace, &key.name);
-    context.check(key, &[(Kind::Upstream, name, upstream)]).map(drop)
+    context
+        .check(key, &[(Kind::Upstream, name, upstream)])
+        .map(drop)
 }
 
 fn read_ca<'c>(
@@ -74,38 +94,66 @@ fn read_ca<'c>(
     reference: &Reference,
 ) -> Result<&'c str, Fault> {
     if !reference.is_to("", "ConfigMap") {
-        return Err(Fault::new("InvalidKind", format!("the CA {} must be a ConfigMap", reference.name)));
+        return Err(Fault::new(
+            "InvalidKind",
+            format!("the CA {} must be a ConfigMap", reference.name),
+        ));
     }
     let key = ObjectKey::from_parts(ResourceKind::ConfigMap, &policy.namespace, &reference.name);
     match context.get(&key).map(|object| &object.body) {
         Some(Body::CaCertificates(pem)) => Ok(pem),
-        _ => Err(Fault::new(INVALID_CA, format!("there is no {key} with the key ca.crt"))),
+        _ => Err(Fault::new(
+            INVALID_CA,
+            format!("there is no {key} with the key ca.crt"),
+        )),
     }
 }
 
 /// Returns the version of a policy, and the conditions that it has for each of its Gateways.
 pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version, Vec<Value>) {
-    let Some(Object { version, body: Body::TlsPolicy(spec), .. }) = context.get(key) else {
+    let Some(Object {
+        version,
+        body: Body::TlsPolicy(spec),
+        ..
+    }) = context.get(key)
+    else {
         return Default::default();
     };
     let (refusal, unresolved) = match settings(context, key) {
         Ok(_) => (None, None),
         Err(fault) if fault.reason == "Invalid" => (Some(fault), None),
-        Err(fault) => (Some(Fault::new("NoValidCACertificate", &fault.message)), Some(fault)),
+        Err(fault) => (
+            Some(Fault::new("NoValidCACertificate", &fault.message)),
+            Some(fault),
+        ),
     };
     let refusal = conflict(context, key, spec).or(refusal);
     (
         version.clone(),
-        vec![condition("Accepted", refusal.as_ref()), condition("ResolvedRefs", unresolved.as_ref())],
+        vec![
+            condition("Accepted", refusal.as_ref()),
+            condition("ResolvedRefs", unresolved.as_ref()),
+        ],
     )
 }
 
 /// Returns a fault if an older policy has one of this policy's targets.
 fn conflict(context: &mut Context<'_>, key: &ObjectKey, spec: &TlsPolicySpec) -> Option<Fault> {
-    spec.target_refs.iter().filter(|target| target.is_to("", "Service")).find_map(|target| {
-        let service = ObjectKey::from_parts(ResourceKind::Service, &key.namespace, &target.name);
-        let policies = for_service(context, &service);
-        let (oldest, _) = policies.into_iter().find(|(_, port)| *port == target.section_name.as_deref())?;
-        (oldest != key).then(|| Fault::new("Conflicted", format!("{oldest} already applies to {service}")))
-    })
+    spec.target_refs
+        .iter()
+        .filter(|target| target.is_to("", "Service"))
+        .find_map(|target| {
+            let service =
+                ObjectKey::from_parts(ResourceKind::Service, &key.namespace, &target.name);
+            let policies = for_service(context, &service);
+            let (oldest, _) = policies
+                .into_iter()
+                .find(|(_, port)| *port == target.section_name.as_deref())?;
+            (oldest != key).then(|| {
+                Fault::new(
+                    "Conflicted",
+                    format!("{oldest} already applies to {service}"),
+                )
+            })
+        })
 }

@@ -40,7 +40,10 @@ impl Translation {
         let mut by_source = BTreeMap::<&ObjectKey, BTreeSet<&str>>::new();
         for (route, warning) in warnings {
             if let Some(generated) = self.objects.get(&(Kind::Route, route.clone())) {
-                by_source.entry(&generated.source).or_default().insert(warning);
+                by_source
+                    .entry(&generated.source)
+                    .or_default()
+                    .insert(warning);
             }
         }
 
@@ -89,9 +92,22 @@ impl Round<'_> {
 
     /// Runs a step, and returns its previous result.
     fn run<T>(&self, step: &mut Step<T>, compute: impl FnOnce(&mut Context<'_>) -> T) -> T {
-        let Self { registry, settings, objects, checker, .. } = *self;
+        let Self {
+            registry,
+            settings,
+            objects,
+            checker,
+            ..
+        } = *self;
         let last = mem::take(&mut step.trace);
-        let mut context = Context { registry, settings, objects, checker, last, trace: Trace::default() };
+        let mut context = Context {
+            registry,
+            settings,
+            objects,
+            checker,
+            last,
+            trace: Trace::default(),
+        };
         let result = compute(&mut context);
         step.trace = context.trace;
         mem::replace(&mut step.result, result)
@@ -142,7 +158,13 @@ impl Translator {
     /// Returns true if a result may have changed.
     fn run_steps(&mut self, objects: &Objects, checker: &dyn Checker) -> bool {
         let changes = objects.changes_since(&self.objects);
-        let round = Round { registry: &self.registry, settings: &self.settings, objects, checker, changes };
+        let round = Round {
+            registry: &self.registry,
+            settings: &self.settings,
+            objects,
+            checker,
+            changes,
+        };
         let mut is_changed = round.update_steps(&mut self.routes, &ResourceKind::ROUTES);
         is_changed |= round.update_steps(&mut self.tls_policies, &[ResourceKind::BackendTlsPolicy]);
         let mut has_new_parents = false;
@@ -154,7 +176,9 @@ impl Translator {
         }
         for (key, step) in &mut self.routes {
             if has_new_parents || round.is_stale(step) {
-                let old = round.run(step, |context| route::translate(context, &self.gateways.result, key));
+                let old = round.run(step, |context| {
+                    route::translate(context, &self.gateways.result, key)
+                });
                 if old.status == step.result.status {
                     step.result.status = old.status;
                 }
@@ -174,19 +198,41 @@ impl Translator {
         let gateways = &self.gateways.result;
         let routes = || self.routes.values().map(|step| &step.result);
         let mut objects = BTreeMap::new();
-        for (key, generated) in routes().flat_map(|route| &route.objects).chain(&gateways.certificates) {
-            objects.entry(key.clone()).or_insert_with(|| generated.clone());
+        for (key, generated) in routes()
+            .flat_map(|route| &route.objects)
+            .chain(&gateways.certificates)
+        {
+            objects
+                .entry(key.clone())
+                .or_insert_with(|| generated.clone());
         }
         let mut attached = vec![0; gateways.listeners.len()];
-        routes().flat_map(|route| &route.listeners).for_each(|at| attached[*at] += 1);
-        let of_gateways =
-            gateways.by_key.iter().map(|(key, gateway)| (key.clone(), gateways.status(gateway, &attached)));
-        let others = gateways.classes.iter().cloned().chain(of_gateways).chain(self.policy_statuses());
+        routes()
+            .flat_map(|route| &route.listeners)
+            .for_each(|at| attached[*at] += 1);
+        let of_gateways = gateways
+            .by_key
+            .iter()
+            .map(|(key, gateway)| (key.clone(), gateways.status(gateway, &attached)));
+        let others = gateways
+            .classes
+            .iter()
+            .cloned()
+            .chain(of_gateways)
+            .chain(self.policy_statuses());
         let others = others.map(|(key, status)| {
-            let unchanged = self.last.statuses.get(&key).filter(|old| ***old == status).cloned();
+            let unchanged = self
+                .last
+                .statuses
+                .get(&key)
+                .filter(|old| ***old == status)
+                .cloned();
             (key, unchanged.unwrap_or_else(|| Arc::new(status)))
         });
-        let of_routes = self.routes.iter().map(|(key, step)| (key.clone(), step.result.status.clone()));
+        let of_routes = self
+            .routes
+            .iter()
+            .map(|(key, step)| (key.clone(), step.result.status.clone()));
         Translation {
             has_class: !gateways.classes.is_empty(),
             objects,
@@ -199,22 +245,41 @@ impl Translator {
         let mut ancestors: BTreeMap<&ObjectKey, BTreeSet<&ObjectKey>> = BTreeMap::new();
         for route in self.routes.values().map(|step| &step.result) {
             for policy in &route.tls_policies {
-                let gateways = route.listeners.iter().map(|at| &self.gateways.result.listeners[*at].gateway);
+                let gateways = route
+                    .listeners
+                    .iter()
+                    .map(|at| &self.gateways.result.listeners[*at].gateway);
                 ancestors.entry(policy).or_default().extend(gateways);
             }
         }
         let mut statuses = Vec::new();
-        for (key, Step { result: (version, conditions), .. }) in &self.tls_policies {
+        for (
+            key,
+            Step {
+                result: (version, conditions),
+                ..
+            },
+        ) in &self.tls_policies
+        {
             let entries = ancestors.remove(key).into_iter().flatten().map(|gateway| {
                 let (namespace, name) = (Some(gateway.namespace.clone()), gateway.name.clone());
                 (
-                    attachment::status_reference(&Reference { namespace, name, ..Reference::default() }),
+                    attachment::status_reference(&Reference {
+                        namespace,
+                        name,
+                        ..Reference::default()
+                    }),
                     conditions.clone(),
                 )
             });
             statuses.push((
                 key.clone(),
-                Status::shared(version, &ANCESTORS, &self.settings.controller, entries.collect()),
+                Status::shared(
+                    version,
+                    &ANCESTORS,
+                    &self.settings.controller,
+                    entries.collect(),
+                ),
             ));
         }
         statuses

@@ -393,6 +393,8 @@ pub struct MemberStatus {
 impl ClusterStatus {
     /// The members that should be running: all but the `stopped` ones.
     pub fn expected_members(&self) -> impl Iterator<Item = &MemberStatus> {
-        self.members.iter().filter(|member| member.health != "stopped")
+        self.members
+            .iter()
+            .filter(|member| member.health != "stopped")
     }
 }

@@ -88,7 +88,9 @@ problems! {
 }
 
 /// How urgent a problem is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// The problem harms clients, or the cluster has lost a node or its quorum.
@@ -176,7 +178,10 @@ impl FoundProblem {
     /// Makes the problem critical.
     #[must_use]
     pub fn critical(self) -> Self {
-        Self { severity: Severity::Critical, ..self }
+        Self {
+            severity: Severity::Critical,
+            ..self
+        }
     }
 }
 
@@ -200,10 +205,17 @@ mod tests {
 
     #[test]
     fn a_problem_of_an_unknown_kind_keeps_its_texts() {
-        let problem = FoundProblem::new(ProblemKind::DiskFull, "subject", "what", "clients", "next");
+        let problem =
+            FoundProblem::new(ProblemKind::DiskFull, "subject", "what", "clients", "next");
         let mut json = serde_json::to_value(&problem).unwrap();
         json["problem"] = "OfALaterRelease".into();
         let read: FoundProblem = serde_json::from_value(json).unwrap();
-        assert_eq!(read, FoundProblem { problem: ProblemKind::Other, ..problem });
+        assert_eq!(
+            read,
+            FoundProblem {
+                problem: ProblemKind::Other,
+                ..problem
+            }
+        );
     }
 }

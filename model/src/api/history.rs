@@ -244,10 +244,24 @@ pub struct Unprotected {
 
 impl std::fmt::Display for Unprotected {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { from, to, policies, .. } = self;
-        let noun = if policies.len() == 1 { "policy" } else { "policies" };
-        let policies = policies.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
-        let routes = if from == to { from.to_string() } else { format!("{from} -> {to}") };
+        let Self {
+            from, to, policies, ..
+        } = self;
+        let noun = if policies.len() == 1 {
+            "policy"
+        } else {
+            "policies"
+        };
+        let policies = policies
+            .iter()
+            .map(Name::as_str)
+            .collect::<Vec<_>>()
+            .join(", ");
+        let routes = if from == to {
+            from.to_string()
+        } else {
+            format!("{from} -> {to}")
+        };
         write!(f, "{routes} loses the {noun} {policies}")
     }
 }

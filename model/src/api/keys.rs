@@ -1,8 +1,8 @@
 //! Operations on API keys and on the tokens of clients.
 
 use super::{
-    CONFIG_WRITE, Created, KeyRequest, NewKey, RevocationRequest, RotateIssuerRequest, RotateKeyRequest,
-    WriteResult,
+    CONFIG_WRITE, Created, KeyRequest, NewKey, RevocationRequest, RotateIssuerRequest,
+    RotateKeyRequest, WriteResult,
 };
 use crate::Name;
 

@@ -34,7 +34,11 @@ crate::operations! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Registration {
     /// The lease expires after this time without a renewal, from 2s to 1h. The default is 30s.
-    #[serde(default, with = "OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        with = "OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub ttl: Option<Duration>,
 }
 

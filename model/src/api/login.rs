@@ -65,7 +65,9 @@ pub struct LoginRequest {
 /// Omits the fields, which are secrets.
 impl std::fmt::Debug for LoginRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LoginRequest").field("sso", &self.sso).finish_non_exhaustive()
+        f.debug_struct("LoginRequest")
+            .field("sso", &self.sso)
+            .finish_non_exhaustive()
     }
 }
 

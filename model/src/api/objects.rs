@@ -99,8 +99,9 @@ crate::operations! {
 
 impl ListObjects {
     /// The numeric fields for `q` and `sort`. All but the first require the `traffic` parameter.
-    pub const NUMERIC_FIELDS: [&'static str; 7] =
-        ["changed", "requests", "4xx", "errors", "p99", "average", "last_use"];
+    pub const NUMERIC_FIELDS: [&'static str; 7] = [
+        "changed", "requests", "4xx", "errors", "p99", "average", "last_use",
+    ];
 
     /// Returns the searchable string fields of a kind. Other fields may contain credentials, which a
     /// viewer could guess character by character.

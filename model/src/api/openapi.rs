@@ -11,14 +11,21 @@ use crate::{
 };
 
 /// Returns the OpenAPI document of these operations, with these types of policies.
-pub fn openapi<'a>(operations: impl IntoIterator<Item = &'a Signature>, policies: &[PolicyType]) -> Value {
-    let mut schemas =
-        Schemas { bodies: schema::request_generator(), responses: schema::response_generator() };
+pub fn openapi<'a>(
+    operations: impl IntoIterator<Item = &'a Signature>,
+    policies: &[PolicyType],
+) -> Value {
+    let mut schemas = Schemas {
+        bodies: schema::request_generator(),
+        responses: schema::response_generator(),
+    };
     let mut paths = json!({});
     for operation in operations {
         let declaration = &operation.declaration;
         for kind in kinds(declaration) {
-            let path = declaration.path.replace("{kind}", kind.map_or("", Kind::plural));
+            let path = declaration
+                .path
+                .replace("{kind}", kind.map_or("", Kind::plural));
             let method = declaration.method.as_str().to_lowercase();
             let mut described = schemas.describe(operation, kind);
             described["operationId"] = operation_id(&method, &path).into();
@@ -77,7 +84,9 @@ impl Schemas {
             "responses": self.describe_responses(operation),
             "security": if declaration.role.is_some() { json!([{"token": []}]) } else { json!([]) },
         });
-        let path = declaration.path.replace("{kind}", kind.map_or("", Kind::plural));
+        let path = declaration
+            .path
+            .replace("{kind}", kind.map_or("", Kind::plural));
         if let Some(role) = declaration.role_at(&path) {
             described["x-phalanx-role"] = json!(role);
         }
@@ -108,7 +117,12 @@ impl Schemas {
             // Client generators don't accept the schema `true`.
             schema = json!({"type": "object", "additionalProperties": true});
         }
-        let Declaration { statuses, media_type, other_media_type, .. } = operation.declaration;
+        let Declaration {
+            statuses,
+            media_type,
+            other_media_type,
+            ..
+        } = operation.declaration;
         for status in statuses {
             let response = &mut responses[status.to_string()];
             response["description"] = "Success".into();
@@ -144,15 +158,20 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
         parameters.push(header("If-Match", description));
     }
     if declaration.common.contains(&"message") && !declaration.creates_secret {
-        let description = "A unique text of up to 128 characters, which makes it safe to repeat the request.";
+        let description =
+            "A unique text of up to 128 characters, which makes it safe to repeat the request.";
         parameters.push(header("Idempotency-Key", description));
     }
     parameters
 }
 
 fn operation_id(method: &str, path: &str) -> String {
-    let words = path.split(['/', '{', '}', '.']).filter(|word| !word.is_empty() && *word != "v1");
+    let words = path
+        .split(['/', '{', '}', '.'])
+        .filter(|word| !word.is_empty() && *word != "v1");
     // `/console` and `/console/` are two operations.
-    let words: Vec<&str> = words.chain(path.ends_with('/').then_some("index")).collect();
+    let words: Vec<&str> = words
+        .chain(path.ends_with('/').then_some("index"))
+        .collect();
     format!("{method}_{}", words.join("_"))
 }

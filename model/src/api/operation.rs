@@ -121,7 +121,12 @@ pub struct Declaration {
 
 impl Declaration {
     /// Returns a declaration with the defaults for this method.
-    pub fn new(method: Method, path: &'static str, access: Access, statuses: &'static [u16]) -> Self {
+    pub fn new(
+        method: Method,
+        path: &'static str,
+        access: Access,
+        statuses: &'static [u16],
+    ) -> Self {
         Self {
             path,
             role: match access {
@@ -133,7 +138,11 @@ impl Declaration {
             statuses,
             media_type: "application/json",
             other_media_type: None,
-            common: if method == Method::GET || access == Access::Public { &[] } else { &["timeout"] },
+            common: if method == Method::GET || access == Access::Public {
+                &[]
+            } else {
+                &["timeout"]
+            },
             body_bytes_max: if matches!(method, Method::POST | Method::PUT) {
                 BODY_BYTES_MAX
             } else {
@@ -196,7 +205,8 @@ pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> RequestBody for T {
     fn read(body: &[u8]) -> Result<Self, String> {
         let body = if body.is_empty() { &b"{}"[..] } else { body };
-        let unreadable = |reason: &dyn std::fmt::Display| format!("the body can't be read: {reason}");
+        let unreadable =
+            |reason: &dyn std::fmt::Display| format!("the body can't be read: {reason}");
         // The parser of documents would also accept YAML.
         serde_json::from_slice::<IgnoredAny>(body).map_err(|error| unreadable(&error))?;
         let text = std::str::from_utf8(body).map_err(|error| unreadable(&error))?;
@@ -207,7 +217,11 @@ impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> Reque
 
 /// Lists violations in one line.
 pub(super) fn join(violations: &[Violation]) -> String {
-    violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ")
+    violations
+        .iter()
+        .map(Violation::to_string)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// The body of an operation that takes none.
@@ -233,6 +247,8 @@ pub struct ObjectSpec(pub Value);
 impl RequestBody for ObjectSpec {
     fn read(body: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8")?;
-        document::parse(text).map(Self).map_err(|violation| violation.message)
+        document::parse(text)
+            .map(Self)
+            .map_err(|violation| violation.message)
     }
 }

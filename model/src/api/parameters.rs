@@ -13,8 +13,15 @@ use crate::{Kind, NodeId, cluster::Role, document, duration::OptionalText, schem
 /// The common parameters of an operation that reads the config.
 pub const CONFIG_READ: &[&str] = &["consistency", "timeout"];
 /// The common parameters of an operation that changes the config.
-pub const CONFIG_WRITE: &[&str] =
-    &["consistency", "timeout", "message", "wait", "confirm_within", "guard", "one_node_first"];
+pub const CONFIG_WRITE: &[&str] = &[
+    "consistency",
+    "timeout",
+    "message",
+    "wait",
+    "confirm_within",
+    "guard",
+    "one_node_first",
+];
 /// The common parameters of an operation that changes the cluster or its tokens.
 pub const CLUSTER_WRITE: &[&str] = &["timeout", "message"];
 
@@ -117,11 +124,16 @@ impl Declaration {
             let segment = segments.next()?;
             match placeholder(pattern) {
                 Some(name @ "kind") => {
-                    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == segment)?;
+                    let kind = Kind::ALL
+                        .into_iter()
+                        .find(|kind| kind.plural() == segment)?;
                     values.push((name, kind.singular().to_owned()));
                 }
                 Some(name) if !segment.is_empty() => {
-                    values.push((name, percent_decode_str(segment).decode_utf8_lossy().into_owned()));
+                    values.push((
+                        name,
+                        percent_decode_str(segment).decode_utf8_lossy().into_owned(),
+                    ));
                 }
                 _ if segment == pattern => {}
                 _ => return None,
@@ -133,17 +145,24 @@ impl Declaration {
     /// Returns the role that a request for this path needs. An `sso` grants roles, so all operations
     /// on it need the highest one.
     pub fn role_at(&self, path: &str) -> Option<Role> {
-        if self.has_kind_at(path, Kind::Sso) { Some(Role::Admin) } else { self.role }
+        if self.has_kind_at(path, Kind::Sso) {
+            Some(Role::Admin)
+        } else {
+            self.role
+        }
     }
 
     /// True if the handler of a request for this path gets this kind as its parameter.
     pub(super) fn has_kind_at(&self, path: &str, kind: Kind) -> bool {
-        self.match_path(path).is_some_and(|values| values.contains(&("kind", kind.singular().to_owned())))
+        self.match_path(path)
+            .is_some_and(|values| values.contains(&("kind", kind.singular().to_owned())))
     }
 
     /// True if this parameter is a placeholder in the path.
     pub(super) fn is_in_path(&self, name: &str) -> bool {
-        self.path.split('/').any(|segment| placeholder(segment) == Some(name))
+        self.path
+            .split('/')
+            .any(|segment| placeholder(segment) == Some(name))
     }
 }
 
@@ -151,8 +170,10 @@ impl Signature {
     /// Returns the schema of all parameters, including the common ones. Its description is the
     /// summary of the operation.
     pub(super) fn parameter_schema(&self) -> Value {
-        let (mut own, common) =
-            (schema::inline(self.parameters), schema::inline(CommonParameters::json_schema));
+        let (mut own, common) = (
+            schema::inline(self.parameters),
+            schema::inline(CommonParameters::json_schema),
+        );
         for &name in self.declaration.common {
             own["properties"][name] = common["properties"][name].clone();
         }
@@ -164,21 +185,42 @@ impl Signature {
     ///
     /// # Errors
     /// The message for the client, if a parameter is unknown, repeated, missing or invalid.
-    pub fn decode(&self, path: PathValues, query: &str) -> Result<(CommonParameters, Value), String> {
+    pub fn decode(
+        &self,
+        path: PathValues,
+        query: &str,
+    ) -> Result<(CommonParameters, Value), String> {
         let schema = self.parameter_schema();
         let (mut common, mut own) = (Map::new(), Map::new());
         for (name, text) in path {
-            own.insert(name.to_owned(), to_json(name, &text, &schema["properties"][name])?);
+            own.insert(
+                name.to_owned(),
+                to_json(name, &text, &schema["properties"][name])?,
+            );
         }
         for (name, text) in form_urlencoded::parse(query.as_bytes()) {
-            let known = schema["properties"].get(&*name).filter(|_| !self.declaration.is_in_path(&name));
-            let value = to_json(&name, &text, known.ok_or_else(|| self.describe_unknown(&name, &schema))?)?;
-            let values = if self.declaration.common.contains(&&*name) { &mut common } else { &mut own };
+            let known = schema["properties"]
+                .get(&*name)
+                .filter(|_| !self.declaration.is_in_path(&name));
+            let value = to_json(
+                &name,
+                &text,
+                known.ok_or_else(|| self.describe_unknown(&name, &schema))?,
+            )?;
+            let values = if self.declaration.common.contains(&&*name) {
+                &mut common
+            } else {
+                &mut own
+            };
             if values.insert(name.to_string(), value).is_some() {
                 return Err(format!("the query has the parameter {name} twice"));
             }
         }
-        let mut required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let mut required = schema["required"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
         match required.find(|name| !own.contains_key(*name)) {
             Some(name) => Err(format!("the query parameter {name} is missing")),
             None => Ok((read_parameters(&common.into())?, own.into())),
@@ -189,11 +231,20 @@ impl Signature {
         if schema::inline(self.body)["properties"].get(name).is_some() {
             return format!("{name} belongs in the body, not in the query; nothing was done");
         }
-        let names = schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str);
-        let known: Vec<&str> = names.filter(|name| !self.declaration.is_in_path(name)).collect();
+        let names = schema["properties"]
+            .as_object()
+            .into_iter()
+            .flat_map(Map::keys)
+            .map(String::as_str);
+        let known: Vec<&str> = names
+            .filter(|name| !self.declaration.is_in_path(name))
+            .collect();
         match known.is_empty() {
             true => "this operation takes no query parameters".to_owned(),
-            false => format!("the query parameter {}", document::unknown_word(name, &known)),
+            false => format!(
+                "the query parameter {}",
+                document::unknown_word(name, &known)
+            ),
         }
     }
 }
@@ -209,12 +260,23 @@ pub fn read_parameters<T: DeserializeOwned>(values: &Value) -> Result<T, String>
 /// Converts the text of a parameter to the JSON type in its schema.
 fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, String> {
     match schema["type"].as_str() {
-        Some("boolean") => text.parse().map(Value::Bool).map_err(|_| format!("{name} must be true or false")),
+        Some("boolean") => text
+            .parse()
+            .map(Value::Bool)
+            .map_err(|_| format!("{name} must be true or false")),
         Some("integer") => {
-            let (min, max) = (schema["minimum"].as_u64().unwrap_or(0), schema["maximum"].as_u64());
-            let number = text.parse().ok().filter(|number| (min..=max.unwrap_or(u64::MAX)).contains(number));
+            let (min, max) = (
+                schema["minimum"].as_u64().unwrap_or(0),
+                schema["maximum"].as_u64(),
+            );
+            let number = text
+                .parse()
+                .ok()
+                .filter(|number| (min..=max.unwrap_or(u64::MAX)).contains(number));
             let to = max.map(|max| format!(" to {max}")).unwrap_or_default();
-            number.map(Value::from).ok_or_else(|| format!("{name} must be an integer from {min}{to}"))
+            number
+                .map(Value::from)
+                .ok_or_else(|| format!("{name} must be an integer from {min}{to}"))
         }
         _ => Ok(text.into()),
     }
@@ -241,7 +303,11 @@ fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
             false => query.push(format!("{name}={text}")),
         }
     }
-    if query.is_empty() { path } else { format!("{path}?{}", query.join("&")) }
+    if query.is_empty() {
+        path
+    } else {
+        format!("{path}?{}", query.join("&"))
+    }
 }
 
 #[cfg(test)]
@@ -252,9 +318,12 @@ mod tests {
     };
 
     fn read<O: Operation>(target: &str) -> Result<(CommonParameters, O), String> {
-        let (signature, (path, query)) =
-            (Signature::new::<O>(), target.split_once('?').unwrap_or((target, "")));
-        let (common, own) = signature.decode(signature.declaration.match_path(path).unwrap(), query)?;
+        let (signature, (path, query)) = (
+            Signature::new::<O>(),
+            target.split_once('?').unwrap_or((target, "")),
+        );
+        let (common, own) =
+            signature.decode(signature.declaration.match_path(path).unwrap(), query)?;
         Ok((common, read_parameters(&own)?))
     }
 
@@ -264,7 +333,10 @@ mod tests {
 
     #[test]
     fn the_role_follows_the_kind_at_any_position_in_the_path() {
-        let operation = Declaration { path: "/v1/{name}/{kind}", ..GetObject::declaration() };
+        let operation = Declaration {
+            path: "/v1/{name}/{kind}",
+            ..GetObject::declaration()
+        };
         assert_eq!(operation.role_at("/v1/a/sso"), Some(Role::Admin));
         assert_eq!(operation.role_at("/v1/sso/routes"), Some(Role::Viewer));
     }
@@ -272,15 +344,29 @@ mod tests {
     #[test]
     fn a_path_matches_only_with_all_its_segments() {
         let values = |path| GetObject::declaration().match_path(path);
-        assert_eq!(values("/v1/routes/a%2Db"), Some(vec![("kind", "route".into()), ("name", "a-b".into())]));
-        for other in ["/v1/routes", "/v1/routes/", "/v1/routes/a/b", "/v1//a", "/v1/cluster/ca"] {
+        assert_eq!(
+            values("/v1/routes/a%2Db"),
+            Some(vec![("kind", "route".into()), ("name", "a-b".into())])
+        );
+        for other in [
+            "/v1/routes",
+            "/v1/routes/",
+            "/v1/routes/a/b",
+            "/v1//a",
+            "/v1/cluster/ca",
+        ] {
             assert_eq!(values(other), None, "{other}");
         }
     }
 
     #[test]
     fn only_two_hexadecimal_digits_are_an_escape() {
-        for (query, decoded) in [("x%20y+z&&", "x y z"), ("%+1", "% 1"), ("%zz", "%zz"), ("7", "7")] {
+        for (query, decoded) in [
+            ("x%20y+z&&", "x y z"),
+            ("%+1", "% 1"),
+            ("%zz", "%zz"),
+            ("7", "7"),
+        ] {
             let (_, list) = read::<ListObjects>(&format!("/v1/routes?q={query}")).unwrap();
             assert_eq!(list.q.unwrap(), decoded);
         }
@@ -288,14 +374,21 @@ mod tests {
 
     #[test]
     fn unknown_parameters_are_refused_with_advice() {
-        assert!(error::<Apply>("/v1/apply?dry_run=true").starts_with("dry_run belongs in the body"));
+        assert!(
+            error::<Apply>("/v1/apply?dry_run=true").starts_with("dry_run belongs in the body")
+        );
         assert_eq!(
             error::<PutObject>("/v1/consumers/b?confirm_whithin=5m"),
             "the query parameter \"confirm_whithin\" is not known: did you mean confirm_within?"
         );
-        assert!(error::<GetObject>("/v1/routes/a?name=b").ends_with("one of consistency and timeout"));
+        assert!(
+            error::<GetObject>("/v1/routes/a?name=b").ends_with("one of consistency and timeout")
+        );
         assert!(error::<GetObject>("/v1/routes/a?wait=all").contains("is not known"));
-        assert_eq!(error::<GetCluster>("/v1/cluster?a"), "this operation takes no query parameters");
+        assert_eq!(
+            error::<GetCluster>("/v1/cluster?a"),
+            "this operation takes no query parameters"
+        );
     }
 
     #[test]
@@ -307,8 +400,14 @@ mod tests {
         assert!(list("traffic=soon").starts_with("traffic: \"soon\" is not a duration"));
         assert!(list("consistency=linearisable").ends_with("did you mean linearizable?"));
         assert!(error::<Apply>("/v1/apply?wait=some").starts_with("wait: must be all, quorum"));
-        assert_eq!(error::<GetDiff>("/v1/diff?to=1"), "the query parameter from is missing");
-        assert_eq!(error::<GetTraffic>("/v1/traffic?to_s=-1"), "to_s must be an integer from 0");
+        assert_eq!(
+            error::<GetDiff>("/v1/diff?to=1"),
+            "the query parameter from is missing"
+        );
+        assert_eq!(
+            error::<GetTraffic>("/v1/traffic?to_s=-1"),
+            "to_s must be an integer from 0"
+        );
     }
 
     #[test]
@@ -320,12 +419,25 @@ mod tests {
             timeout: Some(Duration::from_secs(3)),
             ..CommonParameters::default()
         };
-        let target =
-            request_target(&PutObject { kind: Kind::TcpRoute, name: "a.b".parse().unwrap() }, &common);
-        assert!(target.starts_with("/v1/tcp_routes/a.b?") && target.parse::<http::Uri>().is_ok(), "{target}");
+        let target = request_target(
+            &PutObject {
+                kind: Kind::TcpRoute,
+                name: "a.b".parse().unwrap(),
+            },
+            &common,
+        );
+        assert!(
+            target.starts_with("/v1/tcp_routes/a.b?") && target.parse::<http::Uri>().is_ok(),
+            "{target}"
+        );
         let (read_common, put) = read::<PutObject>(&target).unwrap();
         assert_eq!((read_common, put.kind), (common, Kind::TcpRoute));
-        let target = request_target(&ExplainAttack { id: visible.clone() }, &CommonParameters::default());
+        let target = request_target(
+            &ExplainAttack {
+                id: visible.clone(),
+            },
+            &CommonParameters::default(),
+        );
         assert_eq!(read::<ExplainAttack>(&target).unwrap().1.id, visible);
     }
 }

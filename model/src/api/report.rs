@@ -90,7 +90,9 @@ pub struct KeySelection {
 impl KeySelection {
     /// True if the key with this policy and description is selected.
     pub fn matches(&self, policy: &str, by: &str) -> bool {
-        self.policy.as_ref().is_none_or(|wanted| wanted.as_str() == policy)
+        self.policy
+            .as_ref()
+            .is_none_or(|wanted| wanted.as_str() == policy)
             && self
                 .consumer
                 .as_ref()

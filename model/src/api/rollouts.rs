@@ -53,7 +53,9 @@ impl FromStr for GuardChoice {
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
             "off" => Ok(Self::Off),
-            _ => duration::parse(text).map(Self::For).map_err(|error| format!("{error}, or off")),
+            _ => duration::parse(text)
+                .map(Self::For)
+                .map_err(|error| format!("{error}, or off")),
         }
     }
 }

@@ -5,7 +5,9 @@ use crate::{Change, Config, Kind, Name, Op, config::Aliases};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     for op in &change.ops {
-        let Op::Put { kind, name, .. } = op else { continue };
+        let Op::Put { kind, name, .. } = op else {
+            continue;
+        };
         let (aliases, known) = match kind {
             Kind::Consumer if let Some(entry) = after.consumers.get(name) => {
                 (&entry.spec.aliases, &after.consumer_aliases)
@@ -28,7 +30,10 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             if alias.contains(char::is_control) {
                 violations.add(location, "must have no line breaks or control characters");
             } else if let Some(holder) = find_other_holder(known, alias, name) {
-                violations.add(location, format!("{alias:?} is an alias of the {kind} {holder} already"));
+                violations.add(
+                    location,
+                    format!("{alias:?} is an alias of the {kind} {holder} already"),
+                );
             } else if is_name(alias) {
                 violations.add(location, format!("{alias:?} is the name of a {kind}"));
             }

@@ -17,7 +17,10 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
         if let Some(zone) = &target.zone
             && !zone.bytes().all(|byte| byte.is_ascii_graphic())
         {
-            violations.add(format!("targets[{at}].zone"), "must have only visible ASCII characters");
+            violations.add(
+                format!("targets[{at}].zone"),
+                "must have only visible ASCII characters",
+            );
         }
     }
 }
@@ -40,24 +43,37 @@ fn check_sticky(sticky: &Sticky, violations: &mut Violations) {
     if !path.starts_with('/') || !path.bytes().all(good) {
         violations.add(
             "sticky.path",
-            format!("{path:?} is not a valid cookie path: it must begin with / and must not contain ;"),
+            format!(
+                "{path:?} is not a valid cookie path: it must begin with / and must not contain ;"
+            ),
         );
     }
     // RFC 6265bis, section 4.1.3.
     let name = sticky.cookie.to_ascii_lowercase();
     let is_for_host = name.starts_with("__host-");
     if (is_for_host || name.starts_with("__secure-")) && !sticky.secure {
-        violations.add("sticky.cookie", "has a prefix that browsers only accept with secure: true");
+        violations.add(
+            "sticky.cookie",
+            "has a prefix that browsers only accept with secure: true",
+        );
     }
     if is_for_host && path != "/" {
-        violations.add("sticky.path", "must be /, or browsers refuse a cookie with the prefix __Host-");
+        violations.add(
+            "sticky.path",
+            "must be /, or browsers refuse a cookie with the prefix __Host-",
+        );
     }
     if sticky.same_site == Some(SameSite::None) && !sticky.secure {
-        violations.add("sticky.same_site", "is none, but browsers only accept this with secure: true");
+        violations.add(
+            "sticky.same_site",
+            "is none, but browsers only accept this with secure: true",
+        );
     }
 }
 
 /// A cookie name is a token, like a header name (RFC 6265, section 4.1.1).
 fn check_cookie_name(name: &str) -> Result<(), String> {
-    text::parse_header_name(name).map(drop).map_err(|_| format!("{name:?} is not a valid cookie name"))
+    text::parse_header_name(name)
+        .map(drop)
+        .map_err(|_| format!("{name:?} is not a valid cookie name"))
 }

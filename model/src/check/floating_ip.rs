@@ -14,11 +14,25 @@ pub(super) fn check(after: &Config, name: &Name, ip: IpAddr, violations: &mut Vi
     // Too many objects are refused anyway, so the limit only bounds the cost.
     let mut all = after.floating_ips.iter().take(FLOATING_IPS_MAX);
     if ip.to_canonical() != ip {
-        violations.add("ip", format!("is an IPv4-mapped IPv6 address: write {}", ip.to_canonical()));
+        violations.add(
+            "ip",
+            format!(
+                "is an IPv4-mapped IPv6 address: write {}",
+                ip.to_canonical()
+            ),
+        );
     } else if let Some(class) = special_class(ip) {
-        violations.add("ip", format!("{ip} is {class} address: use an unused address in the nodes' subnet"));
-    } else if let Some((other, _)) = all.find(|(other, entry)| *other != name && entry.spec.ip == ip) {
-        violations.add("ip", format!("{ip} is also the address of the floating IP {other}"));
+        violations.add(
+            "ip",
+            format!("{ip} is {class} address: use an unused address in the nodes' subnet"),
+        );
+    } else if let Some((other, _)) =
+        all.find(|(other, entry)| *other != name && entry.spec.ip == ip)
+    {
+        violations.add(
+            "ip",
+            format!("{ip} is also the address of the floating IP {other}"),
+        );
     }
 }
 
@@ -38,12 +52,25 @@ fn special_class(ip: IpAddr) -> Option<&'static str> {
 /// Returns a violation for each floating IP in `ops` that is the address of a member.
 pub fn floating_ips_of_members(ops: &[Op], cluster: &Cluster) -> Vec<Violation> {
     let check = |op: &Op| {
-        let Op::Put { kind: Kind::FloatingIp, name, doc } = op else { return None };
+        let Op::Put {
+            kind: Kind::FloatingIp,
+            name,
+            doc,
+        } = op
+        else {
+            return None;
+        };
         let FloatingIp { ip } = serde_json::from_slice(doc).ok()?;
-        let (id, _) = cluster.nodes.iter().find(|(_, node)| has_address(node, ip))?;
+        let (id, _) = cluster
+            .nodes
+            .iter()
+            .find(|(_, node)| has_address(node, ip))?;
         Some(Violation {
             path: format!("{}.{name}.ip", Kind::FloatingIp.plural()),
-            message: format!("{ip} is the address of node {}: use an unused address", cluster.name_of(*id)),
+            message: format!(
+                "{ip} is the address of node {}: use an unused address",
+                cluster.name_of(*id)
+            ),
         })
     };
     ops.iter().filter_map(check).collect()
@@ -54,7 +81,11 @@ pub fn floating_ips_of_members(ops: &[Op], cluster: &Cluster) -> Vec<Violation> 
 /// # Errors
 /// Fails if its peer address or its admin address is a floating IP.
 pub fn member_addresses(node: &Node, config: &Config) -> Result<(), String> {
-    match config.floating_ips.iter().find(|(_, entry)| has_address(node, entry.spec.ip)) {
+    match config
+        .floating_ips
+        .iter()
+        .find(|(_, entry)| has_address(node, entry.spec.ip))
+    {
         Some((name, entry)) => Err(format!(
             "{} is the floating IP {name}, which moves between nodes: advertise the node's own address",
             entry.spec.ip
@@ -66,7 +97,9 @@ pub fn member_addresses(node: &Node, config: &Config) -> Result<(), String> {
 /// True if the node is listed with this address. DNS names are not resolved.
 fn has_address(node: &Node, ip: IpAddr) -> bool {
     let listed = [&node.address, &node.admin].into_iter();
-    listed.filter_map(|text| text.parse::<SocketAddr>().ok()).any(|own| own.ip().to_canonical() == ip)
+    listed
+        .filter_map(|text| text.parse::<SocketAddr>().ok())
+        .any(|own| own.ip().to_canonical() == ip)
 }
 
 #[cfg(test)]
@@ -82,7 +115,10 @@ mod tests {
             name: Name::new(name).unwrap(),
             doc: canonical(&json!({"ip": ip})),
         };
-        Change { base: config.revision, ops: objects.iter().map(put).collect() }
+        Change {
+            base: config.revision,
+            ops: objects.iter().map(put).collect(),
+        }
     }
 
     fn errors(config: &Config, objects: &[(&str, &str)]) -> Vec<String> {
@@ -114,7 +150,10 @@ mod tests {
     fn an_address_can_be_swapped_but_not_used_twice() {
         let (v4, v6) = ("192.0.2.100", "2001:db8::100");
         let mut config = Config::default();
-        assert_eq!(errors(&config, &[("a", v6), ("b", "2001:DB8:0::100")]).len(), 2);
+        assert_eq!(
+            errors(&config, &[("a", v6), ("b", "2001:DB8:0::100")]).len(),
+            2
+        );
         config.apply(&change(&config, &[("a", v4), ("b", v6)]));
         assert_eq!(
             errors(&config, &[("c", v4)]),
@@ -125,25 +164,53 @@ mod tests {
 
     #[test]
     fn the_number_of_floating_ips_is_limited() {
-        let texts: Vec<_> =
-            (0..=FLOATING_IPS_MAX).map(|at| (format!("a{at}"), format!("192.0.2.{}", at + 1))).collect();
-        let objects: Vec<_> = texts.iter().map(|(name, ip)| (name.as_str(), ip.as_str())).collect();
+        let texts: Vec<_> = (0..=FLOATING_IPS_MAX)
+            .map(|at| (format!("a{at}"), format!("192.0.2.{}", at + 1)))
+            .collect();
+        let objects: Vec<_> = texts
+            .iter()
+            .map(|(name, ip)| (name.as_str(), ip.as_str()))
+            .collect();
         assert!(errors(&Config::default(), &objects[1..]).is_empty());
-        assert!(errors(&Config::default(), &objects).concat().contains("at most 64"));
+        assert!(
+            errors(&Config::default(), &objects)
+                .concat()
+                .contains("at most 64")
+        );
     }
 
     #[test]
     fn a_member_and_a_floating_ip_cannot_share_an_address_whichever_comes_last() {
         let (address, admin) = ("192.0.2.1:7000".to_owned(), "[2001:db8::1]:7001".to_owned());
-        let node = Node { address, admin, ..Node::default() };
-        let cluster = Cluster { nodes: [(NodeId(1), node.clone())].into(), ..Cluster::default() };
-        for (ip, is_refused) in [("192.0.2.1", true), ("2001:DB8:0::1", true), ("192.0.2.100", false)] {
+        let node = Node {
+            address,
+            admin,
+            ..Node::default()
+        };
+        let cluster = Cluster {
+            nodes: [(NodeId(1), node.clone())].into(),
+            ..Cluster::default()
+        };
+        for (ip, is_refused) in [
+            ("192.0.2.1", true),
+            ("2001:DB8:0::1", true),
+            ("192.0.2.100", false),
+        ] {
             let mut config = Config::default();
             let change = change(&config, &[("public", ip)]);
             let violations = floating_ips_of_members(&change.ops, &cluster);
-            assert_eq!(violations.iter().any(|found| found.path == "floating_ips.public.ip"), is_refused);
+            assert_eq!(
+                violations
+                    .iter()
+                    .any(|found| found.path == "floating_ips.public.ip"),
+                is_refused
+            );
             config.apply(&change);
-            assert_eq!(member_addresses(&node, &config).is_err(), is_refused, "{ip}");
+            assert_eq!(
+                member_addresses(&node, &config).is_err(),
+                is_refused,
+                "{ip}"
+            );
         }
     }
 }

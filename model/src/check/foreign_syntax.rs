@@ -18,10 +18,12 @@ use crate::{
 static PLACEHOLDER: LazyLock<Regex> =
     LazyLock::new(|| compile(r"[/.-]:[A-Za-z_]|[{}<>]|/\[+[A-Za-z_.]+\]+(/|$)"));
 /// Anchors, classes, quantifiers and alternatives, and the `~` of nginx and Kong.
-static REGEX_SYNTAX: LazyLock<Regex> =
-    LazyLock::new(|| compile(r"^~|[\^|\\]|\$$|\.[*+]|[\])][*+?]|\(\?|\(/|/\(|/\?$|\[[^/]*[0-9A-Za-z]-.*\]"));
+static REGEX_SYNTAX: LazyLock<Regex> = LazyLock::new(|| {
+    compile(r"^~|[\^|\\]|\$$|\.[*+]|[\])][*+?]|\(\?|\(/|/\(|/\?$|\[[^/]*[0-9A-Za-z]-.*\]")
+});
 /// A `*` in a regex that repeats only a slash, or the last letter of a word.
-static GLOB_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile(r"/\*($|[$*/]|\\?\.[a-z])|[a-z]{2}\*\$?$"));
+static GLOB_IN_REGEX: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"/\*($|[$*/]|\\?\.[a-z])|[a-z]{2}\*\$?$"));
 /// `/:id` in a regex.
 static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za-z_]+($|[$/(?])"));
 /// A part of the request in an expression, compared with a value that it practically never has.
@@ -61,13 +63,18 @@ pub fn is_method_wildcard(method: &str) -> bool {
 pub fn check_literal(path: &str) -> Result<(), String> {
     let stem = path.trim_end_matches(['*', '.', '/']);
     let advice = if REGEX_SYNTAX.is_match(path) {
-        "write a regular expression as `regex: /users/[0-9]+`. A `prefix` takes all paths below it".to_owned()
+        "write a regular expression as `regex: /users/[0-9]+`. A `prefix` takes all paths below it"
+            .to_owned()
     } else if PLACEHOLDER.is_match(path) {
         "write a path parameter as `template: /users/{id}`".to_owned()
     } else if stem.contains('*') {
-        "for any one segment, write `template: /users/{id}/keys`. Other patterns need a `regex`".to_owned()
+        "for any one segment, write `template: /users/{id}/keys`. Other patterns need a `regex`"
+            .to_owned()
     } else if path.contains('*') || path.ends_with("/...") {
-        format!("write `prefix: /{}`, which takes all paths below it", stem.trim_start_matches('/'))
+        format!(
+            "write `prefix: /{}`, which takes all paths below it",
+            stem.trim_start_matches('/')
+        )
     } else if path.contains('?') {
         "match a query parameter with `query: {page: {exact: \"1\"}}`".to_owned()
     } else if path.contains(",/") {
@@ -100,7 +107,10 @@ pub fn check_regex(regex: &str) -> Result<(), String> {
         return Ok(());
     }
 
-    let has_start_anchor = regex.trim_start_matches("(?i)").replace(['\\', '('], "").starts_with("^/");
+    let has_start_anchor = regex
+        .trim_start_matches("(?i)")
+        .replace(['\\', '('], "")
+        .starts_with("^/");
     let advice = if regex.starts_with("/^") {
         "has the slashes of a JavaScript literal: remove the first and the last one"
     } else if regex.starts_with('~') {
@@ -140,12 +150,17 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
             && regex.starts_with(r"/\.")
             && !regex.starts_with(r"/\.well-known")
         {
-            let advice = "fits hidden files only at the root: begin it with `.*` for any depth, or with `^`";
+            let advice =
+                "fits hidden files only at the root: begin it with `.*` for any depth, or with `^`";
             warnings.push(format!("its regex {advice}"));
         }
     }
 
-    for (name, value) in route.matches.iter().flat_map(|one| one.headers.iter().chain(&one.query)) {
+    for (name, value) in route
+        .matches
+        .iter()
+        .flat_map(|one| one.headers.iter().chain(&one.query))
+    {
         let advice = match value {
             ValueMatch::Exact(text) if text == "*" => {
                 "takes only a literal `*`: write `present: true` for any value, or `regex: '[*]'`"
@@ -158,7 +173,13 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
         warnings.push(format!("the match for {name} {advice}"));
     }
 
-    for (name, value) in route.request.headers.set.iter().chain(&route.response.headers.set) {
+    for (name, value) in route
+        .request
+        .headers
+        .set
+        .iter()
+        .chain(&route.response.headers.set)
+    {
         if matches!(value, TextOrSecret::Text(text) if text.is_empty()) {
             warnings.push(format!(
                 "an empty value does not remove header {name}: use `remove`, or \"{{''}}\" to send it empty"
@@ -170,7 +191,10 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
 
 /// True if a regex seems to describe only a part of the header or parameter `name`.
 fn seems_to_search(name: &str, regex: &str) -> bool {
-    let has_long_values = matches!(name.to_ascii_lowercase().as_str(), "user-agent" | "referer" | "cookie");
+    let has_long_values = matches!(
+        name.to_ascii_lowercase().as_str(),
+        "user-agent" | "referer" | "cookie"
+    );
     let has_start_anchor = regex.trim_start_matches("(?i)").starts_with('^');
     (has_long_values || has_start_anchor) && !covers_end(regex)
 }
@@ -189,30 +213,60 @@ mod tests {
     /// Returns the messages of all checks of a route.
     fn errors(mut route: Value) -> Vec<String> {
         route["upstream"] = json!("u");
-        let mut violations = Violations { list: Vec::new(), object: String::new() };
+        let mut violations = Violations {
+            list: Vec::new(),
+            object: String::new(),
+        };
         crate::check::route::check(&serde_json::from_value(route).unwrap(), &mut violations);
-        violations.list.into_iter().map(|violation| violation.message).collect()
+        violations
+            .list
+            .into_iter()
+            .map(|violation| violation.message)
+            .collect()
     }
 
     #[test]
     fn a_pattern_of_another_router_is_refused_with_the_right_spelling() {
         for (field, paths, advice) in [
-            ("prefix", "/admin/* /admin* /admin/** /admin/...", "`prefix: /admin`"),
+            (
+                "prefix",
+                "/admin/* /admin* /admin/** /admin/...",
+                "`prefix: /admin`",
+            ),
             ("exact", "* /*", "`prefix: /`"),
-            ("prefix", "/a/:id /a/:id? /a.:type /a/{id} /a/<int:id> /a/[id] /a/*/b /*.php", "`template: "),
-            ("prefix", "/a/(.*) /a/.+ ~/a ^/a /a$ /v[0-9] /(a|b) /a/?", "`regex: "),
+            (
+                "prefix",
+                "/a/:id /a/:id? /a.:type /a/{id} /a/<int:id> /a/[id] /a/*/b /*.php",
+                "`template: ",
+            ),
+            (
+                "prefix",
+                "/a/(.*) /a/.+ ~/a ^/a /a$ /v[0-9] /(a|b) /a/?",
+                "`regex: ",
+            ),
             ("exact", "/a?b=c", "`query: "),
             ("prefix", "/a,/b", "for each path"),
             ("template", "/a/:id /a/{id}/* /a/<id>", "{name...}"),
-            ("regex", "/admin/* ^/admin/*$ /admin* /a/*/b /a/** /*.php", "`.*` for any text"),
+            (
+                "regex",
+                "/admin/* ^/admin/*$ /admin* /a/*/b /a/** /*.php",
+                "`.*` for any text",
+            ),
             ("regex", r"/^\/admin.*/ /^\/admin/i", "JavaScript"),
             ("regex", "~/a/.* ~*/a", "nginx or Kong"),
             ("regex", "/a/:id", "(?<id>"),
-            ("regex", "^/admin (?i)^/admin ^/admin(/|$) /v[0-9]+/", "whole path"),
+            (
+                "regex",
+                "^/admin (?i)^/admin ^/admin(/|$) /v[0-9]+/",
+                "whole path",
+            ),
         ] {
             for path in paths.split(' ') {
                 let found = errors(json!({"match": [{"path": {field: path}}]}));
-                assert!(found.len() == 1 && found[0].contains(advice), "{path}: {found:?}");
+                assert!(
+                    found.len() == 1 && found[0].contains(advice),
+                    "{path}: {found:?}"
+                );
             }
         }
     }
@@ -220,12 +274,22 @@ mod tests {
     #[test]
     fn real_paths_with_the_same_characters_are_accepted() {
         for (field, paths) in [
-            ("prefix", "/ /v1/a:b /$metadata /~user /items(1) /a[0] /c++ /@me /.well-known /a,b /c/+/1"),
+            (
+                "prefix",
+                "/ /v1/a:b /$metadata /~user /items(1) /a[0] /c++ /@me /.well-known /a,b /c/+/1",
+            ),
             ("template", "/{id}/a:b /a/{rest...} /{id}/$value"),
-            ("regex", r"/a/\* /a/[:]id ^/a/.* ^/a/$ /a/\d* /a/[^/]* /a/? /v[0-9]+/admin (?:/a/*)"),
+            (
+                "regex",
+                r"/a/\* /a/[:]id ^/a/.* ^/a/$ /a/\d* /a/[^/]* /a/? /v[0-9]+/admin (?:/a/*)",
+            ),
         ] {
             for path in paths.split(' ') {
-                assert_eq!(errors(json!({"match": [{"path": {field: path}}]})), [""; 0], "{path}");
+                assert_eq!(
+                    errors(json!({"match": [{"path": {field: path}}]})),
+                    [""; 0],
+                    "{path}"
+                );
             }
         }
     }
@@ -241,7 +305,10 @@ mod tests {
             (header("a", json!({"exact": "*"})), 1),
             (json!({"match": [{"path": {"regex": r"/\.env$"}}]}), 1),
             (json!({"match": [{"path": {"regex": r".*/\.env$"}}]}), 0),
-            (json!({"response": {"headers": {"set": {"a": "", "b": "{''}"}}}}), 1),
+            (
+                json!({"response": {"headers": {"set": {"a": "", "b": "{''}"}}}}),
+                1,
+            ),
         ] {
             let found = super::value_warnings(&serde_json::from_value(route.clone()).unwrap());
             assert_eq!(found.len(), count, "{route}");
@@ -251,16 +318,26 @@ mod tests {
     #[test]
     fn a_placeholder_in_a_new_path_is_refused() {
         let rewrite = |path: &str| {
-            errors(json!({"match": [{"path": {"template": "/{id}"}}], "request": {"path": {"full": path}}}))
+            errors(
+                json!({"match": [{"path": {"template": "/{id}"}}], "request": {"path": {"full": path}}}),
+            )
         };
         for path in ["/$1", "/${1}", "/a?b=$2", "/:id", "/a/*", "/$id"] {
             assert_eq!(rewrite(path).len(), 1, "{path}");
         }
-        for path in ["/$metadata?$top=1&q=*", "/logs-*/_search", "/{request.params.id}:cancel"] {
+        for path in [
+            "/$metadata?$top=1&q=*",
+            "/logs-*/_search",
+            "/{request.params.id}:cancel",
+        ] {
             assert_eq!(rewrite(path), [""; 0], "{path}");
         }
         for prefix in ["/$1", "/a/*", "/{id}"] {
-            assert_eq!(errors(json!({"request": {"path": {"prefix": prefix}}})).len(), 1, "{prefix}");
+            assert_eq!(
+                errors(json!({"request": {"path": {"prefix": prefix}}})).len(),
+                1,
+                "{prefix}"
+            );
         }
     }
 }

@@ -9,13 +9,25 @@ use crate::{
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     let rate = &upstream.health.passive.rate;
     if rate.percent == 0 && *rate != FailureRate::default() {
-        violations.add("health.passive.rate", "has no effect without a percent above 0: set one");
+        violations.add(
+            "health.passive.rate",
+            "has no effect without a percent above 0: set one",
+        );
     }
 
-    let Some(active) = &upstream.health.active else { return };
-    let ways = [active.http.is_some(), active.tcp.is_some(), active.grpc.is_some()];
+    let Some(active) = &upstream.health.active else {
+        return;
+    };
+    let ways = [
+        active.http.is_some(),
+        active.tcp.is_some(),
+        active.grpc.is_some(),
+    ];
     if ways.iter().filter(|there| **there).count() != 1 {
-        violations.add("health.active", "must have exactly one of http, tcp and grpc");
+        violations.add(
+            "health.active",
+            "must have exactly one of http, tcp and grpc",
+        );
     }
     // A short interval must work with the default timeout.
     if active.timeout > active.interval.max(Active::default().timeout) {
@@ -27,17 +39,25 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Some(check) = &active.grpc {
         let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
         if !check.service.bytes().all(good) {
-            violations
-                .add("health.active.grpc.service", "is not a valid service name: write it as shop.v1.Orders");
+            violations.add(
+                "health.active.grpc.service",
+                "is not a valid service name: write it as shop.v1.Orders",
+            );
         }
         if !upstream.can_use_http2() {
-            violations.add("health.active.grpc", "needs HTTP/2: set protocol: http2 for the upstream");
+            violations.add(
+                "health.active.grpc",
+                "needs HTTP/2: set protocol: http2 for the upstream",
+            );
         }
     }
 }
 
 fn check_http(check: &HttpCheck, violations: &mut Violations) {
-    let plain = check.path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
+    let plain = check
+        .path
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && byte != b'#');
     if !check.path.starts_with('/') || !plain {
         violations.add(
             "health.active.http.path",
@@ -51,6 +71,9 @@ fn check_http(check: &HttpCheck, violations: &mut Violations) {
         && text::check_host(check.host.split(':').next().unwrap_or_default()).is_err()
         && text::check_address(&check.host).is_err()
     {
-        violations.add("health.active.http.host", format!("{:?} is not a valid host", check.host));
+        violations.add(
+            "health.active.http.host",
+            format!("{:?} is not a valid host", check.host),
+        );
     }
 }

@@ -12,7 +12,9 @@ use crate::{
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     let put: HashSet<&Name> = checked_names(change, Kind::Route);
     for name in &put {
-        let Some(entry) = after.routes.get(*name) else { continue };
+        let Some(entry) = after.routes.get(*name) else {
+            continue;
+        };
         violations.set_object(Kind::Route, name);
         for claim in claims::route_claims(&entry.spec) {
             for other in other_routes(&after.claims, claim.hash, name, &put) {
@@ -25,7 +27,9 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
     }
     let put: HashSet<&Name> = checked_names(change, Kind::TcpRoute);
     for name in &put {
-        let Some(entry) = after.tcp_routes.get(*name) else { continue };
+        let Some(entry) = after.tcp_routes.get(*name) else {
+            continue;
+        };
         violations.set_object(Kind::TcpRoute, name);
         for claim in claims::tcp_route_claims(&entry.spec) {
             for other in other_routes(&after.tcp_claims, claim.hash, name, &put) {
@@ -39,7 +43,10 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
 }
 
 fn checked_names(change: &Change, kind: Kind) -> HashSet<&Name> {
-    change.put_names(kind).filter(|name| !name.belongs_to_controller()).collect()
+    change
+        .put_names(kind)
+        .filter(|name| !name.belongs_to_controller())
+        .collect()
 }
 
 /// Returns the other routes that may have the same claim as the new route `name`.
@@ -50,23 +57,40 @@ fn other_routes<'c>(
     put: &HashSet<&Name>,
 ) -> impl Iterator<Item = &'c Name> {
     // If both routes are new, only the one with the later name reports the overlap.
-    claims.routes_with(hash).filter(move |other| *other != name && (!put.contains(other) || name > *other))
+    claims
+        .routes_with(hash)
+        .filter(move |other| *other != name && (!put.contains(other) || name > *other))
 }
 
 /// Adds a violation if the TCP route `other` has the same claim.
-fn report_equal_tcp_claim(after: &Config, claim: TcpClaim<'_>, other: &Name, violations: &mut Violations) {
-    let Some(entry) = after.tcp_routes.get(other) else { return };
+fn report_equal_tcp_claim(
+    after: &Config,
+    claim: TcpClaim<'_>,
+    other: &Name,
+    violations: &mut Violations,
+) {
+    let Some(entry) = after.tcp_routes.get(other) else {
+        return;
+    };
     if claims::tcp_route_claims(&entry.spec).any(|held| held == claim) {
         let TcpClaim { listener, host, .. } = claim;
-        let message =
-            format!("matches the same connections as tcp_route {other}: listener {listener}, host {host}");
+        let message = format!(
+            "matches the same connections as tcp_route {other}: listener {listener}, host {host}"
+        );
         violations.add("hosts", message);
     }
 }
 
 /// Adds a violation for each equal claim of the route `other`.
-fn report_equal_claims(after: &Config, claim: Claim<'_>, other: &Name, violations: &mut Violations) {
-    let Some(entry) = after.routes.get(other) else { return };
+fn report_equal_claims(
+    after: &Config,
+    claim: Claim<'_>,
+    other: &Name,
+    violations: &mut Violations,
+) {
+    let Some(entry) = after.routes.get(other) else {
+        return;
+    };
     let same = |held: &Claim<'_>| {
         held.hash == claim.hash
             && held.host == claim.host
@@ -77,7 +101,9 @@ fn report_equal_claims(after: &Config, claim: Claim<'_>, other: &Name, violation
         let (_, path) = claims::path_key(claim.matching);
         let path = if path.is_empty() { "/" } else { path };
         let host = claim.host;
-        violations
-            .add("match", format!("matches the same requests as route {other}: host {host}, path {path}"));
+        violations.add(
+            "match",
+            format!("matches the same requests as route {other}: host {host}, path {path}"),
+        );
     }
 }

@@ -6,11 +6,20 @@ use crate::{Change, Config, Kind, Name, Op, Violation, controller::NAME_PREFIX};
 /// Returns a violation for each operation on an object that the author does not own. `controller`
 /// is the registry whose controller is the author, or `None` for any other author.
 pub fn ownership(ops: &[Op], controller: Option<&str>) -> Vec<Violation> {
-    let mut violations = Violations { list: Vec::new(), object: String::new() };
-    for (kind, name) in ops.iter().map(Op::target).filter(|(_, name)| name.controller() != controller) {
+    let mut violations = Violations {
+        list: Vec::new(),
+        object: String::new(),
+    };
+    for (kind, name) in ops
+        .iter()
+        .map(Op::target)
+        .filter(|(_, name)| name.controller() != controller)
+    {
         let message = match controller {
             Some(registry) => {
-                format!("this controller may only change names that begin with `{NAME_PREFIX}{registry}.`")
+                format!(
+                    "this controller may only change names that begin with `{NAME_PREFIX}{registry}.`"
+                )
             }
             None => format!(
                 "names that begin with `{NAME_PREFIX}` belong to controllers: make the change in Kubernetes, or \
@@ -38,14 +47,23 @@ pub(super) fn check_reference(user: &Name, target: &Name) -> Result<(), String> 
 /// not exist.
 pub(super) fn check_uses(after: &Config, change: &Change, violations: &mut Violations) {
     for name in change.put_names(Kind::Registry) {
-        let Some(api) = after.registries.get(name).and_then(|entry| entry.spec.gateway_api.as_ref()) else {
+        let Some(api) = after
+            .registries
+            .get(name)
+            .and_then(|entry| entry.spec.gateway_api.as_ref())
+        else {
             continue;
         };
         violations.set_object(Kind::Registry, name);
-        for (field, names) in [("policies", &api.uses.policies), ("upstreams", &api.uses.upstreams)] {
+        for (field, names) in [
+            ("policies", &api.uses.policies),
+            ("upstreams", &api.uses.upstreams),
+        ] {
             for (at, used) in names.iter().enumerate() {
-                violations
-                    .report(format_args!("gateway_api.uses.{field}[{at}]"), check_reference(name, used));
+                violations.report(
+                    format_args!("gateway_api.uses.{field}[{at}]"),
+                    check_reference(name, used),
+                );
             }
         }
     }
@@ -62,7 +80,11 @@ mod tests {
     };
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: canonical(spec),
+        }
     }
 
     fn generated() -> Config {
@@ -81,9 +103,16 @@ mod tests {
             ("k8s.prod2.a", Some("prod"), false),
             ("orders", Some("prod"), false),
         ] {
-            let delete = Op::Delete { kind: Kind::Secret, name: Name::new(name).unwrap() };
+            let delete = Op::Delete {
+                kind: Kind::Secret,
+                name: Name::new(name).unwrap(),
+            };
             for op in [put(Kind::Route, name, &json!({})), delete] {
-                assert_eq!(ownership(&[op], controller).is_empty(), is_allowed, "{name} by {controller:?}");
+                assert_eq!(
+                    ownership(&[op], controller).is_empty(),
+                    is_allowed,
+                    "{name} by {controller:?}"
+                );
             }
         }
     }
@@ -91,10 +120,23 @@ mod tests {
     #[test]
     fn only_objects_of_the_same_controller_may_name_a_generated_object() {
         let config = generated();
-        for (route, is_allowed) in [("orders", false), ("k8s.east.b", false), ("k8s.prod.b", true)] {
+        for (route, is_allowed) in [
+            ("orders", false),
+            ("k8s.east.b", false),
+            ("k8s.prod.b", true),
+        ] {
             let ops = vec![put(Kind::Route, route, &json!({"upstream": "k8s.prod.a"}))];
-            let found = crate::check::check(&config, &Change { base: config.revision, ops }, &TestCatalog);
-            let is_refused = found.iter().any(|one| one.message.contains("belongs to a controller"));
+            let found = crate::check::check(
+                &config,
+                &Change {
+                    base: config.revision,
+                    ops,
+                },
+                &TestCatalog,
+            );
+            let is_refused = found
+                .iter()
+                .any(|one| one.message.contains("belongs to a controller"));
             assert_eq!(is_refused, !is_allowed, "{route}: {found:?}");
         }
     }

@@ -21,20 +21,37 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
     if text.len() > PATH_BYTES_MAX {
         return Err(format!("is longer than {PATH_BYTES_MAX} bytes"));
     }
-    if let Some(bad) = text.chars().find(|c| !c.is_ascii_graphic() || "?#\\\"<>^`|".contains(*c)) {
-        return Err(format!("{text:?} contains {bad:?}, which never occurs in a normalised path"));
+    if let Some(bad) = text
+        .chars()
+        .find(|c| !c.is_ascii_graphic() || "?#\\\"<>^`|".contains(*c))
+    {
+        return Err(format!(
+            "{text:?} contains {bad:?}, which never occurs in a normalised path"
+        ));
     }
-    if text.split('/').any(|segment| segment == "." || segment == "..") {
-        return Err(format!("{text:?} has dot segments, which never occur in a normalised path"));
+    if text
+        .split('/')
+        .any(|segment| segment == "." || segment == "..")
+    {
+        return Err(format!(
+            "{text:?} has dot segments, which never occur in a normalised path"
+        ));
     }
     if !is_raw && text.contains("//") {
-        return Err(format!("{text:?} has empty segments, which only occur in routes with raw_path"));
+        return Err(format!(
+            "{text:?} has empty segments, which only occur in routes with raw_path"
+        ));
     }
     Ok(())
 }
 
 /// Checks a path condition. `location` is its path within the route.
-pub(super) fn check_match(location: &str, path: &PathMatch, route: &Route, violations: &mut Violations) {
+pub(super) fn check_match(
+    location: &str,
+    path: &PathMatch,
+    route: &Route,
+    violations: &mut Violations,
+) {
     let is_raw = route.raw_path;
     let (field, mut result) = match path {
         PathMatch::Exact(path) => ("exact", check_path(path, is_raw)),
@@ -79,19 +96,30 @@ pub(super) fn check_rewrite(
                                instead of `full`. The rest of the path and the query then follow";
                 violations.add(&location, message);
             }
-            if let Some(bad) = query.chars().find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c)) {
-                violations.add(location, format!("{text:?} contains {bad:?}, which must be percent-encoded"));
+            if let Some(bad) = query
+                .chars()
+                .find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c))
+            {
+                violations.add(
+                    location,
+                    format!("{text:?} contains {bad:?}, which must be percent-encoded"),
+                );
             }
         }
         Some(PathRewrite::Prefix(path)) => {
-            violations.report(format!("{location}.prefix"), check_path(path, route.raw_path));
-            if route.kubernetes.is_none() && (path.contains('{') || check_placeholders(path, route).is_err())
+            violations.report(
+                format!("{location}.prefix"),
+                check_path(path, route.raw_path),
+            );
+            if route.kubernetes.is_none()
+                && (path.contains('{') || check_placeholders(path, route).is_err())
             {
                 let message = "can't have variables: the rest of the path follows by itself. For expressions, \
                                write `full`";
                 violations.add(format!("{location}.prefix"), message);
             }
-            let prefix = |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
+            let prefix =
+                |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
             if !route.matches.iter().all(prefix) {
                 violations.add(
                     format!("{location}.prefix"),
@@ -118,12 +146,16 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
 
     // `${1}` and `${id}` would be a dollar sign and an expression.
     let literal = template::without_expressions(&text.replace("${", "$"));
-    check_numbered_groups(&literal).map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
+    check_numbered_groups(&literal)
+        .map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
 
     let (path, _) = template::split_query(&literal);
     let is_placeholder = |segment: &&str| {
         segment.starts_with(['*', ':'])
-            || segment.split('$').skip(1).any(|rest| starts_with_parameter(rest, route))
+            || segment
+                .split('$')
+                .skip(1)
+                .any(|rest| starts_with_parameter(rest, route))
     };
     if let Some(segment) = path.split('/').find(is_placeholder) {
         return Err(format!(
@@ -136,9 +168,14 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
 
 /// True if the first word of `text` is the name of a path parameter of the route.
 fn starts_with_parameter(text: &str, route: &Route) -> bool {
-    let name = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').next().unwrap_or(text);
+    let name = text
+        .split(|char: char| !char.is_ascii_alphanumeric() && char != '_')
+        .next()
+        .unwrap_or(text);
     route.matches.iter().any(|matching| match &matching.path {
-        Some(PathMatch::Template(path)) => template::variables(path).any(|variable| variable.name == name),
+        Some(PathMatch::Template(path)) => {
+            template::variables(path).any(|variable| variable.name == name)
+        }
         Some(PathMatch::Regex(regex)) => regex.contains(&format!("<{name}>")),
         _ => false,
     })
@@ -146,7 +183,9 @@ fn starts_with_parameter(text: &str, route: &Route) -> bool {
 
 /// Refuses `$1` to `$9` in a text whose expressions are removed.
 pub(super) fn check_numbered_groups(literal: &str) -> Result<(), String> {
-    let Some(digit) = find_numbered_group(literal) else { return Ok(()) };
+    let Some(digit) = find_numbered_group(literal) else {
+        return Ok(());
+    };
     Err(format!(
         "${digit} is not replaced: write {{request.params['{digit}']}} for a group of the match's regex"
     ))
@@ -154,14 +193,18 @@ pub(super) fn check_numbered_groups(literal: &str) -> Result<(), String> {
 
 /// Returns the digit of the first `$1` to `$9`, the capture group syntax of other proxies.
 fn find_numbered_group(text: &str) -> Option<char> {
-    text.split('$').skip(1).find_map(|rest| rest.chars().next().filter(|next| matches!(next, '1'..='9')))
+    text.split('$')
+        .skip(1)
+        .find_map(|rest| rest.chars().next().filter(|next| matches!(next, '1'..='9')))
 }
 
 /// Accepts a regular expression that matches at least one path.
 fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     text::check_regex(regex)?;
     // Can't fail: the `regex` crate has just parsed the same pattern.
-    let Ok(parsed) = regex_syntax::parse(regex) else { return Ok(()) };
+    let Ok(parsed) = regex_syntax::parse(regex) else {
+        return Ok(());
+    };
     match PathMatches::from_hir(&parsed, is_raw) {
         None if PathMatches::from_hir(&parsed, true).is_some() => Err(format!(
             "{regex:?} fits no path: double slashes, encoded slashes and encoded control characters only \
@@ -172,9 +215,11 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
              their encoded form, such as %20 and %C3%BC. Escapes are in upper case, and letters, digits \
              and - . _ ~ are never encoded"
         )),
-        Some(PathMatches { is_absolute: false, .. }) => {
-            Err(format!("{regex:?} fits no path: it must fit the whole path, which begins with /"))
-        }
+        Some(PathMatches {
+            is_absolute: false, ..
+        }) => Err(format!(
+            "{regex:?} fits no path: it must fit the whole path, which begins with /"
+        )),
         Some(_) => Ok(()),
     }
 }
@@ -191,20 +236,32 @@ struct PathMatches {
 impl PathMatches {
     /// Returns `None` if the expression matches no part of any path.
     fn from_hir(expression: &Hir, is_raw: bool) -> Option<Self> {
-        const EMPTY: PathMatches = PathMatches { is_optional: true, is_absolute: false };
+        const EMPTY: PathMatches = PathMatches {
+            is_optional: true,
+            is_absolute: false,
+        };
         match expression.kind() {
             HirKind::Empty | HirKind::Look(_) => Some(EMPTY),
             HirKind::Literal(literal) => {
                 let is_absolute = literal.0.first() == Some(&b'/');
-                is_part_of_path(&literal.0, is_raw).then_some(Self { is_optional: false, is_absolute })
+                is_part_of_path(&literal.0, is_raw).then_some(Self {
+                    is_optional: false,
+                    is_absolute,
+                })
             }
             HirKind::Class(class) => {
                 let has = |byte: u8| class_contains(class, byte);
                 let fits = (0..=127).any(|byte| is_in_path(byte) && has(byte));
-                fits.then(|| Self { is_optional: false, is_absolute: has(b'/') })
+                fits.then(|| Self {
+                    is_optional: false,
+                    is_absolute: has(b'/'),
+                })
             }
             HirKind::Repetition(repetition) => match Self::from_hir(&repetition.sub, is_raw) {
-                Some(sub) => Some(Self { is_optional: sub.is_optional || repetition.min == 0, ..sub }),
+                Some(sub) => Some(Self {
+                    is_optional: sub.is_optional || repetition.min == 0,
+                    ..sub
+                }),
                 None => (repetition.min == 0).then_some(EMPTY),
             },
             HirKind::Capture(capture) => Self::from_hir(&capture.sub, is_raw),
@@ -215,12 +272,13 @@ impl PathMatches {
                     is_absolute: before.is_absolute || before.is_optional && part.is_absolute,
                 })
             }),
-            HirKind::Alternation(parts) => {
-                parts.iter().filter_map(|part| Self::from_hir(part, is_raw)).reduce(|one, other| Self {
+            HirKind::Alternation(parts) => parts
+                .iter()
+                .filter_map(|part| Self::from_hir(part, is_raw))
+                .reduce(|one, other| Self {
                     is_optional: one.is_optional || other.is_optional,
                     is_absolute: one.is_absolute || other.is_absolute,
-                })
-            }
+                }),
         }
     }
 }
@@ -228,8 +286,12 @@ impl PathMatches {
 /// True if these bytes can occur in a normalised path.
 fn is_part_of_path(text: &[u8], is_raw: bool) -> bool {
     let can_occur = |window: &[u8]| {
-        let digits = window.strip_prefix(b"%").and_then(|digits| str::from_utf8(digits).ok());
-        let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else { return true };
+        let digits = window
+            .strip_prefix(b"%")
+            .and_then(|digits| str::from_utf8(digits).ok());
+        let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else {
+            return true;
+        };
         let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         let needs_raw = byte.is_ascii_control() || b"/\\".contains(&byte);
         !window.iter().any(u8::is_ascii_lowercase) && !is_unreserved && (is_raw || !needs_raw)
@@ -278,19 +340,38 @@ mod tests {
             ("", "begins with /"),
             ("(", "is not a regular expression"),
         ] {
-            assert!(check_regex(bad, false).is_err_and(|error| error.contains(why)), "{bad}");
+            assert!(
+                check_regex(bad, false).is_err_and(|error| error.contains(why)),
+                "{bad}"
+            );
         }
         assert_eq!(check_regex("/a%2Fb//.*", true), Ok(()));
     }
 
     #[test]
     fn a_group_in_the_notation_of_other_proxies_is_refused() {
-        for (path, is_refused) in [("/v2/$1", true), ("/v2?user=$2", true), ("/$metadata/%241", false)] {
-            let route = serde_json::json!({"match": [{"path": {"regex": "/(.+)/(.+)"}}], "upstream": "u"});
+        for (path, is_refused) in [
+            ("/v2/$1", true),
+            ("/v2?user=$2", true),
+            ("/$metadata/%241", false),
+        ] {
+            let route =
+                serde_json::json!({"match": [{"path": {"regex": "/(.+)/(.+)"}}], "upstream": "u"});
             let route = serde_json::from_value(route).unwrap();
-            let mut violations = Violations { list: Vec::new(), object: String::new() };
-            check_rewrite("request.path", Some(&PathRewrite::Full(path.to_owned())), &route, &mut violations);
-            let has_remedy = violations.list.iter().any(|one| one.message.contains("request.params["));
+            let mut violations = Violations {
+                list: Vec::new(),
+                object: String::new(),
+            };
+            check_rewrite(
+                "request.path",
+                Some(&PathRewrite::Full(path.to_owned())),
+                &route,
+                &mut violations,
+            );
+            let has_remedy = violations
+                .list
+                .iter()
+                .any(|one| one.message.contains("request.params["));
             assert_eq!(has_remedy, is_refused, "{path}");
         }
     }

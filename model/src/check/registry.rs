@@ -12,7 +12,16 @@ use crate::{
 const CONTROLLER_NAME_BYTES_MAX: usize = 40;
 
 pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violations) {
-    let Registry { kind, kubeconfig, namespaces, gateway_api, address, token, datacenter, ca } = registry;
+    let Registry {
+        kind,
+        kubeconfig,
+        namespaces,
+        gateway_api,
+        address,
+        token,
+        datacenter,
+        ca,
+    } = registry;
     match kind {
         RegistryKind::Kubernetes => {
             let fields = [
@@ -44,14 +53,22 @@ fn check_namespaces(namespaces: &[Name], violations: &mut Violations) {
     for (at, namespace) in namespaces.iter().enumerate() {
         let location = format!("namespaces[{at}]");
         if !is_label(namespace.as_str()) {
-            violations.add(location, "is not a namespace: write at most 63 of a-z, 0-9 and '-'");
+            violations.add(
+                location,
+                "is not a namespace: write at most 63 of a-z, 0-9 and '-'",
+            );
         } else if !seen.insert(namespace) {
             violations.add(location, format!("{namespace} occurs twice"));
         }
     }
 }
 
-fn check_gateway_api(name: &Name, registry: &Registry, settings: &GatewayApi, violations: &mut Violations) {
+fn check_gateway_api(
+    name: &Name,
+    registry: &Registry,
+    settings: &GatewayApi,
+    violations: &mut Violations,
+) {
     if name.as_str().contains('.') || name.as_str().len() > CONTROLLER_NAME_BYTES_MAX {
         let message = format!(
             "needs a registry whose name has no dot and at most {CONTROLLER_NAME_BYTES_MAX} characters, \
@@ -59,26 +76,43 @@ fn check_gateway_api(name: &Name, registry: &Registry, settings: &GatewayApi, vi
         );
         violations.add("gateway_api", message);
     }
-    let is_controller = settings.controller.split_once('/').is_some_and(|(domain, path)| {
-        text::check_host(domain).is_ok() && !path.is_empty() && path.bytes().all(|b| b.is_ascii_graphic())
-    });
+    let is_controller = settings
+        .controller
+        .split_once('/')
+        .is_some_and(|(domain, path)| {
+            text::check_host(domain).is_ok()
+                && !path.is_empty()
+                && path.bytes().all(|b| b.is_ascii_graphic())
+        });
     if !is_controller {
-        violations.add("gateway_api.controller", "must be a domain and a path, as phalanx.internal/gateway");
+        violations.add(
+            "gateway_api.controller",
+            "must be a domain and a path, as phalanx.internal/gateway",
+        );
     }
     if settings.ports.proxy == settings.ports.proxy_tls {
-        violations.add("gateway_api.ports", "proxy and proxy-tls must be different ports");
+        violations.add(
+            "gateway_api.ports",
+            "proxy and proxy-tls must be different ports",
+        );
     }
     for (at, address) in settings.addresses.iter().enumerate() {
         if !text::is_name_or_address(address) {
-            let message = format!("{address:?} is neither an IP address nor a DNS name in lower case");
+            let message =
+                format!("{address:?} is neither an IP address nor a DNS name in lower case");
             violations.add(format!("gateway_api.addresses[{at}]"), message);
         }
     }
     if let Some(service) = &settings.service {
-        violations.report("gateway_api.service", check_kubernetes_service(name, registry, service));
+        violations.report(
+            "gateway_api.service",
+            check_kubernetes_service(name, registry, service),
+        );
         if !settings.addresses.is_empty() {
-            violations
-                .add("gateway_api.service", "can't be used together with addresses: remove one of them");
+            violations.add(
+                "gateway_api.service",
+                "can't be used together with addresses: remove one of them",
+            );
         }
     }
 }
@@ -91,11 +125,21 @@ fn check_consul(registry: &Registry, violations: &mut Violations) {
     });
     if !is_origin {
         // The URL can have a password, so the message doesn't quote it.
-        violations.add("address", "must be the scheme, host and port of an agent, as http://127.0.0.1:8500");
+        violations.add(
+            "address",
+            "must be the scheme, host and port of an agent, as http://127.0.0.1:8500",
+        );
     } else if registry.ca.is_some() && address.starts_with("http://") {
-        violations.add("ca", "has no effect, because address begins with http://: write https://");
+        violations.add(
+            "ca",
+            "has no effect, because address begins with http://: write https://",
+        );
     }
-    if registry.datacenter.as_ref().is_some_and(|name| !name.bytes().all(|byte| byte.is_ascii_graphic())) {
+    if registry
+        .datacenter
+        .as_ref()
+        .is_some_and(|name| !name.bytes().all(|byte| byte.is_ascii_graphic()))
+    {
         violations.add("datacenter", "must have only visible ASCII characters");
     }
 }
@@ -106,14 +150,25 @@ pub(super) fn check_kubernetes_service(
     registry: &Registry,
     service: &str,
 ) -> Result<(), String> {
-    let parts = service.split_once('/').filter(|(namespace, name)| is_label(namespace) && is_label(name));
+    let parts = service
+        .split_once('/')
+        .filter(|(namespace, name)| is_label(namespace) && is_label(name));
     let Some((namespace, _)) = parts else {
-        return Err(format!("{service:?} is not a Service: write NAMESPACE/NAME, as shop/orders"));
+        return Err(format!(
+            "{service:?} is not a Service: write NAMESPACE/NAME, as shop/orders"
+        ));
     };
-    if registry.namespaces.is_empty() || registry.namespaces.iter().any(|one| one.as_str() == namespace) {
+    if registry.namespaces.is_empty()
+        || registry
+            .namespaces
+            .iter()
+            .any(|one| one.as_str() == namespace)
+    {
         return Ok(());
     }
-    Err(format!("the registry {name} does not watch the namespace {namespace}: add it to its `namespaces`"))
+    Err(format!(
+        "the registry {name} does not watch the namespace {namespace}: add it to its `namespaces`"
+    ))
 }
 
 /// True for the name of a namespace, a Service or a port in Kubernetes (RFC 1123, section 2.1).

@@ -18,7 +18,9 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         change.put_names(Kind::Route).collect()
     };
     for name in names {
-        let Some(entry) = after.routes.get(name) else { continue };
+        let Some(entry) = after.routes.get(name) else {
+            continue;
+        };
         for (location, header, upstreams) in settings(&entry.spec) {
             let reason = |upstream: &Name| {
                 let reason = replacement(&after.upstreams.get(upstream)?.spec, header)?;
@@ -35,12 +37,19 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
 
 fn check_sinks(after: &Config, change: &Change, violations: &mut Violations) {
     for name in change.put_names(Kind::Sink) {
-        let Some(sink) = after.sinks.get(name) else { continue };
-        let Some(upstream) = after.upstreams.get(&sink.spec.upstream) else { continue };
+        let Some(sink) = after.sinks.get(name) else {
+            continue;
+        };
+        let Some(upstream) = after.upstreams.get(&sink.spec.upstream) else {
+            continue;
+        };
         violations.set_object(Kind::Sink, name);
         for header in sink.spec.headers.keys() {
             if let Some(reason) = replacement(&upstream.spec, header) {
-                let message = format!("has no effect, because the upstream {} {reason}", sink.spec.upstream);
+                let message = format!(
+                    "has no effect, because the upstream {} {reason}",
+                    sink.spec.upstream
+                );
                 violations.add(format!("headers.{header}"), message);
             }
         }
@@ -49,15 +58,30 @@ fn check_sinks(after: &Config, change: &Change, violations: &mut Violations) {
 
 /// Says why an upstream replaces this header, and what to do. Returns `None` if it does not.
 fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
-    let spelling =
-        |name: &str| name.to_ascii_lowercase().replace(|char: char| !char.is_ascii_alphanumeric(), "-");
+    let spelling = |name: &str| {
+        name.to_ascii_lowercase()
+            .replace(|char: char| !char.is_ascii_alphanumeric(), "-")
+    };
     let header = spelling(header);
-    if let Some(name) = upstream.headers.keys().find(|name| spelling(name) == header) {
-        return Some(format!("replaces it with its `headers.{name}`: remove one of them"));
+    if let Some(name) = upstream
+        .headers
+        .keys()
+        .find(|name| spelling(name) == header)
+    {
+        return Some(format!(
+            "replaces it with its `headers.{name}`: remove one of them"
+        ));
     }
     let reason = match header.as_str() {
-        "authorization" if upstream.token.is_some() => "replaces it with its `token`: remove one of them",
-        "host" if upstream.headers.values().any(|value| value.secret().is_some()) => {
+        "authorization" if upstream.token.is_some() => {
+            "replaces it with its `token`: remove one of them"
+        }
+        "host"
+            if upstream
+                .headers
+                .values()
+                .any(|value| value.secret().is_some()) =>
+        {
             "has a secret in `headers`, and so sends the address of the target as Host: \
              set `headers.host` of the upstream instead"
         }
@@ -79,7 +103,10 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
         settings.push(("request.host".to_owned(), "host", all));
     }
     for (at, split) in route.upstreams.iter().enumerate() {
-        let (field, mut own) = (format!("upstreams[{at}].request"), Vec::from_iter(&split.upstream));
+        let (field, mut own) = (
+            format!("upstreams[{at}].request"),
+            Vec::from_iter(&split.upstream),
+        );
         settings.extend(header_settings(&field, &split.request.headers, &own));
         if split.request.host.is_some() {
             own.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
@@ -88,23 +115,46 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
     }
     for (at, mirror) in route.mirror.iter().enumerate() {
         let field = format!("mirror[{at}].request");
-        settings.extend(header_settings(&field, &mirror.request.headers, &[&mirror.upstream]));
+        settings.extend(header_settings(
+            &field,
+            &mirror.request.headers,
+            &[&mirror.upstream],
+        ));
     }
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
-        let set = step.headers.keys().map(|header| (format!("headers.{header}"), header));
-        let sent = step.send.iter().enumerate().map(|(at, header)| (format!("send[{at}]"), header));
+        let set = step
+            .headers
+            .keys()
+            .map(|header| (format!("headers.{header}"), header));
+        let sent = step
+            .send
+            .iter()
+            .enumerate()
+            .map(|(at, header)| (format!("send[{at}]"), header));
         for (field, header) in set.chain(sent) {
-            settings.push((format!("compose.steps.{name}.{field}"), header.as_str(), vec![&step.upstream]));
+            settings.push((
+                format!("compose.steps.{name}.{field}"),
+                header.as_str(),
+                vec![&step.upstream],
+            ));
         }
     }
     settings
 }
 
-fn header_settings<'r>(field: &str, changes: &'r HeaderChanges, upstreams: &[&'r Name]) -> Vec<Setting<'r>> {
+fn header_settings<'r>(
+    field: &str,
+    changes: &'r HeaderChanges,
+    upstreams: &[&'r Name],
+) -> Vec<Setting<'r>> {
     let mut settings = Vec::new();
     for (verb, values) in [("set", &changes.set), ("add", &changes.add)] {
         for header in values.keys() {
-            settings.push((format!("{field}.headers.{verb}.{header}"), header.as_str(), upstreams.to_vec()));
+            settings.push((
+                format!("{field}.headers.{verb}.{header}"),
+                header.as_str(),
+                upstreams.to_vec(),
+            ));
         }
     }
     settings

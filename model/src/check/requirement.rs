@@ -8,10 +8,16 @@ use crate::{
 
 pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
     check_policies("policies", &requirement.policies, violations);
-    for (field, shares) in [("for", &requirement.shares), ("except", &requirement.except)] {
+    for (field, shares) in [
+        ("for", &requirement.shares),
+        ("except", &requirement.except),
+    ] {
         for (at, share) in shares.iter().enumerate().take(SHARES_MAX) {
             violations.report(format!("{field}[{at}]"), check_share(share));
-            if shares[..at].iter().any(|other| Share::parse(other) == Share::parse(share)) {
+            if shares[..at]
+                .iter()
+                .any(|other| Share::parse(other) == Share::parse(share))
+            {
                 violations.add(format!("{field}[{at}]"), format!("{share:?} occurs twice"));
             }
             if field == "for" && requirement.exempts_share(share) {
@@ -21,7 +27,8 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
                 violations.add(format!("{field}[{at}]"), message);
             }
             if field == "except" && matches!(share.as_str(), "/" | "*/") {
-                let message = format!("{share:?} would exempt all requests: it includes all paths below it");
+                let message =
+                    format!("{share:?} would exempt all requests: it includes all paths below it");
                 violations.add(format!("{field}[{at}]"), message);
             }
         }
@@ -33,19 +40,26 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
 fn check_share(share: &str) -> Result<(), String> {
     let Share { host, prefix } = Share::parse(share);
     if share.is_empty() || share.contains("://") {
-        return Err(format!("{share:?} must be HOST, HOST/PREFIX or /PREFIX, as api.example/admin"));
+        return Err(format!(
+            "{share:?} must be HOST, HOST/PREFIX or /PREFIX, as api.example/admin"
+        ));
     }
     if !host.is_empty() {
         text::check_host_pattern(host)?;
     }
-    if foreign_syntax::check_literal(prefix).is_err() || prefix.contains(';') || share.contains("//") {
+    if foreign_syntax::check_literal(prefix).is_err()
+        || prefix.contains(';')
+        || share.contains("//")
+    {
         return Err(format!(
             "{share:?} must have a plain prefix, without wildcards, placeholders, a query, `;` and `//`: \
              it includes all paths below it"
         ));
     }
     let is_needed = |escape: &str| {
-        let digits = escape.get(..2).filter(|digits| !digits.contains(char::is_lowercase));
+        let digits = escape
+            .get(..2)
+            .filter(|digits| !digits.contains(char::is_lowercase));
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
         byte.is_some_and(|byte| byte == b' ' || !byte.is_ascii())
     };
@@ -55,7 +69,11 @@ fn check_share(share: &str) -> Result<(), String> {
              %20 and %C3%BC"
         ));
     }
-    if prefix.is_empty() { Ok(()) } else { path::check_path(prefix, false) }
+    if prefix.is_empty() {
+        Ok(())
+    } else {
+        path::check_path(prefix, false)
+    }
 }
 
 #[cfg(test)]
@@ -65,7 +83,10 @@ mod tests {
     #[test]
     fn a_path_on_all_hosts_is_one_share_in_both_spellings() {
         let spec = serde_json::json!({"policies": ["p"], "for": ["/admin", "*/admin/"]});
-        let mut violations = Violations { list: Vec::new(), object: String::new() };
+        let mut violations = Violations {
+            list: Vec::new(),
+            object: String::new(),
+        };
         check(&serde_json::from_value(spec).unwrap(), &mut violations);
         assert!(violations.list[0].message.contains("occurs twice"));
     }
@@ -73,18 +94,35 @@ mod tests {
     #[test]
     fn an_exception_for_all_requests_is_refused() {
         let spec = serde_json::json!({"policies": ["p"], "except": ["/health", "/"]});
-        let mut violations = Violations { list: Vec::new(), object: String::new() };
+        let mut violations = Violations {
+            list: Vec::new(),
+            object: String::new(),
+        };
         check(&serde_json::from_value(spec).unwrap(), &mut violations);
-        assert!(violations.list[0].message.contains("would exempt all requests"));
+        assert!(
+            violations.list[0]
+                .message
+                .contains("would exempt all requests")
+        );
     }
 
     #[test]
     fn shares_that_would_miss_requests_are_refused() {
         let pattern = regex::Regex::new(crate::pattern::SHARE).unwrap();
-        for share in
-            ["/admin", "*/admin", "/", "a.example", "*.example/", "[::1]/a", "a/Admin/@b/", "a/caf%C3%A9%20b"]
-        {
-            assert!(check_share(share).is_ok() && pattern.is_match(share), "{share}");
+        for share in [
+            "/admin",
+            "*/admin",
+            "/",
+            "a.example",
+            "*.example/",
+            "[::1]/a",
+            "a/Admin/@b/",
+            "a/caf%C3%A9%20b",
+        ] {
+            assert!(
+                check_share(share).is_ok() && pattern.is_match(share),
+                "{share}"
+            );
         }
         let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b a// a/b/.. \
                    a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/:id /a$ /a/.+ /v[0-9] a/\u{e9}";

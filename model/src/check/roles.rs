@@ -48,7 +48,10 @@ pub fn operator_edit(
         }
         if let Some(protected) = reserved.get(&(kind, name.clone())) {
             let subject = format!("a change of the {kind} {name}");
-            return Err(NeedsAdmin { subject, protected: protected.clone() });
+            return Err(NeedsAdmin {
+                subject,
+                protected: protected.clone(),
+            });
         }
 
         // Other requests to a sink's upstream could fill its limits, eject its targets, or forge
@@ -58,7 +61,10 @@ pub fn operator_edit(
                 && !used_upstreams(before, kind, name, catalog).contains(&upstream)
             {
                 let subject = format!("the use of the upstream {upstream} by the {kind} {name}");
-                return Err(NeedsAdmin { subject, protected: protected.clone() });
+                return Err(NeedsAdmin {
+                    subject,
+                    protected: protected.clone(),
+                });
             }
         }
     }
@@ -70,7 +76,11 @@ pub fn operator_edit(
 ///
 /// # Errors
 /// Fails if an operator drains or registers a target of an audit sink, or undoes that.
-pub fn target_change(config: &Config, change: &ClusterChange, role: Role) -> Result<(), NeedsAdmin> {
+pub fn target_change(
+    config: &Config,
+    change: &ClusterChange,
+    role: Role,
+) -> Result<(), NeedsAdmin> {
     let (ClusterChange::Drain { upstream, .. }
     | ClusterChange::Undrain { upstream, .. }
     | ClusterChange::Register { upstream, .. }
@@ -85,7 +95,10 @@ pub fn target_change(config: &Config, change: &ClusterChange, role: Role) -> Res
     for (name, sink) in &config.sinks {
         if sink.spec.audit && sink.spec.upstream == *upstream {
             let subject = format!("a target of the upstream {upstream}");
-            return Err(NeedsAdmin { subject, protected: format!("the audit sink {name}") });
+            return Err(NeedsAdmin {
+                subject,
+                protected: format!("the audit sink {name}"),
+            });
         }
     }
     Ok(())
@@ -101,7 +114,10 @@ fn reserved_objects(
     let mut reserve_with_references = |kind: Kind, name: &Name, purpose: &str| {
         let mut pending = vec![(kind, name.clone())];
         while let Some((kind, name)) = pending.pop() {
-            if reserved.insert((kind, name.clone()), purpose.to_owned()).is_none() {
+            if reserved
+                .insert((kind, name.clone()), purpose.to_owned())
+                .is_none()
+            {
                 pending.extend(references_of(config, kind, &name, catalog));
             }
         }
@@ -122,13 +138,26 @@ fn reserved_objects(
 }
 
 /// Returns the upstreams that an object references, or that a registry offers to its routes.
-fn used_upstreams(config: &Config, kind: Kind, name: &Name, catalog: &dyn PolicyCatalog) -> Vec<Name> {
+fn used_upstreams(
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Name> {
     if kind == Kind::Registry {
-        let api = config.registries.get(name).and_then(|registry| registry.spec.gateway_api.as_ref());
-        return api.map(|api| api.uses.upstreams.clone()).unwrap_or_default();
+        let api = config
+            .registries
+            .get(name)
+            .and_then(|registry| registry.spec.gateway_api.as_ref());
+        return api
+            .map(|api| api.uses.upstreams.clone())
+            .unwrap_or_default();
     }
     let references = references_of(config, kind, name, catalog).into_iter();
-    references.filter(|(kind, _)| *kind == Kind::Upstream).map(|(_, name)| name).collect()
+    references
+        .filter(|(kind, _)| *kind == Kind::Upstream)
+        .map(|(_, name)| name)
+        .collect()
 }
 
 #[cfg(test)]
@@ -143,7 +172,11 @@ mod tests {
     }
 
     fn put(kind: Kind, object: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: name(object), doc: canonical(spec) }
+        Op::Put {
+            kind,
+            name: name(object),
+            doc: canonical(spec),
+        }
     }
 
     fn sink(object: &str, upstream: &str, audit: bool) -> Op {
@@ -153,12 +186,21 @@ mod tests {
 
     fn config() -> Config {
         let targets = json!([{"registry": "consul", "service": "siem"}]);
-        let sso = json!({"issuer": "https://idp", "client": {"id": "a", "secret": "idp"}, "grants": []});
+        let sso =
+            json!({"issuer": "https://idp", "client": {"id": "a", "secret": "idp"}, "grants": []});
         let config = Config::default().with_ops(&[
             sink("siem", "siem", true),
             sink("traces", "app", false),
-            put(Kind::Upstream, "siem", &json!({"targets": targets, "tls": {"certificate": "client"}})),
-            put(Kind::Registry, "consul", &json!({"type": "consul", "token": "acl"})),
+            put(
+                Kind::Upstream,
+                "siem",
+                &json!({"targets": targets, "tls": {"certificate": "client"}}),
+            ),
+            put(
+                Kind::Registry,
+                "consul",
+                &json!({"type": "consul", "token": "acl"}),
+            ),
             put(Kind::Route, "old", &json!({"upstream": "siem"})),
             put(Kind::Sso, "corp", &sso),
         ]);
@@ -170,16 +212,31 @@ mod tests {
     fn operators_change_nothing_that_audit_sinks_or_the_logins_of_admins_use() {
         let config = config();
         let secret = |object| put(Kind::Secret, object, &json!({"value": "v"}));
-        let certificate = |object| put(Kind::Certificate, object, &json!({"chain": "c", "key": "k"}));
+        let certificate = |object| {
+            put(
+                Kind::Certificate,
+                object,
+                &json!({"chain": "c", "key": "k"}),
+            )
+        };
         let offer = json!({"type": "kubernetes", "gateway_api": {"uses": {"upstreams": ["siem"]}}});
 
         for (op, is_allowed) in [
-            (Op::Delete { kind: Kind::Sink, name: name("siem") }, false),
+            (
+                Op::Delete {
+                    kind: Kind::Sink,
+                    name: name("siem"),
+                },
+                false,
+            ),
             (sink("siem", "siem", false), false),
             (sink("siem", "app", true), false),
             (sink("traces", "app", true), false),
             (put(Kind::Upstream, "siem", &json!({"targets": []})), false),
-            (put(Kind::Registry, "consul", &json!({"type": "consul"})), false),
+            (
+                put(Kind::Registry, "consul", &json!({"type": "consul"})),
+                false,
+            ),
             (put(Kind::Registry, "prod", &offer), false),
             (put(Kind::Route, "new", &json!({"upstream": "siem"})), false),
             (secret("siem"), false),
@@ -188,8 +245,21 @@ mod tests {
             (certificate("client"), false),
             (certificate("console"), false),
             (sink("siem", "siem", true), true),
-            (Op::Delete { kind: Kind::Sink, name: name("traces") }, true),
-            (put(Kind::Route, "old", &json!({"upstream": "siem", "hosts": ["a.example"]})), true),
+            (
+                Op::Delete {
+                    kind: Kind::Sink,
+                    name: name("traces"),
+                },
+                true,
+            ),
+            (
+                put(
+                    Kind::Route,
+                    "old",
+                    &json!({"upstream": "siem", "hosts": ["a.example"]}),
+                ),
+                true,
+            ),
             (secret("traces"), true),
             (certificate("shop"), true),
         ] {
@@ -206,11 +276,24 @@ mod tests {
         let address = "10.0.0.1:80".parse().unwrap();
         for upstream in ["siem", "app"] {
             for change in [
-                ClusterChange::Drain { upstream: name(upstream), address: String::new() },
-                ClusterChange::Register { upstream: name(upstream), address, ttl: crate::lease::TTL_DEFAULT },
-                ClusterChange::Deregister { upstream: name(upstream), address },
+                ClusterChange::Drain {
+                    upstream: name(upstream),
+                    address: String::new(),
+                },
+                ClusterChange::Register {
+                    upstream: name(upstream),
+                    address,
+                    ttl: crate::lease::TTL_DEFAULT,
+                },
+                ClusterChange::Deregister {
+                    upstream: name(upstream),
+                    address,
+                },
             ] {
-                assert_eq!(target_change(&config, &change, Role::Operator).is_ok(), upstream == "app");
+                assert_eq!(
+                    target_change(&config, &change, Role::Operator).is_ok(),
+                    upstream == "app"
+                );
                 assert_eq!(target_change(&config, &change, Role::Admin), Ok(()));
             }
         }

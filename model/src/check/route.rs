@@ -6,8 +6,8 @@ use super::{Violations, canary, compose, path, text};
 use crate::{
     Name, Route, TextOrSecret,
     route::{
-        HeaderChanges, Labels, Match, PathMatch, REDIRECT_STATUSES, Redirect, RequestChanges, Respond,
-        ResponseChanges, SplitUpstream, ValueMatch,
+        HeaderChanges, Labels, Match, PathMatch, REDIRECT_STATUSES, Redirect, RequestChanges,
+        Respond, ResponseChanges, SplitUpstream, ValueMatch,
     },
     template,
 };
@@ -18,7 +18,10 @@ const CHANGES_MAX: usize = 64;
 pub(super) fn check_labels(labels: &Labels, violations: &mut Violations) {
     for (name, value) in labels {
         if value.contains(char::is_control) {
-            violations.add(format!("labels.{name}"), "must have no line breaks or control characters");
+            violations.add(
+                format!("labels.{name}"),
+                "must have no line breaks or control characters",
+            );
         }
     }
 }
@@ -27,7 +30,10 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     for (at, host) in route.hosts.iter().enumerate() {
         violations.report(format!("hosts[{at}]"), text::check_host_pattern(host));
         if host == "_" {
-            violations.add(format!("hosts[{at}]"), "is not a wildcard: a route without hosts takes all");
+            violations.add(
+                format!("hosts[{at}]"),
+                "is not a wildcard: a route without hosts takes all",
+            );
         }
         if route.hosts[..at].contains(host) {
             violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
@@ -53,15 +59,20 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     {
         violations.add(
             "https_redirect",
-            format!("needs matches for both http and https: remove match[{at}].scheme or https_redirect"),
+            format!(
+                "needs matches for both http and https: remove match[{at}].scheme or https_redirect"
+            ),
         );
     }
 }
 
 /// Refuses time limits that can never be reached.
 fn check_timeouts(route: &Route, violations: &mut Violations) {
-    let Some(total) = route.timeout.request.filter(|total| !total.is_zero()) else { return };
-    let message = "has no effect, because the route's timeout.request is shorter: change one of them";
+    let Some(total) = route.timeout.request.filter(|total| !total.is_zero()) else {
+        return;
+    };
+    let message =
+        "has no effect, because the route's timeout.request is shorter: change one of them";
     if route.timeout.attempt.is_some_and(|limit| limit > total) {
         violations.add("timeout.attempt", message);
     }
@@ -79,15 +90,27 @@ fn check_replaced_by_splits(route: &Route, violations: &mut Violations) {
         return;
     }
     let fields = [
-        ("path", route.request.path.is_some() && splits.iter().all(|one| one.request.path.is_some())),
-        ("host", route.request.host.is_some() && splits.iter().all(|one| one.request.host.is_some())),
+        (
+            "path",
+            route.request.path.is_some() && splits.iter().all(|one| one.request.path.is_some()),
+        ),
+        (
+            "host",
+            route.request.host.is_some() && splits.iter().all(|one| one.request.host.is_some()),
+        ),
     ];
     let message = "has no effect, because each entry of upstreams replaces it: delete it";
     violations.refuse_fields("request.", &fields, message);
 }
 
 fn check_split(location: &str, split: &SplitUpstream, route: &Route, violations: &mut Violations) {
-    check_changes(&format!("{location}."), &split.request, &split.response, route, violations);
+    check_changes(
+        &format!("{location}."),
+        &split.request,
+        &split.response,
+        route,
+        violations,
+    );
     if split.upstream.is_some() == split.respond.is_some() {
         violations.add(location, "must have exactly one of upstream and respond");
     }
@@ -108,20 +131,42 @@ fn check_changes(
     route: &Route,
     violations: &mut Violations,
 ) {
-    check_header_changes(&format!("{location}request.headers"), &request.headers, violations);
-    check_header_changes(&format!("{location}response.headers"), &response.headers, violations);
+    check_header_changes(
+        &format!("{location}request.headers"),
+        &request.headers,
+        violations,
+    );
+    check_header_changes(
+        &format!("{location}response.headers"),
+        &response.headers,
+        violations,
+    );
     let query = &request.query;
     let count = query.remove.len() + query.set.len() + query.add.len();
     violations.check_length(format!("{location}request.query"), count, CHANGES_MAX);
     if query.remove.iter().any(|name| name.contains('*')) {
-        violations.add(format!("{location}request.query.remove"), "can't have a wildcard: list each name");
+        violations.add(
+            format!("{location}request.query.remove"),
+            "can't have a wildcard: list each name",
+        );
     }
     if let Some(host) = &request.host {
-        violations.report(format!("{location}request.host"), text::check_host_header(host));
+        violations.report(
+            format!("{location}request.host"),
+            text::check_host_header(host),
+        );
     }
-    path::check_rewrite(&format!("{location}request.path"), request.path.as_ref(), route, violations);
+    path::check_rewrite(
+        &format!("{location}request.path"),
+        request.path.as_ref(),
+        route,
+        violations,
+    );
 
-    let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
+    let has_regex = route
+        .matches
+        .iter()
+        .any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
     if !has_regex || route.kubernetes.is_some() {
         return;
     }
@@ -145,7 +190,10 @@ fn check_changes(
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
     for (at, policy) in policies.iter().enumerate() {
         if policies[..at].contains(policy) {
-            violations.add(format!("{location}[{at}]"), format!("{policy} occurs twice"));
+            violations.add(
+                format!("{location}[{at}]"),
+                format!("{policy} occurs twice"),
+            );
         }
     }
 }
@@ -156,7 +204,10 @@ fn check_match(at: usize, matching: &Match, route: &Route, violations: &mut Viol
         path::check_match(&location("path"), condition, route, violations);
     }
     for (n, method) in matching.methods.iter().enumerate() {
-        violations.report(location(&format!("methods[{n}]")), text::check_method(method));
+        violations.report(
+            location(&format!("methods[{n}]")),
+            text::check_method(method),
+        );
     }
     check_values(&location("headers"), &matching.headers, true, violations);
     check_values(&location("query"), &matching.query, false, violations);
@@ -174,7 +225,10 @@ fn check_values(
         if headers {
             violations.report(&location, text::parse_header_name(name));
             if !seen.insert(name.to_ascii_lowercase()) {
-                violations.add(&location, "occurs twice, with different upper and lower case");
+                violations.add(
+                    &location,
+                    "occurs twice, with different upper and lower case",
+                );
             }
             if *value != ValueMatch::Present(false) && text::is_hop_by_hop(name) {
                 violations.add(
@@ -182,8 +236,12 @@ fn check_values(
                     "fits no request: the gateway removes this header before it looks for a route",
                 );
             }
-            if matches!(value, ValueMatch::Exact(text) if text.trim_matches([' ', '\t']).len() < text.len()) {
-                violations.add(&location, "fits no request: header values have no white space at their ends");
+            if matches!(value, ValueMatch::Exact(text) if text.trim_matches([' ', '\t']).len() < text.len())
+            {
+                violations.add(
+                    &location,
+                    "fits no request: header values have no white space at their ends",
+                );
             }
         } else if name.is_empty() {
             violations.add(&location, "the name of a query parameter must not be empty");
@@ -211,7 +269,10 @@ fn check_action(route: &Route, violations: &mut Violations) {
         ),
     }
     if !route.upstreams.is_empty() && route.upstreams.iter().all(|upstream| upstream.weight == 0) {
-        violations.add("upstreams", "all have the weight 0, so none would receive requests");
+        violations.add(
+            "upstreams",
+            "all have the weight 0, so none would receive requests",
+        );
     }
     if let Some(redirect) = &route.redirect {
         check_redirect(redirect, route, violations);
@@ -223,7 +284,10 @@ fn check_action(route: &Route, violations: &mut Violations) {
         let fields = [
             ("request", route.request != Default::default()),
             ("timeout", route.timeout != Default::default()),
-            ("response.public_urls", route.response.public_urls == Some(true)),
+            (
+                "response.public_urls",
+                route.response.public_urls == Some(true),
+            ),
         ];
         let message = "has no effect, because redirect and respond forward no request: delete it";
         violations.refuse_fields("", &fields, message);
@@ -235,22 +299,37 @@ fn check_action(route: &Route, violations: &mut Violations) {
 
 fn check_mirrors(route: &Route, violations: &mut Violations) {
     if !route.mirror.is_empty() && route.upstream.is_none() && route.upstreams.is_empty() {
-        violations.add("mirror", "only works for forwarded requests: also set upstream or upstreams");
+        violations.add(
+            "mirror",
+            "only works for forwarded requests: also set upstream or upstreams",
+        );
     }
     for (at, mirror) in route.mirror.iter().enumerate() {
-        check_header_changes(&format!("mirror[{at}].request.headers"), &mirror.request.headers, violations);
+        check_header_changes(
+            &format!("mirror[{at}].request.headers"),
+            &mirror.request.headers,
+            violations,
+        );
     }
 }
 
 fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violations) {
     if !REDIRECT_STATUSES.contains(&redirect.status) {
-        violations
-            .add("redirect.status", format!("is {}, but must be 301, 302, 303, 307 or 308", redirect.status));
+        violations.add(
+            "redirect.status",
+            format!(
+                "is {}, but must be 301, 302, 303, 307 or 308",
+                redirect.status
+            ),
+        );
     }
     if let Some(host) = &redirect.host {
         violations.report("redirect.host", text::check_host(host));
     }
-    if route.matches_or_any().any(|matching| route.redirects_to_itself(matching)) {
+    if route
+        .matches_or_any()
+        .any(|matching| route.redirects_to_itself(matching))
+    {
         violations.add(
             "redirect",
             "leads back to the same URL: change the scheme, host, port or path, or match only methods that the \
@@ -262,10 +341,14 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
 
 fn check_respond(location: &str, respond: &Respond, violations: &mut Violations) {
     if !respond.body.is_empty() && matches!(respond.status, 204 | 205 | 304) {
-        violations.add(format!("{location}.body"), format!("must be empty for status {}", respond.status));
+        violations.add(
+            format!("{location}.body"),
+            format!("must be empty for status {}", respond.status),
+        );
     }
     if respond.body.contains("{request.") || respond.body.contains("{caller.") {
-        let message = "can't have expressions: write a fixed text, or build the body with a transform policy";
+        let message =
+            "can't have expressions: write a fixed text, or build the body with a transform policy";
         violations.add(format!("{location}.body"), message);
     }
     for (name, value) in &respond.headers {
@@ -273,8 +356,14 @@ fn check_respond(location: &str, respond: &Respond, violations: &mut Violations)
             let message = "can't have expressions: move the header to response.headers.set";
             violations.add(format!("{location}.headers.{name}"), message);
         }
-        violations.report(format!("{location}.headers.{name}"), text::check_header_is_changeable(name));
-        violations.report(format!("{location}.headers.{name}"), text::check_header_value(value));
+        violations.report(
+            format!("{location}.headers.{name}"),
+            text::check_header_is_changeable(name),
+        );
+        violations.report(
+            format!("{location}.headers.{name}"),
+            text::check_header_value(value),
+        );
     }
 }
 
@@ -282,17 +371,30 @@ fn check_header_changes(location: &str, changes: &HeaderChanges, violations: &mu
     let count = changes.remove.len() + changes.set.len() + changes.add.len();
     violations.check_length(location, count, CHANGES_MAX);
     for (at, name) in changes.remove.iter().enumerate() {
-        violations.report(format!("{location}.remove[{at}]"), text::check_header_is_changeable(name));
+        violations.report(
+            format!("{location}.remove[{at}]"),
+            text::check_header_is_changeable(name),
+        );
     }
     check_headers(&format!("{location}.set"), &changes.set, violations);
     check_headers(&format!("{location}.add"), &changes.add, violations);
 }
 
-fn check_headers(location: &str, headers: &BTreeMap<String, TextOrSecret>, violations: &mut Violations) {
+fn check_headers(
+    location: &str,
+    headers: &BTreeMap<String, TextOrSecret>,
+    violations: &mut Violations,
+) {
     for (name, value) in headers {
-        violations.report(format!("{location}.{name}"), text::check_header_is_changeable(name));
+        violations.report(
+            format!("{location}.{name}"),
+            text::check_header_is_changeable(name),
+        );
         if let TextOrSecret::Text(value) = value {
-            violations.report(format!("{location}.{name}"), text::check_header_value(value));
+            violations.report(
+                format!("{location}.{name}"),
+                text::check_header_value(value),
+            );
         }
     }
 }

@@ -12,16 +12,24 @@ pub(super) fn check(targets: &[Target], violations: &mut Violations) {
     let mut seen = BTreeSet::new();
     for (at, target) in targets.iter().enumerate() {
         let prefix = format!("targets[{at}].");
-        let source = match (&target.address, &target.registry, target.registered.is_empty()) {
+        let source = match (
+            &target.address,
+            &target.registry,
+            target.registered.is_empty(),
+        ) {
             (Some(address), None, true) => {
-                violations.report(format_args!("{prefix}address"), text::check_address(address));
+                violations.report(
+                    format_args!("{prefix}address"),
+                    text::check_address(address),
+                );
                 let message = "is only for a target with registry or registered: remove it";
                 violations.refuse_fields(&prefix, &[("hold", target.hold.is_some())], message);
                 "address"
             }
             (None, Some(_), true) if target.service.is_some() => "service",
             (None, Some(_), true) => {
-                let message = "is missing: write NAMESPACE/NAME for Kubernetes, or the name in Consul";
+                let message =
+                    "is missing: write NAMESPACE/NAME for Kubernetes, or the name in Consul";
                 violations.add(format_args!("{prefix}service"), message);
                 continue;
             }
@@ -44,7 +52,11 @@ pub(super) fn check(targets: &[Target], violations: &mut Violations) {
                 ("port", target.port.is_some()),
                 ("tags", !target.tags.is_empty()),
             ];
-            violations.refuse_fields(&prefix, &fields, "is only for a target with registry: remove it");
+            violations.refuse_fields(
+                &prefix,
+                &fields,
+                "is only for a target with registry: remove it",
+            );
         }
         if !seen.insert((source, target.label())) {
             let message = match source {
@@ -61,14 +73,31 @@ pub(super) fn check_services(after: &Config, change: &Change, violations: &mut V
     let mut names: BTreeSet<&Name> = change.put_names(Kind::Upstream).collect();
     if change.put_names(Kind::Registry).next().is_some() {
         // A controller removes its upstreams that no longer fit, but only after this change.
-        names.extend(after.upstreams.keys().filter(|name| !name.belongs_to_controller()));
+        names.extend(
+            after
+                .upstreams
+                .keys()
+                .filter(|name| !name.belongs_to_controller()),
+        );
     }
     for name in names {
-        let Some(entry) = after.upstreams.get(name) else { continue };
+        let Some(entry) = after.upstreams.get(name) else {
+            continue;
+        };
         for (at, target) in entry.spec.targets.iter().enumerate() {
-            if let Some(registry) = target.registry.as_ref().and_then(|name| after.registries.get(name)) {
+            if let Some(registry) = target
+                .registry
+                .as_ref()
+                .and_then(|name| after.registries.get(name))
+            {
                 violations.set_object(Kind::Upstream, name);
-                check_service(name, &format!("targets[{at}]."), target, &registry.spec, violations);
+                check_service(
+                    name,
+                    &format!("targets[{at}]."),
+                    target,
+                    &registry.spec,
+                    violations,
+                );
             }
         }
     }
@@ -81,12 +110,18 @@ fn check_service(
     spec: &Registry,
     violations: &mut Violations,
 ) {
-    let (Some(name), Some(service)) = (&target.registry, &target.service) else { return };
+    let (Some(name), Some(service)) = (&target.registry, &target.service) else {
+        return;
+    };
     let location = format!("{prefix}service");
     match spec.kind {
         RegistryKind::Kubernetes => {
-            violations.report(location, registry::check_kubernetes_service(name, spec, service));
-            let message = format!("is only for Consul, but the registry {name} has the type kubernetes");
+            violations.report(
+                location,
+                registry::check_kubernetes_service(name, spec, service),
+            );
+            let message =
+                format!("is only for Consul, but the registry {name} has the type kubernetes");
             violations.refuse_fields(prefix, &[("tags", !target.tags.is_empty())], &message);
             let Some(port) = &target.port else { return };
             // A port may have the name "8080". A controller has read that name from the Service,
@@ -99,12 +134,17 @@ fn check_service(
         }
         RegistryKind::Consul => {
             // The name becomes a segment of a URL's path.
-            let is_plain = service.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+            let is_plain = service
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && byte != b'/');
             if !is_plain || service.starts_with('.') {
-                violations
-                    .add(location, format!("{service:?} is not a service in Consul: write one as billing"));
+                violations.add(
+                    location,
+                    format!("{service:?} is not a service in Consul: write one as billing"),
+                );
             }
-            let message = format!("is only for Kubernetes, but the registry {name} has the type consul");
+            let message =
+                format!("is only for Kubernetes, but the registry {name} has the type consul");
             violations.refuse_fields(prefix, &[("port", target.port.is_some())], &message);
         }
     }

@@ -17,7 +17,10 @@ pub(super) fn check_host(text: &str) -> Result<(), String> {
     if text.parse::<std::net::Ipv4Addr>().is_ok() {
         return Ok(());
     }
-    if let Some(v6) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
+    if let Some(v6) = text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'))
+    {
         return v6
             .parse::<std::net::Ipv6Addr>()
             .map(drop)
@@ -39,14 +42,17 @@ pub(super) fn is_name_or_address(name: &str) -> bool {
 
 /// Accepts the value of a `Host` header: a host with an optional port.
 pub(super) fn check_host_header(text: &str) -> Result<(), String> {
-    let with_port = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    let with_port = text
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok());
     check_host(with_port.map_or(text, |(host, _)| host))
 }
 
 fn is_dns_name(text: &str) -> bool {
     let label = |label: &str| {
-        let plain =
-            label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_');
+        let plain = label
+            .bytes()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_');
         (1..=63).contains(&label.len()) && plain && !label.starts_with('-') && !label.ends_with('-')
     };
     text.len() <= HOST_BYTES_MAX && text.split('.').all(label)
@@ -58,9 +64,13 @@ fn suggest_host(text: &str) -> Option<String> {
     let (_, text) = text.split_once("://").unwrap_or(("", text));
     let host_of = text.split('/').next()?;
     let (name, _port) = host_of.rsplit_once(':').unwrap_or((host_of, ""));
-    let is_ipv6 = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+    let is_ipv6 = name
+        .strip_prefix('[')
+        .and_then(|name| name.strip_suffix(']'));
     let is_ipv6 = is_ipv6.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
-    idna::domain_to_ascii(name.trim()).ok().filter(|meant| is_ipv6 || is_dns_name(meant))
+    idna::domain_to_ascii(name.trim())
+        .ok()
+        .filter(|meant| is_ipv6 || is_dns_name(meant))
 }
 
 /// Accepts a host name, optionally with a `*.` in front.
@@ -68,7 +78,9 @@ pub(super) fn check_host_pattern(text: &str) -> Result<(), String> {
     match text.strip_prefix("*.") {
         Some(rest) if !rest.contains('*') => check_host(rest),
         None if !text.contains('*') => check_host(text),
-        _ => Err(format!("{text:?}: only the first label can be a wildcard, as *.example")),
+        _ => Err(format!(
+            "{text:?}: only the first label can be a wildcard, as *.example"
+        )),
     }
 }
 
@@ -80,7 +92,8 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
         )
     };
     // A fully qualified name may end with a dot.
-    let whole = |name: &str| check_host(&name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase());
+    let whole =
+        |name: &str| check_host(&name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase());
     if text.starts_with('_') && !text.contains(':') {
         return whole(text).map_err(|_| wrong());
     }
@@ -114,7 +127,9 @@ pub(super) fn parse_header_name(text: &str) -> Result<HeaderName, String> {
 pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
     let name = parse_header_name(text)?;
     if text.contains('*') {
-        return Err(format!("{text:?} can't have a wildcard: write the whole name of each header"));
+        return Err(format!(
+            "{text:?} can't have a wildcard: write the whole name of each header"
+        ));
     }
     match PROTECTED_HEADERS.contains(&name.as_str()) {
         true if name == "host" => Err("use request.host to change the Host header".to_owned()),
@@ -137,24 +152,32 @@ pub(super) fn is_hop_by_hop(name: &str) -> bool {
         "te",
         "transfer-encoding",
     ];
-    REMOVED.iter().any(|removed| name.eq_ignore_ascii_case(removed))
+    REMOVED
+        .iter()
+        .any(|removed| name.eq_ignore_ascii_case(removed))
 }
 
 /// Accepts visible ASCII characters, spaces and tabs.
 pub(super) fn check_header_value(text: &str) -> Result<(), String> {
-    HeaderValue::from_str(text).map(drop).map_err(|_| format!("{text:?} is not a valid header value"))
+    HeaderValue::from_str(text)
+        .map(drop)
+        .map_err(|_| format!("{text:?} is not a valid header value"))
 }
 
 /// Accepts an HTTP method in upper case.
 pub(super) fn check_method(text: &str) -> Result<(), String> {
-    let plain = text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
+    let plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     match http::Method::from_bytes(text.as_bytes()) {
         Ok(http::Method::CONNECT) => Err("the method CONNECT is not supported".to_owned()),
-        Ok(_) if super::foreign_syntax::is_method_wildcard(text) => {
-            Err(format!("{text} is not a method: name each one. A match without methods takes all"))
-        }
+        Ok(_) if super::foreign_syntax::is_method_wildcard(text) => Err(format!(
+            "{text} is not a method: name each one. A match without methods takes all"
+        )),
         Ok(_) if plain && text.len() <= 32 => Ok(()),
-        _ => Err(format!("{text:?} is not a valid method: write it in upper case, as GET")),
+        _ => Err(format!(
+            "{text:?} is not a valid method: write it in upper case, as GET"
+        )),
     }
 }
 
@@ -163,8 +186,10 @@ pub(super) fn check_regex(text: &str) -> Result<(), String> {
     if text.len() > REGEX_BYTES_MAX {
         return Err(format!("is longer than {REGEX_BYTES_MAX} bytes"));
     }
-    let built =
-        regex::RegexBuilder::new(text).size_limit(REGEX_SIZE_MAX).nest_limit(REGEX_LEVELS_MAX).build();
+    let built = regex::RegexBuilder::new(text)
+        .size_limit(REGEX_SIZE_MAX)
+        .nest_limit(REGEX_LEVELS_MAX)
+        .build();
     built.map(drop).map_err(|error| regex_error(text, &error))
 }
 
@@ -178,8 +203,14 @@ pub fn regex_error(text: &str, error: &regex::Error) -> String {
         // error, and the reason.
         error => {
             let error = error.to_string();
-            let reason = error.lines().rev().find_map(|line| line.strip_prefix("error: "));
-            format!("{text:?} is not a regular expression: {}", reason.unwrap_or("it can't be parsed"))
+            let reason = error
+                .lines()
+                .rev()
+                .find_map(|line| line.strip_prefix("error: "));
+            format!(
+                "{text:?} is not a regular expression: {}",
+                reason.unwrap_or("it can't be parsed")
+            )
         }
     }
 }
@@ -209,8 +240,15 @@ mod tests {
 
     #[test]
     fn a_regex_error_has_one_line_with_the_reason() {
-        assert_eq!(check_regex("a(b").unwrap_err(), "\"a(b\" is not a regular expression: unclosed group");
-        assert!(check_regex("(\\w{100}){100}").unwrap_err().contains("too much memory"));
+        assert_eq!(
+            check_regex("a(b").unwrap_err(),
+            "\"a(b\" is not a regular expression: unclosed group"
+        );
+        assert!(
+            check_regex("(\\w{100}){100}")
+                .unwrap_err()
+                .contains("too much memory")
+        );
     }
 
     #[test]
@@ -220,13 +258,31 @@ mod tests {
             (
                 HOST,
                 |text| check_host_pattern(text).is_ok(),
-                &["a.example", "*.example", "_a-b.c_", "10.0.0.1", "[::1]", "a", "*.a.b.example"],
+                &[
+                    "a.example",
+                    "*.example",
+                    "_a-b.c_",
+                    "10.0.0.1",
+                    "[::1]",
+                    "a",
+                    "*.a.b.example",
+                ],
             ),
-            (METHOD, |text| check_method(text).is_ok(), &["GET", "M-SEARCH"]),
+            (
+                METHOD,
+                |text| check_method(text).is_ok(),
+                &["GET", "M-SEARCH"],
+            ),
             (
                 ADDRESS,
                 |text| check_address(text).is_ok(),
-                &["10.0.1.11:8080", "[fd00::1]:80", "Orders.internal.:1", "_http._tcp.orders.", "_a:1"],
+                &[
+                    "10.0.1.11:8080",
+                    "[fd00::1]:80",
+                    "Orders.internal.:1",
+                    "_http._tcp.orders.",
+                    "_a:1",
+                ],
             ),
         ];
         for (pattern, accepts, texts) in checks {

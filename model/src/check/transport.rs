@@ -16,24 +16,41 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Some(sni) = &tls.sni
         && (!is_name_or_address(sni) || sni.parse::<IpAddr>().is_ok())
     {
-        let message = format!("{sni:?} is not a valid DNS name: write it in lower case, without a port");
+        let message =
+            format!("{sni:?} is not a valid DNS name: write it in lower case, without a port");
         violations.add("tls.sni", message);
     }
     if tls.sni.is_some() && tls.sni_from != Default::default() {
-        violations.add("tls.sni_from", "has no effect if sni is set: remove one of them");
+        violations.add(
+            "tls.sni_from",
+            "has no effect if sni is set: remove one of them",
+        );
     }
     if let Some(name) = tls.name.as_ref().filter(|name| !is_name_or_address(name)) {
         let rule = "write it in lower case, without a port";
-        violations.add("tls.name", format!("{name:?} is neither a DNS name nor an IP address: {rule}"));
+        violations.add(
+            "tls.name",
+            format!("{name:?} is neither a DNS name nor an IP address: {rule}"),
+        );
     }
     check_names(&tls.names, violations);
     if tls.name.is_some() && !tls.names.is_empty() {
-        violations.add("tls.name", "can't be used together with names: write all names there");
+        violations.add(
+            "tls.name",
+            "can't be used together with names: write all names there",
+        );
     }
     if !tls.verify {
-        let fields =
-            [("name", tls.name.is_some()), ("names", !tls.names.is_empty()), ("ca", tls.ca.is_some())];
-        violations.refuse_fields("tls.", &fields, "has no effect if verify is false: remove one of them");
+        let fields = [
+            ("name", tls.name.is_some()),
+            ("names", !tls.names.is_empty()),
+            ("ca", tls.ca.is_some()),
+        ];
+        violations.refuse_fields(
+            "tls.",
+            &fields,
+            "has no effect if verify is false: remove one of them",
+        );
     }
 }
 
@@ -60,9 +77,16 @@ fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) 
     if !upstream.can_use_http2() {
         violations.add("http2", "has no effect, because the targets are not used with HTTP/2: set protocol: http2, or protocol: auto with tls");
     }
-    if http2.stream_window.saturating_mul(u64::from(http2.streams_max)) > CONNECTION_WINDOW_MAX {
+    if http2
+        .stream_window
+        .saturating_mul(u64::from(http2.streams_max))
+        > CONNECTION_WINDOW_MAX
+    {
         let most = crate::size::format(CONNECTION_WINDOW_MAX);
-        violations.add("http2.stream_window", format!("multiplied by streams_max, must be at most {most}"));
+        violations.add(
+            "http2.stream_window",
+            format!("multiplied by streams_max, must be at most {most}"),
+        );
     }
     if !http2.ping_interval.is_zero() && http2.ping_interval < Duration::from_secs(1) {
         violations.add("http2.ping_interval", "must be at least 1s; 0s means never");

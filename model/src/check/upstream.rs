@@ -10,7 +10,10 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     let targets = &upstream.targets;
     super::balance::check(upstream, violations);
     if !targets.is_empty() && targets.iter().all(|target| target.weight == 0) {
-        violations.add("targets", "all have the weight 0, so none would receive requests");
+        violations.add(
+            "targets",
+            "all have the weight 0, so none would receive requests",
+        );
     }
     super::target::check(targets, violations);
     check_headers(upstream, violations);
@@ -19,7 +22,10 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
         check_hedge(hedge, upstream, violations);
     }
     if upstream.limits.connections == 0 && upstream.limits.pending != Limits::default().pending {
-        violations.add("limits.pending", "has no effect without limits.connections: set that too");
+        violations.add(
+            "limits.pending",
+            "has no effect without limits.connections: set that too",
+        );
     }
     transport::check(upstream, violations);
     health::check(upstream, violations);
@@ -32,7 +38,9 @@ fn check_headers(upstream: &Upstream, violations: &mut Violations) {
         let (location, lower) = (format!("headers.{name}"), name.to_ascii_lowercase());
         let checked = match (lower.as_str(), value) {
             ("host", TextOrSecret::Text(host)) => text::check_host_header(host),
-            ("host", TextOrSecret::Secret(_)) => Err("can't be a secret: write the host".to_owned()),
+            ("host", TextOrSecret::Secret(_)) => {
+                Err("can't be a secret: write the host".to_owned())
+            }
             ("authorization", _) if upstream.token.is_some() => {
                 Err("is also set by token: remove one of them".to_owned())
             }
@@ -40,7 +48,10 @@ fn check_headers(upstream: &Upstream, violations: &mut Violations) {
         };
         violations.report(&location, checked);
         if !seen.insert(lower) {
-            violations.add(&location, "occurs twice, with different upper and lower case");
+            violations.add(
+                &location,
+                "occurs twice, with different upper and lower case",
+            );
         }
     }
 }
@@ -58,7 +69,10 @@ fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) 
     let response = upstream.timeout.response_or_default();
     let attempt = upstream.timeout.attempt;
     if hedge.after >= response || (!attempt.is_zero() && hedge.after >= attempt) {
-        violations.add("hedge.after", "must be less than timeout.response and timeout.attempt");
+        violations.add(
+            "hedge.after",
+            "must be less than timeout.response and timeout.attempt",
+        );
     }
     if hedge.max > upstream.retry.attempts {
         let attempts = upstream.retry.attempts;

@@ -23,10 +23,17 @@ static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// Checks the texts of an object that become parts of requests or responses.
-pub(super) fn check(kind: Kind, object: &Value, catalog: &dyn PolicyCatalog, violations: &mut Violations) {
+pub(super) fn check(
+    kind: Kind,
+    object: &Value,
+    catalog: &dyn PolicyCatalog,
+    violations: &mut Violations,
+) {
     let schema = match kind {
         Kind::Route | Kind::Upstream | Kind::Sink => Some(schema::for_kind(kind)),
-        Kind::Policy => object["type"].as_str().and_then(|name| catalog.schema(name)),
+        Kind::Policy => object["type"]
+            .as_str()
+            .and_then(|name| catalog.schema(name)),
         _ => None,
     };
     let Some(schema) = schema else { return };
@@ -64,7 +71,8 @@ return violations.add(location, message);
 /// be a credential, so the message quotes only well-known names.
 fn describe(found: &Captures<'_>, has_expressions: bool) -> Option<String> {
     if found.name("environment").is_some() {
-        let advice = "write !sub before the text and pass --value NAME=VALUE, or use a stored secret";
+        let advice =
+            "write !sub before the text and pass --value NAME=VALUE, or use a stored secret";
         return Some(format!("${{NAME}} is not replaced: {advice}"));
     }
 
@@ -79,7 +87,8 @@ fn describe(found: &Captures<'_>, has_expressions: bool) -> Option<String> {
         if let Some(equivalent) = template::from_nginx_variable(name) {
             problem = format!("${name} is not replaced");
             expression = equivalent;
-        } else if !name.contains('_') && !matches!(name, "hostname" | "msec" | "request" | "status") {
+        } else if !name.contains('_') && !matches!(name, "hostname" | "msec" | "request" | "status")
+        {
             return None;
         }
     }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AdminToken, Cluster, ConfigFreeze, Founding, GossipKey, JoinToken, Login, MemberSecrets, NODES_MAX, Node,
-    Secret, TOKENS_MAX,
+    AdminToken, Cluster, ConfigFreeze, Founding, GossipKey, JoinToken, Login, MemberSecrets,
+    NODES_MAX, Node, Secret, TOKENS_MAX,
 };
 use crate::{
     Code, Name, NodeId, Purge, Revision,
@@ -258,24 +258,38 @@ impl Cluster {
     /// at which it was proposed, in milliseconds since the Unix epoch. The result depends only on
     /// the arguments, so that all nodes agree.
     pub fn apply(&mut self, change: &ClusterChange, index: u64, at_ms: u64) -> ClusterOutcome {
-        let refused = |code, reason: &str| ClusterOutcome::Refused { code, reason: reason.to_owned() };
+        let refused = |code, reason: &str| ClusterOutcome::Refused {
+            code,
+            reason: reason.to_owned(),
+        };
         match change {
-            ClusterChange::Form { founding, node_id, node, admin_token_id, admin_token, gossip_key } => {
+            ClusterChange::Form {
+                founding,
+                node_id,
+                node,
+                admin_token_id,
+                admin_token,
+                gossip_key,
+            } => {
                 if self.founding.is_some() {
                     return refused(Code::Conflict, "the cluster already exists");
                 }
                 self.founding = Some(founding.clone());
                 self.nodes.insert(*node_id, node.clone());
-                self.admin_tokens.insert(admin_token_id.clone(), admin_token.clone());
+                self.admin_tokens
+                    .insert(admin_token_id.clone(), admin_token.clone());
                 self.gossip_keys = vec![gossip_key.clone()];
                 ClusterOutcome::Done
             }
-            ClusterChange::Admit { token_id, token_digest, node, feature_level } => {
-                match self.check_feature_level(*feature_level) {
-                    Ok(()) => self.admit(token_id, token_digest, node, NodeId(index), at_ms),
-                    Err(reason) => refused(Code::Conflict, &reason),
-                }
-            }
+            ClusterChange::Admit {
+                token_id,
+                token_digest,
+                node,
+                feature_level,
+            } => match self.check_feature_level(*feature_level) {
+                Ok(()) => self.admit(token_id, token_digest, node, NodeId(index), at_ms),
+                Err(reason) => refused(Code::Conflict, &reason),
+            },
             ClusterChange::Update { node_id, node } => {
                 let Some(listed) = self.nodes.get(node_id) else {
                     return refused(Code::NotFound, "no such node in the cluster");
@@ -284,14 +298,21 @@ impl Cluster {
                     return refusal;
                 }
                 let public_key = listed.public_key.clone();
-                self.nodes.insert(*node_id, Node { public_key, ..node.clone() });
+                self.nodes.insert(
+                    *node_id,
+                    Node {
+                        public_key,
+                        ..node.clone()
+                    },
+                );
                 ClusterOutcome::Done
             }
             ClusterChange::Remove { node_id } => {
                 if let Some(node) = self.nodes.remove(node_id) {
                     self.leaving.insert(*node_id, node.public_key);
                 }
-                self.join_tokens.retain(|_, token| !token.used_by.contains(node_id));
+                self.join_tokens
+                    .retain(|_, token| !token.used_by.contains(node_id));
                 ClusterOutcome::Done
             }
             ClusterChange::Evict { node_id } => self.evict(*node_id),
@@ -304,7 +325,12 @@ impl Cluster {
                 }
                 ClusterOutcome::Done
             }
-            ClusterChange::ReplaceSecrets { ca_certificate, ca_key, pepper, secrets } => {
+            ClusterChange::ReplaceSecrets {
+                ca_certificate,
+                ca_key,
+                pepper,
+                secrets,
+            } => {
                 let Some(founding) = &mut self.founding else {
                     return refused(Code::Unavailable, "the cluster is not formed yet");
                 };
@@ -318,7 +344,8 @@ impl Cluster {
                 ClusterOutcome::Done
             }
             ClusterChange::PutJoinToken { id, token } => {
-                self.join_tokens.retain(|_, token| token.expires_at_ms > at_ms && token.uses_left > 0);
+                self.join_tokens
+                    .retain(|_, token| token.expires_at_ms > at_ms && token.uses_left > 0);
                 if self.join_tokens.len() >= TOKENS_MAX && !self.join_tokens.contains_key(id) {
                     return refused(
                         Code::Exhausted,
@@ -356,7 +383,11 @@ impl Cluster {
                 ClusterOutcome::Done
             }
             ClusterChange::Freeze { reason, by } => {
-                self.freeze = Some(ConfigFreeze { reason: reason.clone(), by: by.clone(), since_ms: at_ms });
+                self.freeze = Some(ConfigFreeze {
+                    reason: reason.clone(),
+                    by: by.clone(),
+                    since_ms: at_ms,
+                });
                 ClusterOutcome::Done
             }
             ClusterChange::Unfreeze => {
@@ -364,8 +395,13 @@ impl Cluster {
                 ClusterOutcome::Done
             }
             ClusterChange::Drain { upstream, address } => {
-                if self.drains.iter().count() >= DRAINS_MAX && !self.drains.contains(upstream, address) {
-                    return refused(Code::Exhausted, "1,000 targets are already drained: undrain some first");
+                if self.drains.iter().count() >= DRAINS_MAX
+                    && !self.drains.contains(upstream, address)
+                {
+                    return refused(
+                        Code::Exhausted,
+                        "1,000 targets are already drained: undrain some first",
+                    );
                 }
                 self.drains.insert(upstream.clone(), address.clone());
                 ClusterOutcome::Done
@@ -374,17 +410,23 @@ impl Cluster {
                 self.drains.remove(upstream, address);
                 ClusterOutcome::Done
             }
-            ClusterChange::Register { upstream, address, ttl } => {
-                match self.leases.register(upstream, *address, *ttl) {
-                    Ok(()) => ClusterOutcome::Done,
-                    Err(reason) => refused(Code::Exhausted, reason),
-                }
-            }
+            ClusterChange::Register {
+                upstream,
+                address,
+                ttl,
+            } => match self.leases.register(upstream, *address, *ttl) {
+                Ok(()) => ClusterOutcome::Done,
+                Err(reason) => refused(Code::Exhausted, reason),
+            },
             ClusterChange::Deregister { upstream, address } => {
                 self.leases.remove(upstream, *address);
                 ClusterOutcome::Done
             }
-            ClusterChange::ExpireLeases { upstream, addresses, is_held } => {
+            ClusterChange::ExpireLeases {
+                upstream,
+                addresses,
+                is_held,
+            } => {
                 self.leases.expire(upstream, addresses, *is_held);
                 ClusterOutcome::Done
             }
@@ -421,14 +463,34 @@ impl Cluster {
 
     /// Rotates the secrets that all members know. The old ones are invalid at once.
     fn rotate_member_secrets(&mut self, secrets: &MemberSecrets) {
-        let id = self.gossip_keys.first().map_or(1, |key| key.id.wrapping_add(1));
-        self.gossip_keys = vec![GossipKey { id, secret: secrets.gossip.clone() }];
+        let id = self
+            .gossip_keys
+            .first()
+            .map_or(1, |key| key.id.wrapping_add(1));
+        self.gossip_keys = vec![GossipKey {
+            id,
+            secret: secrets.gossip.clone(),
+        }];
         self.ticket_secret = Some(secrets.tickets.clone());
     }
 
-    fn admit(&mut self, token_id: &str, digest: &str, node: &Node, id: NodeId, at_ms: u64) -> ClusterOutcome {
-        let refused = |code, reason: &str| ClusterOutcome::Refused { code, reason: reason.to_owned() };
-        let Some(token) = self.join_tokens.get(token_id).filter(|token| token.digest == digest) else {
+    fn admit(
+        &mut self,
+        token_id: &str,
+        digest: &str,
+        node: &Node,
+        id: NodeId,
+        at_ms: u64,
+    ) -> ClusterOutcome {
+        let refused = |code, reason: &str| ClusterOutcome::Refused {
+            code,
+            reason: reason.to_owned(),
+        };
+        let Some(token) = self
+            .join_tokens
+            .get(token_id)
+            .filter(|token| token.digest == digest)
+        else {
             return refused(
                 Code::Unauthenticated,
                 "the join token is unknown, or was deleted or used up long ago",
@@ -436,25 +498,43 @@ impl Cluster {
         };
         // A node that did not receive the response to its join request sends the request again.
         // This must succeed even if the token is used up. The node is identified by its public key.
-        let known = self.nodes.iter().find(|(_, known)| known.public_key == node.public_key);
+        let known = self
+            .nodes
+            .iter()
+            .find(|(_, known)| known.public_key == node.public_key);
         if let Some((known, joined_at_ms)) = known.map(|(id, known)| (*id, known.joined_at_ms)) {
             if let Some(refusal) = self.check_address(&node.address, Some(known)) {
                 return refusal;
             }
-            self.nodes.insert(known, Node { joined_at_ms, ..node.clone() });
+            self.nodes.insert(
+                known,
+                Node {
+                    joined_at_ms,
+                    ..node.clone()
+                },
+            );
             if let Some(token) = self.join_tokens.get_mut(token_id) {
                 token.used_by.insert(known);
             }
             return ClusterOutcome::Admitted(known);
         }
         if token.expires_at_ms <= at_ms {
-            return refused(Code::Unauthenticated, "the join token has expired: make another");
+            return refused(
+                Code::Unauthenticated,
+                "the join token has expired: make another",
+            );
         }
         if token.uses_left == 0 {
-            return refused(Code::Unauthenticated, "the join token is used up: make another");
+            return refused(
+                Code::Unauthenticated,
+                "the join token is used up: make another",
+            );
         }
         if self.nodes.len() >= NODES_MAX {
-            return refused(Code::Exhausted, "the cluster already has 256 nodes, which is the maximum");
+            return refused(
+                Code::Exhausted,
+                "the cluster already has 256 nodes, which is the maximum",
+            );
         }
         if let Some(refusal) = self.check_address(&node.address, None) {
             return refusal;
@@ -463,7 +543,13 @@ impl Cluster {
             token.uses_left -= 1;
             token.used_by.insert(id);
         }
-        self.nodes.insert(id, Node { joined_at_ms: at_ms, ..node.clone() });
+        self.nodes.insert(
+            id,
+            Node {
+                joined_at_ms: at_ms,
+                ..node.clone()
+            },
+        );
         ClusterOutcome::Admitted(id)
     }
 
@@ -474,7 +560,9 @@ impl Cluster {
         let other = self.name_of(*other);
         Some(ClusterOutcome::Refused {
             code: Code::Conflict,
-            reason: format!("node {other} already has the address {address}: remove that node first"),
+            reason: format!(
+                "node {other} already has the address {address}: remove that node first"
+            ),
         })
     }
 }

@@ -38,7 +38,9 @@ impl Logins {
 
     /// Returns the id as it is stored, and the token.
     pub(super) fn token(&self, id: &str) -> Option<(&String, &AdminToken)> {
-        self.0.get_key_value(id).map(|(id, login)| (id, &login.token))
+        self.0
+            .get_key_value(id)
+            .map(|(id, login)| (id, &login.token))
     }
 
     /// Returns all logins, ordered by id.
@@ -58,8 +60,11 @@ impl Logins {
 
     /// Deletes the logins for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(&Login) -> bool) {
-        let ended: Vec<String> =
-            self.iter().filter(|(_, login)| !keep(login)).map(|(id, _)| id.clone()).collect();
+        let ended: Vec<String> = self
+            .iter()
+            .filter(|(_, login)| !keep(login))
+            .map(|(id, _)| id.clone())
+            .collect();
         for id in ended {
             self.remove(&id);
         }
@@ -70,7 +75,10 @@ impl Logins {
     /// loses only their own tokens.
     pub fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
         self.retain(|old| old.token.expires_at_ms.is_none_or(|end| at_ms < end));
-        let own = || self.iter().filter(|(_, old)| old.token.label == login.token.label);
+        let own = || {
+            self.iter()
+                .filter(|(_, old)| old.token.label == login.token.label)
+        };
         if self.0.len() >= LOGINS_MAX || own().count() >= PER_LABEL_MAX {
             let oldest = own().min_by_key(|(_, old)| old.number);
             let oldest = oldest.or_else(|| self.iter().min_by_key(|(_, old)| old.number));
@@ -78,14 +86,30 @@ impl Logins {
                 self.remove(&oldest);
             }
         }
-        let number = self.iter().map(|(_, old)| old.number.saturating_add(1)).max().unwrap_or(0);
-        self.insert(id.to_owned(), Login { number, ..login.clone() });
+        let number = self
+            .iter()
+            .map(|(_, old)| old.number.saturating_add(1))
+            .max()
+            .unwrap_or(0);
+        self.insert(
+            id.to_owned(),
+            Login {
+                number,
+                ..login.clone()
+            },
+        );
     }
 
     /// Returns the ids whose logins differ in `newer`, each with its login there.
-    pub fn changes<'l>(&'l self, newer: &'l Self) -> impl Iterator<Item = (&'l String, Option<&'l Login>)> {
+    pub fn changes<'l>(
+        &'l self,
+        newer: &'l Self,
+    ) -> impl Iterator<Item = (&'l String, Option<&'l Login>)> {
         self.0.diff(&newer.0).map(|item| match item {
-            DiffItem::Add(id, login) | DiffItem::Update { new: (id, login), .. } => (id, Some(&**login)),
+            DiffItem::Add(id, login)
+            | DiffItem::Update {
+                new: (id, login), ..
+            } => (id, Some(&**login)),
             DiffItem::Remove(id, _) => (id, None),
         })
     }
@@ -98,13 +122,27 @@ mod tests {
 
     fn login(label: &str, number: u64) -> Login {
         let (digest, label) = (String::new(), label.to_owned());
-        let token =
-            AdminToken { digest, role: Role::Viewer, upstream: None, label, expires_at_ms: Some(1_000) };
-        Login { token, sso: Name::new("corp").unwrap(), sso_changed: Revision(1), number }
+        let token = AdminToken {
+            digest,
+            role: Role::Viewer,
+            upstream: None,
+            label,
+            expires_at_ms: Some(1_000),
+        };
+        Login {
+            token,
+            sso: Name::new("corp").unwrap(),
+            sso_changed: Revision(1),
+            number,
+        }
     }
 
     fn deleted(before: &Logins, after: &Logins) -> Vec<String> {
-        before.changes(after).filter(|(_, login)| login.is_none()).map(|(id, _)| id.clone()).collect()
+        before
+            .changes(after)
+            .filter(|(_, login)| login.is_none())
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     #[test]

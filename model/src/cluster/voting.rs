@@ -37,22 +37,34 @@ impl Cluster {
     /// The maximum number of voters, 3 to 7: the highest that a member asks for, or else 5. So the
     /// number does not depend on which node is the leader.
     pub fn voters_max(&self) -> usize {
-        let asked = self.nodes.values().filter_map(|node| node.voting.voters_max).max();
+        let asked = self
+            .nodes
+            .values()
+            .filter_map(|node| node.voting.voters_max)
+            .max();
         asked.unwrap_or(VOTERS_DEFAULT).clamp(3, 7) as usize
     }
 
     /// The number of members that may vote.
     pub fn possible_voters(&self) -> usize {
-        self.nodes.values().filter(|node| !node.voting.never_votes).count()
+        self.nodes
+            .values()
+            .filter(|node| !node.voting.never_votes)
+            .count()
     }
 
     /// The members that have not shut down gracefully, and so may serve clients.
     pub fn serving(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.nodes.iter().filter(|(_, node)| node.presence != Presence::Stopped).map(|(id, _)| *id)
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.presence != Presence::Stopped)
+            .map(|(id, _)| *id)
     }
 
     /// True if this member has shut down gracefully, and has not announced a start since.
     pub fn is_stopped(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.presence == Presence::Stopped)
+        self.nodes
+            .get(&id)
+            .is_some_and(|node| node.presence == Presence::Stopped)
     }
 }

@@ -22,7 +22,9 @@ impl Aliases {
 
     pub(crate) fn remove(&mut self, name: &Name, aliases: &[String]) {
         for alias in aliases {
-            let Some(holders) = self.0.get_mut(alias.as_str()) else { continue };
+            let Some(holders) = self.0.get_mut(alias.as_str()) else {
+                continue;
+            };
             holders.retain(|holder| holder != name);
             if holders.is_empty() {
                 self.0.remove(alias.as_str());
@@ -65,23 +67,48 @@ mod tests {
     use crate::{Kind, Revision, config::StoredObject};
 
     fn put(config: &mut Config, kind: Kind, name: &str, doc: &str) {
-        let stored = StoredObject { created: Revision(1), changed: Revision(1), doc: doc.as_bytes().into() };
+        let stored = StoredObject {
+            created: Revision(1),
+            changed: Revision(1),
+            doc: doc.as_bytes().into(),
+        };
         config.insert(kind, Name::new(name).unwrap(), stored);
     }
 
     #[test]
     fn consumers_and_groups_are_found_by_name_and_alias() {
         let mut config = Config::default();
-        put(&mut config, Kind::Consumer, "acme", r#"{"aliases":["7F9C 2a","x"],"disabled":true}"#);
-        put(&mut config, Kind::Group, "ops", r#"{"aliases":["Shop Admins"]}"#);
-        let consumer = |config: &Config, text: &str| config.consumer(text).map(|(name, _)| name.to_string());
+        put(
+            &mut config,
+            Kind::Consumer,
+            "acme",
+            r#"{"aliases":["7F9C 2a","x"],"disabled":true}"#,
+        );
+        put(
+            &mut config,
+            Kind::Group,
+            "ops",
+            r#"{"aliases":["Shop Admins"]}"#,
+        );
+        let consumer =
+            |config: &Config, text: &str| config.consumer(text).map(|(name, _)| name.to_string());
         assert_eq!(consumer(&config, "acme").as_deref(), Some("acme"));
         assert_eq!(consumer(&config, "7F9C 2a").as_deref(), Some("acme"));
         assert_eq!(consumer(&config, "7f9c 2a"), None, "aliases are exact");
         assert_eq!(config.group("Shop Admins").map(Name::as_str), Some("ops"));
-        assert_eq!(config.group("x"), None, "a consumer has this alias, not a group");
+        assert_eq!(
+            config.group("x"),
+            None,
+            "a consumer has this alias, not a group"
+        );
         put(&mut config, Kind::Consumer, "acme", r#"{"aliases":["x"]}"#);
-        assert_eq!((consumer(&config, "7F9C 2a"), consumer(&config, "x").as_deref()), (None, Some("acme")));
+        assert_eq!(
+            (
+                consumer(&config, "7F9C 2a"),
+                consumer(&config, "x").as_deref()
+            ),
+            (None, Some("acme"))
+        );
         config.remove(Kind::Consumer, &Name::new("acme").unwrap());
         assert_eq!(config.consumer_aliases, Aliases::default());
     }

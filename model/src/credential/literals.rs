@@ -34,13 +34,16 @@ pub fn hide_in_expression(text: &str) -> String {
     let found: Vec<_> = TOKEN.find_iter(text).collect();
     let tokens: Vec<&str> = found.iter().map(|token| token.as_str()).collect();
     // The keys of a lookup table can be credentials.
-    let has_table = tokens.windows(2).any(|pair| matches!(pair, ["}", "[" | "." | ")"] | ["in", "{"]));
+    let has_table = tokens
+        .windows(2)
+        .any(|pair| matches!(pair, ["}", "[" | "." | ")"] | ["in", "{"]));
     let (mut shown, mut end) = (String::new(), 0);
     for (at, token) in found.iter().enumerate() {
         let is_member = match (&tokens[..at], tokens.get(at + 1)) {
             ([.., "{" | ","], Some(&":")) => !has_table,
             ([.., before, "["] | [.., before, "[", "?"], Some(&"]")) => {
-                *before != "in" && before.ends_with(|last: char| last.is_ascii_alphanumeric() || last == ']')
+                *before != "in"
+                    && before.ends_with(|last: char| last.is_ascii_alphanumeric() || last == ']')
             }
             _ => false,
         };
@@ -48,7 +51,11 @@ pub fn hide_in_expression(text: &str) -> String {
         end = token.end();
         match token.as_str() {
             comment if comment.starts_with("//") => shown.extend(["// ", HIDDEN]),
-            string if string.contains(['\'', '"']) && !is_member && !matches!(string, "''" | "\"\"") => {
+            string
+                if string.contains(['\'', '"'])
+                    && !is_member
+                    && !matches!(string, "''" | "\"\"") =>
+            {
                 shown.extend(["'", HIDDEN, "'"]);
             }
             number if number.len() > NUMBER_CHARS_MAX && number.as_bytes()[0].is_ascii_digit() => {
@@ -94,13 +101,17 @@ pub fn hide_in_urls(text: &str) -> String {
         return text.to_owned();
     }
     let text = QUERY.replace_all(text, format!("${{1}}{HIDDEN}"));
-    USER_INFO.replace_all(&text, format!("://{HIDDEN}@")).into_owned()
+    USER_INFO
+        .replace_all(&text, format!("://{HIDDEN}@"))
+        .into_owned()
 }
 
 /// Like `hide_in_urls`, but also hides long words with digits in the path. For outgoing requests.
 pub(super) fn hide_in_request_url(url: &str) -> String {
     let hide = |parts: &Captures<'_>| format!("{}{}", &parts[1], hide_token_like_words(&parts[2]));
-    AUTHORITY_AND_PATH.replace(&hide_in_urls(url), hide).into_owned()
+    AUTHORITY_AND_PATH
+        .replace(&hide_in_urls(url), hide)
+        .into_owned()
 }
 
 /// Hides long words with digits.
@@ -155,14 +166,32 @@ mod tests {
         check(
             hide_in_expression,
             &[
-                ("request.headers['x-a'] == 'hush'", "request.headers['x-a'] == '#'"),
-                (r#"a[?"b"].orValue('') != "hu\"sh""#, r#"a[?"b"].orValue('') != '#'"#),
-                (r"r'hush\' + b'hush' + '''hu'sh''' + BR'hush'", "'#' + '#' + '#' + '#'"),
-                ("a in ['hush'] || ['hush'].exists(b, b == a)", "a in ['#'] || ['#'].exists(b, b == a)"),
-                ("{'id': a ? 'hush' : 7, 'pin': 123456}", "{'id': a ? '#' : 7, 'pin': #}"),
+                (
+                    "request.headers['x-a'] == 'hush'",
+                    "request.headers['x-a'] == '#'",
+                ),
+                (
+                    r#"a[?"b"].orValue('') != "hu\"sh""#,
+                    r#"a[?"b"].orValue('') != '#'"#,
+                ),
+                (
+                    r"r'hush\' + b'hush' + '''hu'sh''' + BR'hush'",
+                    "'#' + '#' + '#' + '#'",
+                ),
+                (
+                    "a in ['hush'] || ['hush'].exists(b, b == a)",
+                    "a in ['#'] || ['#'].exists(b, b == a)",
+                ),
+                (
+                    "{'id': a ? 'hush' : 7, 'pin': 123456}",
+                    "{'id': a ? '#' : 7, 'pin': #}",
+                ),
                 ("{'hush': 1}[a]", "{'#': 1}[a]"),
                 ("a in {'hush': true}", "a in {'#': true}"),
-                ("status >= 500 // it's hush\n&& a == 'http://hush'", "status >= 500 // #\n&& a == '#'"),
+                (
+                    "status >= 500 // it's hush\n&& a == 'http://hush'",
+                    "status >= 500 // #\n&& a == '#'",
+                ),
                 ("a.startsWith('hu", "a.startsWith('#'"),
             ],
         );
@@ -175,7 +204,10 @@ mod tests {
             &[
                 ("hush", "#"),
                 ("{caller.subject}", "{caller.subject}"),
-                ("hush {a + '}hush'}{ {'b': c}.b}{{hush}}", "#{a + '#'}{ {'#': c}.b}#"),
+                (
+                    "hush {a + '}hush'}{ {'b': c}.b}{{hush}}",
+                    "#{a + '#'}{ {'#': c}.b}#",
+                ),
                 ("{hush", "#"),
                 ("", ""),
             ],
@@ -187,11 +219,23 @@ mod tests {
         check(
             hide_in_path,
             &[
-                ("/v2/users/{id}/recommendations-for-you", "/v2/users/{id}/recommendations-for-you"),
+                (
+                    "/v2/users/{id}/recommendations-for-you",
+                    "/v2/users/{id}/recommendations-for-you",
+                ),
                 ("/services/T0/x7Kq2hushhushhush", "/services/T0/#"),
-                ("/a/{b[?'c'].orValue('hush')}?d=hush&e={f}&hush", "/a/{b[?'c'].orValue('#')}?d=#&e={f}&#"),
+                (
+                    "/a/{b[?'c'].orValue('hush')}?d=hush&e={f}&hush",
+                    "/a/{b[?'c'].orValue('#')}?d=#&e={f}&#",
+                ),
             ],
         );
-        check(hide_in_urls, &[("at `https://a:hu@sh@b/c@d?e=hush`?", "at `https://#@b/c@d?#`?")]);
+        check(
+            hide_in_urls,
+            &[(
+                "at `https://a:hu@sh@b/c@d?e=hush`?",
+                "at `https://#@b/c@d?#`?",
+            )],
+        );
     }
 }

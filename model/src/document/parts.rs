@@ -30,10 +30,16 @@ pub fn read_parts<A: DeserializeOwned, B: DeserializeOwned>(
             of_second.insert(name.clone(), value.clone());
         } else {
             let known = [&first[..], &second].concat();
-            violations.push(violation(format!("{path}.{name}"), unknown_field(name, &known)));
+            violations.push(violation(
+                format!("{path}.{name}"),
+                unknown_field(name, &known),
+            ));
         }
     }
-    let read = (read_as::<A>(path, &of_first.into()), read_as::<B>(path, &of_second.into()));
+    let read = (
+        read_as::<A>(path, &of_first.into()),
+        read_as::<B>(path, &of_second.into()),
+    );
     match read {
         (Ok(first), Ok(second)) if violations.is_empty() => Ok((first, second)),
         (first, second) => {
@@ -73,14 +79,33 @@ mod tests {
 
     #[test]
     fn each_struct_gets_its_fields() {
-        let own = Own { issuer: "a".into(), place: "b".into() };
-        let want = (own, Shared { groups: Some("c".into()), hide: true });
-        assert_eq!(read(json!({"issuer": "a", "in": "b", "groups": "c", "hide": true}), &[]), Ok(want));
+        let own = Own {
+            issuer: "a".into(),
+            place: "b".into(),
+        };
+        let want = (
+            own,
+            Shared {
+                groups: Some("c".into()),
+                hide: true,
+            },
+        );
+        assert_eq!(
+            read(
+                json!({"issuer": "a", "in": "b", "groups": "c", "hide": true}),
+                &[]
+            ),
+            Ok(want)
+        );
     }
 
     #[test]
     fn all_errors_are_found_and_any_field_can_be_suggested() {
-        let found = read(json!({"in": 1, "hide": 2, "gruops": "c", "isuer": "a"}), &[]).unwrap_err();
+        let found = read(
+            json!({"in": 1, "hide": 2, "gruops": "c", "isuer": "a"}),
+            &[],
+        )
+        .unwrap_err();
         let want = [
             "p.gruops: there is no such field: did you mean groups?",
             "p.isuer: there is no such field: did you mean issuer?",
@@ -90,6 +115,9 @@ mod tests {
         ];
         assert_eq!(found, want);
         let found = read(json!({"issuer": "a", "hide": true}), &["hide"]).unwrap_err();
-        assert_eq!(found, ["p.hide: there is no such field: there are issuer, in and groups"]);
+        assert_eq!(
+            found,
+            ["p.hide: there is no such field: there are issuer, in and groups"]
+        );
     }
 }

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 
 use serde::{
     de::{
-        DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess,
-        Unexpected, VariantAccess, Visitor,
+        DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess,
+        SeqAccess, Unexpected, VariantAccess, Visitor,
     },
     forward_to_deserialize_any,
 };
@@ -30,10 +30,22 @@ pub fn read_as<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, Vec<
 }
 
 /// Like [`read_as`], but on failure also returns the valid parts of the value.
-pub(super) fn read<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, (Vec<Violation>, Value)> {
-    let state = ReadState { path, skipped: RefCell::default(), violations: RefCell::default() };
+pub(super) fn read<T: DeserializeOwned>(
+    path: &str,
+    value: &Value,
+) -> Result<T, (Vec<Violation>, Value)> {
+    let state = ReadState {
+        path,
+        skipped: RefCell::default(),
+        violations: RefCell::default(),
+    };
     for _ in 0..ERRORS_MAX {
-        match T::deserialize(Reader { value, location: &Location::Top, fields: &[], state: &state }) {
+        match T::deserialize(Reader {
+            value,
+            location: &Location::Top,
+            fields: &[],
+            state: &state,
+        }) {
             Ok(read) if state.violations.borrow().is_empty() => return Ok(read),
             Ok(_) => break,
             Err(error) => {
@@ -49,9 +61,21 @@ pub(super) fn read<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, 
 
 /// Returns the names of a struct's fields, which it tells when it refuses an empty value.
 pub(super) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
-    let state = ReadState { path: "", skipped: RefCell::default(), violations: RefCell::default() };
-    let reader = Reader { value: &Value::Null, location: &Location::Top, fields: &[], state: &state };
-    T::deserialize(reader).err().map(|error| error.fields).unwrap_or_default()
+    let state = ReadState {
+        path: "",
+        skipped: RefCell::default(),
+        violations: RefCell::default(),
+    };
+    let reader = Reader {
+        value: &Value::Null,
+        location: &Location::Top,
+        fields: &[],
+        state: &state,
+    };
+    T::deserialize(reader)
+        .err()
+        .map(|error| error.fields)
+        .unwrap_or_default()
 }
 
 /// The errors that were found, and the parts to skip in the next attempt.
@@ -65,7 +89,10 @@ struct ReadState<'v> {
 
 impl<'v> ReadState<'v> {
     fn is_skipped(&self, value: &Value) -> bool {
-        self.skipped.borrow().iter().any(|skipped| std::ptr::eq(*skipped, value))
+        self.skipped
+            .borrow()
+            .iter()
+            .any(|skipped| std::ptr::eq(*skipped, value))
     }
 
     fn add(&self, path: String, message: String) {
@@ -83,12 +110,16 @@ impl<'v> ReadState<'v> {
             return None;
         }
         Some(match value {
-            Value::Array(items) => {
-                Value::Array(items.iter().map(|item| self.without_skipped(item)).collect::<Option<_>>()?)
-            }
+            Value::Array(items) => Value::Array(
+                items
+                    .iter()
+                    .map(|item| self.without_skipped(item))
+                    .collect::<Option<_>>()?,
+            ),
             Value::Object(map) => {
-                let fields =
-                    map.iter().filter_map(|(name, value)| Some((name.clone(), self.without_skipped(value)?)));
+                let fields = map
+                    .iter()
+                    .filter_map(|(name, value)| Some((name.clone(), self.without_skipped(value)?)));
                 Value::Object(fields.collect())
             }
             plain => plain.clone(),
@@ -98,7 +129,9 @@ impl<'v> ReadState<'v> {
     /// Records the error and skips the invalid value from now on. Returns `false` if nothing is
     /// left.
     fn skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
-        let (path, wrong) = error.location.unwrap_or_else(|| (self.path.to_owned(), top));
+        let (path, wrong) = error
+            .location
+            .unwrap_or_else(|| (self.path.to_owned(), top));
         // A required field may only be missing because it was skipped before.
         let left_out = error.missing.and_then(|field| wrong.get(field));
         if !left_out.is_some_and(|field| self.is_skipped(field)) {
@@ -156,7 +189,9 @@ impl<'v> Reader<'v, '_> {
     /// Deserializes this value. An error without a path belongs to this value.
     fn read<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
         seed.deserialize(self).map_err(|mut error| {
-            error.location.get_or_insert_with(|| (self.path(), self.value));
+            error
+                .location
+                .get_or_insert_with(|| (self.path(), self.value));
             error
         })
     }
@@ -182,10 +217,16 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
 
     fn deserialize_any<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, ReadError<'v>> {
         match self.value {
-            Value::Array(items) => visitor.visit_seq(Items { rest: items.iter().enumerate(), whole: self }),
-            Value::Object(map) => {
-                visitor.visit_map(Entries { rest: map.iter(), next: None, whole: self, fields: &[] })
-            }
+            Value::Array(items) => visitor.visit_seq(Items {
+                rest: items.iter().enumerate(),
+                whole: self,
+            }),
+            Value::Object(map) => visitor.visit_map(Entries {
+                rest: map.iter(),
+                next: None,
+                whole: self,
+                fields: &[],
+            }),
             Value::String(text) => visitor.visit_borrowed_str(text),
             _ => match self.unexpected() {
                 Unexpected::Bool(value) => visitor.visit_bool(value),
@@ -204,9 +245,12 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         visitor: V,
     ) -> Result<V::Value, ReadError<'v>> {
         match self.value {
-            Value::Object(map) => {
-                visitor.visit_map(Entries { rest: map.iter(), next: None, whole: self, fields })
-            }
+            Value::Object(map) => visitor.visit_map(Entries {
+                rest: map.iter(),
+                next: None,
+                whole: self,
+                fields,
+            }),
             _ => Err(ReadError::expected_map(self.unexpected(), &visitor, fields)),
         }
     }
@@ -218,20 +262,40 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         visitor: V,
     ) -> Result<V::Value, ReadError<'v>> {
         match self.value {
-            Value::String(word) if variants.contains(&word.as_str()) || !ReadError::has_example(&visitor) => {
-                visitor.visit_enum(Variant { word, content: None, whole: self })
+            Value::String(word)
+                if variants.contains(&word.as_str()) || !ReadError::has_example(&visitor) =>
+            {
+                visitor.visit_enum(Variant {
+                    word,
+                    content: None,
+                    whole: self,
+                })
             }
             Value::Object(map) if map.len() == 1 => {
-                let (word, content) =
-                    map.iter().next().map_or(("", None), |(word, value)| (word, Some(value)));
-                visitor.visit_enum(Variant { word, content, whole: self })
+                let (word, content) = map
+                    .iter()
+                    .next()
+                    .map_or(("", None), |(word, value)| (word, Some(value)));
+                visitor.visit_enum(Variant {
+                    word,
+                    content,
+                    whole: self,
+                })
             }
-            _ => Err(ReadError::expected_variant(self.unexpected(), &visitor, variants)),
+            _ => Err(ReadError::expected_variant(
+                self.unexpected(),
+                &visitor,
+                variants,
+            )),
         }
     }
 
     fn deserialize_option<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, ReadError<'v>> {
-        if self.value.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.value.is_null() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'v>>(
@@ -243,9 +307,13 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
     }
 
     /// serde calls this function for unknown fields.
-    fn deserialize_ignored_any<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, ReadError<'v>> {
+    fn deserialize_ignored_any<V: Visitor<'v>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ReadError<'v>> {
         if let Location::Field(_, name) = self.location {
-            self.state.add(self.path(), error::unknown_field(name, self.fields));
+            self.state
+                .add(self.path(), error::unknown_field(name, self.fields));
         }
         visitor.visit_unit()
     }
@@ -270,12 +338,21 @@ impl<'v> SeqAccess<'v> for Items<'v, '_> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, ReadError<'v>> {
-        let Reader { location, state, .. } = self.whole;
+        let Reader {
+            location, state, ..
+        } = self.whole;
         let Some((index, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
         let location = Location::Item(location, index);
-        Reader { value, location: &location, fields: &[], state }.read(seed).map(Some)
+        Reader {
+            value,
+            location: &location,
+            fields: &[],
+            state,
+        }
+        .read(seed)
+        .map(Some)
     }
 }
 
@@ -290,15 +367,25 @@ struct Entries<'v, 'r> {
 impl<'v> MapAccess<'v> for Entries<'v, '_> {
     type Error = ReadError<'v>;
 
-    fn next_key_seed<K: DeserializeSeed<'v>>(&mut self, seed: K) -> Result<Option<K::Value>, ReadError<'v>> {
-        let Reader { location, state, .. } = self.whole;
+    fn next_key_seed<K: DeserializeSeed<'v>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, ReadError<'v>> {
+        let Reader {
+            location, state, ..
+        } = self.whole;
         let Some((name, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
         self.next = Some((name, value));
         // An error in a key is reported for the field, and the field is skipped.
         let location = Location::Field(location, name);
-        let field = Reader { value, location: &location, fields: self.fields, state };
+        let field = Reader {
+            value,
+            location: &location,
+            fields: self.fields,
+            state,
+        };
         let read = seed.deserialize(serde::de::value::BorrowedStrDeserializer::new(name));
         read.map(Some).map_err(|mut error: ReadError<'v>| {
             error.location.get_or_insert_with(|| (field.path(), value));
@@ -306,11 +393,22 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         })
     }
 
-    fn next_value_seed<T: DeserializeSeed<'v>>(&mut self, seed: T) -> Result<T::Value, ReadError<'v>> {
-        let Reader { location, state, .. } = self.whole;
+    fn next_value_seed<T: DeserializeSeed<'v>>(
+        &mut self,
+        seed: T,
+    ) -> Result<T::Value, ReadError<'v>> {
+        let Reader {
+            location, state, ..
+        } = self.whole;
         let (name, value) = self.next.take().unwrap_or(("", &Value::Null));
         let location = Location::Field(location, name);
-        Reader { value, location: &location, fields: self.fields, state }.read(seed)
+        Reader {
+            value,
+            location: &location,
+            fields: self.fields,
+            state,
+        }
+        .read(seed)
     }
 }
 
@@ -325,17 +423,30 @@ impl<'v> EnumAccess<'v> for Variant<'v, '_> {
     type Error = ReadError<'v>;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'v>>(self, seed: V) -> Result<(V::Value, Self), ReadError<'v>> {
+    fn variant_seed<V: DeserializeSeed<'v>>(
+        self,
+        seed: V,
+    ) -> Result<(V::Value, Self), ReadError<'v>> {
         Ok((seed.deserialize(self.word.into_deserializer())?, self))
     }
 }
 
 impl<'v> Variant<'v, '_> {
     fn read_content<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
-        let Reader { location, state, .. } = self.whole;
-        let value = self.content.ok_or_else(|| ReadError::missing_content(self.word))?;
+        let Reader {
+            location, state, ..
+        } = self.whole;
+        let value = self
+            .content
+            .ok_or_else(|| ReadError::missing_content(self.word))?;
         let location = Location::Field(location, self.word);
-        Reader { value, location: &location, fields: &[], state }.read(seed)
+        Reader {
+            value,
+            location: &location,
+            fields: &[],
+            state,
+        }
+        .read(seed)
     }
 }
 
@@ -349,12 +460,22 @@ impl<'v> VariantAccess<'v> for Variant<'v, '_> {
         }
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
+    fn newtype_variant_seed<T: DeserializeSeed<'v>>(
+        self,
+        seed: T,
+    ) -> Result<T::Value, ReadError<'v>> {
         self.read_content(seed)
     }
 
-    fn tuple_variant<V: Visitor<'v>>(self, _: usize, visitor: V) -> Result<V::Value, ReadError<'v>> {
-        self.read_content(Content { fields: &[], visitor })
+    fn tuple_variant<V: Visitor<'v>>(
+        self,
+        _: usize,
+        visitor: V,
+    ) -> Result<V::Value, ReadError<'v>> {
+        self.read_content(Content {
+            fields: &[],
+            visitor,
+        })
     }
 
     fn struct_variant<V: Visitor<'v>>(

@@ -35,14 +35,20 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
     let strict = || {
         size.set(4 * text.len() + (64 << 10));
         values.set(VALUES_MAX);
-        ValueBuilder { charge: &charge, allows_duplicates: false, allows_any_number: false }
+        ValueBuilder {
+            charge: &charge,
+            allows_duplicates: false,
+            allows_any_number: false,
+        }
     };
     // Programs mostly write JSON. The JSON parser is several times faster than the YAML parser.
     let json_error = match text.trim_start().starts_with(['{', '[']) {
         false => None,
         true => {
             let mut json = serde_json::Deserializer::from_str(text);
-            let read = strict().deserialize(&mut json).and_then(|value| json.end().map(|()| value));
+            let read = strict()
+                .deserialize(&mut json)
+                .and_then(|value| json.end().map(|()| value));
             match read {
                 Ok(value) => return Ok(value),
                 // The text is valid JSON, but has a duplicate key or too many values.
@@ -55,7 +61,13 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
         (Ok(Value::Null), _) => Err(bad("the document is empty".to_owned())),
         (Ok(value), _) => Ok(value),
         // The text begins like JSON, with a quoted key. So report the error of the JSON parser.
-        (Err(_), Some(error)) if text.trim_start().trim_start_matches('{').trim_start().starts_with('"') => {
+        (Err(_), Some(error))
+            if text
+                .trim_start()
+                .trim_start_matches('{')
+                .trim_start()
+                .starts_with('"') =>
+        {
             Err(bad(format!("the document is not valid JSON: {error}")))
         }
         (Err(error), _) => Err(bad(match error.kind() {

@@ -67,9 +67,16 @@ impl StoredKey {
             created: stored.created,
             changed: stored.changed,
             issued_at_s: seconds(key.issued_at_s),
-            expires_at_s: key.expires_at_s.and_then(|at_s| NonZeroU32::new(seconds(at_s).max(1))),
+            expires_at_s: key
+                .expires_at_s
+                .and_then(|at_s| NonZeroU32::new(seconds(at_s).max(1))),
             hint: key.hint.as_bytes().try_into().unwrap_or_default(),
-            extra: (!key.label.is_empty()).then(|| Box::new(Extra { label: key.label, document: None })),
+            extra: (!key.label.is_empty()).then(|| {
+                Box::new(Extra {
+                    label: key.label,
+                    document: None,
+                })
+            }),
         };
         if compact.document() != stored.doc {
             compact.extra.get_or_insert_default().document = Some(stored.doc.clone());
@@ -94,7 +101,9 @@ impl StoredKey {
 
     /// Returns the last four characters of the credential. They can be missing.
     pub fn hint(&self) -> &str {
-        std::str::from_utf8(&self.hint).unwrap_or_default().trim_end_matches('\0')
+        std::str::from_utf8(&self.hint)
+            .unwrap_or_default()
+            .trim_end_matches('\0')
     }
 
     /// Returns when the key expires, in seconds since the Unix epoch.
@@ -104,12 +113,17 @@ impl StoredKey {
 
     /// Returns true if the key has expired at `now_s` (seconds since the Unix epoch).
     pub fn is_expired(&self, now_s: u64) -> bool {
-        self.expires_at_s().is_some_and(|expires_at_s| expires_at_s <= now_s)
+        self.expires_at_s()
+            .is_some_and(|expires_at_s| expires_at_s <= now_s)
     }
 
     /// Returns the object, with exactly the document that was stored.
     pub(crate) fn object(&self) -> StoredObject {
-        StoredObject { created: self.created, changed: self.changed, doc: self.document() }
+        StoredObject {
+            created: self.created,
+            changed: self.changed,
+            doc: self.document(),
+        }
     }
 
     fn document(&self) -> Arc<[u8]> {
@@ -125,7 +139,9 @@ impl StoredKey {
             label: self.label(),
             pepper: NonZeroU32::new(self.pepper),
         };
-        serde_json::to_vec(&document).expect("texts and numbers are plain JSON").into()
+        serde_json::to_vec(&document)
+            .expect("texts and numbers are plain JSON")
+            .into()
     }
 }
 
@@ -133,7 +149,9 @@ impl StoredKey {
 impl fmt::Debug for StoredKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut key = f.debug_struct("StoredKey");
-        key.field("name", &self.name).field("consumer", &self.consumer).field("changed", &self.changed);
+        key.field("name", &self.name)
+            .field("consumer", &self.consumer)
+            .field("changed", &self.changed);
         key.finish_non_exhaustive()
     }
 }
@@ -227,9 +245,13 @@ impl Keys {
         let changes = self.0.diff(&newer.0).flat_map(|item| match item {
             DiffItem::Add(_, new) => [None, Some(KeyChange::Added(&new.0))],
             DiffItem::Remove(_, old) => [Some(KeyChange::Removed(&old.0)), None],
-            DiffItem::Update { old: (_, old), new: (_, new) } => {
-                [Some(KeyChange::Removed(&old.0)), Some(KeyChange::Added(&new.0))]
-            }
+            DiffItem::Update {
+                old: (_, old),
+                new: (_, new),
+            } => [
+                Some(KeyChange::Removed(&old.0)),
+                Some(KeyChange::Added(&new.0)),
+            ],
         });
         changes.flatten()
     }
@@ -265,13 +287,22 @@ mod tests {
     use crate::{Config, Kind, document};
 
     fn put(config: &mut Config, id: &str, doc: Arc<[u8]>) -> StoredObject {
-        let stored = StoredObject { created: Revision(3), changed: Revision(4), doc };
+        let stored = StoredObject {
+            created: Revision(3),
+            changed: Revision(4),
+            doc,
+        };
         config.insert(Kind::Key, Name::new(id).unwrap(), stored.clone());
         stored
     }
 
     fn document_with(more: &str) -> Arc<[u8]> {
-        format!(r#"{{"consumer":"c","digest":"{}",{more}}}"#, "ab".repeat(32)).as_bytes().into()
+        format!(
+            r#"{{"consumer":"c","digest":"{}",{more}}}"#,
+            "ab".repeat(32)
+        )
+        .as_bytes()
+        .into()
     }
 
     #[test]
@@ -302,12 +333,19 @@ mod tests {
             (r#""issued_at_s":1, "hint":"abcd""#, false),
             (r#""hint":"a longer one","issued_at_s":99999999999"#, false),
             (r#""expires_at_s":0,"hint":"","issued_at_s":1"#, true),
-            (r#""expires_at_s":4294967297,"hint":"","issued_at_s":1"#, false),
+            (
+                r#""expires_at_s":4294967297,"hint":"","issued_at_s":1"#,
+                false,
+            ),
         ] {
             let mut config = Config::default();
             let stored = put(&mut config, "k1", document_with(fields));
             let key = config.keys.get("k1").unwrap();
-            assert_eq!((key.object(), key.is_expired(1_000)), (stored, is_expired), "{fields}");
+            assert_eq!(
+                (key.object(), key.is_expired(1_000)),
+                (stored, is_expired),
+                "{fields}"
+            );
         }
     }
 

@@ -7,7 +7,11 @@ use crate::{duration, size};
 /// Returns the error if the value is outside the limits of this schema. Subschemas don't count.
 pub(super) fn check(schema: &Value, value: &Value) -> Option<String> {
     let (count, min, max, unit) = match value {
-        _ if schema.get("x-minimum").or(schema.get("x-maximum")).is_some() => {
+        _ if schema
+            .get("x-minimum")
+            .or(schema.get("x-maximum"))
+            .is_some() =>
+        {
             return check_range(value, &schema["x-minimum"], &schema["x-maximum"]);
         }
         Value::Number(_) => return check_range(value, &schema["minimum"], &schema["maximum"]),
@@ -19,8 +23,12 @@ pub(super) fn check(schema: &Value, value: &Value) -> Option<String> {
     let count = count as u64;
     match (schema[min].as_u64(), schema[max].as_u64()) {
         (Some(1), _) if count == 0 => Some("must not be empty".to_owned()),
-        (Some(min), _) if count < min => Some(format!("has {count} {unit}, but needs at least {min}")),
-        (_, Some(max)) if count > max => Some(format!("has {count} {unit}, but at most {max} are allowed")),
+        (Some(min), _) if count < min => {
+            Some(format!("has {count} {unit}, but needs at least {min}"))
+        }
+        (_, Some(max)) if count > max => {
+            Some(format!("has {count} {unit}, but at most {max} are allowed"))
+        }
         _ => None,
     }
 }
@@ -31,7 +39,11 @@ fn check_range(value: &Value, min: &Value, max: &Value) -> Option<String> {
     if amount(min).is_none_or(|min| given >= min) && amount(max).is_none_or(|max| given <= max) {
         return None;
     }
-    let text = |bound: &Value| bound.as_str().map_or_else(|| bound.to_string(), str::to_owned);
+    let text = |bound: &Value| {
+        bound
+            .as_str()
+            .map_or_else(|| bound.to_string(), str::to_owned)
+    };
     Some(match (min, max) {
         (Value::Null, max) => format!("must be at most {}", text(max)),
         (min, Value::Null) => format!("must be at least {}", text(min)),
@@ -41,9 +53,13 @@ fn check_range(value: &Value, min: &Value, max: &Value) -> Option<String> {
 
 /// Returns a number, the milliseconds of a duration, or the bytes of a size.
 fn amount(value: &Value) -> Option<f64> {
-    let Value::String(text) = value else { return value.as_f64() };
+    let Value::String(text) = value else {
+        return value.as_f64();
+    };
     let milliseconds = duration::parse(text).map(|duration| duration.as_millis() as f64);
-    milliseconds.or_else(|_| size::parse(text).map(|bytes| bytes as f64)).ok()
+    milliseconds
+        .or_else(|_| size::parse(text).map(|bytes| bytes as f64))
+        .ok()
 }
 
 #[cfg(test)]
@@ -82,19 +98,41 @@ mod tests {
         let schema = ObjectSchema::new(Spec::json_schema);
         let nested = json!({"time": "1s", "size": 1, "texts": ["ab"], "nested": {}});
         for (value, expected) in [
-            (json!({"number": 100, "time": "5000ms", "size": "1024", "texts": ["äöü"]}), ""),
-            (json!({"number": null, "time": "soon", "texts": 7, "unknown": []}), ""),
+            (
+                json!({"number": 100, "time": "5000ms", "size": "1024", "texts": ["äöü"]}),
+                "",
+            ),
+            (
+                json!({"number": null, "time": "soon", "texts": 7, "unknown": []}),
+                "",
+            ),
             (json!({"number": 0}), "p.number: must be from 1 to 100"),
             (json!({"time": "4s999ms"}), "p.time: must be at least 5s"),
             (json!({"size": 1025}), "p.size: must be at most 1KiB"),
             (json!({"size": "1MiB"}), "p.size: must be at most 1KiB"),
             (json!({"texts": []}), "p.texts: must not be empty"),
-            (json!({"texts": ["ab", "a"]}), "p.texts[1]: has 1 characters, but needs at least 2"),
-            (json!({"nested": {"a": [], "b": []}}), "p.nested: has 2 items, but at most 1 are allowed"),
-            (json!({"nested": {"a": [1, 2]}}), "p.nested.a: has 2 items, but at most 1 are allowed"),
-            (json!({"nested": {"a": nested}}), "p.nested.a.time: must be at least 5s"),
+            (
+                json!({"texts": ["ab", "a"]}),
+                "p.texts[1]: has 1 characters, but needs at least 2",
+            ),
+            (
+                json!({"nested": {"a": [], "b": []}}),
+                "p.nested: has 2 items, but at most 1 are allowed",
+            ),
+            (
+                json!({"nested": {"a": [1, 2]}}),
+                "p.nested.a: has 2 items, but at most 1 are allowed",
+            ),
+            (
+                json!({"nested": {"a": nested}}),
+                "p.nested.a.time: must be at least 5s",
+            ),
         ] {
-            let found: Vec<String> = schema.check("p", &value).iter().map(ToString::to_string).collect();
+            let found: Vec<String> = schema
+                .check("p", &value)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
             assert_eq!(found.join("; "), expected, "{value}");
         }
     }

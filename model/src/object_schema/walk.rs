@@ -37,35 +37,61 @@ pub(crate) struct FieldSchema<'s> {
 impl<'s> FieldSchema<'s> {
     /// Returns the schema of a value whose type has this name in `definitions`.
     pub(crate) fn new(definitions: &'s Map<String, Value>, name: &str, value: &Value) -> Self {
-        Self { definitions, parts: Vec::new(), text_mark: None }.narrow(definitions.get(name), value)
+        Self {
+            definitions,
+            parts: Vec::new(),
+            text_mark: None,
+        }
+        .narrow(definitions.get(name), value)
     }
 
     /// Returns the schema of a field of a struct, or of an entry of a map.
     pub(crate) fn member(&self, name: &str, value: &Value) -> Self {
         let schemas = self.parts.iter().filter_map(|&part| {
-            let by_pattern = || entries(&part["patternProperties"]).next().map(|(_, schema)| schema);
-            part["properties"].get(name).or_else(by_pattern).or_else(|| part.get("additionalProperties"))
+            let by_pattern = || {
+                entries(&part["patternProperties"])
+                    .next()
+                    .map(|(_, schema)| schema)
+            };
+            part["properties"]
+                .get(name)
+                .or_else(by_pattern)
+                .or_else(|| part.get("additionalProperties"))
         });
         self.narrow(schemas, value)
     }
 
     /// Returns the schema of an item of a list.
     pub(crate) fn item(&self, index: usize, value: &Value) -> Self {
-        let schemas = self.parts.iter().map(|&part| part["prefixItems"].get(index).unwrap_or(&part["items"]));
+        let schemas = self
+            .parts
+            .iter()
+            .map(|&part| part["prefixItems"].get(index).unwrap_or(&part["items"]));
         self.narrow(schemas, value)
     }
 
     /// Returns the kind of the value, if it is a text. The words of an enum are plain.
     pub(crate) fn text_kind(&self) -> TextKind {
-        if self.parts.iter().any(|part| part.get("enum").or(part.get("const")).is_some()) {
+        if self
+            .parts
+            .iter()
+            .any(|part| part.get("enum").or(part.get("const")).is_some())
+        {
             return TextKind::Plain;
         }
-        self.text_mark.and_then(|mark| TextKind::deserialize(mark).ok()).unwrap_or(TextKind::Credential)
+        self.text_mark
+            .and_then(|mark| TextKind::deserialize(mark).ok())
+            .unwrap_or(TextKind::Credential)
     }
 
     /// Calls `visit` for the value and for all values in it, with their paths and schemas.
     /// `path` is the path of the value.
-    pub(crate) fn walk(&self, path: &mut String, value: &Value, visit: &mut dyn FnMut(&str, &Self, &Value)) {
+    pub(crate) fn walk(
+        &self,
+        path: &mut String,
+        value: &Value,
+        visit: &mut dyn FnMut(&str, &Self, &Value),
+    ) {
         visit(path, self, value);
         let length = path.len();
         for (name, field) in entries(value) {
@@ -82,10 +108,18 @@ impl<'s> FieldSchema<'s> {
     }
 
     fn narrow(&self, schemas: impl IntoIterator<Item = &'s Value>, value: &Value) -> Self {
-        let mut narrowed = Self { parts: Vec::new(), ..*self };
-        schemas.into_iter().for_each(|schema| narrowed.add(schema, value));
+        let mut narrowed = Self {
+            parts: Vec::new(),
+            ..*self
+        };
+        schemas
+            .into_iter()
+            .for_each(|schema| narrowed.add(schema, value));
         // Each field of a struct needs its own mark, so that a new field is hidden.
-        let is_struct = self.parts.iter().any(|part| part.get("properties").is_some());
+        let is_struct = self
+            .parts
+            .iter()
+            .any(|part| part.get("properties").is_some());
         let own = narrowed.parts.iter().find_map(|&part| part.get("x-text"));
         narrowed.text_mark = own.or(self.text_mark.filter(|_| !is_struct));
         narrowed
@@ -99,9 +133,16 @@ impl<'s> FieldSchema<'s> {
         }
         self.parts.push(schema);
         let variant = variants(schema).find(|variant| self.fits(variant, value));
-        let then = schema.get("then").filter(|_| self.fits(&schema["if"], value));
-        let parts = target(self.definitions, schema).into_iter().chain(variant).chain(then);
-        parts.chain(items(&schema["allOf"])).for_each(|part| self.add(part, value));
+        let then = schema
+            .get("then")
+            .filter(|_| self.fits(&schema["if"], value));
+        let parts = target(self.definitions, schema)
+            .into_iter()
+            .chain(variant)
+            .chain(then);
+        parts
+            .chain(items(&schema["allOf"]))
+            .for_each(|part| self.add(part, value));
     }
 
     /// True if the value has the type, the constants and the required fields that identify a variant
@@ -112,10 +153,16 @@ impl<'s> FieldSchema<'s> {
         }
         has_type(schema, value)
             && is_listed(schema, value)
-            && items(&schema["required"]).filter_map(Value::as_str).all(|name| value.get(name).is_some())
-            && entries(&schema["properties"])
-                .all(|(name, declared)| declared.get("const").is_none_or(|only| *only == value[name]))
-            && (variants(schema).next().is_none() || variants(schema).any(|one| self.fits(one, value)))
+            && items(&schema["required"])
+                .filter_map(Value::as_str)
+                .all(|name| value.get(name).is_some())
+            && entries(&schema["properties"]).all(|(name, declared)| {
+                declared
+                    .get("const")
+                    .is_none_or(|only| *only == value[name])
+            })
+            && (variants(schema).next().is_none()
+                || variants(schema).any(|one| self.fits(one, value)))
     }
 }
 
@@ -137,13 +184,17 @@ fn has_type(schema: &Value, value: &Value) -> bool {
         Value::Array(_) => name == "array",
         Value::Object(_) => name == "object",
     };
-    schema.get("type").is_none_or(|types| is_type(types) || items(types).any(is_type))
+    schema
+        .get("type")
+        .is_none_or(|types| is_type(types) || items(types).any(is_type))
 }
 
 /// False if the schema lists its values, and this value is not among them.
 fn is_listed(schema: &Value, value: &Value) -> bool {
     schema.get("const").is_none_or(|only| only == value)
-        && schema["enum"].as_array().is_none_or(|values| values.contains(value))
+        && schema["enum"]
+            .as_array()
+            .is_none_or(|values| values.contains(value))
 }
 
 pub(crate) fn items(value: &Value) -> impl Iterator<Item = &Value> {

@@ -31,16 +31,26 @@ pub(super) enum Case {
 
 impl<'t> Share<'t> {
     /// The share with all requests.
-    pub(super) const ALL: Self = Self { host: "", prefix: "" };
+    pub(super) const ALL: Self = Self {
+        host: "",
+        prefix: "",
+    };
 
     /// Splits the text of a share. `*/admin` is the same as `/admin`. It does not validate the parts.
     pub(crate) fn parse(text: &'t str) -> Self {
         let (host, prefix) = text.split_at(text.find('/').unwrap_or(text.len()));
-        Self { host: if host == "*" { "" } else { host }, prefix: prefix.strip_suffix('/').unwrap_or(prefix) }
+        Self {
+            host: if host == "*" { "" } else { host },
+            prefix: prefix.strip_suffix('/').unwrap_or(prefix),
+        }
     }
 
     pub(super) fn region(self) -> Region<'t> {
-        Region { host: self.host, start: self.prefix, is_exact: false }
+        Region {
+            host: self.host,
+            start: self.prefix,
+            is_exact: false,
+        }
     }
 
     /// True if all requests of the region fit the share.
@@ -59,25 +69,47 @@ impl<'t> Share<'t> {
 impl<'t> Region<'t> {
     /// Returns the region with only this path.
     pub(super) fn exact(host: &'t str, path: &'t str) -> Self {
-        Self { host, start: path, is_exact: true }
+        Self {
+            host,
+            start: path,
+            is_exact: true,
+        }
     }
 
     /// Returns a region with all paths of a pattern. Its fixed start ends before the first segment
     /// that has a wildcard or several readings.
     pub(super) fn from_pattern(host: &'t str, pattern: &'t str, is_exact: bool) -> Self {
-        let unfixed = pattern.find(['{', '*', '%', ';']).into_iter().chain(pattern.find("//")).min();
+        let unfixed = pattern
+            .find(['{', '*', '%', ';'])
+            .into_iter()
+            .chain(pattern.find("//"))
+            .min();
         match unfixed {
-            None => Self { host, start: pattern.strip_suffix('/').unwrap_or(pattern), is_exact },
+            None => Self {
+                host,
+                start: pattern.strip_suffix('/').unwrap_or(pattern),
+                is_exact,
+            },
             Some(at) => {
-                let start = pattern[..at].rsplit_once('/').map_or("", |(start, _)| start);
-                Self { host, start, is_exact: false }
+                let start = pattern[..at]
+                    .rsplit_once('/')
+                    .map_or("", |(start, _)| start);
+                Self {
+                    host,
+                    start,
+                    is_exact: false,
+                }
             }
         }
     }
 
     /// Returns a region for each host and match of a route.
     pub(super) fn of_route(route: &'t Route) -> impl Iterator<Item = Self> {
-        let hosts = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some(""));
+        let hosts = route
+            .hosts
+            .iter()
+            .map(String::as_str)
+            .chain(route.hosts.is_empty().then_some(""));
         hosts.flat_map(move |host| {
             route.matches_or_any().map(move |one| match &one.path {
                 Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
@@ -100,7 +132,9 @@ fn contains_host(pattern: &str, host: &str) -> bool {
 
 /// True if the path begins with the whole segments of the prefix.
 fn has_prefix(path: &str, prefix: &str, case: Case) -> bool {
-    let Some((start, rest)) = path.split_at_checked(prefix.len()) else { return false };
+    let Some((start, rest)) = path.split_at_checked(prefix.len()) else {
+        return false;
+    };
     let is_equal = match case {
         Case::Exact => start == prefix,
         Case::Ignored => start.eq_ignore_ascii_case(prefix),

@@ -10,7 +10,10 @@ fn requirement(shares: &[&str], except: &[&str]) -> Requirement {
 
 #[test]
 fn any_reading_may_fit_for_but_all_must_fit_except() {
-    let internal = requirement(&["*.corp", "api/admin/"], &["status.corp", "api/admin/open"]);
+    let internal = requirement(
+        &["*.corp", "api/admin/"],
+        &["status.corp", "api/admin/open"],
+    );
     for (host, readings, holds) in [
         ("a.b.corp", &["/"][..], true),
         ("corp", &["/"], false),
@@ -62,7 +65,10 @@ fn only_routes_that_lie_partly_inside_need_a_test() {
 #[test]
 fn requirements_for_different_requests_do_not_overlap() {
     let admin = requirement(&["api/admin"], &[]);
-    assert!(admin.overlaps(&requirement(&[], &[])) && admin.overlaps(&requirement(&["api/admin/a"], &[])));
+    assert!(
+        admin.overlaps(&requirement(&[], &[]))
+            && admin.overlaps(&requirement(&["api/admin/a"], &[]))
+    );
     assert!(!admin.overlaps(&requirement(&["api/shop", "www"], &[])));
     assert!(!admin.overlaps(&requirement(&[], &["api"])));
 }

@@ -42,12 +42,23 @@ impl CanaryProgress {
     /// Returns the progress of a canary at its first step.
     pub fn start(spec: &Canary) -> Self {
         let none = ResponseCounts::default();
-        Self { spec: spec.clone(), version: 0, step: 0, failure: None, stable: none, canary: none }
+        Self {
+            spec: spec.clone(),
+            version: 0,
+            step: 0,
+            failure: None,
+            stable: none,
+            canary: none,
+        }
     }
 
     /// The percentage of the clients that go to the canary.
     pub fn percent(&self) -> u8 {
-        if self.failure.is_some() { 0 } else { self.spec.steps.get(self.step).copied().unwrap_or(100) }
+        if self.failure.is_some() {
+            0
+        } else {
+            self.spec.steps.get(self.step).copied().unwrap_or(100)
+        }
     }
 
     /// The state of the canary.
@@ -67,13 +78,16 @@ pub struct Canaries(Arc<BTreeMap<Name, CanaryProgress>>);
 impl Canaries {
     /// Returns the progress of a route with this `canary`. Progress of another value doesn't count.
     pub fn progress(&self, route: &Name, spec: &Canary) -> CanaryProgress {
-        self.stored(route, spec).cloned().unwrap_or_else(|| CanaryProgress::start(spec))
+        self.stored(route, spec)
+            .cloned()
+            .unwrap_or_else(|| CanaryProgress::start(spec))
     }
 
     /// Returns the percentage of [`progress`](Self::progress), without an allocation.
     pub fn percent(&self, route: &Name, spec: &Canary) -> u8 {
         let first = spec.steps.first().copied().unwrap_or(0);
-        self.stored(route, spec).map_or(first, CanaryProgress::percent)
+        self.stored(route, spec)
+            .map_or(first, CanaryProgress::percent)
     }
 
     fn stored(&self, route: &Name, spec: &Canary) -> Option<&CanaryProgress> {
@@ -93,9 +107,15 @@ impl Canaries {
     /// Returns the progress that still counts for these routes, or `None` if all of it does.
     pub fn without_outdated(&self, routes: &Objects<Route>) -> Option<Self> {
         let counts = |(route, stored): &(&Name, &CanaryProgress)| {
-            routes.get(*route).and_then(|route| route.spec.canary.as_deref()) == Some(&stored.spec)
+            routes
+                .get(*route)
+                .and_then(|route| route.spec.canary.as_deref())
+                == Some(&stored.spec)
         };
-        let kept = self.iter().filter(counts).map(|(route, stored)| (route.clone(), stored.clone()));
+        let kept = self
+            .iter()
+            .filter(counts)
+            .map(|(route, stored)| (route.clone(), stored.clone()));
         (!self.iter().all(|one| counts(&one))).then(|| Self(Arc::new(kept.collect())))
     }
 }
@@ -112,13 +132,37 @@ mod tests {
         let spec: Canary = serde_json::from_value(json!({"upstream": "v2"})).unwrap();
         let mut canaries = Canaries::default();
         assert_eq!(canaries.progress(&route, &spec).percent(), 5);
-        canaries.insert(route.clone(), CanaryProgress { step: 3, ..CanaryProgress::start(&spec) });
-        assert_eq!(canaries.progress(&route, &spec).state(), CanaryState::Running);
-        canaries.insert(route.clone(), CanaryProgress { step: 4, ..CanaryProgress::start(&spec) });
+        canaries.insert(
+            route.clone(),
+            CanaryProgress {
+                step: 3,
+                ..CanaryProgress::start(&spec)
+            },
+        );
+        assert_eq!(
+            canaries.progress(&route, &spec).state(),
+            CanaryState::Running
+        );
+        canaries.insert(
+            route.clone(),
+            CanaryProgress {
+                step: 4,
+                ..CanaryProgress::start(&spec)
+            },
+        );
         assert_eq!(canaries.percent(&route, &spec), 100);
-        assert_eq!(canaries.progress(&route, &spec).state(), CanaryState::Passed);
-        let slower = Canary { every: std::time::Duration::from_secs(3_600), ..spec };
+        assert_eq!(
+            canaries.progress(&route, &spec).state(),
+            CanaryState::Passed
+        );
+        let slower = Canary {
+            every: std::time::Duration::from_secs(3_600),
+            ..spec
+        };
         assert_eq!(canaries.progress(&route, &slower).percent(), 5);
-        assert_eq!(canaries.without_outdated(&Objects::default()), Some(Canaries::default()));
+        assert_eq!(
+            canaries.without_outdated(&Objects::default()),
+            Some(Canaries::default())
+        );
     }
 }

@@ -22,7 +22,10 @@ pub fn check_guard_duration(duration: Duration) -> Result<(), String> {
     if DURATIONS.contains(&duration) {
         return Ok(());
     }
-    Err(format!("a guard must last from 10s to 1h, not {}", duration::format(duration)))
+    Err(format!(
+        "a guard must last from 10s to 1h, not {}",
+        duration::format(duration)
+    ))
 }
 
 /// The guard of all changes that don't name their own.
@@ -82,13 +85,23 @@ impl GuardReport {
     /// Returns the report for a change that `author` has confirmed.
     pub fn confirmed_by(author: &str, revision: Revision) -> Self {
         let message = format!("revision {revision} was confirmed by {author}");
-        Self { verdict: Verdict::Confirmed, reason: None, message, rows: Vec::new() }
+        Self {
+            verdict: Verdict::Confirmed,
+            reason: None,
+            message,
+            rows: Vec::new(),
+        }
     }
 
     /// Returns the report for a change that `author` has reverted.
     pub fn reverted_by(author: &str, revision: Revision) -> Self {
         let message = format!("revision {revision} was reverted by {author}");
-        Self { verdict: Verdict::Reverted, reason: Some(Reason::Person), message, rows: Vec::new() }
+        Self {
+            verdict: Verdict::Reverted,
+            reason: Some(Reason::Person),
+            message,
+            rows: Vec::new(),
+        }
     }
 }
 

@@ -21,7 +21,11 @@ pub struct Canary {
     #[schemars(length(min = 1, max = 100), inner(range(min = 1, max = 100)))]
     pub steps: Vec<u8>,
     /// The minimum duration of a step. A step also needs 100 requests. The default is `10m`.
-    #[serde(default = "default_every", with = "duration::Text", skip_serializing_if = "is_default_every")]
+    #[serde(
+        default = "default_every",
+        with = "duration::Text",
+        skip_serializing_if = "is_default_every"
+    )]
     #[schemars(extend("x-minimum" = "10s", "x-maximum" = "24h"))]
     pub every: Duration,
     /// What identifies a client: `{header: NAME}`, `{cookie: NAME}`, `{query: NAME}` or `address`.

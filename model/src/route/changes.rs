@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{TextOrSecret, defaults::is_default, policy::Reference, rare::Blank, text_or_secret::references};
+use crate::{
+    TextOrSecret, defaults::is_default, policy::Reference, rare::Blank, text_or_secret::references,
+};
 
 /// Changes to a request before it is forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -59,12 +61,19 @@ impl RequestChanges {
 }
 
 impl Blank for RequestChanges {
-    const BLANK: &'static Self =
-        &Self { headers: HeaderChanges::NONE, query: QueryChanges::NONE, path: None, host: None };
+    const BLANK: &'static Self = &Self {
+        headers: HeaderChanges::NONE,
+        query: QueryChanges::NONE,
+        path: None,
+        host: None,
+    };
 }
 
 impl Blank for ResponseChanges {
-    const BLANK: &'static Self = &Self { headers: HeaderChanges::NONE, public_urls: None };
+    const BLANK: &'static Self = &Self {
+        headers: HeaderChanges::NONE,
+        public_urls: None,
+    };
 }
 
 /// Changes to headers, which are made in this order: remove, set, add. A value is a text, or
@@ -87,12 +96,19 @@ pub struct HeaderChanges {
 }
 
 impl HeaderChanges {
-    const NONE: Self = Self { remove: Vec::new(), set: BTreeMap::new(), add: BTreeMap::new() };
+    const NONE: Self = Self {
+        remove: Vec::new(),
+        set: BTreeMap::new(),
+        add: BTreeMap::new(),
+    };
 
     /// Returns the references to secrets. `field` is the path of the changes.
     pub fn references(&self, field: &str) -> Vec<Reference> {
-        [references(&format!("{field}.set"), &self.set), references(&format!("{field}.add"), &self.add)]
-            .concat()
+        [
+            references(&format!("{field}.set"), &self.set),
+            references(&format!("{field}.add"), &self.add),
+        ]
+        .concat()
     }
 }
 
@@ -105,11 +121,19 @@ pub struct ResponseHeaderChanges {
     #[schemars(extend("x-text" = "plain"))]
     pub remove: Vec<String>,
     /// Headers to set. Other values of the same header are replaced.
-    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        with = "crate::texts::Texts",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     #[schemars(extend("x-text" = "template"))]
     pub set: BTreeMap<String, String>,
     /// Headers to add. Other values of the same header stay.
-    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        with = "crate::texts::Texts",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     #[schemars(extend("x-text" = "template"))]
     pub add: BTreeMap<String, String>,
 }
@@ -133,18 +157,28 @@ pub struct QueryChanges {
 }
 
 impl QueryChanges {
-    const NONE: Self = Self { remove: Vec::new(), set: BTreeMap::new(), add: BTreeMap::new() };
+    const NONE: Self = Self {
+        remove: Vec::new(),
+        set: BTreeMap::new(),
+        add: BTreeMap::new(),
+    };
 
     /// Returns the references to secrets. `field` is the path of the changes.
     pub fn references(&self, field: &str) -> Vec<Reference> {
-        [references(&format!("{field}.set"), &self.set), references(&format!("{field}.add"), &self.add)]
-            .concat()
+        [
+            references(&format!("{field}.set"), &self.set),
+            references(&format!("{field}.add"), &self.add),
+        ]
+        .concat()
     }
 }
 
 /// The new path of a forwarded or redirected request. The client's query stays.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case", expecting = "a new path, as {prefix: /v2/orders}")]
+#[serde(
+    rename_all = "snake_case",
+    expecting = "a new path, as {prefix: /v2/orders}"
+)]
 pub enum PathRewrite {
     /// This path. It may contain expressions, such as `/users/{request.params.id}`, and a query, to
     /// which the client's query is added.

@@ -37,7 +37,9 @@ impl Redirect {
     /// True if the redirect leaves the host unchanged for every request of a route with these
     /// hosts.
     fn keeps_host(&self, hosts: &[String]) -> bool {
-        self.host.as_ref().is_none_or(|to| matches!(hosts, [host] if host == to))
+        self.host
+            .as_ref()
+            .is_none_or(|to| matches!(hosts, [host] if host == to))
     }
 
     /// True if the redirect leaves the path unchanged for every request that this match takes.
@@ -46,7 +48,9 @@ impl Redirect {
         match (&self.path, &matching.path) {
             (None, _) => true,
             (Some(PathRewrite::Full(to)), Some(PathMatch::Exact(path))) => path == to,
-            (Some(PathRewrite::Prefix(to)), Some(PathMatch::Prefix(path))) => trimmed(path) == trimmed(to),
+            (Some(PathRewrite::Prefix(to)), Some(PathMatch::Prefix(path))) => {
+                trimmed(path) == trimmed(to)
+            }
             (Some(PathRewrite::Prefix(to)), None) => trimmed(to).is_empty(),
             (Some(_), _) => false,
         }
@@ -72,7 +76,11 @@ impl Route {
     pub fn scheme(&self, matching: &Match) -> Option<Scheme> {
         let redirected = || {
             let redirect = self.redirect.as_ref()?;
-            let from = if redirect.scheme? == Scheme::Https { Scheme::Http } else { Scheme::Https };
+            let from = if redirect.scheme? == Scheme::Https {
+                Scheme::Http
+            } else {
+                Scheme::Https
+            };
             (redirect.keeps_host(&self.hosts) && redirect.keeps_path(matching)).then_some(from)
         };
         matching.scheme.or_else(redirected)
@@ -80,8 +88,12 @@ impl Route {
 
     /// True if this match always causes a redirect loop: the route redirects to the requested URL.
     pub(crate) fn redirects_to_itself(&self, matching: &Match) -> bool {
-        let Some(redirect) = &self.redirect else { return false };
-        let keeps_scheme = redirect.scheme.is_none_or(|to| self.scheme(matching) == Some(to));
+        let Some(redirect) = &self.redirect else {
+            return false;
+        };
+        let keeps_scheme = redirect
+            .scheme
+            .is_none_or(|to| self.scheme(matching) == Some(to));
         let methods = &matching.methods;
         let returns = |method: &String| {
             let next = Redirect::next_method(redirect.status, method);

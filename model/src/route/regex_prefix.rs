@@ -64,12 +64,18 @@ pub fn class_contains(class: &Class, byte: u8) -> bool {
                 .find(|range| range.end() >= character)
                 .is_some_and(|range| range.start() <= character)
         }
-        Class::Bytes(class) => class.iter().any(|range| (range.start()..=range.end()).contains(&byte)),
+        Class::Bytes(class) => class
+            .iter()
+            .any(|range| (range.start()..=range.end()).contains(&byte)),
     }
 }
 
 fn common_prefix(one: &str, other: &str) -> String {
-    one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect()
+    one.chars()
+        .zip(other.chars())
+        .take_while(|(a, b)| a == b)
+        .map(|(a, _)| a)
+        .collect()
 }
 
 #[cfg(test)]

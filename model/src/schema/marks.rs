@@ -28,9 +28,14 @@ impl Marks {
     }
 
     fn from_schemas(mut rest: Map<String, Value>) -> Self {
-        let mut marks = Self { all: rest.clone(), marked: Map::new() };
-        while let Some(name) =
-            rest.iter().find(|(_, schema)| marks.leads_to_mark(schema)).map(|(name, _)| name.clone())
+        let mut marks = Self {
+            all: rest.clone(),
+            marked: Map::new(),
+        };
+        while let Some(name) = rest
+            .iter()
+            .find(|(_, schema)| marks.leads_to_mark(schema))
+            .map(|(name, _)| name.clone())
         {
             marks.marked.extend(rest.remove_entry(&name));
         }
@@ -43,7 +48,9 @@ impl Marks {
         let levels = ops.iter().filter_map(|op| match op {
             Op::Put { kind, doc, .. } => self.document_level(*kind, doc),
             // Older builds can't read the name of a new kind.
-            Op::Delete { kind, .. } | Op::SetCreated { kind, .. } => mark(self.marked.get(component(*kind))?),
+            Op::Delete { kind, .. } | Op::SetCreated { kind, .. } => {
+                mark(self.marked.get(component(*kind))?)
+            }
         });
         FeatureLevel::from_number(levels.max().unwrap_or(0))
     }
@@ -60,7 +67,11 @@ impl Marks {
             &mut String::new(),
             &value,
             &mut |_, field, _| {
-                level = field.parts.iter().map(|part| mark(part)).fold(level, Option::max);
+                level = field
+                    .parts
+                    .iter()
+                    .map(|part| mark(part))
+                    .fold(level, Option::max);
             },
         );
         level
@@ -87,7 +98,11 @@ mod tests {
     use crate::{Name, document};
 
     fn level(marks: &Marks, kind: Kind, spec: &Value) -> u32 {
-        let put = Op::Put { kind, name: Name::new("a").unwrap(), doc: document::canonical(spec) };
+        let put = Op::Put {
+            kind,
+            name: Name::new("a").unwrap(),
+            doc: document::canonical(spec),
+        };
         marks.feature_level(&[put]).level
     }
 
@@ -102,19 +117,41 @@ mod tests {
     #[test]
     fn only_a_route_with_the_marked_field_needs_its_level() {
         let marks = later_marks();
-        assert_eq!(level(&marks, Kind::Route, &json!({"upstream": "a", "canary": {"upstream": "b"}})), 2);
+        assert_eq!(
+            level(
+                &marks,
+                Kind::Route,
+                &json!({"upstream": "a", "canary": {"upstream": "b"}})
+            ),
+            2
+        );
         let named_canary = json!({"upstream": "canary", "respond": {"headers": {"canary": "1"}}});
         assert_eq!(level(&marks, Kind::Route, &named_canary), 1);
-        let delete = Op::Delete { kind: Kind::Route, name: Name::new("a").unwrap() };
-        assert_eq!(marks.feature_level(&[delete]), FeatureLevel::first_release());
-        assert!(!marks.marked.contains_key(component(Kind::Key)), "keys are not parsed");
+        let delete = Op::Delete {
+            kind: Kind::Route,
+            name: Name::new("a").unwrap(),
+        };
+        assert_eq!(
+            marks.feature_level(&[delete]),
+            FeatureLevel::first_release()
+        );
+        assert!(
+            !marks.marked.contains_key(component(Kind::Key)),
+            "keys are not parsed"
+        );
     }
 
     #[test]
     fn every_operation_on_a_marked_kind_needs_its_level() {
         let marks = later_marks();
-        assert_eq!(level(&marks, Kind::FloatingIp, &json!({"ip": "192.0.2.100"})), 2);
-        let delete = Op::Delete { kind: Kind::FloatingIp, name: Name::new("a").unwrap() };
+        assert_eq!(
+            level(&marks, Kind::FloatingIp, &json!({"ip": "192.0.2.100"})),
+            2
+        );
+        let delete = Op::Delete {
+            kind: Kind::FloatingIp,
+            name: Name::new("a").unwrap(),
+        };
         assert_eq!(marks.feature_level(&[delete]).level, 2);
     }
 
@@ -127,8 +164,16 @@ mod tests {
             json_schema!({"x-level": 2})
         }
         let marks = Marks::new(&[
-            PolicyType { name: "old", example: "{}", schema: old },
-            PolicyType { name: "new", example: "{}", schema: new },
+            PolicyType {
+                name: "old",
+                example: "{}",
+                schema: old,
+            },
+            PolicyType {
+                name: "new",
+                example: "{}",
+                schema: new,
+            },
         ]);
         for (policy, expected) in [
             (json!({"type": "old"}), 1),
@@ -153,7 +198,10 @@ mod tests {
             "list": {"items": {"$ref": "#/$defs/Mode"}},
             "map": {"additionalProperties": {"$ref": "#/$defs/Route"}},
         }});
-        let schemas = [("Mode".to_owned(), mode.to_value()), ("Route".to_owned(), route)];
+        let schemas = [
+            ("Mode".to_owned(), mode.to_value()),
+            ("Route".to_owned(), route),
+        ];
         let marks = Marks::from_schemas(Map::from_iter(schemas));
         for (route, expected) in [
             (json!({"list": ["old", {"old": 1}], "map": {"new": {}}}), 1),

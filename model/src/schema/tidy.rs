@@ -9,27 +9,48 @@ type Fields = Map<String, Value>;
 
 /// Tidies one schema, but not its subschemas.
 pub(super) fn tidy(schema: &mut Schema) {
-    let Some(fields) = schema.as_object_mut() else { return };
+    let Some(fields) = schema.as_object_mut() else {
+        return;
+    };
     remove_null(fields);
     shorten(fields);
     // Editors know only the standard keywords. These apply to a size that is written as a number.
     for (own, standard) in [("x-minimum", "minimum"), ("x-maximum", "maximum")] {
-        if let Some(Ok(bytes)) = fields.get(own).and_then(Value::as_str).map(crate::size::parse) {
+        if let Some(Ok(bytes)) = fields
+            .get(own)
+            .and_then(Value::as_str)
+            .map(crate::size::parse)
+        {
             fields.insert(standard.to_owned(), bytes.into());
         }
     }
     // The types accept unknown fields for forward compatibility, but documents must not have any.
-    if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties") {
+    if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties")
+    {
         fields.entry("additionalProperties").or_insert(false.into());
     }
 }
 
 /// Like [`tidy`], for a response. Newer nodes may add fields, and only required fields can be `null`.
 pub(super) fn tidy_response(schema: &mut Schema) {
-    let Some(fields) = schema.as_object_mut() else { return };
-    let required = fields.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
-    for (name, field) in fields.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
-        if let Some(field) = field.as_object_mut().filter(|_| !required.contains(&json!(name))) {
+    let Some(fields) = schema.as_object_mut() else {
+        return;
+    };
+    let required = fields
+        .get("required")
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default();
+    for (name, field) in fields
+        .get_mut("properties")
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flatten()
+    {
+        if let Some(field) = field
+            .as_object_mut()
+            .filter(|_| !required.contains(&json!(name)))
+        {
             remove_null(field);
         }
     }
@@ -44,7 +65,10 @@ fn shorten(fields: &mut Fields) {
     // Formats such as `uint32` are not part of JSON Schema.
     fields.remove("format");
     // Editors insert the default on autocompletion, and a whole object of defaults would be noise.
-    if fields.get("default").is_some_and(|value| value.is_null() || value.is_object()) {
+    if fields
+        .get("default")
+        .is_some_and(|value| value.is_null() || value.is_object())
+    {
         fields.remove("default");
     }
 }
@@ -76,11 +100,16 @@ fn remove_null(fields: &mut Fields) {
 /// Turns the `oneOf` of an enum's variants into a list of words, and an object with exactly one
 /// field. A variant with a feature level stays an alternative of its own.
 fn merge_variants(fields: &mut Fields) {
-    let Some(Value::Array(variants)) = fields.get("oneOf") else { return };
+    let Some(Value::Array(variants)) = fields.get("oneOf") else {
+        return;
+    };
     let (mut words, mut descriptions, mut contents) = (Vec::new(), Vec::new(), Fields::new());
     let mut marked = Vec::new();
     for variant in variants {
-        let description = variant.get("description").and_then(Value::as_str).map(unwrap_paragraphs);
+        let description = variant
+            .get("description")
+            .and_then(Value::as_str)
+            .map(unwrap_paragraphs);
         if variant.get(MARK).is_some() {
             marked.push(variant.clone());
         } else if let Some(word) = variant.get("const") {
@@ -104,7 +133,9 @@ fn merge_variants(fields: &mut Fields) {
     // A walk takes the first alternative that fits.
     let mut forms = marked;
     if !words.is_empty() {
-        forms.push(json!({"type": "string", "enum": words, "markdownEnumDescriptions": descriptions}));
+        forms.push(
+            json!({"type": "string", "enum": words, "markdownEnumDescriptions": descriptions}),
+        );
     }
     if !contents.is_empty() {
         forms.push(json!({"type": "object", "properties": contents, "minProperties": 1, "maxProperties": 1}));
@@ -121,7 +152,9 @@ fn unwrap_paragraphs(text: &str) -> String {
     let mut unwrapped = String::with_capacity(text.len());
     for line in text.lines() {
         let is_item = line.starts_with("- ")
-            || line.split_once(". ").is_some_and(|(number, _)| number.parse::<u32>().is_ok());
+            || line
+                .split_once(". ")
+                .is_some_and(|(number, _)| number.parse::<u32>().is_ok());
         if line.is_empty() || is_item || unwrapped.ends_with('\n') {
             unwrapped.push('\n');
         } else if !unwrapped.is_empty() {

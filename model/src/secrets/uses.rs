@@ -35,13 +35,26 @@ impl fmt::Display for SecretUse {
 /// Returns the secrets and addresses of all objects that a change affects: the changed objects, the
 /// routes and policies that use them, and all that any of these use. `after` is the config with the
 /// change. Objects with secrets come first.
-pub fn uses(before: &Config, after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<SecretUse> {
-    let mut changed: BTreeSet<(Kind, Name)> =
-        change.ops.iter().map(|op| (op.target().0, op.target().1.clone())).collect();
+pub fn uses(
+    before: &Config,
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<SecretUse> {
+    let mut changed: BTreeSet<(Kind, Name)> = change
+        .ops
+        .iter()
+        .map(|op| (op.target().0, op.target().1.clone()))
+        .collect();
     // Consumers and groups decide who gets a signed token, and with which scopes.
-    if changed.iter().any(|(kind, _)| matches!(kind, Kind::Consumer | Kind::Group)) {
+    if changed
+        .iter()
+        .any(|(kind, _)| matches!(kind, Kind::Consumer | Kind::Group))
+    {
         let issuers = after.policies.iter().filter(|(name, entry)| {
-            catalog.credentials(name, &entry.spec).is_some_and(|declared| declared.issues_tokens)
+            catalog
+                .credentials(name, &entry.spec)
+                .is_some_and(|declared| declared.issues_tokens)
         });
         changed.extend(issuers.map(|(name, _)| (Kind::Policy, name.clone())));
     }
@@ -51,26 +64,39 @@ pub fn uses(before: &Config, after: &Config, change: &Change, catalog: &dyn Poli
         affected.extend(names.into_iter().map(|name| (kind, name)));
     }
     let mut dependencies = Dependencies::new(after, catalog);
-    let objects: BTreeSet<(Kind, Name)> =
-        affected.iter().flat_map(|(kind, name)| dependencies.used_by(*kind, name)).collect();
-    let with_keys: BTreeSet<&Name> = after.rotating_keys.values().map(|key| &key.spec.policy).collect();
+    let objects: BTreeSet<(Kind, Name)> = affected
+        .iter()
+        .flat_map(|(kind, name)| dependencies.used_by(*kind, name))
+        .collect();
+    let with_keys: BTreeSet<&Name> = after
+        .rotating_keys
+        .values()
+        .map(|key| &key.spec.policy)
+        .collect();
     let mut uses = Vec::new();
     for (kind, name) in objects {
         let mut references = check::references_of(after, kind, &name, catalog);
         references.retain(|(kind, _)| matches!(kind, Kind::Secret | Kind::Certificate));
-        let mut secrets: Vec<String> =
-            BTreeSet::from_iter(&references).iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+        let mut secrets: Vec<String> = BTreeSet::from_iter(&references)
+            .iter()
+            .map(|(kind, name)| format!("{kind} {name}"))
+            .collect();
         let mut addresses = BTreeSet::new();
         if kind == Kind::Policy && with_keys.contains(&name) {
             secrets.push("its own keys".to_owned());
         }
-        if let (Kind::Policy | Kind::Upstream | Kind::Registry, Some(stored)) = (kind, after.get(kind, &name))
+        if let (Kind::Policy | Kind::Upstream | Kind::Registry, Some(stored)) =
+            (kind, after.get(kind, &name))
         {
             let spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
             add_addresses("", &spec, &mut addresses);
         }
         if !secrets.is_empty() || !addresses.is_empty() {
-            uses.push(SecretUse { object: format!("{kind} {name}"), secrets, addresses });
+            uses.push(SecretUse {
+                object: format!("{kind} {name}"),
+                secrets,
+                addresses,
+            });
         }
     }
     uses.sort_by_key(|one| one.secrets.is_empty());
@@ -81,13 +107,19 @@ pub fn uses(before: &Config, after: &Config, change: &Change, catalog: &dyn Poli
 fn add_addresses(field: &str, value: &Value, addresses: &mut BTreeSet<String>) {
     match (field, value) {
         (_, Value::Object(fields)) => {
-            fields.iter().for_each(|(field, value)| add_addresses(field, value, addresses));
+            fields
+                .iter()
+                .for_each(|(field, value)| add_addresses(field, value, addresses));
         }
         ("targets", Value::Array(targets)) => {
-            let targets = targets.iter().filter_map(|target| Target::deserialize(target).ok());
+            let targets = targets
+                .iter()
+                .filter_map(|target| Target::deserialize(target).ok());
             addresses.extend(targets.map(|target| target.label().into_owned()));
         }
-        ("url" | "issuer" | "internal_url" | "address", Value::String(url)) => addresses.extend(origin(url)),
+        ("url" | "issuer" | "internal_url" | "address", Value::String(url)) => {
+            addresses.extend(origin(url))
+        }
         _ => {}
     }
 }
@@ -95,7 +127,10 @@ fn add_addresses(field: &str, value: &Value, addresses: &mut BTreeSet<String>) {
 /// Returns the scheme, host and port of a URL. Its other parts can have credentials.
 fn origin(url: &str) -> Option<String> {
     let url: Uri = url.parse().ok()?;
-    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    let port = url
+        .port()
+        .map(|port| format!(":{port}"))
+        .unwrap_or_default();
     Some(format!("{}://{}{port}", url.scheme()?, url.host()?))
 }
 
@@ -107,13 +142,26 @@ mod tests {
     use crate::{Op, document, policy::TestCatalog};
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(spec),
+        }
     }
 
     fn describe(before: &Config, op: Op) -> Vec<String> {
-        let (mut after, change) = (before.clone(), Change { base: before.revision, ops: vec![op] });
+        let (mut after, change) = (
+            before.clone(),
+            Change {
+                base: before.revision,
+                ops: vec![op],
+            },
+        );
         after.apply(&change);
-        uses(before, &after, &change, &TestCatalog).iter().map(ToString::to_string).collect()
+        uses(before, &after, &change, &TestCatalog)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
@@ -123,35 +171,59 @@ mod tests {
         let step = json!({"upstream": "v", "policies": ["sign"]});
         let ops = vec![
             put(Kind::Policy, "sign", &json!({"type": "t", "secret": "pay"})),
-            put(Kind::Policy, "any", &json!({"type": "t", "policies": ["sign"]})),
+            put(
+                Kind::Policy,
+                "any",
+                &json!({"type": "t", "policies": ["sign"]}),
+            ),
             put(Kind::Policy, "check", &json!({"type": "t"})),
             put(Kind::Requirement, "signed", &require("any", "a.example")),
             put(Kind::Requirement, "checked", &require("check", "a.example")),
             put(Kind::Route, "a", &route("a.example")),
             put(Kind::Route, "b", &route("b.example")),
-            put(Kind::Route, "c", &json!({"hosts": ["c.example"], "compose": {"steps": {"one": step}}})),
+            put(
+                Kind::Route,
+                "c",
+                &json!({"hosts": ["c.example"], "compose": {"steps": {"one": step}}}),
+            ),
         ];
         let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         for op in [
             put(Kind::Route, "mine", &route("a.example")),
             put(Kind::Requirement, "mine", &require("sign", "b.example")),
-            put(Kind::Requirement, "checked", &require("check", "other.example")),
+            put(
+                Kind::Requirement,
+                "checked",
+                &require("check", "other.example"),
+            ),
             put(Kind::Policy, "check", &json!({"type": "other"})),
             put(Kind::Group, "mine", &json!({"policies": {"check": {}}})),
             put(Kind::Upstream, "u", &json!({"targets": []})),
             put(Kind::Upstream, "v", &json!({"targets": []})),
         ] {
-            assert_eq!(describe(&config, op.clone()), ["policy sign uses secret pay"], "{op:?}");
+            assert_eq!(
+                describe(&config, op.clone()),
+                ["policy sign uses secret pay"],
+                "{op:?}"
+            );
         }
-        assert_eq!(describe(&config, put(Kind::Route, "b", &route("other.example"))), [""; 0]);
+        assert_eq!(
+            describe(&config, put(Kind::Route, "b", &route("other.example"))),
+            [""; 0]
+        );
     }
 
     #[test]
     fn secrets_certificates_and_own_keys_are_named_with_their_addresses() {
-        let upstream = |address| json!({"targets": [{"address": address}], "tls": {"certificate": "own"}});
+        let upstream =
+            |address| json!({"targets": [{"address": address}], "tls": {"certificate": "own"}});
         let issuer = json!({"type": "t", "signs": "ES256"});
-        let key = json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
+        let key =
+            json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
         let mut config = Config::default();
         let ops = vec![
             put(Kind::Upstream, "u", &upstream("10.0.0.1:443")),
@@ -159,20 +231,50 @@ mod tests {
             put(Kind::Policy, "tokens", &issuer),
             put(Kind::RotatingKey, "r1", &key),
         ];
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         let introspect = json!({"type": "t", "url": "HTTPS://a:hush@b:1/hush", "secret": "s"});
         for (op, text) in [
-            (put(Kind::Policy, "p", &introspect), "policy p uses secret s at https://b:1"),
-            (put(Kind::Upstream, "u", &upstream("b:1")), "upstream u uses certificate own at b:1"),
-            (put(Kind::Policy, "tokens", &issuer), "policy tokens uses its own keys"),
-            (put(Kind::Consumer, "c", &json!({})), "policy tokens uses its own keys"),
             (
-                put(Kind::Route, "r", &json!({"policies": ["ask"], "respond": {"status": 200}})),
+                put(Kind::Policy, "p", &introspect),
+                "policy p uses secret s at https://b:1",
+            ),
+            (
+                put(Kind::Upstream, "u", &upstream("b:1")),
+                "upstream u uses certificate own at b:1",
+            ),
+            (
+                put(Kind::Policy, "tokens", &issuer),
+                "policy tokens uses its own keys",
+            ),
+            (
+                put(Kind::Consumer, "c", &json!({})),
+                "policy tokens uses its own keys",
+            ),
+            (
+                put(
+                    Kind::Route,
+                    "r",
+                    &json!({"policies": ["ask"], "respond": {"status": 200}}),
+                ),
                 "upstream u uses certificate own at 10.0.0.1:443",
             ),
-            (put(Kind::Upstream, "v", &json!({"targets": [{"address": "b:1"}]})), "upstream v at b:1"),
             (
-                put(Kind::Registry, "c", &json!({"type": "consul", "address": "http://b:1", "token": "s"})),
+                put(
+                    Kind::Upstream,
+                    "v",
+                    &json!({"targets": [{"address": "b:1"}]}),
+                ),
+                "upstream v at b:1",
+            ),
+            (
+                put(
+                    Kind::Registry,
+                    "c",
+                    &json!({"type": "consul", "address": "http://b:1", "token": "s"}),
+                ),
                 "registry c uses secret s at http://b:1",
             ),
         ] {

@@ -14,12 +14,21 @@ pub struct Parser<T> {
 
 impl<T: 'static> Parser<T> {
     /// Creates a parser. `value_name` is the placeholder for the value in `--help`.
-    pub fn new(value_name: &'static str, parse: impl Fn(&str) -> Result<T, String> + 'static) -> Self {
-        Self { value_name, parse: Box::new(parse) }
+    pub fn new(
+        value_name: &'static str,
+        parse: impl Fn(&str) -> Result<T, String> + 'static,
+    ) -> Self {
+        Self {
+            value_name,
+            parse: Box::new(parse),
+        }
     }
 
     /// Checks or converts each parsed value.
-    pub fn and_then<U: 'static>(self, next: impl Fn(T) -> Result<U, String> + 'static) -> Parser<U> {
+    pub fn and_then<U: 'static>(
+        self,
+        next: impl Fn(T) -> Result<U, String> + 'static,
+    ) -> Parser<U> {
         Parser::new(self.value_name, move |text| next(self.parse(text)?))
     }
 
@@ -29,9 +38,14 @@ impl<T: 'static> Parser<T> {
 }
 
 /// Any string that `T` can parse. `expected` completes the error "… is not".
-pub fn from_str<T: FromStr + 'static>(value_name: &'static str, expected: &'static str) -> Parser<T> {
+pub fn from_str<T: FromStr + 'static>(
+    value_name: &'static str,
+    expected: &'static str,
+) -> Parser<T> {
     Parser::new(value_name, move |text| {
-        text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
+        text.trim()
+            .parse()
+            .map_err(|_| format!("{text:?} is not {expected}"))
     })
 }
 
@@ -42,17 +56,30 @@ pub fn text(value_name: &'static str) -> Parser<String> {
 
 /// The path of a file or directory.
 pub fn path(value_name: &'static str) -> Parser<PathBuf> {
-    Parser::new(value_name, |text| if text.is_empty() { Err("is empty".to_owned()) } else { Ok(text.into()) })
+    Parser::new(value_name, |text| {
+        if text.is_empty() {
+            Err("is empty".to_owned())
+        } else {
+            Ok(text.into())
+        }
+    })
 }
 
 /// One of these words, each with its value.
-pub fn one_of<T: Clone + 'static>(value_name: &'static str, words: &'static [(&str, T)]) -> Parser<T> {
+pub fn one_of<T: Clone + 'static>(
+    value_name: &'static str,
+    words: &'static [(&str, T)],
+) -> Parser<T> {
     Parser::new(value_name, move |text| {
-        words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone()).ok_or_else(|| {
-            let mut words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-            let last = words.pop().unwrap_or_default();
-            format!("{text:?} must be {} or {last}", words.join(", "))
-        })
+        words
+            .iter()
+            .find(|(word, _)| *word == text)
+            .map(|(_, value)| value.clone())
+            .ok_or_else(|| {
+                let mut words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+                let last = words.pop().unwrap_or_default();
+                format!("{text:?} must be {} or {last}", words.join(", "))
+            })
     })
 }
 
@@ -62,10 +89,16 @@ pub fn switch() -> Parser<bool> {
 }
 
 /// An integer in this range.
-pub fn number_in<T: FromStr + PartialOrd + Display + 'static>(range: RangeInclusive<T>) -> Parser<T> {
+pub fn number_in<T: FromStr + PartialOrd + Display + 'static>(
+    range: RangeInclusive<T>,
+) -> Parser<T> {
     from_str("N", "an integer").and_then(move |number: T| match range.contains(&number) {
         true => Ok(number),
-        false => Err(format!("{number} is not {} to {}", range.start(), range.end())),
+        false => Err(format!(
+            "{number} is not {} to {}",
+            range.start(),
+            range.end()
+        )),
     })
 }
 
@@ -77,10 +110,13 @@ pub fn size<T: TryFrom<u64> + 'static>() -> Parser<T> {
 /// A size in this range of bytes.
 pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<T> {
     Parser::new("SIZE", size::parse).and_then(move |bytes| {
-        T::try_from(bytes).ok().filter(|_| range.contains(&bytes)).ok_or_else(|| {
-            let [given, min, max] = [bytes, *range.start(), *range.end()].map(size::format);
-            format!("{given} is not {min} to {max}")
-        })
+        T::try_from(bytes)
+            .ok()
+            .filter(|_| range.contains(&bytes))
+            .ok_or_else(|| {
+                let [given, min, max] = [bytes, *range.start(), *range.end()].map(size::format);
+                format!("{given} is not {min} to {max}")
+            })
     })
 }
 

@@ -39,9 +39,16 @@ impl Condition {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let word = Self::WORDS.iter().find(|(word, _)| *word == text).map(|(_, condition)| *condition);
+        let word = Self::WORDS
+            .iter()
+            .find(|(word, _)| *word == text)
+            .map(|(_, condition)| *condition);
         let is_error = |pattern: &StatusPattern| *pattern.statuses().start() >= 400;
-        word.or_else(|| StatusPattern::parse(text).filter(is_error).map(Self::Status))
+        word.or_else(|| {
+            StatusPattern::parse(text)
+                .filter(is_error)
+                .map(Self::Status)
+        })
     }
 }
 
@@ -50,7 +57,10 @@ impl fmt::Display for Condition {
         if let Self::Status(status) = self {
             return status.fmt(f);
         }
-        Self::WORDS.iter().find(|(_, known)| known == self).map_or(Ok(()), |(word, _)| f.write_str(word))
+        Self::WORDS
+            .iter()
+            .find(|(_, known)| known == self)
+            .map_or(Ok(()), |(word, _)| f.write_str(word))
     }
 }
 
@@ -65,7 +75,8 @@ impl Serialize for Condition {
 
 impl<'de> Deserialize<'de> for Condition {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let message = "must be connect, reset, timeout, gateway_error, 4xx, 5xx, or a status of 400 to 599";
+        let message =
+            "must be connect, reset, timeout, gateway_error, 4xx, 5xx, or a status of 400 to 599";
         Self::parse(&read_scalar(from)?).ok_or_else(|| de::Error::custom(message))
     }
 }
@@ -92,7 +103,15 @@ mod tests {
             serde_json::from_str::<Condition>(r#""503""#).unwrap(),
             Condition::Status(StatusPattern::Exact(503))
         );
-        for bad in [r#""conect""#, "200", "600", r#""2xx""#, r#""6xx""#, "true", "-1"] {
+        for bad in [
+            r#""conect""#,
+            "200",
+            "600",
+            r#""2xx""#,
+            r#""6xx""#,
+            "true",
+            "-1",
+        ] {
             assert!(serde_json::from_str::<Condition>(bad).is_err(), "{bad}");
         }
     }

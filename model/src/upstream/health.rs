@@ -39,7 +39,10 @@ pub struct Passive {
     /// A response whose header takes longer than this also counts as a failure. 0s means no limit.
     /// Requests with a body are excluded, because their duration depends on the client. The default
     /// is `0s`.
-    #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[serde(
+        with = "crate::duration::Text",
+        skip_serializing_if = "Duration::is_zero"
+    )]
     #[schemars(extend("x-maximum" = "1h"))]
     pub slow: Duration,
     /// Ejects a target if a percentage of its requests fails.
@@ -84,7 +87,11 @@ pub struct FailureRate {
 
 impl Default for FailureRate {
     fn default() -> Self {
-        Self { percent: 0, requests: 20, window: Duration::from_secs(10) }
+        Self {
+            percent: 0,
+            requests: 20,
+            window: Duration::from_secs(10),
+        }
     }
 }
 
@@ -167,7 +174,12 @@ pub struct HttpCheck {
 
 impl Default for HttpCheck {
     fn default() -> Self {
-        Self { path: "/".into(), method: "GET".into(), host: String::new(), statuses: Vec::new() }
+        Self {
+            path: "/".into(),
+            method: "GET".into(),
+            host: String::new(),
+            statuses: Vec::new(),
+        }
     }
 }
 

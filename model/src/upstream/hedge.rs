@@ -36,9 +36,24 @@ mod tests {
     #[test]
     fn the_delay_is_a_required_duration() {
         let read: Hedge = serde_json::from_str(r#"{"after":"50ms"}"#).unwrap();
-        assert_eq!(read, Hedge { after: Duration::from_millis(50), max: 1 });
-        assert_eq!(serde_json::to_string(&read).unwrap(), r#"{"after":"50ms","max":1}"#);
-        for bad in ["{}", r#"{"after":"95"}"#, r#"{"after":95}"#, r#"{"after":""}"#, r#"{"after":null}"#] {
+        assert_eq!(
+            read,
+            Hedge {
+                after: Duration::from_millis(50),
+                max: 1
+            }
+        );
+        assert_eq!(
+            serde_json::to_string(&read).unwrap(),
+            r#"{"after":"50ms","max":1}"#
+        );
+        for bad in [
+            "{}",
+            r#"{"after":"95"}"#,
+            r#"{"after":95}"#,
+            r#"{"after":""}"#,
+            r#"{"after":null}"#,
+        ] {
             assert!(serde_json::from_str::<Hedge>(bad).is_err(), "{bad}");
         }
     }

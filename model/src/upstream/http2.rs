@@ -52,9 +52,13 @@ mod tests {
 
     #[test]
     fn missing_fields_have_default_values() {
-        let read: Http2 = serde_json::from_str(r#"{"stream_window":"1MiB","ping_interval":"30s"}"#).unwrap();
-        let want =
-            Http2 { stream_window: 1 << 20, ping_interval: Duration::from_secs(30), ..Http2::default() };
+        let read: Http2 =
+            serde_json::from_str(r#"{"stream_window":"1MiB","ping_interval":"30s"}"#).unwrap();
+        let want = Http2 {
+            stream_window: 1 << 20,
+            ping_interval: Duration::from_secs(30),
+            ..Http2::default()
+        };
         assert_eq!(read, want);
         let written = serde_json::to_string(&Http2::default()).unwrap();
         assert_eq!(

@@ -24,6 +24,10 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { requests: 0, connections: 0, pending: 1_024 }
+        Self {
+            requests: 0,
+            connections: 0,
+            pending: 1_024,
+        }
     }
 }

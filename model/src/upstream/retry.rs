@@ -71,7 +71,10 @@ pub struct Budget {
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { percent: 20, min_per_s: 10 }
+        Self {
+            percent: 20,
+            min_per_s: 10,
+        }
     }
 }
 
@@ -92,6 +95,9 @@ pub struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self { base: Duration::from_millis(25), max: Duration::from_millis(250) }
+        Self {
+            base: Duration::from_millis(25),
+            max: Duration::from_millis(250),
+        }
     }
 }

@@ -14,7 +14,11 @@ pub struct Sticky {
     #[schemars(length(max = 256), extend("x-text" = "plain"))]
     pub cookie: String,
     /// The lifetime of the cookie (`Max-Age`). By default, until the browser is closed.
-    #[serde(default, with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        with = "crate::duration::OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     // Browsers keep no cookie for longer (RFC 6265bis, section 5.5).
     #[schemars(extend("x-minimum" = "1s", "x-maximum" = "400d"))]
     pub ttl: Option<Duration>,

@@ -29,7 +29,11 @@ pub struct Target {
     #[schemars(length(min = 1, max = 253), extend("x-text" = "plain"))]
     pub service: Option<String>,
     /// For Kubernetes: the name of the Service's port. By default, its only port.
-    #[serde(default, deserialize_with = "read_port", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "read_port",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(length(min = 1, max = 63), extend("x-text" = "plain"))]
     pub port: Option<String>,
     /// For Consul: an instance must have all of these tags.
@@ -42,7 +46,11 @@ pub struct Target {
     pub registered: Vec<String>,
     /// How long the last targets stay if all of them vanish at once from a registry, or if their
     /// leases expire. The default is `2m`.
-    #[serde(default, with = "OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        with = "OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-maximum" = "1h"))]
     pub hold: Option<Duration>,
     /// The target's weight compared with the others. With 0, it gets only the clients with its
@@ -77,12 +85,20 @@ impl Target {
     /// Returns the query for the registry, if the target has one.
     pub fn service_query(&self) -> Option<ServiceQuery> {
         let (registry, service) = (self.registry.clone()?, self.service.clone()?);
-        Some(ServiceQuery { registry, service, port: self.port.clone(), tags: self.tags.clone() })
+        Some(ServiceQuery {
+            registry,
+            service,
+            port: self.port.clone(),
+            tags: self.tags.clone(),
+        })
     }
 
     /// True if a host with this address may register itself.
     pub fn admits(&self, address: IpAddr) -> bool {
-        let mut networks = self.registered.iter().filter_map(|network| network.parse::<Cidr>().ok());
+        let mut networks = self
+            .registered
+            .iter()
+            .filter_map(|network| network.parse::<Cidr>().ok());
         networks.any(|network| network.contains(address))
     }
 

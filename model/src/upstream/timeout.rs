@@ -18,28 +18,43 @@ pub struct Timeout {
     /// From the last byte of the request to the response header. Then the client gets status 504.
     /// While the request is being sent, it limits the time in which the target takes none of it.
     /// A longer `attempt` or `request` replaces the default.
-    #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        with = "crate::duration::OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h", "default" = format(Timeout::RESPONSE)))]
     pub response: Option<Duration>,
     /// For one attempt, from its start to the response header. Then a retry follows if `retry.on`
     /// contains `timeout`, or the client gets status 504. 0s means no limit. The default is `0s`.
-    #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[serde(
+        with = "crate::duration::Text",
+        skip_serializing_if = "Duration::is_zero"
+    )]
     #[schemars(extend("x-maximum" = "1h"))]
     pub attempt: Duration,
     /// Without data in either direction, after the response header. Then the response is aborted. 0s
     /// means no limit. A longer `request` replaces the default.
-    #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        with = "crate::duration::OptionalText",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[schemars(extend("x-maximum" = "1d", "default" = format(Timeout::IDLE)))]
     pub idle: Option<Duration>,
     /// For the whole exchange with all attempts, until the last byte of the response. Then the
     /// client gets status 504, or the response is aborted. 0s means no limit. The default is `0s`.
-    #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[serde(
+        with = "crate::duration::Text",
+        skip_serializing_if = "Duration::is_zero"
+    )]
     #[schemars(extend("x-maximum" = "1d"))]
     pub request: Duration,
     /// How long an unused connection stays open for further requests. The default is `30s`. Choose
     /// less than the time after which the target itself closes it, for example 4s for Node.js. 0s
     /// means that each request gets a new connection.
-    #[serde(with = "crate::duration::Text", skip_serializing_if = "Timeout::is_keep_alive_default")]
+    #[serde(
+        with = "crate::duration::Text",
+        skip_serializing_if = "Timeout::is_keep_alive_default"
+    )]
     #[schemars(extend("x-maximum" = "1h"))]
     pub keep_alive: Duration,
 }

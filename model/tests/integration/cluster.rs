@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use model::{
     Code, NodeId,
     cluster::{
-        AdminToken, Cluster, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, MemberSecrets,
-        NODES_MAX, Node, Role, Secret, TOKENS_MAX,
+        AdminToken, Cluster, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken,
+        MemberSecrets, NODES_MAX, Node, Role, Secret, TOKENS_MAX,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -47,12 +47,18 @@ fn form() -> ClusterChange {
             label: text(),
             expires_at_ms: None,
         },
-        gossip_key: GossipKey { id: 1, secret: Secret(text()) },
+        gossip_key: GossipKey {
+            id: 1,
+            secret: Secret(text()),
+        },
     }
 }
 
 fn secrets() -> MemberSecrets {
-    MemberSecrets { gossip: Secret("new".into()), tickets: Secret("new".into()) }
+    MemberSecrets {
+        gossip: Secret("new".into()),
+        tickets: Secret("new".into()),
+    }
 }
 
 fn formed() -> Cluster {
@@ -62,14 +68,26 @@ fn formed() -> Cluster {
 }
 
 fn put_token(id: &str, uses_left: u32, expires_at_ms: u64) -> ClusterChange {
-    let token =
-        JoinToken { digest: format!("digest of {id}"), expires_at_ms, uses_left, used_by: BTreeSet::new() };
-    ClusterChange::PutJoinToken { id: id.into(), token }
+    let token = JoinToken {
+        digest: format!("digest of {id}"),
+        expires_at_ms,
+        uses_left,
+        used_by: BTreeSet::new(),
+    };
+    ClusterChange::PutJoinToken {
+        id: id.into(),
+        token,
+    }
 }
 
 fn admit(token: &str, node: Node) -> ClusterChange {
     let token_digest = format!("digest of {token}");
-    ClusterChange::Admit { token_id: token.into(), token_digest, node, feature_level: 0 }
+    ClusterChange::Admit {
+        token_id: token.into(),
+        token_digest,
+        node,
+        feature_level: 0,
+    }
 }
 
 fn code(outcome: &ClusterOutcome) -> Option<Code> {
@@ -120,18 +138,26 @@ fn a_node_that_is_too_old_for_a_used_feature_can_t_join() {
     cluster.apply(&put_token("t", 2, 100), 2, 0);
     let join = |cluster: &mut Cluster, number: u8, level: u32| {
         let mut admit = admit("t", node(number, number));
-        let ClusterChange::Admit { feature_level, .. } = &mut admit else { unreachable!() };
+        let ClusterChange::Admit { feature_level, .. } = &mut admit else {
+            unreachable!()
+        };
         *feature_level = level;
         cluster.apply(&admit, 10 + u64::from(number), 0)
     };
-    assert_eq!(join(&mut cluster, 1, 0), ClusterOutcome::Admitted(NodeId(11)));
+    assert_eq!(
+        join(&mut cluster, 1, 0),
+        ClusterOutcome::Admitted(NodeId(11))
+    );
     cluster.feature_level = model::feature::FeatureLevel::first_release();
     let refused = join(&mut cluster, 2, 0);
     assert!(
         matches!(&refused, ClusterOutcome::Refused { reason, .. } if reason.contains("install")),
         "{refused:?}"
     );
-    assert_eq!(join(&mut cluster, 2, 1), ClusterOutcome::Admitted(NodeId(12)));
+    assert_eq!(
+        join(&mut cluster, 2, 1),
+        ClusterOutcome::Admitted(NodeId(12))
+    );
 }
 
 proptest! {
@@ -210,17 +236,35 @@ fn a_cluster_can_only_be_formed_once() {
 fn a_join_token_has_a_limited_number_of_uses_and_a_lifetime() {
     let mut cluster = formed();
     cluster.apply(&put_token("s", 2, 100), 2, 0);
-    assert_eq!(cluster.apply(&admit("s", node(1, 1)), 3, 99), ClusterOutcome::Admitted(NodeId(3)));
-    assert_eq!(code(&cluster.apply(&admit("s", node(2, 2)), 4, 100)), Some(Code::Unauthenticated));
-    assert_eq!(cluster.apply(&admit("s", node(2, 2)), 5, 99), ClusterOutcome::Admitted(NodeId(5)));
-    assert_eq!(code(&cluster.apply(&admit("s", node(3, 3)), 6, 0)), Some(Code::Unauthenticated));
+    assert_eq!(
+        cluster.apply(&admit("s", node(1, 1)), 3, 99),
+        ClusterOutcome::Admitted(NodeId(3))
+    );
+    assert_eq!(
+        code(&cluster.apply(&admit("s", node(2, 2)), 4, 100)),
+        Some(Code::Unauthenticated)
+    );
+    assert_eq!(
+        cluster.apply(&admit("s", node(2, 2)), 5, 99),
+        ClusterOutcome::Admitted(NodeId(5))
+    );
+    assert_eq!(
+        code(&cluster.apply(&admit("s", node(3, 3)), 6, 0)),
+        Some(Code::Unauthenticated)
+    );
     // A node that did not receive the response sends the request again, although the token is used
     // up and expired.
-    assert_eq!(cluster.apply(&admit("s", node(2, 2)), 7, 1_000), ClusterOutcome::Admitted(NodeId(5)));
+    assert_eq!(
+        cluster.apply(&admit("s", node(2, 2)), 7, 1_000),
+        ClusterOutcome::Admitted(NodeId(5))
+    );
     // A removed node gets a new id, even if it has the same key.
     cluster.apply(&ClusterChange::Remove { node_id: NodeId(5) }, 8, 0);
     cluster.apply(&put_token("t", 1, 100), 9, 0);
-    assert_eq!(cluster.apply(&admit("t", node(2, 2)), 10, 0), ClusterOutcome::Admitted(NodeId(10)));
+    assert_eq!(
+        cluster.apply(&admit("t", node(2, 2)), 10, 0),
+        ClusterOutcome::Admitted(NodeId(10))
+    );
 }
 
 #[test]
@@ -234,7 +278,10 @@ fn a_removed_node_cannot_join_again_with_a_token_that_it_used() {
     cluster.apply(&admit("other", node(2, 2)), 5, 0);
     cluster.apply(&ClusterChange::Remove { node_id: NodeId(3) }, 6, 0);
     for token in ["first", "second"] {
-        assert_eq!(code(&cluster.apply(&admit(token, node(1, 1)), 7, 0)), Some(Code::Unauthenticated));
+        assert_eq!(
+            code(&cluster.apply(&admit(token, node(1, 1)), 7, 0)),
+            Some(Code::Unauthenticated)
+        );
     }
     assert_eq!(cluster.join_tokens.keys().collect::<Vec<_>>(), ["other"]);
 }
@@ -244,12 +291,25 @@ fn two_members_cannot_have_the_same_address() {
     let mut cluster = formed();
     cluster.apply(&put_token("s", 9, 100), 2, 0);
     cluster.apply(&admit("s", node(1, 1)), 3, 0);
-    assert_eq!(code(&cluster.apply(&admit("s", node(2, 1)), 4, 0)), Some(Code::Conflict));
-    assert_eq!(code(&cluster.apply(&admit("s", node(1, 0)), 5, 0)), Some(Code::Conflict), "asking again");
-    let update = ClusterChange::Update { node_id: NodeId(3), node: node(1, 0) };
+    assert_eq!(
+        code(&cluster.apply(&admit("s", node(2, 1)), 4, 0)),
+        Some(Code::Conflict)
+    );
+    assert_eq!(
+        code(&cluster.apply(&admit("s", node(1, 0)), 5, 0)),
+        Some(Code::Conflict),
+        "asking again"
+    );
+    let update = ClusterChange::Update {
+        node_id: NodeId(3),
+        node: node(1, 0),
+    };
     assert_eq!(code(&cluster.apply(&update, 6, 0)), Some(Code::Conflict));
     assert_eq!(cluster.join_tokens["s"].uses_left, 8);
-    assert_eq!(cluster.apply(&admit("s", node(1, 7)), 7, 0), ClusterOutcome::Admitted(NodeId(3)));
+    assert_eq!(
+        cluster.apply(&admit("s", node(1, 7)), 7, 0),
+        ClusterOutcome::Admitted(NodeId(3))
+    );
     assert_eq!(cluster.nodes[&NodeId(3)].address, node(1, 7).address);
 }
 
@@ -281,21 +341,41 @@ fn nodes_and_tokens_are_limited() {
         public_key: "extra".into(),
         ..node(0, 0)
     };
-    assert_eq!(code(&cluster.apply(&admit("s", extra), 400, 0)), Some(Code::Exhausted));
+    assert_eq!(
+        code(&cluster.apply(&admit("s", extra), 400, 0)),
+        Some(Code::Exhausted)
+    );
     for number in 1..TOKENS_MAX {
-        assert_eq!(cluster.apply(&put_token(&number.to_string(), 1, 100), 500, 0), ClusterOutcome::Done);
+        assert_eq!(
+            cluster.apply(&put_token(&number.to_string(), 1, 100), 500, 0),
+            ClusterOutcome::Done
+        );
     }
-    assert_eq!(code(&cluster.apply(&put_token("x", 1, 100), 501, 0)), Some(Code::Exhausted));
+    assert_eq!(
+        code(&cluster.apply(&put_token("x", 1, 100), 501, 0)),
+        Some(Code::Exhausted)
+    );
     // Expired tokens make room for new ones.
-    assert_eq!(cluster.apply(&put_token("x", 1, 200), 502, 100), ClusterOutcome::Done);
+    assert_eq!(
+        cluster.apply(&put_token("x", 1, 200), 502, 100),
+        ClusterOutcome::Done
+    );
     assert_eq!(cluster.join_tokens.len(), 1);
 }
 
 /// Replaces all secrets with this text.
 fn replace_secrets(text: &str) -> ClusterChange {
     let secret = || Secret(text.to_owned());
-    let secrets = MemberSecrets { gossip: secret(), tickets: secret() };
-    ClusterChange::ReplaceSecrets { ca_certificate: text.into(), ca_key: secret(), pepper: secret(), secrets }
+    let secrets = MemberSecrets {
+        gossip: secret(),
+        tickets: secret(),
+    };
+    ClusterChange::ReplaceSecrets {
+        ca_certificate: text.into(),
+        ca_key: secret(),
+        pepper: secret(),
+        secrets,
+    }
 }
 
 #[test]
@@ -304,9 +384,19 @@ fn a_replacement_changes_every_secret() {
     cluster.apply(&put_token("s", 1, 100), 2, 0);
     cluster.apply(&replace_secrets("new"), 3, 0);
     let founding = cluster.founding.as_ref().unwrap();
-    let mut secrets = vec![&founding.ca_key, &founding.pepper, cluster.ticket_secret.as_ref().unwrap()];
+    let mut secrets = vec![
+        &founding.ca_key,
+        &founding.pepper,
+        cluster.ticket_secret.as_ref().unwrap(),
+    ];
     secrets.extend(cluster.gossip_keys.iter().map(|key| &key.secret));
-    assert_eq!(secrets.iter().map(|secret| secret.0.as_str()).collect::<Vec<_>>(), ["new"; 4]);
+    assert_eq!(
+        secrets
+            .iter()
+            .map(|secret| secret.0.as_str())
+            .collect::<Vec<_>>(),
+        ["new"; 4]
+    );
     assert!(founding.ca_certificate == "new" && cluster.join_tokens.is_empty());
 }
 
@@ -317,6 +407,10 @@ fn an_old_pepper_stays_if_a_key_uses_it_or_if_it_is_the_last_one() {
         cluster.apply(&replace_secrets(pepper), index, 0);
     }
     cluster.forget_old_peppers(&BTreeSet::from([1]));
-    let kept: Vec<&str> = cluster.old_peppers.values().map(|pepper| pepper.0.as_str()).collect();
+    let kept: Vec<&str> = cluster
+        .old_peppers
+        .values()
+        .map(|pepper| pepper.0.as_str())
+        .collect();
     assert_eq!(kept, ["one", "three"]);
 }

@@ -15,7 +15,8 @@ fn json() -> impl Strategy<Value = Value> {
         any::<i64>().prop_map(Value::from),
         any::<f64>().prop_map(Value::from),
         ".{0,12}".prop_map(Value::from),
-        prop::sample::select(vec!["250ms", "a:80", "/orders", "GET", "api-key", "u"]).prop_map(Value::from),
+        prop::sample::select(vec!["250ms", "a:80", "/orders", "GET", "api-key", "u"])
+            .prop_map(Value::from),
     ];
     let known = prop::sample::select(vec![
         "version",

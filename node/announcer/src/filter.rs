@@ -49,7 +49,11 @@ pub(crate) fn drop_syns(addresses: impl Iterator<Item = IpAddr>) -> Vec<SockFilt
         };
         // The instructions that are left for this address: two for each word, and the drop.
         let mut left = if address.is_ipv4() { 3 } else { 9 };
-        program.extend([statement(LOAD_BYTE, IP_HEADER), statement(AND, 0xf0), skip_unless(version, left)]);
+        program.extend([
+            statement(LOAD_BYTE, IP_HEADER),
+            statement(AND, 0xf0),
+            skip_unless(version, left),
+        ]);
         for (word, offset) in octets.as_chunks::<4>().0.iter().zip((offset..).step_by(4)) {
             left -= 2;
             program.extend([

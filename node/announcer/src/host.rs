@@ -71,7 +71,10 @@ impl<'a> Host<'a> {
 
     /// Adds, renews and removes addresses, and then sends the packets.
     pub(crate) fn update(&mut self, update: &Update) -> io::Result<Event> {
-        for (ip, mut watched) in self.watched.extract_if(.., |ip, _| !update.watch.contains(ip)) {
+        for (ip, mut watched) in self
+            .watched
+            .extract_if(.., |ip, _| !update.watch.contains(ip))
+        {
             watched.remove(ip);
         }
         self.interfaces = Interfaces::read()?;
@@ -96,7 +99,8 @@ impl<'a> Host<'a> {
             status.insert(ip, result.err());
         }
         self.links.retain(|link| {
-            used.iter().any(|(one, is_ipv6)| (one, *is_ipv6) == (&link.interface, link.is_ipv6))
+            used.iter()
+                .any(|(one, is_ipv6)| (one, *is_ipv6) == (&link.interface, link.is_ipv6))
         });
         Ok(Event::Status(status))
     }
@@ -113,7 +117,10 @@ impl<'a> Host<'a> {
         if watched.added.is_none() && self.interfaces.has_ip(ip) {
             return Err(Obstacle::Configured);
         }
-        if watched.failed_at.is_some_and(|at| at.elapsed() < FAILURE_BACKOFF) {
+        if watched
+            .failed_at
+            .is_some_and(|at| at.elapsed() < FAILURE_BACKOFF)
+        {
             return Err(Obstacle::Failed);
         }
         // The route of a held address is local. On any interface but the route's, reverse
@@ -123,7 +130,10 @@ impl<'a> Host<'a> {
             .as_ref()
             .map(|added| added.interface.index)
             .or_else(|| netlink::on_link_interface(ip));
-        index.and_then(|index| self.interfaces.get(index)).cloned().ok_or(Obstacle::NoInterface)
+        index
+            .and_then(|index| self.interfaces.get(index))
+            .cloned()
+            .ok_or(Obstacle::NoInterface)
     }
 
     fn apply(
@@ -134,13 +144,23 @@ impl<'a> Host<'a> {
         update: &Update,
     ) -> io::Result<()> {
         let is_match = |link: &Link| link.interface == interface && link.is_ipv6 == ip.is_ipv6();
-        let position = self.links.iter().position(is_match).unwrap_or(self.links.len());
+        let position = self
+            .links
+            .iter()
+            .position(is_match)
+            .unwrap_or(self.links.len());
         if position == self.links.len() {
-            self.links.push(Link::open(interface.clone(), ip.is_ipv6())?);
+            self.links
+                .push(Link::open(interface.clone(), ip.is_ipv6())?);
         }
         let send = |packet| match self.links[position].send(ip, packet) {
             // A full queue loses the packet like the network may. Later packets replace it.
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOBUFS | Errno::AGAIN)) => {
+            Err(error)
+                if matches!(
+                    Errno::from_io_error(&error),
+                    Some(Errno::NOBUFS | Errno::AGAIN)
+                ) =>
+            {
                 Ok(())
             }
             sent => sent,
@@ -152,14 +172,23 @@ impl<'a> Host<'a> {
             return Ok(());
         }
         // A new MAC address, for example after a bond has failed over, needs an announcement too.
-        let is_new = watched.added.as_ref().is_none_or(|added| added.interface != interface);
-        let is_due = watched.added.as_ref().is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
+        let is_new = watched
+            .added
+            .as_ref()
+            .is_none_or(|added| added.interface != interface);
+        let is_due = watched
+            .added
+            .as_ref()
+            .is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
         if is_new || is_due || !self.interfaces.has_ip(ip) {
             netlink::add(interface.index, ip)?;
             if is_new {
                 tracing::info!(%ip, interface = interface.name, "added a floating IP");
             }
-            watched.added = Some(Added { interface, renewed_at: Instant::now() });
+            watched.added = Some(Added {
+                interface,
+                renewed_at: Instant::now(),
+            });
         }
         if is_new || update.announce.contains(&ip) {
             send(Packet::Announcement)?;
@@ -170,9 +199,11 @@ impl<'a> Host<'a> {
     /// Makes the listeners drop SYNs to these addresses. The listeners are closed here, so that
     /// they end with the node.
     pub(crate) fn drop_syns(&self, addresses: &BTreeSet<IpAddr>, listeners: Vec<OwnedFd>) {
-        let program = filter::drop_syns(addresses.iter().copied().filter(|ip| self.is_allowed(*ip)));
-        let attached =
-            listeners.into_iter().try_for_each(|listener| Socket::from(listener).attach_filter(&program));
+        let program =
+            filter::drop_syns(addresses.iter().copied().filter(|ip| self.is_allowed(*ip)));
+        let attached = listeners
+            .into_iter()
+            .try_for_each(|listener| Socket::from(listener).attach_filter(&program));
         if let Err(error) = attached {
             tracing::error!(%error, "can't attach a filter to a listener: the handover may reset connections");
         }
@@ -189,8 +220,9 @@ impl<'a> Host<'a> {
                 () = sleep_until(self.conflicts_due_at.into()), if !self.conflicts.is_empty() => None,
             };
             // Another interface of this machine may answer a probe.
-            let is_conflict =
-                |(ip, mac): &(IpAddr, Mac)| self.watched.contains_key(ip) && !self.interfaces.has_mac(*mac);
+            let is_conflict = |(ip, mac): &(IpAddr, Mac)| {
+                self.watched.contains_key(ip) && !self.interfaces.has_mac(*mac)
+            };
             self.conflicts.extend(claim.filter(is_conflict));
             // A flood of packets must not delay the node's requests.
             tokio::task::yield_now().await;
@@ -202,16 +234,22 @@ impl<'a> Host<'a> {
 
 impl Watched {
     fn remove(&mut self, ip: IpAddr) {
-        let Some(Added { interface, .. }) = self.added.take() else { return };
+        let Some(Added { interface, .. }) = self.added.take() else {
+            return;
+        };
         match netlink::remove(interface.index, ip) {
             Ok(()) => tracing::info!(%ip, interface = interface.name, "removed a floating IP"),
-            Err(error) => tracing::error!(%ip, %error, "can't remove a floating IP; it expires within 4 s"),
+            Err(error) => {
+                tracing::error!(%ip, %error, "can't remove a floating IP; it expires within 4 s")
+            }
         }
     }
 }
 
 impl Drop for Host<'_> {
     fn drop(&mut self) {
-        self.watched.iter_mut().for_each(|(ip, watched)| watched.remove(*ip));
+        self.watched
+            .iter_mut()
+            .for_each(|(ip, watched)| watched.remove(*ip));
     }
 }

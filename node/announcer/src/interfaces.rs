@@ -35,15 +35,26 @@ impl Interfaces {
     pub(crate) fn read() -> io::Result<Self> {
         let mut all = Self::default();
         for entry in getifaddrs()? {
-            let Some(address) = entry.address else { continue };
-            if let Some(link) = address.as_link_addr().filter(|link| link.hatype() == ETHERNET)
+            let Some(address) = entry.address else {
+                continue;
+            };
+            if let Some(link) = address
+                .as_link_addr()
+                .filter(|link| link.hatype() == ETHERNET)
                 && let (Some(mac), Ok(index)) = (link.addr(), u32::try_from(link.ifindex()))
             {
                 all.macs.push(mac);
-                if entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
+                if entry
+                    .flags
+                    .contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
                     && !entry.flags.contains(InterfaceFlags::IFF_NOARP)
                 {
-                    all.usable.push(Interface { name: entry.interface_name, index, mac, link: *link });
+                    all.usable.push(Interface {
+                        name: entry.interface_name,
+                        index,
+                        mac,
+                        link: *link,
+                    });
                 }
             }
             all.ips.extend(ip_of(&address));
@@ -63,7 +74,9 @@ impl Interfaces {
 
     /// Returns the interface with this index, if it can hold floating IPs.
     pub(crate) fn get(&self, index: u32) -> Option<&Interface> {
-        self.usable.iter().find(|interface| interface.index == index)
+        self.usable
+            .iter()
+            .find(|interface| interface.index == index)
     }
 }
 

@@ -34,7 +34,11 @@ pub(crate) fn arp_socket() -> io::Result<Socket> {
 impl Link {
     pub(crate) fn open(interface: Interface, is_ipv6: bool) -> io::Result<Self> {
         let socket = if is_ipv6 {
-            let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking(), Some(Protocol::ICMPV6))?;
+            let socket = Socket::new(
+                Domain::IPV6,
+                Type::RAW.nonblocking(),
+                Some(Protocol::ICMPV6),
+            )?;
             socket.attach_filter(&filter::advertisements())?;
             socket.bind_device(Some(interface.name.as_bytes()))?;
             socket.set_multicast_hops_v6(HOP_LIMIT)?;
@@ -46,21 +50,32 @@ impl Link {
             nix::sys::socket::bind(socket.as_raw_fd(), &interface.link)?;
             socket
         };
-        Ok(Self { interface, is_ipv6, socket: UdpSocket::from_std(socket.into())? })
+        Ok(Self {
+            interface,
+            is_ipv6,
+            socket: UdpSocket::from_std(socket.into())?,
+        })
     }
 
     pub(crate) fn send(&self, ip: IpAddr, packet: Packet) -> io::Result<()> {
         let (socket, mac) = (SockRef::from(&self.socket), self.interface.mac);
         let multicast = |(message, group): (Vec<u8>, _)| {
-            socket.send_to(&message, &SocketAddrV6::new(group, 0, 0, self.interface.index).into())
+            socket.send_to(
+                &message,
+                &SocketAddrV6::new(group, 0, 0, self.interface.index).into(),
+            )
         };
         let sent = match (ip, packet) {
             (IpAddr::V4(ip), Packet::Probe) => {
                 socket.send(&packet::arp_request(mac, Ipv4Addr::UNSPECIFIED, ip))
             }
-            (IpAddr::V4(ip), Packet::Announcement) => socket.send(&packet::arp_request(mac, ip, ip)),
+            (IpAddr::V4(ip), Packet::Announcement) => {
+                socket.send(&packet::arp_request(mac, ip, ip))
+            }
             (IpAddr::V6(ip), Packet::Probe) => multicast(packet::solicitation(mac, ip)),
-            (IpAddr::V6(ip), Packet::Announcement) => multicast((packet::advertisement(mac, ip), ALL_NODES)),
+            (IpAddr::V6(ip), Packet::Announcement) => {
+                multicast((packet::advertisement(mac, ip), ALL_NODES))
+            }
         };
         sent.map(drop)
     }
@@ -70,7 +85,11 @@ impl Link {
         let mut buffer = [0; 1500];
         // The socket reports once that its interface is down.
         let length = self.socket.recv(&mut buffer).await.ok()?;
-        let read = if self.is_ipv6 { packet::read_advertisement } else { packet::read_arp };
+        let read = if self.is_ipv6 {
+            packet::read_advertisement
+        } else {
+            packet::read_arp
+        };
         read(&buffer[..length])
     }
 }

@@ -26,18 +26,31 @@ pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
     lifetimes.ifa_valid = LIFETIME_S;
     // Linux would start connections from a preferred IPv6 address. They would break when it moves.
     lifetimes.ifa_preferred = if ip.is_ipv4() { LIFETIME_S } else { 0 };
-    message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+    message
+        .attributes
+        .push(AddressAttribute::CacheInfo(lifetimes));
     if ip.is_ipv6() {
         // Duplicate address detection would take a second, and fail while the former holder answers.
-        message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute));
+        message.attributes.push(AddressAttribute::Flags(
+            AddressFlags::Nodad | AddressFlags::Noprefixroute,
+        ));
     }
-    request(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE).map(drop)
+    request(
+        RouteNetlinkMessage::NewAddress(message),
+        NLM_F_CREATE | NLM_F_REPLACE,
+    )
+    .map(drop)
 }
 
 /// Removes an address. It is no error if the address or the interface does not exist.
 pub(crate) fn remove(index: u32, ip: IpAddr) -> io::Result<()> {
     match request(RouteNetlinkMessage::DelAddress(address(index, ip)), 0) {
-        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::ADDRNOTAVAIL | Errno::NODEV)) => {
+        Err(error)
+            if matches!(
+                Errno::from_io_error(&error),
+                Some(Errno::ADDRNOTAVAIL | Errno::NODEV)
+            ) =>
+        {
             Ok(())
         }
         result => result.map(drop),
@@ -48,9 +61,15 @@ pub(crate) fn remove(index: u32, ip: IpAddr) -> io::Result<()> {
 /// is `None` for the addresses of this machine, and for broadcast addresses.
 pub(crate) fn on_link_interface(ip: IpAddr) -> Option<u32> {
     let mut question = RouteMessage::default();
-    (question.header.address_family, question.header.destination_prefix_length) = family(ip);
-    question.attributes.push(RouteAttribute::Destination(ip.into()));
-    let route = RouteMessage::parse(&request(RouteNetlinkMessage::GetRoute(question), 0).ok()?[..]).ok()?;
+    (
+        question.header.address_family,
+        question.header.destination_prefix_length,
+    ) = family(ip);
+    question
+        .attributes
+        .push(RouteAttribute::Destination(ip.into()));
+    let route =
+        RouteMessage::parse(&request(RouteNetlinkMessage::GetRoute(question), 0).ok()?[..]).ok()?;
     let mut index = None;
     for attribute in route.attributes {
         match attribute {
@@ -64,7 +83,11 @@ pub(crate) fn on_link_interface(ip: IpAddr) -> Option<u32> {
 
 /// Returns the family of the address, and its length in bits.
 fn family(ip: IpAddr) -> (AddressFamily, u8) {
-    if ip.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) }
+    if ip.is_ipv4() {
+        (AddressFamily::Inet, 32)
+    } else {
+        (AddressFamily::Inet6, 128)
+    }
 }
 
 fn address(index: u32, ip: IpAddr) -> AddressMessage {
@@ -84,7 +107,12 @@ fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
     let mut buffer = [0; 1024];
     let request = &mut buffer[..message.buffer_len()];
     message.serialize(request);
-    let socket = net::socket_with(net::AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let socket = net::socket_with(
+        net::AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
     net::send(&socket, request, SendFlags::empty())?;
     let (length, _) = net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
     let response = &buffer[..length];
@@ -92,7 +120,10 @@ fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
     if response.message_type() != NLMSG_ERROR {
         return Ok(response.payload().to_vec());
     }
-    match ErrorBuffer::new_checked(response.payload()).map_err(io::Error::other)?.code() {
+    match ErrorBuffer::new_checked(response.payload())
+        .map_err(io::Error::other)?
+        .code()
+    {
         None => Ok(Vec::new()),
         Some(code) => Err(io::Error::from_raw_os_error(-code.get())),
     }

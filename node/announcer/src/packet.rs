@@ -26,8 +26,17 @@ const TARGET_ADDRESS_OPTION: u8 = 2;
 /// Returns a broadcast ARP request. It is a probe if `sender` is `0.0.0.0`, and an announcement if
 /// `sender` is `target` (RFC 5227, sections 2.1.1 and 2.3).
 pub fn arp_request(mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
-    [&[0xff; 6][..], &mac, &ARP_HEAD, &[0, ARP_REQUEST], &mac, &sender.octets(), &[0; 6], &target.octets()]
-        .concat()
+    [
+        &[0xff; 6][..],
+        &mac,
+        &ARP_HEAD,
+        &[0, ARP_REQUEST],
+        &mac,
+        &sender.octets(),
+        &[0; 6],
+        &target.octets(),
+    ]
+    .concat()
 }
 
 /// Returns the address that the sender of an ARP packet uses, and its MAC address.
@@ -43,21 +52,39 @@ pub fn read_arp(frame: &[u8]) -> Option<(IpAddr, Mac)> {
 /// Returns a neighbour solicitation, and the multicast group to send it to (RFC 4861, section 4.3;
 /// RFC 4291, section 2.7.1).
 pub(crate) fn solicitation(mac: Mac, target: Ipv6Addr) -> (Vec<u8>, Ipv6Addr) {
-    let group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0).to_bits() | target.to_bits() & 0xff_ffff;
+    let group =
+        Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0).to_bits() | target.to_bits() & 0xff_ffff;
     let head = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
-    ([&head[..], &target.octets(), &[SOURCE_ADDRESS_OPTION, 1], &mac].concat(), Ipv6Addr::from_bits(group))
+    (
+        [
+            &head[..],
+            &target.octets(),
+            &[SOURCE_ADDRESS_OPTION, 1],
+            &mac,
+        ]
+        .concat(),
+        Ipv6Addr::from_bits(group),
+    )
 }
 
 /// Returns an unsolicited neighbour advertisement (RFC 4861, sections 4.4 and 7.2.6).
 pub fn advertisement(mac: Mac, target: Ipv6Addr) -> Vec<u8> {
     let head = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
-    [&head[..], &target.octets(), &[TARGET_ADDRESS_OPTION, 1], &mac].concat()
+    [
+        &head[..],
+        &target.octets(),
+        &[TARGET_ADDRESS_OPTION, 1],
+        &mac,
+    ]
+    .concat()
 }
 
 /// Returns the target of a neighbour advertisement, and its MAC address, or zeros if the message
 /// has none (RFC 4861, section 7.1.2).
 pub fn read_advertisement(message: &[u8]) -> Option<(IpAddr, Mac)> {
-    let [ADVERTISEMENT, 0, _, _, _, _, _, _, rest @ ..] = message else { return None };
+    let [ADVERTISEMENT, 0, _, _, _, _, _, _, rest @ ..] = message else {
+        return None;
+    };
     let (target, mut options) = rest.split_first_chunk::<16>()?;
     let mut mac = Mac::default();
     while !options.is_empty() {
@@ -79,7 +106,10 @@ mod tests {
     fn an_arp_announcement_claims_the_address_and_a_probe_does_not() {
         let ip = Ipv4Addr::new(192, 0, 2, 100);
         let announcement = arp_request(MAC, ip, ip);
-        assert_eq!((announcement.len(), read_arp(&announcement)), (42, Some((ip.into(), MAC))));
+        assert_eq!(
+            (announcement.len(), read_arp(&announcement)),
+            (42, Some((ip.into(), MAC)))
+        );
         assert_eq!(read_arp(&announcement[..31]), None);
         assert_eq!(read_arp(&arp_request(MAC, Ipv4Addr::UNSPECIFIED, ip)), None);
     }
@@ -89,10 +119,19 @@ mod tests {
         let ip: Ipv6Addr = "2001:db8::1234:5678".parse().unwrap();
         let message = advertisement(MAC, ip);
         assert_eq!(read_advertisement(&message), Some((ip.into(), MAC)));
-        assert_eq!(read_advertisement(&message[..24]), Some((ip.into(), [0; 6])));
+        assert_eq!(
+            read_advertisement(&message[..24]),
+            Some((ip.into(), [0; 6]))
+        );
         assert_eq!(read_advertisement(&message[..31]), None);
-        assert_eq!(read_advertisement(&[&message[..], &[9, 0, 0, 0, 0, 0, 0, 0]].concat()), None);
+        assert_eq!(
+            read_advertisement(&[&message[..], &[9, 0, 0, 0, 0, 0, 0, 0]].concat()),
+            None
+        );
         let (question, group) = solicitation(MAC, ip);
-        assert_eq!((read_advertisement(&question), group.to_string()), (None, "ff02::1:ff34:5678".into()));
+        assert_eq!(
+            (read_advertisement(&question), group.to_string()),
+            (None, "ff02::1:ff34:5678".into())
+        );
     }
 }

@@ -17,8 +17,8 @@ use std::{
 
 use floating::Obstacle;
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, recvmsg, sendmsg,
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -80,7 +80,9 @@ pub enum Event {
 
 /// Identifies the network namespace of this process. `None` without `/proc`.
 pub fn network_namespace() -> Option<u64> {
-    std::fs::metadata("/proc/self/ns/net").ok().map(|file| file.ino())
+    std::fs::metadata("/proc/self/ns/net")
+        .ok()
+        .map(|file| file.ino())
 }
 
 /// One end of a connection.
@@ -100,12 +102,20 @@ impl Channel {
         let socket = Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None)?;
         socket.connect(&SockAddr::unix(path)?)?;
         let channel = Self::new(UnixStream::from_std(socket.into())?);
-        channel.send(&Request::Hello { namespace: network_namespace() }, &[])?;
+        channel.send(
+            &Request::Hello {
+                namespace: network_namespace(),
+            },
+            &[],
+        )?;
         Ok(channel)
     }
 
     pub(crate) fn new(socket: UnixStream) -> Self {
-        Self { socket, buffer: vec![0; BYTES_MAX] }
+        Self {
+            socket,
+            buffer: vec![0; BYTES_MAX],
+        }
     }
 
     /// Sends a message with at most [`DESCRIPTORS_MAX`] descriptors, without waiting.
@@ -134,7 +144,8 @@ impl Channel {
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<OwnedFd>)> {
         let mut descriptors = Vec::new();
         let receive = || {
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+            let mut space =
+                [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let parts = &mut [IoSliceMut::new(&mut self.buffer)];
             let received = recvmsg(&self.socket, parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
@@ -146,7 +157,10 @@ impl Channel {
             Ok(received.bytes)
         };
         match self.socket.async_io(Interest::READABLE, receive).await? {
-            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")),
+            0 => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the connection was closed",
+            )),
             length => Ok((serde_json::from_slice(&self.buffer[..length])?, descriptors)),
         }
     }
@@ -161,8 +175,11 @@ mod tests {
     #[tokio::test]
     async fn the_largest_update_and_the_most_descriptors_arrive() {
         let (near, far) = Socket::pair(Domain::UNIX, Type::SEQPACKET.nonblocking(), None).unwrap();
-        let [near, mut far] = [near, far].map(|end| Channel::new(UnixStream::from_std(end.into()).unwrap()));
-        let all: BTreeSet<IpAddr> = (0..64).map(|at| Ipv6Addr::from_bits(u128::MAX - at).into()).collect();
+        let [near, mut far] =
+            [near, far].map(|end| Channel::new(UnixStream::from_std(end.into()).unwrap()));
+        let all: BTreeSet<IpAddr> = (0..64)
+            .map(|at| Ipv6Addr::from_bits(u128::MAX - at).into())
+            .collect();
         let update = Update {
             watch: all.clone(),
             hold: all.clone(),
@@ -171,10 +188,14 @@ mod tests {
             timeout: TIMEOUT,
         };
         let (request, file) = (Request::Update(update), tempfile::tempfile().unwrap());
-        near.send(&request, &[file.as_fd(); DESCRIPTORS_MAX]).unwrap();
+        near.send(&request, &[file.as_fd(); DESCRIPTORS_MAX])
+            .unwrap();
         let (received, descriptors) = far.receive::<Request>().await.unwrap();
         assert_eq!((received, descriptors.len()), (request, DESCRIPTORS_MAX));
         drop(near);
-        assert_eq!(far.receive::<Request>().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(
+            far.receive::<Request>().await.unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof
+        );
     }
 }

@@ -35,7 +35,9 @@ pub enum Error {
     #[error("can't listen on {0}: {1}")]
     Listen(PathBuf, io::Error),
     /// A restarted container has a new network namespace. The restart of the announcer joins it.
-    #[error("the node runs in another network namespace. Start the announcer in the namespace of the node")]
+    #[error(
+        "the node runs in another network namespace. Start the announcer in the namespace of the node"
+    )]
     Namespace,
 }
 
@@ -50,8 +52,9 @@ pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
     netlink::remove(0, Ipv4Addr::UNSPECIFIED.into())
         .map_err(|error| Error::Capability("CAP_NET_ADMIN", error))?;
     let listen_error = |error| Error::Listen(path.to_owned(), error);
-    let listener =
-        listen(path).and_then(|socket| UnixListener::from_std(socket.into())).map_err(listen_error)?;
+    let listener = listen(path)
+        .and_then(|socket| UnixListener::from_std(socket.into()))
+        .map_err(listen_error)?;
     tracing::info!(socket = %path.display(), "waiting for the node");
     loop {
         let (socket, _) = listener.accept().await.map_err(listen_error)?;
@@ -64,7 +67,10 @@ pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
 
 /// Binds the socket for its owner and group. It replaces the socket of an announcer that has ended.
 fn listen(path: &Path) -> io::Result<Socket> {
-    if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty() && !folder.exists()) {
+    if let Some(folder) = path
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty() && !folder.exists())
+    {
         fs::create_dir(folder)?;
         fs::set_permissions(folder, Permissions::from_mode(0o755))?;
     }
@@ -104,7 +110,10 @@ async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
         };
         // If this process was paused, the request is stale, and another node has the addresses.
         let Some((request, listeners)) = received.filter(|_| Instant::now() < deadline) else {
-            return Err(io::Error::new(ErrorKind::TimedOut, format!("no request for {timeout:?}")));
+            return Err(io::Error::new(
+                ErrorKind::TimedOut,
+                format!("no request for {timeout:?}"),
+            ));
         };
         if let Request::Update(update) = &request {
             timeout = update.timeout.clamp(TIMEOUT, TIMEOUT_MAX);
@@ -112,7 +121,9 @@ async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
         deadline = Instant::now() + timeout;
         match request {
             Request::Hello { namespace }
-                if namespace.zip(network_namespace()).is_some_and(|(node, own)| node != own) =>
+                if namespace
+                    .zip(network_namespace())
+                    .is_some_and(|(node, own)| node != own) =>
             {
                 return Ok(Error::Namespace);
             }
@@ -132,8 +143,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (path, file) = (folder.path().join("new/socket"), folder.path().join("file"));
         let first = listen(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
-        assert_eq!(listen(&path).unwrap_err().to_string(), "another process listens there");
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o660
+        );
+        assert_eq!(
+            listen(&path).unwrap_err().to_string(),
+            "another process listens there"
+        );
         drop(first);
         listen(&path).unwrap();
         fs::write(&file, "data").unwrap();

@@ -49,9 +49,14 @@ struct Settings {
 
 impl Settings {
     fn read(config: &Config, name: &Name) -> Option<Self> {
-        let registry = Registry { gateway_api: None, ..Registry::clone(&config.registries.get(name)?.spec) };
+        let registry = Registry {
+            gateway_api: None,
+            ..Registry::clone(&config.registries.get(name)?.spec)
+        };
         let secret = registry.kubeconfig.as_ref().or(registry.token.as_ref());
-        let secret = secret.and_then(|name| config.secrets.get(name)).map(|entry| entry.spec.value.0.clone());
+        let secret = secret
+            .and_then(|name| config.secrets.get(name))
+            .map(|entry| entry.spec.value.0.clone());
         Some(Self { registry, secret })
     }
 }
@@ -75,7 +80,8 @@ impl Clients {
                 if !started.contains_key(name)
                     && let Some(settings) = Settings::read(&config, name)
                 {
-                    let (client, handle) = abortable(self.start(name, &settings, &config, &mut agents));
+                    let (client, handle) =
+                        abortable(self.start(name, &settings, &config, &mut agents));
                     running.push(client);
                     started.insert(name.clone(), (settings, handle));
                 }
@@ -111,10 +117,16 @@ impl Clients {
                 Box::pin(slices::follow(context, secrets))
             }
             RegistryKind::Consul => {
-                let url = context.registry.address.as_deref().unwrap_or_default().trim_end_matches('/');
+                let url = context
+                    .registry
+                    .address
+                    .as_deref()
+                    .unwrap_or_default()
+                    .trim_end_matches('/');
                 agents.retain(|_, agent| agent.strong_count() > 0);
                 let agent = agents.get(url).and_then(Weak::upgrade);
-                let agent = agent.unwrap_or_else(|| Arc::new(Agent::new(url, self.connector.clone())));
+                let agent =
+                    agent.unwrap_or_else(|| Arc::new(Agent::new(url, self.connector.clone())));
                 agents.insert(url.to_owned(), Arc::downgrade(&agent));
                 Box::pin(consul::follow(context, agent, settings.secret.clone()))
             }

@@ -22,7 +22,10 @@ use self::{
 };
 use crate::{context::Context, failures::Reporter};
 
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(5) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(250),
+    max: Duration::from_secs(5),
+};
 /// How often the queries for services that are no longer used are ended.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -51,9 +54,11 @@ impl PolledService {
         let mut failure = None;
         for (query, _) in &self.queries {
             let selected = match answer {
-                Ok(instances) => {
-                    health::select(instances, &query.tags, &context.sources.host_addresses(query))
-                }
+                Ok(instances) => health::select(
+                    instances,
+                    &query.tags,
+                    &context.sources.host_addresses(query),
+                ),
                 Err(reason) => Err((NoInstance::Failure, reason.clone())),
             };
             if let Err((NoInstance::Failure, reason)) = &selected {
@@ -70,8 +75,15 @@ impl PolledService {
 
 /// Publishes the instances of the registry's services. Never returns.
 pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<String>) {
-    let (datacenter, ca) = (context.registry.datacenter.clone(), context.registry.ca.clone());
-    let access = Arc::new(Access { token, datacenter, ca });
+    let (datacenter, ca) = (
+        context.registry.datacenter.clone(),
+        context.registry.ca.clone(),
+    );
+    let access = Arc::new(Access {
+        token,
+        datacenter,
+        ca,
+    });
     let mut services = HashMap::<String, PolledService>::new();
     let mut answers = SelectAll::<Abortable<Answers>>::new();
     let (mut new_services, mut cleanup) = (context.sources.new_services(), Instant::now());
@@ -88,10 +100,17 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
         services.retain(|name, _| used.contains_key(name));
         for (name, queries) in used {
             let service = services.entry(name.clone()).or_insert_with(|| {
-                let reporter = context.failures.reporter(&context.name, &format!("service {name}"));
+                let reporter = context
+                    .failures
+                    .reporter(&context.name, &format!("service {name}"));
                 let (polled, polling) = stream::abortable(poll(agent.subscribe(&access, name)));
                 answers.push(polled);
-                PolledService { queries: Vec::new(), answer: None, reporter, polling }
+                PolledService {
+                    queries: Vec::new(),
+                    answer: None,
+                    reporter,
+                    polling,
+                }
             });
             service.queries = queries;
             if service.queries.iter().any(|(_, is_answered)| !is_answered) {
@@ -101,21 +120,38 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
     }
 }
 
-fn record(context: &Context, services: &mut HashMap<String, PolledService>, name: String, answer: Answer) {
-    let Some(service) = services.get_mut(&name) else { return };
+fn record(
+    context: &Context,
+    services: &mut HashMap<String, PolledService>,
+    name: String,
+    answer: Answer,
+) {
+    let Some(service) = services.get_mut(&name) else {
+        return;
+    };
     service.answer = Some(answer);
     service.publish(context);
 }
 
 /// The stream never ends.
 fn poll(subscription: Subscription) -> Answers {
-    let answers = stream::unfold((subscription, 0_u32), |(mut subscription, mut failures)| async move {
-        if let Some(retry) = failures.checked_sub(1) {
-            sleep(BACKOFF.jittered_delay(retry)).await;
-        }
-        let answer = subscription.next_answer().await;
-        failures = if answer.is_ok() { 0 } else { failures.saturating_add(1) };
-        Some(((subscription.service.clone(), answer), (subscription, failures)))
-    });
+    let answers = stream::unfold(
+        (subscription, 0_u32),
+        |(mut subscription, mut failures)| async move {
+            if let Some(retry) = failures.checked_sub(1) {
+                sleep(BACKOFF.jittered_delay(retry)).await;
+            }
+            let answer = subscription.next_answer().await;
+            failures = if answer.is_ok() {
+                0
+            } else {
+                failures.saturating_add(1)
+            };
+            Some((
+                (subscription.service.clone(), answer),
+                (subscription, failures),
+            ))
+        },
+    );
     answers.boxed()
 }

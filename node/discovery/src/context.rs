@@ -30,7 +30,10 @@ impl Context {
         let mut queries = Queries::new();
         for (query, is_answered) in self.sources.services() {
             if query.registry == self.name {
-                queries.entry(query.service.clone()).or_default().push((query, is_answered));
+                queries
+                    .entry(query.service.clone())
+                    .or_default()
+                    .push((query, is_answered));
             }
         }
         queries

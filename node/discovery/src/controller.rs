@@ -55,8 +55,14 @@ fn controlled_registries(config: &Config) -> Vec<Name> {
     let is_controlled = |name: &Name, registry: &Registry| {
         registry.gateway_api.is_some() || changes::owned_objects(config, name).next().is_some()
     };
-    let registries = config.registries.iter().filter(|(name, entry)| is_controlled(name, &entry.spec));
-    registries.map(|(name, _)| name.clone()).chain(changes::registries_of_routes(config)).collect()
+    let registries = config
+        .registries
+        .iter()
+        .filter(|(name, entry)| is_controlled(name, &entry.spec));
+    registries
+        .map(|(name, _)| name.clone())
+        .chain(changes::registries_of_routes(config))
+        .collect()
 }
 
 /// The controllers of all registries.
@@ -117,7 +123,11 @@ impl Controllers {
                     Err(reason) => reporter.fail(reason),
                 }
             } else {
-                match proposer.propose(&config, &BTreeMap::new()).await.map(|_| proposer.refusal()) {
+                match proposer
+                    .propose(&config, &BTreeMap::new())
+                    .await
+                    .map(|_| proposer.refusal())
+                {
                     Ok(None) => return,
                     Ok(Some(reason)) => reporter.fail(reason),
                     Err(_) => reporter.recover(),
@@ -128,14 +138,26 @@ impl Controllers {
     }
 
     /// Runs the loops of a registry until the registry or its kubeconfig changes.
-    async fn serve(&self, name: &Name, registry: &Registry, config: Arc<Config>, client: kube::Client) {
+    async fn serve(
+        &self,
+        name: &Name,
+        registry: &Registry,
+        config: Arc<Config>,
+        client: kube::Client,
+    ) {
         let (store, stored) = watch::channel(Store::default());
         let (proposed, received) = watch::channel(Statuses::default());
         let (marked, writable) = watch::channel(Statuses::default());
         let reporter = |part: &str| self.failures.reporter(name, part);
         let writer = Writer::new(status::sender(client.clone()), writable, reporter("status"));
         let watching = watcher::run(&client, registry, &self.failures, name, store, writer);
-        let reconciler = Reconciler::new(&*self.cluster, name, registry, config, reporter("Gateway API"));
+        let reconciler = Reconciler::new(
+            &*self.cluster,
+            name,
+            registry,
+            config,
+            reporter("Gateway API"),
+        );
         tokio::select! {
             // The watcher comes first, so that events that arrive together share a revision.
             biased;

@@ -49,8 +49,11 @@ struct Outage {
 impl Failures {
     /// Returns the reporter for one part of a registry.
     pub(crate) fn reporter(&self, registry: &Name, part: &str) -> Reporter {
-        let part =
-            Arc::new(Part { registry: registry.clone(), name: part.to_owned(), outage: Mutex::default() });
+        let part = Arc::new(Part {
+            registry: registry.clone(),
+            name: part.to_owned(),
+            outage: Mutex::default(),
+        });
         let mut parts = self.0.lock();
         parts.retain(|part| part.strong_count() > 0);
         parts.push(Arc::downgrade(&part));
@@ -62,10 +65,24 @@ impl Failures {
         let (now, mut longest) = (Instant::now(), BTreeMap::<Name, Failure>::new());
         for part in self.0.lock().iter().filter_map(Weak::upgrade) {
             let outage = part.outage.lock();
-            let Some(Outage { began, ended: None, reason }) = &*outage else { continue };
+            let Some(Outage {
+                began,
+                ended: None,
+                reason,
+            }) = &*outage
+            else {
+                continue;
+            };
             let duration = now.saturating_duration_since(*began);
-            if longest.get(&part.registry).is_none_or(|other| other.duration < duration) {
-                let failure = Failure { part: part.name.clone(), reason: reason.clone(), duration };
+            if longest
+                .get(&part.registry)
+                .is_none_or(|other| other.duration < duration)
+            {
+                let failure = Failure {
+                    part: part.name.clone(),
+                    reason: reason.clone(),
+                    duration,
+                };
                 longest.insert(part.registry.clone(), failure);
             }
         }
@@ -83,12 +100,18 @@ impl Reporter {
     pub(crate) fn fail(&self, reason: String) {
         let reason = shorten(&reason.replace(char::is_control, " "), REASON_CHARS_MAX);
         let mut outage = self.0.outage.lock();
-        let previous = outage.take().filter(|last| last.ended.is_none_or(|at| at.elapsed() < RELAPSE_WINDOW));
+        let previous = outage
+            .take()
+            .filter(|last| last.ended.is_none_or(|at| at.elapsed() < RELAPSE_WINDOW));
         if previous.is_none() {
             tracing::warn!(registry = %self.0.registry, part = %self.0.name, %reason, "a registry fails");
         }
         let began = previous.map_or_else(Instant::now, |last| last.began);
-        *outage = Some(Outage { began, ended: None, reason });
+        *outage = Some(Outage {
+            began,
+            ended: None,
+            reason,
+        });
     }
 
     /// Records a successful attempt.
@@ -108,8 +131,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failure_lasts_until_a_lasting_recovery_or_the_end_of_its_reporter() {
         let (failures, prod) = (Failures::default(), Name::new("prod").unwrap());
-        let current = || failures.current().remove("prod").map(|one| (one.reason, one.duration.as_secs()));
-        let (slices, routes) = (failures.reporter(&prod, "slices"), failures.reporter(&prod, "routes"));
+        let current = || {
+            failures
+                .current()
+                .remove("prod")
+                .map(|one| (one.reason, one.duration.as_secs()))
+        };
+        let (slices, routes) = (
+            failures.reporter(&prod, "slices"),
+            failures.reporter(&prod, "routes"),
+        );
         slices.fail("refused".to_owned());
         advance(Duration::from_secs(7)).await;
         slices.recover();

@@ -45,7 +45,9 @@ async fn connect(context: &Context, secrets: &Config) -> kube::Client {
             Err(reason) => reason,
         };
         for (query, _) in context.queries().values().flatten() {
-            context.sources.publish(query, Err((NoInstance::Failure, reason.clone())));
+            context
+                .sources
+                .publish(query, Err((NoInstance::Failure, reason.clone())));
         }
         reporter.fail(reason);
         let _ = timeout(CREDENTIALS_INTERVAL, new_services.changed()).await;
@@ -65,7 +67,12 @@ struct Follower<'c> {
 
 impl<'c> Follower<'c> {
     fn new(context: &'c Context, namespace: Option<&'c Name>) -> Self {
-        Self { context, namespace, table: None, queries: Queries::new() }
+        Self {
+            context,
+            namespace,
+            table: None,
+            queries: Queries::new(),
+        }
     }
 
     async fn run(mut self, client: kube::Client) {
@@ -84,7 +91,9 @@ impl<'c> Follower<'c> {
             field_selector: None,
             is_optional: false,
         };
-        let mut batches = api_server::watch(client, collection).boxed().ready_chunks(BATCH_MAX);
+        let mut batches = api_server::watch(client, collection)
+            .boxed()
+            .ready_chunks(BATCH_MAX);
         let mut new_services = self.context.sources.new_services();
         new_services.mark_changed();
         loop {
@@ -130,7 +139,9 @@ impl<'c> Follower<'c> {
     fn apply(&mut self, event: Event) -> Vec<String> {
         match (event, &mut self.table) {
             (Event::Put(slice), Some(Ok(table))) => return table.put(&slice),
-            (Event::Deleted(slice), Some(Ok(table))) => return table.remove(&slice).into_iter().collect(),
+            (Event::Deleted(slice), Some(Ok(table))) => {
+                return table.remove(&slice).into_iter().collect();
+            }
             (Event::Put(_) | Event::Deleted(_), _) => return Vec::new(),
             (Event::Listed(slices), table) => *table = Some(Ok(Table::new(&slices))),
             (Event::Failed(reason), table) => *table = Some(Err(reason)),

@@ -108,7 +108,10 @@ impl Address {
     pub(crate) fn new(ip: IpAddr, now: u64) -> Self {
         Self {
             ip,
-            state: State::Free { since: now + LISTEN_MS, probe: None },
+            state: State::Free {
+                since: now + LISTEN_MS,
+                probe: None,
+            },
             obstacle: Some(Obstacle::NotReady),
             able_since: None,
             listens_until: now + LISTEN_MS,
@@ -120,7 +123,10 @@ impl Address {
 
     /// Starts again after a pause of the process, in which the announcer has removed the address.
     pub(crate) fn restart(&mut self, now: u64) {
-        *self = Self { highest_claim: self.highest_claim, ..Self::new(self.ip, now) };
+        *self = Self {
+            highest_claim: self.highest_claim,
+            ..Self::new(self.ip, now)
+        };
     }
 
     /// Records that another machine has announced the address, or has answered a probe.
@@ -130,10 +136,19 @@ impl Address {
             State::Free { probe, .. } => *probe = None,
             State::Held(hold) if peers.has_majority() || now < hold.defends_until => hold.defend(),
             // The other machine may be the majority's holder.
-            State::Held(_) => self.state = State::Free { since: now, probe: None },
+            State::Held(_) => {
+                self.state = State::Free {
+                    since: now,
+                    probe: None,
+                }
+            }
         }
         let since = self.conflict.map_or(now, |conflict| conflict.since);
-        self.conflict = Some(Conflict { mac, since, last_at: now });
+        self.conflict = Some(Conflict {
+            mac,
+            since,
+            last_at: now,
+        });
     }
 
     /// Follows the reports: finds out who holds the address, and yields to a better holder.
@@ -141,7 +156,9 @@ impl Address {
         let Context { me, peers, now } = *context;
         self.obstacle = obstacle;
         self.able_since = obstacle.is_none().then(|| self.able_since.unwrap_or(now));
-        self.conflict = self.conflict.filter(|conflict| now < conflict.last_at + CONFLICT_MS);
+        self.conflict = self
+            .conflict
+            .filter(|conflict| now < conflict.last_at + CONFLICT_MS);
         let mut has_rival = false;
         for (id, entry) in peers.entries(self.ip) {
             self.highest_claim = self.highest_claim.max(entry.claim);
@@ -168,8 +185,12 @@ impl Address {
         let release = peers.release(self.ip).filter(|_| holder.is_none());
         match (&self.state, release) {
             // A node that has released the address again must not follow the older report.
-            (State::Released { successor, until, .. }, _)
-                if holder.is_none() && now < *until && peers.is_able(*successor, self.ip) => {}
+            (
+                State::Released {
+                    successor, until, ..
+                },
+                _,
+            ) if holder.is_none() && now < *until && peers.is_able(*successor, self.ip) => {}
             (_, Some((successor, claim)))
                 if successor == me && obstacle.is_none() && now >= self.listens_until =>
             {
@@ -182,7 +203,12 @@ impl Address {
                 (self.state, self.conflict) = (State::Elsewhere, None);
             }
             (State::Free { .. }, _) => {}
-            _ => self.state = State::Free { since: now.max(self.listens_until), probe: None },
+            _ => {
+                self.state = State::Free {
+                    since: now.max(self.listens_until),
+                    probe: None,
+                }
+            }
         }
     }
 
@@ -198,10 +224,13 @@ impl Address {
             let rank = placement.assign_free(self.ip, self.able_since);
             self.try_to_take(rank, context, &mut send);
         }
-        let State::Held(hold) = &mut self.state else { return };
+        let State::Held(hold) = &mut self.state else {
+            return;
+        };
         let successor = hold.successor().filter(|id| peers.is_able(*id, self.ip));
         let must_leave = self.obstacle.is_some();
-        let successor = successor.or_else(|| must_leave.then(|| placement.assign_successor(self.ip))?);
+        let successor =
+            successor.or_else(|| must_leave.then(|| placement.assign_successor(self.ip))?);
         hold.set_successor(successor, now);
         let can_serve = match self.obstacle {
             None | Some(Obstacle::Stopping | Obstacle::NoTargets) => true,
@@ -213,15 +242,29 @@ impl Address {
         }
         self.conflict = None;
         self.state = match successor {
-            Some(successor) => State::Released { successor, claim: hold.claim, until: now + RELEASED_MS },
-            None => State::Free { since: now, probe: None },
+            Some(successor) => State::Released {
+                successor,
+                claim: hold.claim,
+                until: now + RELEASED_MS,
+            },
+            None => State::Free {
+                since: now,
+                probe: None,
+            },
         };
     }
 
     /// `rank` is the number of better candidates, or `None` if this node can't hold the address.
-    fn try_to_take(&mut self, rank: Option<u64>, context: &Context<'_>, send: &mut impl FnMut(Packet)) {
+    fn try_to_take(
+        &mut self,
+        rank: Option<u64>,
+        context: &Context<'_>,
+        send: &mut impl FnMut(Packet),
+    ) {
         let Context { me, peers, now } = *context;
-        let State::Free { since, probe } = &mut self.state else { return };
+        let State::Free { since, probe } = &mut self.state else {
+            return;
+        };
         let (Some(rank), Some(able_since)) = (rank, self.able_since) else {
             *probe = None;
             return;
@@ -236,27 +279,43 @@ impl Address {
         }
         // The jitter separates nodes that don't hear each other.
         let jitter = placement::hash(self.ip, me) % PROBE_MS;
-        let backoff = if now < *since + LINGER_MS { jitter / 3 } else { RETRY_MS - jitter };
+        let backoff = if now < *since + LINGER_MS {
+            jitter / 3
+        } else {
+            RETRY_MS - jitter
+        };
         if probe.is_none()
-            && self.conflict.is_some_and(|conflict| now < conflict.last_at + backoff + delay.min(RETRY_MS))
+            && self
+                .conflict
+                .is_some_and(|conflict| now < conflict.last_at + backoff + delay.min(RETRY_MS))
         {
             return;
         }
-        let probe = probe.get_or_insert(Probe { sent: 0, next_at: now });
+        let probe = probe.get_or_insert(Probe {
+            sent: 0,
+            next_at: now,
+        });
         if now < probe.next_at {
             return;
         }
         if probe.sent == PROBE_MS / PROBE_INTERVAL_MS {
             return self.take(None, context);
         }
-        *probe = Probe { sent: probe.sent + 1, next_at: now + PROBE_INTERVAL_MS };
+        *probe = Probe {
+            sent: probe.sent + 1,
+            next_at: now + PROBE_INTERVAL_MS,
+        };
         send(Packet::Probe);
     }
 
     /// Takes the address. `inherited` is the claim number of the node that has released it.
     fn take(&mut self, inherited: Option<u32>, context: &Context<'_>) {
         let has_majority = context.peers.has_stable_majority();
-        let claim = if has_majority { self.highest_claim.saturating_add(1) } else { inherited.unwrap_or(0) };
+        let claim = if has_majority {
+            self.highest_claim.saturating_add(1)
+        } else {
+            inherited.unwrap_or(0)
+        };
         self.highest_claim = self.highest_claim.max(claim);
         (self.last_holder, self.conflict) = (None, None);
         let mut hold = Hold::new(claim, context.now);
@@ -289,12 +348,24 @@ impl Address {
     /// Returns the entry for this node's report.
     pub(crate) fn entry(&self, peers: &Peers) -> Entry {
         let (role, claim) = match (&self.state, peers.holder(self.ip)) {
-            (State::Held(hold), _) => (hold.successor().map_or(Role::Holder, Role::Leaving), hold.claim),
-            (State::Released { successor, claim, .. }, _) => (Role::Released(*successor), *claim),
+            (State::Held(hold), _) => (
+                hold.successor().map_or(Role::Holder, Role::Leaving),
+                hold.claim,
+            ),
+            (
+                State::Released {
+                    successor, claim, ..
+                },
+                _,
+            ) => (Role::Released(*successor), *claim),
             (_, Some((_, holder))) => (Role::Witness, holder.claim),
             (_, None) => (Role::Idle, self.highest_claim),
         };
-        Entry { obstacle: self.obstacle, role, claim }
+        Entry {
+            obstacle: self.obstacle,
+            role,
+            claim,
+        }
     }
 
     /// Returns the node that holds the address, or will hold it after a handover. The flag is
@@ -305,7 +376,12 @@ impl Address {
             State::Held(_) | State::Released { .. } => (context.me, self.entry(context.peers).role),
             State::Elsewhere => match context.peers.holder(self.ip) {
                 Some((id, holder)) => (id, holder.role),
-                None => return context.peers.release(self.ip).map(|(successor, _)| (successor, false)),
+                None => {
+                    return context
+                        .peers
+                        .release(self.ip)
+                        .map(|(successor, _)| (successor, false));
+                }
             },
         };
         Some(match role {
@@ -345,9 +421,12 @@ impl Address {
             }
             (State::Free { .. }, Some(conflict)) => Some(Trouble::Conflict(conflict.mac)),
             (State::Free { since, .. }, None) if now >= since + LISTEN_MS => {
-                let others = peers.entries(self.ip).map(|(id, entry)| (id, entry.obstacle));
-                let obstacles =
-                    others.chain([(me, self.obstacle)]).map(|(id, obstacle)| Some((id, obstacle?)));
+                let others = peers
+                    .entries(self.ip)
+                    .map(|(id, entry)| (id, entry.obstacle));
+                let obstacles = others
+                    .chain([(me, self.obstacle)])
+                    .map(|(id, obstacle)| Some((id, obstacle?)));
                 obstacles.collect::<Option<_>>().map(Trouble::NoCandidate)
             }
             _ => None,

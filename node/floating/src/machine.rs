@@ -49,7 +49,10 @@ impl Machine {
     /// Replaces the default timeout, [`PAUSE_MS`]. All nodes should have the same.
     #[must_use]
     pub fn with_timeout(self, timeout_ms: u64) -> Self {
-        Self { peers: Peers::new(timeout_ms), ..self }
+        Self {
+            peers: Peers::new(timeout_ms),
+            ..self
+        }
     }
 
     /// Stores the report of another member. Returns `true` if it has changed, so that a tick is due.
@@ -86,7 +89,11 @@ impl Machine {
 
     /// Returns the other nodes that can hold an address.
     pub fn able_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.heard.iter().filter(|(_, peer)| !peer.able_since.is_empty()).map(|(id, _)| *id)
+        self.peers
+            .heard
+            .iter()
+            .filter(|(_, peer)| !peer.able_since.is_empty())
+            .map(|(id, _)| *id)
     }
 
     /// Takes and gives up addresses. Returns the packets to send, after the interfaces have the
@@ -94,43 +101,79 @@ impl Machine {
     pub fn tick(&mut self, inputs: &Inputs, now: u64) -> Vec<(IpAddr, Packet)> {
         if self.is_paused(now) {
             self.peers = Peers::new(self.peers.timeout_ms);
-            self.addresses.values_mut().for_each(|address| address.restart(now));
+            self.addresses
+                .values_mut()
+                .for_each(|address| address.restart(now));
         }
         self.ticked_at = now;
         self.peers.update(self.me, &inputs.voters, now);
-        let context = Context { me: self.me, peers: &self.peers, now };
-        self.addresses.retain(|ip, _| inputs.addresses.contains_key(ip));
+        let context = Context {
+            me: self.me,
+            peers: &self.peers,
+            now,
+        };
+        self.addresses
+            .retain(|ip, _| inputs.addresses.contains_key(ip));
         for (ip, obstacle) in &inputs.addresses {
             // Without a better node that can hold the address, this node is still the best choice.
-            let has_better = self.peers.better.iter().any(|id| self.peers.is_able(*id, *ip));
+            let has_better = self
+                .peers
+                .better
+                .iter()
+                .any(|id| self.peers.is_able(*id, *ip));
             let obstacle = obstacle.or(has_better.then_some(Obstacle::NoTargets));
-            self.addresses.entry(*ip).or_insert_with(|| Address::new(*ip, now)).observe(obstacle, &context);
+            self.addresses
+                .entry(*ip)
+                .or_insert_with(|| Address::new(*ip, now))
+                .observe(obstacle, &context);
         }
 
-        let owners = self.addresses.values().filter_map(|address| address.owner(&context));
+        let owners = self
+            .addresses
+            .values()
+            .filter_map(|address| address.owner(&context));
         let mut placement = Placement::new(self.me, &self.peers, owners.map(|(owner, _)| owner));
         let mut packets = Vec::new();
         for (ip, address) in &mut self.addresses {
-            address.act(&context, &mut placement, |packet| packets.push((*ip, packet)));
+            address.act(&context, &mut placement, |packet| {
+                packets.push((*ip, packet))
+            });
         }
         self.spread();
 
-        let entries = self.addresses.iter().map(|(ip, address)| (*ip, address.entry(&self.peers)));
-        self.report = Report { has_majority: self.peers.has_majority(), entries: entries.collect() };
+        let entries = self
+            .addresses
+            .iter()
+            .map(|(ip, address)| (*ip, address.entry(&self.peers)));
+        self.report = Report {
+            has_majority: self.peers.has_majority(),
+            entries: entries.collect(),
+        };
         packets
     }
 
     /// Starts the next handover that evens out the nodes, if it is this node's turn.
     fn spread(&mut self) {
         let context = self.context();
-        if self.addresses.values().any(|address| address.is_unsettled(&context)) {
+        if self
+            .addresses
+            .values()
+            .any(|address| address.is_unsettled(&context))
+        {
             return;
         }
-        let owners =
-            self.addresses.iter().filter_map(|(ip, address)| Some((*ip, address.owner(&context)?, address)));
-        let placement = Placement::new(self.me, &self.peers, owners.clone().map(|(_, (owner, _), _)| owner));
-        let held = owners
-            .filter_map(|(ip, (owner, stays), address)| stays.then_some((ip, owner, address.able_since)));
+        let owners = self
+            .addresses
+            .iter()
+            .filter_map(|(ip, address)| Some((*ip, address.owner(&context)?, address)));
+        let placement = Placement::new(
+            self.me,
+            &self.peers,
+            owners.clone().map(|(_, (owner, _), _)| owner),
+        );
+        let held = owners.filter_map(|(ip, (owner, stays), address)| {
+            stays.then_some((ip, owner, address.able_since))
+        });
         if let Some((ip, holder, successor)) = placement.next_move(held, self.ticked_at)
             && holder == self.me
             && let Some(address) = self.addresses.get_mut(&ip)
@@ -140,7 +183,11 @@ impl Machine {
     }
 
     fn context(&self) -> Context<'_> {
-        Context { me: self.me, peers: &self.peers, now: self.ticked_at }
+        Context {
+            me: self.me,
+            peers: &self.peers,
+            now: self.ticked_at,
+        }
     }
 
     /// True if the last tick is too long ago. [`Self::report`] is wrong then, and must not be sent.
@@ -169,12 +216,18 @@ impl Machine {
 
     /// Returns each other node that is heard, and why it can't hold the address.
     pub fn obstacles(&self, ip: IpAddr) -> BTreeMap<NodeId, Option<Obstacle>> {
-        self.peers.entries(ip).map(|(id, entry)| (id, entry.obstacle)).collect()
+        self.peers
+            .entries(ip)
+            .map(|(id, entry)| (id, entry.obstacle))
+            .collect()
     }
 
     /// Returns the addresses whose connections must end on this node.
     pub fn steps(&self) -> BTreeMap<IpAddr, HandoverStep> {
-        self.addresses.iter().filter_map(|(ip, address)| Some((*ip, address.step(self.ticked_at)?))).collect()
+        self.addresses
+            .iter()
+            .filter_map(|(ip, address)| Some((*ip, address.step(self.ticked_at)?)))
+            .collect()
     }
 
     /// Returns why clients can't rely on the address, if this node can tell.

@@ -40,12 +40,19 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(timeout_ms: u64) -> Self {
-        Self { timeout_ms, ..Self::default() }
+        Self {
+            timeout_ms,
+            ..Self::default()
+        }
     }
 
     /// Stores a report. Returns `true` if it differs from the previous one.
     pub(crate) fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
-        if self.heard.get(&from).is_none_or(|peer| now > peer.heard_at + MAJORITY_WINDOW_MS) {
+        if self
+            .heard
+            .get(&from)
+            .is_none_or(|peer| now > peer.heard_at + MAJORITY_WINDOW_MS)
+        {
             self.arrival_at = now;
         }
         let peer = self.heard.entry(from).or_insert_with(|| Peer {
@@ -61,8 +68,13 @@ impl Peers {
         if peer.report == report {
             return false;
         }
-        let able = report.entries.iter().filter(|(_, entry)| entry.obstacle.is_none());
-        peer.able_since = able.map(|(ip, _)| (*ip, *peer.able_since.get(ip).unwrap_or(&now))).collect();
+        let able = report
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.obstacle.is_none());
+        peer.able_since = able
+            .map(|(ip, _)| (*ip, *peer.able_since.get(ip).unwrap_or(&now)))
+            .collect();
         peer.report = report;
         true
     }
@@ -70,9 +82,12 @@ impl Peers {
     /// Forgets silent nodes, and counts the voters.
     pub(crate) fn update(&mut self, me: NodeId, voters: &[NodeId], now: u64) {
         self.now = now;
-        self.heard.retain(|_, peer| now < peer.heard_at + self.timeout_ms);
+        self.heard
+            .retain(|_, peer| now < peer.heard_at + self.timeout_ms);
         let is_recent = |peer: &Peer| now <= peer.heard_at + MAJORITY_WINDOW_MS;
-        let heard = voters.iter().filter(|id| **id == me || self.heard.get(id).is_some_and(is_recent));
+        let heard = voters
+            .iter()
+            .filter(|id| **id == me || self.heard.get(id).is_some_and(is_recent));
         let has_majority = 2 * heard.count() > voters.len();
         self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
     }
@@ -89,7 +104,8 @@ impl Peers {
 
     /// True if this node has heard a majority for a second. Then it may count up claim numbers.
     pub(crate) fn has_stable_majority(&self) -> bool {
-        self.majority_since.is_some_and(|since| self.now >= since + STABLE_AFTER_MS)
+        self.majority_since
+            .is_some_and(|since| self.now >= since + STABLE_AFTER_MS)
     }
 
     /// True if the node is silent, or hears no majority although this node does. Such a node
@@ -104,19 +120,24 @@ impl Peers {
 
     /// Returns what each node reports about the address.
     pub(crate) fn entries(&self, ip: IpAddr) -> impl Iterator<Item = (NodeId, Entry)> {
-        self.heard.iter().filter_map(move |(id, peer)| Some((*id, *peer.report.entries.get(&ip)?)))
+        self.heard
+            .iter()
+            .filter_map(move |(id, peer)| Some((*id, *peer.report.entries.get(&ip)?)))
     }
 
     /// Returns the holder that wins against all other holders, without the isolated ones.
     pub(crate) fn holder(&self, ip: IpAddr) -> Option<(NodeId, Entry)> {
-        let holders = self.entries(ip).filter(|(id, entry)| entry.role.holds() && !self.is_isolated(*id));
+        let holders = self
+            .entries(ip)
+            .filter(|(id, entry)| entry.role.holds() && !self.is_isolated(*id));
         holders.max_by_key(|(id, entry)| (entry.claim, Reverse(*id)))
     }
 
     /// Returns the highest claim number of a holder that another node hears.
     pub(crate) fn witnessed_claim(&self, ip: IpAddr) -> Option<u32> {
-        let witnesses =
-            self.entries(ip).filter(|(id, entry)| entry.role == Role::Witness && !self.is_isolated(*id));
+        let witnesses = self
+            .entries(ip)
+            .filter(|(id, entry)| entry.role == Role::Witness && !self.is_isolated(*id));
         witnesses.map(|(_, entry)| entry.claim).max()
     }
 
@@ -131,6 +152,8 @@ impl Peers {
 
     /// True if the node is heard and can hold the address.
     pub(crate) fn is_able(&self, id: NodeId, ip: IpAddr) -> bool {
-        self.heard.get(&id).is_some_and(|peer| peer.able_since.contains_key(&ip))
+        self.heard
+            .get(&id)
+            .is_some_and(|peer| peer.able_since.contains_key(&ip))
     }
 }

@@ -27,7 +27,11 @@ pub(crate) struct Placement<'a> {
 impl<'a> Placement<'a> {
     /// `owners` has one node for each address that is not free.
     pub(crate) fn new(me: NodeId, peers: &'a Peers, owners: impl Iterator<Item = NodeId>) -> Self {
-        let mut placement = Self { me, peers, loads: BTreeMap::new() };
+        let mut placement = Self {
+            me,
+            peers,
+            loads: BTreeMap::new(),
+        };
         owners.for_each(|owner| placement.add(owner));
         placement
     }
@@ -50,7 +54,11 @@ impl<'a> Placement<'a> {
         });
         let others = self.peers.heard.iter().filter_map(|(id, peer)| {
             let able_since = *peer.able_since.get(&ip)?;
-            Some(Candidate { id: *id, has_majority: peer.report.has_majority, able_since })
+            Some(Candidate {
+                id: *id,
+                has_majority: peer.report.has_majority,
+                able_since,
+            })
         });
         let mut all: Vec<Candidate> = others.chain(own).collect();
         all.sort_by_key(|one| (!one.has_majority, self.load(one.id), hash(ip, one.id)));
@@ -62,14 +70,19 @@ impl<'a> Placement<'a> {
     pub(crate) fn assign_free(&mut self, ip: IpAddr, able_since: Option<u64>) -> Option<u64> {
         let candidates = self.candidates(ip, able_since);
         self.add(candidates.first()?.id);
-        (0..).zip(candidates).find_map(|(rank, one)| (one.id == self.me).then_some(rank))
+        (0..)
+            .zip(candidates)
+            .find_map(|(rank, one)| (one.id == self.me).then_some(rank))
     }
 
     /// Returns the best other node for an address that this node gives up, and counts the address
     /// for that node.
     pub(crate) fn assign_successor(&mut self, ip: IpAddr) -> Option<NodeId> {
         let candidates = self.candidates(ip, None);
-        let successor = candidates.iter().min_by_key(|one| !self.peers.better.contains(&one.id))?.id;
+        let successor = candidates
+            .iter()
+            .min_by_key(|one| !self.peers.better.contains(&one.id))?
+            .id;
         self.add(successor);
         Some(successor)
     }
@@ -82,7 +95,13 @@ impl<'a> Placement<'a> {
         held: impl Iterator<Item = (IpAddr, NodeId, Option<u64>)>,
         now: u64,
     ) -> Option<(IpAddr, NodeId, NodeId)> {
-        let fewest = self.peers.heard.keys().chain([&self.me]).map(|id| self.load(*id)).min()?;
+        let fewest = self
+            .peers
+            .heard
+            .keys()
+            .chain([&self.me])
+            .map(|id| self.load(*id))
+            .min()?;
         let moves = held.filter(|(_, holder, _)| self.load(*holder) >= fewest + 2);
         let moves = moves.filter_map(|(ip, holder, able_since)| {
             let successor = self.candidates(ip, able_since).into_iter().find(|one| {
@@ -93,7 +112,12 @@ impl<'a> Placement<'a> {
             Some((ip, holder, successor.id))
         });
         moves.min_by_key(|(ip, holder, successor)| {
-            (Reverse(self.load(*holder)), *holder, self.load(*successor), hash(*ip, *successor))
+            (
+                Reverse(self.load(*holder)),
+                *holder,
+                self.load(*successor),
+                hash(*ip, *successor),
+            )
         })
     }
 }

@@ -23,7 +23,9 @@ const HAS_MAJORITY: u8 = 1;
 const IS_IPV6: u8 = 0x80;
 
 /// Why a node can't hold an address. The discriminant is sent in reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::FromRepr)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::FromRepr,
+)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
 pub enum Obstacle {
@@ -132,8 +134,13 @@ impl Report {
         if bytes.len() > BYTES_MAX {
             return Err(Malformed);
         }
-        let Some(flags) = bytes.split_off_first() else { return Ok(Self::default()) };
-        let mut report = Self { has_majority: flags & HAS_MAJORITY != 0, entries: BTreeMap::new() };
+        let Some(flags) = bytes.split_off_first() else {
+            return Ok(Self::default());
+        };
+        let mut report = Self {
+            has_majority: flags & HAS_MAJORITY != 0,
+            entries: BTreeMap::new(),
+        };
         while let Some(head) = bytes.split_off_first() {
             let ip = match head & IS_IPV6 {
                 0 => IpAddr::from(take::<4>(&mut bytes)?),
@@ -149,15 +156,26 @@ impl Report {
                 _ => return Err(Malformed),
             };
             let code = head & 15;
-            let obstacle = (code != 0).then(|| Obstacle::from_repr(code).unwrap_or(Obstacle::Failed));
-            report.entries.insert(ip, Entry { obstacle, role, claim });
+            let obstacle =
+                (code != 0).then(|| Obstacle::from_repr(code).unwrap_or(Obstacle::Failed));
+            report.entries.insert(
+                ip,
+                Entry {
+                    obstacle,
+                    role,
+                    claim,
+                },
+            );
         }
         Ok(report)
     }
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Malformed> {
-    bytes.split_off(..N).and_then(|taken| taken.try_into().ok()).ok_or(Malformed)
+    bytes
+        .split_off(..N)
+        .and_then(|taken| taken.try_into().ok())
+        .ok_or(Malformed)
 }
 
 #[cfg(test)]
@@ -167,10 +185,22 @@ mod tests {
     use super::*;
 
     fn entry() -> impl Strategy<Value = Entry> {
-        (0..11_u8, 0..5_usize, any::<NodeId>(), any::<u32>()).prop_map(|(obstacle, role, node, claim)| {
-            let roles = [Role::Idle, Role::Witness, Role::Holder, Role::Leaving(node), Role::Released(node)];
-            Entry { obstacle: Obstacle::from_repr(obstacle), role: roles[role], claim }
-        })
+        (0..11_u8, 0..5_usize, any::<NodeId>(), any::<u32>()).prop_map(
+            |(obstacle, role, node, claim)| {
+                let roles = [
+                    Role::Idle,
+                    Role::Witness,
+                    Role::Holder,
+                    Role::Leaving(node),
+                    Role::Released(node),
+                ];
+                Entry {
+                    obstacle: Obstacle::from_repr(obstacle),
+                    role: roles[role],
+                    claim,
+                }
+            },
+        )
     }
 
     proptest! {

@@ -25,7 +25,10 @@ fn takeover_ms(world: &mut World, ip: IpAddr, holder: NodeId) -> u64 {
 }
 
 fn trouble(world: &World, ip: IpAddr) -> Option<Trouble> {
-    world.nodes.values().find_map(|node| node.machine.as_ref()?.trouble(ip))
+    world
+        .nodes
+        .values()
+        .find_map(|node| node.machine.as_ref()?.trouble(ip))
 }
 
 #[test]
@@ -36,8 +39,9 @@ fn another_node_answers_within_2_s_also_without_a_majority() {
         |world, id| world.node(id).is_paused = true,
         |world, id| world.node(id).is_unplugged = true,
     ];
-    for (fault, (nodes, limit_ms)) in
-        faults.into_iter().flat_map(|fault| [(fault, (3, 1_200)), (fault, (2, 1_700))])
+    for (fault, (nodes, limit_ms)) in faults
+        .into_iter()
+        .flat_map(|fault| [(fault, (3, 1_200)), (fault, (2, 1_700))])
     {
         for (mut world, ip, holder) in clusters(nodes, 1) {
             fault(&mut world, holder);
@@ -61,7 +65,10 @@ fn the_return_of_an_unplugged_or_paused_node_moves_nothing() {
             (node.is_paused, node.is_unplugged) = (false, false);
             assert!(world.run_until(|world| world.holders(ip) == [server]) <= 1_000);
             world.run(1_000);
-            assert_eq!(world.run_until(|world| world.server(ip) != Some(server)), 60_000);
+            assert_eq!(
+                world.run_until(|world| world.server(ip) != Some(server)),
+                60_000
+            );
         }
     }
 }
@@ -71,11 +78,16 @@ fn a_holder_that_hears_no_other_node_loses_the_address_although_it_answers_probe
     for is_heard in [false, true] {
         for (mut world, ip, holder) in clusters(3, 1) {
             world.cuts.extend((1..=3).map(|other| (other, holder)));
-            world.cuts.extend((1..=3).filter(|_| !is_heard).map(|other| (holder, other)));
+            world
+                .cuts
+                .extend((1..=3).filter(|_| !is_heard).map(|other| (holder, other)));
             assert!(takeover_ms(&mut world, ip, holder) <= 3_000);
             world.run(30_000);
             assert_eq!((world.holders(ip).len(), world.takes.len()), (1, 1));
-            assert!(matches!(trouble(&world, ip), Some(Trouble::UnknownHolder(_))));
+            assert!(matches!(
+                trouble(&world, ip),
+                Some(Trouble::UnknownHolder(_))
+            ));
         }
     }
 }
@@ -84,12 +96,22 @@ fn a_holder_that_hears_no_other_node_loses_the_address_although_it_answers_probe
 fn a_cut_between_two_nodes_or_between_all_nodes_moves_nothing() {
     for (mut world, ip, holder) in clusters(3, 1) {
         let other = holder % 3 + 1;
-        let all = (1..=3).flat_map(|from| (1..=3).map(move |to| (from, to))).collect();
-        for cuts in [vec![(holder, other), (other, holder)], Vec::new(), all, Vec::new()] {
+        let all = (1..=3)
+            .flat_map(|from| (1..=3).map(move |to| (from, to)))
+            .collect();
+        for cuts in [
+            vec![(holder, other), (other, holder)],
+            Vec::new(),
+            all,
+            Vec::new(),
+        ] {
             world.cuts = cuts;
             world.run(10_000);
             assert_eq!(world.holders(ip), [holder]);
-            assert!(matches!(trouble(&world, ip), None | Some(Trouble::UnknownHolder(_))));
+            assert!(matches!(
+                trouble(&world, ip),
+                None | Some(Trouble::UnknownHolder(_))
+            ));
         }
         assert_eq!(world.takes, []);
     }
@@ -114,12 +136,20 @@ fn the_last_node_holds_all_addresses_and_spreading_moves_only_the_surplus() {
 #[test]
 fn a_handover_takes_its_steps_in_order_and_waits_for_connections() {
     use HandoverStep::{Close, Drain, Notify};
-    for ((mut world, ip, holder), is_busy) in clusters(3, 1).zip([false, true].into_iter().cycle()) {
+    for ((mut world, ip, holder), is_busy) in clusters(3, 1).zip([false, true].into_iter().cycle())
+    {
         let node = world.node(holder);
         (node.obstacle, node.is_busy) = (Some(Obstacle::Stopping), is_busy);
         let (start, mut steps) = (world.now, Vec::new());
         while world.holders(ip) == [holder] {
-            steps.extend(world.nodes[&holder].machine.as_ref().unwrap().steps().into_values());
+            steps.extend(
+                world.nodes[&holder]
+                    .machine
+                    .as_ref()
+                    .unwrap()
+                    .steps()
+                    .into_values(),
+            );
             world.step();
         }
         steps.dedup();
@@ -128,7 +158,10 @@ fn a_handover_takes_its_steps_in_order_and_waits_for_connections() {
         } else {
             (&[Notify, Drain][..], 1_250..1_400)
         };
-        assert!(steps == expected && duration.contains(&(world.now - start)), "{steps:?}");
+        assert!(
+            steps == expected && duration.contains(&(world.now - start)),
+            "{steps:?}"
+        );
         assert!(takeover_ms(&mut world, ip, holder) <= 50);
     }
 }
@@ -139,8 +172,18 @@ fn a_stopping_node_keeps_its_address_while_no_other_node_can_hold_it() {
         world.node(holder).obstacle = Some(Obstacle::Stopping);
         world.run(500);
         (1..=3).for_each(|id| world.node(id).obstacle = Some(Obstacle::Stopping));
-        assert_eq!(world.run_until(|world| world.server(ip) != Some(holder)), 60_000);
-        assert!(world.nodes[&holder].machine.as_ref().unwrap().steps().is_empty());
+        assert_eq!(
+            world.run_until(|world| world.server(ip) != Some(holder)),
+            60_000
+        );
+        assert!(
+            world.nodes[&holder]
+                .machine
+                .as_ref()
+                .unwrap()
+                .steps()
+                .is_empty()
+        );
     }
 }
 
@@ -150,7 +193,10 @@ fn the_address_of_another_machine_is_reported_and_taken_when_it_becomes_free() {
     let (ip, conflict) = (world.ips[0], Some(Trouble::Conflict([99; 6])));
     world.foreign.push(ip);
     world.run(3_000);
-    assert_eq!(world.run_until(|world| trouble(world, ip) != conflict || !world.takes.is_empty()), 60_000);
+    assert_eq!(
+        world.run_until(|world| trouble(world, ip) != conflict || !world.takes.is_empty()),
+        60_000
+    );
     world.foreign.clear();
     assert!(world.run_until(|world| world.server(ip).is_some()) <= 1_500);
     world.run(100);
@@ -170,7 +216,10 @@ fn without_a_candidate_each_node_gives_its_reason() {
     world.node(2).obstacle = Some(Obstacle::NoInterface);
     world.run(3_000);
     let expected = vec![(2, Obstacle::NoInterface), (1, Obstacle::NotAllowed)];
-    assert_eq!((world.holders(ip), trouble(&world, ip)), (vec![], Some(Trouble::NoCandidate(expected))));
+    assert_eq!(
+        (world.holders(ip), trouble(&world, ip)),
+        (vec![], Some(Trouble::NoCandidate(expected)))
+    );
 }
 
 #[test]
@@ -210,9 +259,11 @@ fn a_longer_timeout_outlasts_a_pause_and_lost_frames() {
 
 #[test]
 fn spreading_waits_for_long_requests_within_a_bound_and_a_stop_does_not() {
-    for (has_long_request, obstacle, limit_ms) in
-        [(false, None, 2_000), (true, Some(Obstacle::Stopping), 2_000), (true, None, 45_000)]
-    {
+    for (has_long_request, obstacle, limit_ms) in [
+        (false, None, 2_000),
+        (true, Some(Obstacle::Stopping), 2_000),
+        (true, None, 45_000),
+    ] {
         let mut world = World::new(1, 2, 2, 2);
         world.kill(2);
         world.run(5_000);

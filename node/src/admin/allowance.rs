@@ -26,7 +26,8 @@ pub(super) struct Allowance(Arc<Instant>);
 impl Allowances {
     /// Grants the time to check, commit and install this many objects.
     pub(super) fn for_objects(&self, count: usize) -> Allowance {
-        let end = Arc::new(Instant::now() + TIME_PER_OBJECT * u32::try_from(count).unwrap_or(u32::MAX));
+        let end =
+            Arc::new(Instant::now() + TIME_PER_OBJECT * u32::try_from(count).unwrap_or(u32::MAX));
         let mut ends = self.0.lock();
         ends.retain(|end| end.strong_count() > 0);
         ends.push(Arc::downgrade(&end));
@@ -40,7 +41,11 @@ impl Allowances {
 
     /// True if a request has extra time left.
     pub(super) fn is_busy(&self) -> bool {
-        self.0.lock().iter().filter_map(Weak::upgrade).any(|end| Instant::now() < *end)
+        self.0
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|end| Instant::now() < *end)
     }
 }
 
@@ -63,7 +68,10 @@ mod tests {
         let (large, small) = (all.for_objects(100_000), all.for_body(200));
         tokio::time::advance(Duration::from_secs(60)).await;
         assert!(all.is_busy());
-        assert_eq!((large.extend(timeout), small.extend(timeout)), (Duration::from_secs(50), timeout));
+        assert_eq!(
+            (large.extend(timeout), small.extend(timeout)),
+            (Duration::from_secs(50), timeout)
+        );
         tokio::time::advance(Duration::from_secs(60)).await;
         assert!(!all.is_busy());
         assert_eq!(large.extend(timeout), timeout);

@@ -54,7 +54,9 @@ use http::StatusCode;
 use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, Items, ListPolicyTypes, ProbeResult};
 use serde_json::Value;
 
-pub(crate) use self::{guard::add_responders, violations::all as document_violations, write::write_served};
+pub(crate) use self::{
+    guard::add_responders, violations::all as document_violations, write::write_served,
+};
 use crate::{
     admin::server::{Answer, Call, Endpoint, Refusal, Reply, reply},
     node::Node,
@@ -99,7 +101,10 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         usage::endpoints,
     ];
     let own = modules.into_iter().flat_map(|endpoints| endpoints());
-    ALL.get_or_init(|| own.chain(catalog.endpoints().map(policy_types::adapt)).collect())
+    ALL.get_or_init(|| {
+        own.chain(catalog.endpoints().map(policy_types::adapt))
+            .collect()
+    })
 }
 
 /// Fails if two operations of this build have the same method and path.
@@ -109,7 +114,12 @@ pub(crate) fn check_operations(catalog: &Catalog) -> anyhow::Result<()> {
 
 /// Returns the OpenAPI document of this build.
 pub(crate) fn openapi_document(catalog: &Catalog) -> Value {
-    model::api::openapi(all_endpoints(catalog).iter().map(|endpoint| &endpoint.signature), &catalog.schemas())
+    model::api::openapi(
+        all_endpoints(catalog)
+            .iter()
+            .map(|endpoint| &endpoint.signature),
+        &catalog.schemas(),
+    )
 }
 
 async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
@@ -120,16 +130,23 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
 }
 
 async fn policy_types(node: Arc<Node>, _: Call<ListPolicyTypes>) -> Answer<Items<String>> {
-    reply::json(&Items { items: node.catalog.iter().map(|one| one.name.to_owned()).collect() })
+    reply::json(&Items {
+        items: node.catalog.iter().map(|one| one.name.to_owned()).collect(),
+    })
 }
 
 async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {
-    reply::json(&ProbeResult { status: "ok".to_owned() })
+    reply::json(&ProbeResult {
+        status: "ok".to_owned(),
+    })
 }
 
 async fn readiness(node: Arc<Node>, _: Call<CheckReadiness>) -> Answer<ProbeResult> {
-    node.ready().map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
-    reply::json(&ProbeResult { status: "ready".to_owned() })
+    node.ready()
+        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
+    reply::json(&ProbeResult {
+        status: "ready".to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -142,35 +159,59 @@ mod tests {
 
     /// Returns the method, the path and the description of each operation in the document.
     fn operations(document: &Value) -> impl Iterator<Item = (String, &String, &Value)> {
-        document["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
-            methods.as_object().unwrap().iter().map(move |(method, one)| (method.to_uppercase(), path, one))
-        })
+        document["paths"]
+            .as_object()
+            .unwrap()
+            .iter()
+            .flat_map(|(path, methods)| {
+                methods
+                    .as_object()
+                    .unwrap()
+                    .iter()
+                    .map(move |(method, one)| (method.to_uppercase(), path, one))
+            })
     }
 
     #[test]
     fn the_document_has_every_operation_once_and_no_other() {
         let (mut handled, mut ids) = (BTreeSet::new(), BTreeSet::new());
-        for (method, path, operation) in operations(&openapi_document(&policies_standard::standard())) {
-            assert!(!operation["summary"].as_str().unwrap().is_empty(), "{method} {path}");
-            assert!(ids.insert(operation["operationId"].to_string()), "{method} {path}");
+        for (method, path, operation) in
+            operations(&openapi_document(&policies_standard::standard()))
+        {
+            assert!(
+                !operation["summary"].as_str().unwrap().is_empty(),
+                "{method} {path}"
+            );
+            assert!(
+                ids.insert(operation["operationId"].to_string()),
+                "{method} {path}"
+            );
             let mut declarations = all_endpoints(&policies_standard::standard())
                 .iter()
                 .map(|endpoint| &endpoint.signature.declaration);
-            let found = declarations.position(|one| one.method == *method && one.match_path(path).is_some());
+            let found = declarations
+                .position(|one| one.method == *method && one.match_path(path).is_some());
             handled.insert(found.unwrap());
         }
-        assert_eq!(handled.len(), all_endpoints(&policies_standard::standard()).len());
+        assert_eq!(
+            handled.len(),
+            all_endpoints(&policies_standard::standard()).len()
+        );
     }
 
     #[test]
     fn each_placeholder_is_a_parameter_and_each_parameter_is_described() {
-        for (method, path, operation) in operations(&openapi_document(&policies_standard::standard())) {
+        for (method, path, operation) in
+            operations(&openapi_document(&policies_standard::standard()))
+        {
             let mut rest = path.clone();
             for parameter in operation["parameters"].as_array().unwrap() {
-                let is_described = parameter["description"].is_string() && parameter["schema"].is_object();
+                let is_described =
+                    parameter["description"].is_string() && parameter["schema"].is_object();
                 assert!(is_described, "{method} {path}: {parameter}");
                 if parameter["in"] == "path" && parameter["required"] == true {
-                    rest = rest.replace(&format!("{{{}}}", parameter["name"].as_str().unwrap()), "");
+                    rest =
+                        rest.replace(&format!("{{{}}}", parameter["name"].as_str().unwrap()), "");
                 }
             }
             assert!(!rest.contains('{'), "{method} {path}");
@@ -181,12 +222,17 @@ mod tests {
     fn the_document_describes_parameters_and_responses() {
         let document = openapi_document(&policies_standard::standard());
         let takes = |path: &str, method: &str, name: &str| {
-            let parameters = document["paths"][path][method]["parameters"].as_array().unwrap();
+            let parameters = document["paths"][path][method]["parameters"]
+                .as_array()
+                .unwrap();
             parameters.iter().any(|parameter| parameter["name"] == name)
         };
         for name in ["If-Match", "wait", "confirm_within"] {
             assert!(takes("/v1/apply", "post", name) && takes("/v1/routes/{name}", "put", name));
-            assert!(takes("/v1/routes/{name}", "delete", name) && !takes("/v1/routes/{name}", "get", name));
+            assert!(
+                takes("/v1/routes/{name}", "delete", name)
+                    && !takes("/v1/routes/{name}", "get", name)
+            );
         }
         assert!(takes("/v1/traffic", "get", "since") && takes("/v1/traffic", "get", "by"));
         assert_eq!(
@@ -208,11 +254,16 @@ mod tests {
                 assert!(document.pointer(pointer).is_some(), "{reference}");
             }
             let fields = value.as_object().into_iter().flat_map(Map::values);
-            fields.chain(value.as_array().into_iter().flatten()).for_each(|part| check(part, document));
+            fields
+                .chain(value.as_array().into_iter().flatten())
+                .for_each(|part| check(part, document));
         }
         let document = openapi_document(&policies_standard::standard());
         check(&document, &document);
         let body = &document["paths"]["/v1/routes/{name}"]["put"]["requestBody"]["content"];
-        assert_eq!(body["application/json"]["schema"]["$ref"], "#/components/schemas/Route");
+        assert_eq!(
+            body["application/json"]["schema"]["$ref"],
+            "#/components/schemas/Route"
+        );
     }
 }

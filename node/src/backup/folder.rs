@@ -62,8 +62,13 @@ impl Draft {
     fn publish(self, target: &Path) -> io::Result<()> {
         let source = self.path();
         match self {
-            Self::Unnamed(_open) => rustix::fs::linkat(CWD, &source, CWD, target, AtFlags::SYMLINK_FOLLOW)?,
-            Self::Hidden(file) => drop(file.persist_noclobber(target).map_err(|error| error.error)?),
+            Self::Unnamed(_open) => {
+                rustix::fs::linkat(CWD, &source, CWD, target, AtFlags::SYMLINK_FOLLOW)?
+            }
+            Self::Hidden(file) => drop(
+                file.persist_noclobber(target)
+                    .map_err(|error| error.error)?,
+            ),
         }
         base::file::sync_parent(target)
     }
@@ -73,18 +78,35 @@ impl Folder {
     /// Returns `None` if `cluster` lacks the member `id`. Does not access the directory.
     pub(super) fn new(path: &Path, cluster: &Cluster, id: NodeId, node_name: &str) -> Option<Self> {
         let cluster_id = &cluster.founding.as_ref()?.cluster_id;
-        let owner = format!("{cluster_id:.8}-{id}-{:x}", cluster.nodes.get(&id)?.joined_at_ms);
-        Some(Self { path: path.to_owned(), node_name: node_name.replace('/', "_"), owner })
+        let owner = format!(
+            "{cluster_id:.8}-{id}-{:x}",
+            cluster.nodes.get(&id)?.joined_at_ms
+        );
+        Some(Self {
+            path: path.to_owned(),
+            node_name: node_name.replace('/', "_"),
+            owner,
+        })
     }
 
     fn file_name(&self, time: Timestamp) -> String {
-        format!("{}-{}-{}.age", self.node_name, time.strftime("%Y%m%dT%H%M%SZ"), self.owner)
+        format!(
+            "{}-{}-{}.age",
+            self.node_name,
+            time.strftime("%Y%m%dT%H%M%SZ"),
+            self.owner
+        )
     }
 
     /// Returns the time in the name of a backup, or `None` if the file is not a backup of this node.
     fn parse_name(&self, name: &str) -> Option<Timestamp> {
-        let (time, _) = name.strip_prefix(self.node_name.as_str())?.strip_prefix('-')?.split_once('-')?;
-        time.parse::<Timestamp>().ok().filter(|time| self.file_name(*time) == name)
+        let (time, _) = name
+            .strip_prefix(self.node_name.as_str())?
+            .strip_prefix('-')?
+            .split_once('-')?;
+        time.parse::<Timestamp>()
+            .ok()
+            .filter(|time| self.file_name(*time) == name)
     }
 
     fn draft_prefix(&self) -> String {
@@ -145,19 +167,29 @@ impl Folder {
     fn create_hidden_draft(&self) -> io::Result<Draft> {
         let prefix = self.draft_prefix();
         let mut builder = tempfile::Builder::new();
-        builder.prefix(&prefix).rand_bytes(DRAFT_RANDOM_BYTES).suffix(DRAFT_SUFFIX);
+        builder
+            .prefix(&prefix)
+            .rand_bytes(DRAFT_RANDOM_BYTES)
+            .suffix(DRAFT_SUFFIX);
         builder.tempfile_in(&self.path).map(Draft::Hidden)
     }
 
     /// Encrypts `content` to `keys`, reads the file back, and then names it after `time`.
-    pub(super) fn write(&self, content: &Content, keys: &[PublicKey], time: Timestamp) -> anyhow::Result<()> {
+    pub(super) fn write(
+        &self,
+        content: &Content,
+        keys: &[PublicKey],
+        time: Timestamp,
+    ) -> anyhow::Result<()> {
         let (encryptor, throwaway) = backup_keys::encryptor_with_throwaway_key(keys)?;
         let draft = self.create_draft().context("create a file")?;
         encrypt(content, encryptor, draft.file()).context("write the file")?;
         let name = self.file_name(time);
         let written = File::open(draft.path()).context("open the written file")?;
         check(Path::new(&name), written, &*throwaway).context("check the written file")?;
-        draft.publish(&self.path.join(&name)).with_context(|| format!("create {name}"))?;
+        draft
+            .publish(&self.path.join(&name))
+            .with_context(|| format!("create {name}"))?;
         tracing::info!(file = %name, revision = %content.state.revision, "wrote a backup");
         Ok(())
     }
@@ -193,14 +225,19 @@ mod tests {
 
     fn names(path: &Path) -> Vec<String> {
         let entries = fs::read_dir(path).unwrap();
-        let mut names: Vec<String> =
-            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         names.sort();
         names
     }
 
     fn folder(path: &Path) -> Folder {
-        Folder { path: path.to_owned(), node_name: "gw".to_owned(), owner: "ea9d01c2-2-f1".to_owned() }
+        Folder {
+            path: path.to_owned(),
+            node_name: "gw".to_owned(),
+            owner: "ea9d01c2-2-f1".to_owned(),
+        }
     }
 
     #[test]
@@ -220,7 +257,10 @@ mod tests {
             "gw-20261227T030000Z-ea9d01c2-2-f1.age",
             "gw-20991227T030000Z-ea9d01c2-2-f1.age",
         ];
-        let deleted = [".ea9d01c2-2-f1-abcdefgh.partial", "gw-20261225T030000Z-ea9d01c2-2-f1.age"];
+        let deleted = [
+            ".ea9d01c2-2-f1-abcdefgh.partial",
+            "gw-20261225T030000Z-ea9d01c2-2-f1.age",
+        ];
         for name in kept.into_iter().chain(deleted) {
             fs::write(dir.path().join(name), "").unwrap();
         }
@@ -233,12 +273,17 @@ mod tests {
     #[test]
     fn a_busy_day_does_not_displace_the_days_before_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, time) = (folder(dir.path()), |hour: i64| Timestamp::from_second(hour * 3_600).unwrap());
+        let (folder, time) = (folder(dir.path()), |hour: i64| {
+            Timestamp::from_second(hour * 3_600).unwrap()
+        });
         for hour in 0..100 {
             fs::write(dir.path().join(folder.file_name(time(hour))), "").unwrap();
             folder.prune(time(hour), 3).unwrap();
         }
-        assert_eq!(names(dir.path()), [71, 95, 97, 98, 99].map(|hour| folder.file_name(time(hour))));
+        assert_eq!(
+            names(dir.path()),
+            [71, 95, 97, 98, 99].map(|hour| folder.file_name(time(hour)))
+        );
     }
 
     #[test]
@@ -252,7 +297,10 @@ mod tests {
             draft.publish(&target).unwrap();
             assert!(create(&folder).unwrap().publish(&target).is_err());
             assert_eq!(names(dir.path()), ["done"]);
-            assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(
+                fs::metadata(&target).unwrap().permissions().mode() & 0o777,
+                0o600
+            );
         }
     }
 }

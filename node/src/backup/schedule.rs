@@ -48,7 +48,10 @@ impl BackupStatus {
             "Unix time of this node's newest backup in `backup_dir`, or 0 if it knows none.",
         )?;
         registry.register(Box::new(last_success.clone()))?;
-        Ok(Self { last_success, failure: Mutex::default() })
+        Ok(Self {
+            last_success,
+            failure: Mutex::default(),
+        })
     }
 
     /// Returns the reason if the last attempt has failed, or the current one hangs.
@@ -74,7 +77,10 @@ impl BackupStatus {
         if let Ok(done) = tokio::time::timeout(timeout, &mut working).await {
             return done?;
         }
-        self.set_failure(Some(format!("the directory has been blocked for over {} s", timeout.as_secs())));
+        self.set_failure(Some(format!(
+            "the directory has been blocked for over {} s",
+            timeout.as_secs()
+        )));
         working.await?
     }
 }
@@ -94,13 +100,21 @@ pub(crate) struct Scheduler<'a> {
 impl Scheduler<'_> {
     /// Writes backups until it is cancelled. Returns at once without `backup_dir`.
     pub(crate) async fn run(&self) {
-        let Some(path) = &self.settings.backup_dir else { return };
+        let Some(path) = &self.settings.backup_dir else {
+            return;
+        };
         self.catch_up().await;
         let mut written = None;
         loop {
             let result = self.back_up_if_due(path, &mut written).await;
-            self.status.set_failure(result.as_ref().err().map(|error| format!("{error:#}")));
-            tokio::time::sleep(result.unwrap_or(self.settings.backup_every).min(INTERVAL_MAX)).await;
+            self.status
+                .set_failure(result.as_ref().err().map(|error| format!("{error:#}")));
+            tokio::time::sleep(
+                result
+                    .unwrap_or(self.settings.backup_every)
+                    .min(INTERVAL_MAX),
+            )
+            .await;
         }
     }
 
@@ -115,12 +129,21 @@ impl Scheduler<'_> {
     }
 
     /// Returns the time until the next backup may be due. `written` is the last backup of this process.
-    async fn back_up_if_due(&self, path: &Path, written: &mut Option<Written>) -> anyhow::Result<Duration> {
+    async fn back_up_if_due(
+        &self,
+        path: &Path,
+        written: &mut Option<Written>,
+    ) -> anyhow::Result<Duration> {
         let (every, keep) = (self.settings.backup_every, self.settings.backup_keep);
         let now = Timestamp::from_second(i64::try_from(clock::unix_s())?)?;
-        let Some(folder) = self.folder(path) else { return Ok(MEMBER_INTERVAL) };
+        let Some(folder) = self.folder(path) else {
+            return Ok(MEMBER_INTERVAL);
+        };
         let scanned = folder.clone();
-        let backups = self.status.run_blocking(SCAN_TIMEOUT, move || scanned.scan(now)).await?;
+        let backups = self
+            .status
+            .run_blocking(SCAN_TIMEOUT, move || scanned.scan(now))
+            .await?;
         let mut newest_s = backups.last().map_or(0, |(time, _)| time.as_second());
         self.status.last_success.set(newest_s);
         let config = self.member.consensus.config().borrow().clone();
@@ -128,30 +151,49 @@ impl Scheduler<'_> {
         // After a disaster, the newest file must not be from a new cluster that has formed by itself.
         let is_empty = Kind::ALL.into_iter().all(|kind| config.count(kind) == 0);
         let is_unchanged = *written == Some((newest_s, config.clone(), cluster.clone()));
-        let interval = if is_unchanged { every.max(UNCHANGED_INTERVAL) } else { every };
-        let is_due =
-            !is_empty && (backups.is_empty() || time_left(newest_s, interval, clock::unix_time()).is_zero());
+        let interval = if is_unchanged {
+            every.max(UNCHANGED_INTERVAL)
+        } else {
+            every
+        };
+        let is_due = !is_empty
+            && (backups.is_empty() || time_left(newest_s, interval, clock::unix_time()).is_zero());
         if is_due {
-            let Some(content) = self.collect().await? else { return Ok(MEMBER_INTERVAL) };
+            let Some(content) = self.collect().await? else {
+                return Ok(MEMBER_INTERVAL);
+            };
             let (folder, keys) = (folder.clone(), self.settings.backup_encrypt_to.clone());
-            self.status.run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now)).await?;
+            self.status
+                .run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now))
+                .await?;
             newest_s = now.as_second();
             *written = Some((newest_s, config, cluster));
             self.status.last_success.set(newest_s);
         }
         // The last attempt may have failed after it had written its file.
         if is_due || self.status.failure().is_some() {
-            self.status.run_blocking(SCAN_TIMEOUT, move || folder.prune(now, keep)).await?;
+            self.status
+                .run_blocking(SCAN_TIMEOUT, move || folder.prune(now, keep))
+                .await?;
         }
         let left = time_left(newest_s, every, clock::unix_time());
-        Ok(if left.is_zero() && !is_due { every } else { left })
+        Ok(if left.is_zero() && !is_due {
+            every
+        } else {
+            left
+        })
     }
 
     /// Returns `None` if the node must write no backups.
     fn folder(&self, path: &Path) -> Option<Folder> {
         let cluster = self.member.consensus.cluster().borrow().clone();
-        Folder::new(path, &cluster, self.member.identity.node_id, &self.settings.name)
-            .filter(|_| self.may_back_up())
+        Folder::new(
+            path,
+            &cluster,
+            self.member.identity.node_id,
+            &self.settings.name,
+        )
+        .filter(|_| self.may_back_up())
     }
 
     /// False if the node has not received the state of a cluster yet, or was removed.
@@ -167,19 +209,32 @@ impl Scheduler<'_> {
         // Its two waits must leave time for the rest of the backup.
         let (data, wait_max) = (&self.settings.data, self.settings.backup_every / 4);
         // Boxed, because the future is large.
-        let exported = Box::pin(traffic::backup::export(self.traffic, self.member, data, wait_max)).await;
+        let exported = Box::pin(traffic::backup::export(
+            self.traffic,
+            self.member,
+            data,
+            wait_max,
+        ))
+        .await;
         let traffic = exported.context("collect the traffic statistics")?;
         if !self.may_back_up() {
             return Ok(None);
         }
-        let state = self.member.consensus.backup().await.context("copy the state")?;
+        let state = self
+            .member
+            .consensus
+            .backup()
+            .await
+            .context("copy the state")?;
         Ok(Some(Content { traffic, state }))
     }
 }
 
 /// Returns the time from `now` until `every` after the Unix time `newest_s`.
 fn time_left(newest_s: i64, every: Duration, now: Duration) -> Duration {
-    Duration::from_secs(u64::try_from(newest_s).unwrap_or(0)).saturating_add(every).saturating_sub(now)
+    Duration::from_secs(u64::try_from(newest_s).unwrap_or(0))
+        .saturating_add(every)
+        .saturating_sub(now)
 }
 
 #[cfg(test)]
@@ -188,7 +243,8 @@ mod tests {
 
     #[test]
     fn a_backup_is_due_one_interval_after_the_newest() {
-        let left = |now_s| time_left(100, Duration::from_secs(60), Duration::from_secs(now_s)).as_secs();
+        let left =
+            |now_s| time_left(100, Duration::from_secs(60), Duration::from_secs(now_s)).as_secs();
         assert_eq!([100, 159, 160, 999].map(left), [60, 1, 0, 0]);
     }
 

@@ -19,8 +19,14 @@ pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode 
     match format {
         Format::Json => print(format_args!("{:#}", json!(report))),
         Format::Text => {
-            report.errors.iter().for_each(|error| print(format_args!("error: {error}")));
-            report.warnings.iter().for_each(|warning| print(format_args!("warning: {warning}")));
+            report
+                .errors
+                .iter()
+                .for_each(|error| print(format_args!("error: {error}")));
+            report
+                .warnings
+                .iter()
+                .for_each(|warning| print(format_args!("warning: {warning}")));
             for object in &report.must_exist {
                 print(format_args!(
                     "must exist in the cluster: {} {}",
@@ -29,10 +35,18 @@ pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode 
                 ));
             }
             if report.errors.is_empty() {
-                let noun = if report.objects == 1 { "object" } else { "objects" };
+                let noun = if report.objects == 1 {
+                    "object"
+                } else {
+                    "objects"
+                };
                 print(format_args!("No errors in {} {noun}", report.objects));
             }
         }
     }
-    if report.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if report.errors.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }

@@ -21,8 +21,8 @@ use base::{
 use model::{
     Name,
     api::{
-        Apply, ApplyRequest, CommonParameters, FilesRequest, GetCluster, InitCluster, InitRequest, IssueKey,
-        JoinCluster, JoinRequest, KeyRequest, NoBody, Operation, PutSchema, WaitFor,
+        Apply, ApplyRequest, CommonParameters, FilesRequest, GetCluster, InitCluster, InitRequest,
+        IssueKey, JoinCluster, JoinRequest, KeyRequest, NoBody, Operation, PutSchema, WaitFor,
     },
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -74,7 +74,9 @@ impl Drop for Node {
 
 /// Runs the demo until Ctrl-C.
 pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
-    let mut ports: Vec<u16> = (1..=NODES).flat_map(|n| [PROXY + n, ADMIN + n, PEER + n]).collect();
+    let mut ports: Vec<u16> = (1..=NODES)
+        .flat_map(|n| [PROXY + n, ADMIN + n, PEER + n])
+        .collect();
     ports.extend([ORIGIN, ORIGIN + 1, GREETER]);
     for port in ports {
         // The listener is closed at once. This only reports early that a port is in use.
@@ -92,11 +94,19 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     };
     let mut origins = tokio::task::JoinSet::new();
     for (n, name) in [(0, "origin-1"), (1, "origin-2")] {
-        origins.spawn(origin::serve(name.to_owned(), origin::bind(localhost(ORIGIN + n)).await?));
+        origins.spawn(origin::serve(
+            name.to_owned(),
+            origin::bind(localhost(ORIGIN + n)).await?,
+        ));
     }
     origins.spawn(greeter::serve(origin::bind(localhost(GREETER)).await?));
-    terminal::print(format_args!("Starting three nodes; their data and logs are in {}", dir.display()));
-    let nodes: Vec<Node> = (1..=NODES).map(|number| start(number, &dir)).collect::<anyhow::Result<_>>()?;
+    terminal::print(format_args!(
+        "Starting three nodes; their data and logs are in {}",
+        dir.display()
+    ));
+    let nodes: Vec<Node> = (1..=NODES)
+        .map(|number| start(number, &dir))
+        .collect::<anyhow::Result<_>>()?;
     let ended = tokio::select! {
         ended = run_steps(&nodes, &dir) => ended,
         () = crate::os::shutdown_signal() => Ok(()),
@@ -113,7 +123,10 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
 /// create it first.
 fn create_temp_dir() -> anyhow::Result<TempDir> {
     let private = Permissions::from_mode(0o700);
-    let made = tempfile::Builder::new().prefix("phalanx-demo-").permissions(private).tempdir();
+    let made = tempfile::Builder::new()
+        .prefix("phalanx-demo-")
+        .permissions(private)
+        .tempdir();
     made.context("create a temporary directory")
 }
 
@@ -122,15 +135,26 @@ fn print_end_of_log(node: &Node) {
     let log = std::fs::read_to_string(node.data.with_extension("log")).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
     let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-    terminal::print(format_args!("\nThe end of the log of node{}:\n{last}", node.number));
+    terminal::print(format_args!(
+        "\nThe end of the log of node{}:\n{last}",
+        node.number
+    ));
 }
 
 fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
     let data = dir.join(format!("node{number}"));
-    let log = create_private(&dir.join(format!("node{number}.log"))).context("make a node's log")?;
+    let log =
+        create_private(&dir.join(format!("node{number}.log"))).context("make a node's log")?;
     let child = Command::new(std::env::current_exe().context("find this binary")?)
         .arg("run")
-        .args(["--name", &format!("node{number}"), "--promote-after", "1s", "--workers", "1"])
+        .args([
+            "--name",
+            &format!("node{number}"),
+            "--promote-after",
+            "1s",
+            "--workers",
+            "1",
+        ])
         .args(["--proxy", &localhost(PROXY + number).to_string()])
         .args(["--admin", &localhost(ADMIN + number).to_string()])
         .args(["--peer", &localhost(PEER + number).to_string()])
@@ -147,7 +171,11 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
         .process_group(0)
         .spawn()
         .context("start a node")?;
-    Ok(Node { number, data, child })
+    Ok(Node {
+        number,
+        data,
+        child,
+    })
 }
 
 /// Repeats a request until it succeeds, for at most [`STEP_TIMEOUT`].
@@ -165,7 +193,11 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
         };
         if Instant::now() > until {
             let (path, log) = (O::declaration().path, node.data.with_extension("log"));
-            return Err(error.context(format!("node{}: {path}; its log is {}", node.number, log.display())));
+            return Err(error.context(format!(
+                "node{}: {path}; its log is {}",
+                node.number,
+                log.display()
+            )));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -189,29 +221,53 @@ impl Stored {
 }
 
 async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
-    let [first, others @ ..] = nodes else { bail!("the demo has no nodes") };
+    let [first, others @ ..] = nodes else {
+        bail!("the demo has no nodes")
+    };
     let defaults = CommonParameters::default();
     let known = local::ask(&first.data, &GetCluster {}, &NoBody, &defaults).await;
     let again = known.is_ok() || first.data.join("identity.json").exists();
     let file = dir.join("context.json");
     if !again {
-        let formed =
-            request_until_success(first, &InitCluster {}, &InitRequest { advertise: None }, &defaults)
-                .await?;
-        let addresses = (1..=NODES).map(|number| localhost(ADMIN + number).to_string()).collect();
-        let context = contexts::Context { addresses, token: formed.admin_token, ca: formed.ca_certificate };
+        let formed = request_until_success(
+            first,
+            &InitCluster {},
+            &InitRequest { advertise: None },
+            &defaults,
+        )
+        .await?;
+        let addresses = (1..=NODES)
+            .map(|number| localhost(ADMIN + number).to_string())
+            .collect();
+        let context = contexts::Context {
+            addresses,
+            token: formed.admin_token,
+            ca: formed.ca_certificate,
+        };
         Stored { context, key: None }.write(&file)?;
-        let request = JoinRequest { address: formed.join_address, token: formed.join_token, advertise: None };
+        let request = JoinRequest {
+            address: formed.join_address,
+            token: formed.join_token,
+            advertise: None,
+        };
         for node in others {
             request_until_success(node, &JoinCluster {}, &request, &defaults).await?;
         }
     }
-    let what = || format!("read {}, which the demo's first run in this directory wrote", file.display());
+    let what = || {
+        format!(
+            "read {}, which the demo's first run in this directory wrote",
+            file.display()
+        )
+    };
     let text = std::fs::read(&file).with_context(what)?;
     let mut kept: Stored = serde_json::from_slice(&text).with_context(what)?;
-    let installed = contexts::path().and_then(|path| Installed::new(&path, "demo", kept.context.clone()));
+    let installed =
+        contexts::path().and_then(|path| Installed::new(&path, "demo", kept.context.clone()));
     if let Err(error) = &installed {
-        terminal::print(format_args!("the context for gwctl was not stored: {error:#}"));
+        terminal::print(format_args!(
+            "the context for gwctl was not stored: {error:#}"
+        ));
     }
     let until = Instant::now() + STEP_TIMEOUT;
     let status = loop {
@@ -220,7 +276,10 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             break status;
         }
         if Instant::now() > until {
-            bail!("the nodes did not form a cluster in time. Their logs are in {}", dir.display());
+            bail!(
+                "the nodes did not form a cluster in time. Their logs are in {}",
+                dir.display()
+            );
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
@@ -234,29 +293,60 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             key
         }
     };
-    let leader = status.members.iter().position(|member| Some(member.id) == status.leader).unwrap_or(0);
+    let leader = status
+        .members
+        .iter()
+        .position(|member| Some(member.id) == status.leader)
+        .unwrap_or(0);
     explain(nodes, leader, &key)?;
-    let proxies: Vec<SocketAddr> = nodes.iter().map(|node| localhost(PROXY + node.number)).collect();
+    let proxies: Vec<SocketAddr> = nodes
+        .iter()
+        .map(|node| localhost(PROXY + node.number))
+        .collect();
     visitors::visit(&proxies, &key).await;
     Ok(())
 }
 
 /// Creates the demo's routes and an API key, which is returned.
 async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
-    let files = FilesRequest { files: [(greeter::FILE.to_owned(), greeter::PROTO.to_owned())].into() };
-    let schema = PutSchema { name: Name::new("demo-greeter").context("a name")?, skip_unsupported: None };
+    let files = FilesRequest {
+        files: [(greeter::FILE.to_owned(), greeter::PROTO.to_owned())].into(),
+    };
+    let schema = PutSchema {
+        name: Name::new("demo-greeter").context("a name")?,
+        skip_unsupported: None,
+    };
     request_until_success(node, &schema, &files, &CommonParameters::default()).await?;
-    let apply = ApplyRequest { document: DOCUMENT.to_owned(), prune: false, dry_run: false };
-    let wait = CommonParameters { wait: Some(WaitFor::All), ..CommonParameters::default() };
-    let common = CommonParameters { message: Some("the routes of the demo".to_owned()), ..wait.clone() };
+    let apply = ApplyRequest {
+        document: DOCUMENT.to_owned(),
+        prune: false,
+        dry_run: false,
+    };
+    let wait = CommonParameters {
+        wait: Some(WaitFor::All),
+        ..CommonParameters::default()
+    };
+    let common = CommonParameters {
+        message: Some("the routes of the demo".to_owned()),
+        ..wait.clone()
+    };
     request_until_success(node, &Apply {}, &apply, &common).await?;
     let consumer = Name::new("alice").context("a name")?;
-    let request = KeyRequest { consumer, label: "demo".to_owned(), ttl: None, import: None };
-    Ok(request_until_success(node, &IssueKey {}, &request, &wait).await?.key)
+    let request = KeyRequest {
+        consumer,
+        label: "demo".to_owned(),
+        ttl: None,
+        import: None,
+    };
+    Ok(request_until_success(node, &IssueKey {}, &request, &wait)
+        .await?
+        .key)
 }
 
 fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
-    let gwctl = std::env::current_exe().context("find this binary")?.with_file_name("gwctl");
+    let gwctl = std::env::current_exe()
+        .context("find this binary")?
+        .with_file_name("gwctl");
     let gwctl = match gwctl.exists() {
         true => gwctl.display().to_string(),
         false => "cargo run -q --bin gwctl --".to_owned(),
@@ -301,13 +391,20 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
 
 async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
     for node in &mut nodes {
-        if node.child.try_wait().context("look after a node")?.is_none() {
-            kill_process(Pid::from_child(&node.child), Signal::TERM).context("signal a node to stop")?;
+        if node
+            .child
+            .try_wait()
+            .context("look after a node")?
+            .is_none()
+        {
+            kill_process(Pid::from_child(&node.child), Signal::TERM)
+                .context("signal a node to stop")?;
         }
     }
     let until = Instant::now() + Duration::from_secs(15);
     for node in &mut nodes {
-        while node.child.try_wait().context("wait for a node")?.is_none() && Instant::now() < until {
+        while node.child.try_wait().context("wait for a node")?.is_none() && Instant::now() < until
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -323,20 +420,29 @@ mod tests {
         let (one, other) = (create_temp_dir().unwrap(), create_temp_dir().unwrap());
         let (one, other) = (one.path(), other.path());
         assert_ne!(one, other);
-        assert_eq!(std::fs::metadata(one).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            std::fs::metadata(one).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
         let log = one.join("node1.log");
         std::fs::write(&log, "").unwrap();
         std::fs::set_permissions(&log, PermissionsExt::from_mode(0o644)).unwrap();
         create_private(&log).unwrap();
-        assert_eq!(std::fs::metadata(&log).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            std::fs::metadata(&log).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
     }
 
     #[test]
     fn the_config_causes_no_warnings() {
         let mut config = model::Config::default();
-        let change = model::document::Document::read(DOCUMENT).unwrap().change(&config, false);
+        let change = model::document::Document::read(DOCUMENT)
+            .unwrap()
+            .change(&config, false);
         config.apply(&change);
-        let warnings = gateway_proxy::Plan::new(policies_standard::standard()).warnings(&config, &change.ops);
+        let warnings =
+            gateway_proxy::Plan::new(policies_standard::standard()).warnings(&config, &change.ops);
         assert_eq!(warnings, Vec::<String>::new());
     }
 }

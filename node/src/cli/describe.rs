@@ -47,7 +47,11 @@ fn list_settings() -> Vec<Value> {
             "help": argument.get_help().map(ToString::to_string),
         })
     };
-    command.get_arguments().filter(|argument| !argument.is_hide_set()).map(describe).collect()
+    command
+        .get_arguments()
+        .filter(|argument| !argument.is_hide_set())
+        .map(describe)
+        .collect()
 }
 
 /// Each part of a node registers its metrics when it starts, so this runs a cluster of one node.
@@ -67,22 +71,30 @@ async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value
         }
         formed = form_cluster(data) => formed?,
     }
-    let registered = registry
-        .descs()
-        .into_iter()
-        .map(|desc| json!({"name": desc.fq_name, "labels": desc.variable_labels, "help": desc.help}));
-    let computed =
-        admin::computed_metrics().map(|(name, help)| json!({"name": name, "labels": [], "help": help}));
+    let registered = registry.descs().into_iter().map(
+        |desc| json!({"name": desc.fq_name, "labels": desc.variable_labels, "help": desc.help}),
+    );
+    let computed = admin::computed_metrics()
+        .map(|(name, help)| json!({"name": name, "labels": [], "help": help}));
     Ok(registered.chain(computed).collect())
 }
 
 /// Forms a cluster as soon as the node answers.
 async fn form_cluster(data: &Path) -> anyhow::Result<()> {
     // No other node joins, so nothing connects to this address.
-    let request = InitRequest { advertise: Some("127.0.0.1:1".to_owned()) };
+    let request = InitRequest {
+        advertise: Some("127.0.0.1:1".to_owned()),
+    };
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        match local::ask(data, &InitCluster {}, &request, &CommonParameters::default()).await {
+        match local::ask(
+            data,
+            &InitCluster {},
+            &request,
+            &CommonParameters::default(),
+        )
+        .await
+        {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error.context("form a cluster")),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,

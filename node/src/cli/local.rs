@@ -22,8 +22,15 @@ pub(crate) async fn ask<O: Operation<Response: DeserializeOwned>>(
     common: &CommonParameters,
 ) -> anyhow::Result<O::Response> {
     let target = api::request_target(operation, common);
-    let asking = send(data, O::declaration().method, &target, body.write().unwrap_or_default());
-    let (status, body) = tokio::time::timeout(TIMEOUT, asking).await.context("no answer within 30 s")??;
+    let asking = send(
+        data,
+        O::declaration().method,
+        &target,
+        body.write().unwrap_or_default(),
+    );
+    let (status, body) = tokio::time::timeout(TIMEOUT, asking)
+        .await
+        .context("no answer within 30 s")??;
     if !status.is_success() {
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) => bail!("{}: {}", problem.code, problem.detail),
@@ -33,11 +40,18 @@ pub(crate) async fn ask<O: Operation<Response: DeserializeOwned>>(
     Ok(serde_json::from_slice(&body)?)
 }
 
-async fn send(data: &Path, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<(StatusCode, Bytes)> {
+async fn send(
+    data: &Path,
+    method: Method,
+    path: &str,
+    body: Vec<u8>,
+) -> anyhow::Result<(StatusCode, Bytes)> {
     let socket = data.join(crate::os::data_dir::SOCKET_FILE);
-    let stream =
-        UnixStream::connect(&socket).await.with_context(|| format!("connect to {}", socket.display()))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let stream = UnixStream::connect(&socket)
+        .await
+        .with_context(|| format!("connect to {}", socket.display()))?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = Request::builder()
         .method(method)
         .uri(path)

@@ -13,16 +13,23 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Binds the address for [`serve`].
 pub(crate) async fn bind(listen: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(listen).await.with_context(|| format!("listen for requests on {listen}"))
+    TcpListener::bind(listen)
+        .await
+        .with_context(|| format!("listen for requests on {listen}"))
 }
 
 /// Answers all requests on this listener. Never returns.
 pub(crate) async fn serve(name: String, listener: TcpListener) {
     loop {
         let (stream, name) = (accept(&listener).await, name.clone());
-        let service = service_fn(move |request| ready(Ok::<_, Infallible>(answer(&name, &request))));
+        let service =
+            service_fn(move |request| ready(Ok::<_, Infallible>(answer(&name, &request))));
         // Errors only mean that the client closed the connection.
-        tokio::spawn(http1::Builder::new().timer(TokioTimer::new()).serve_connection(stream, service));
+        tokio::spawn(
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .serve_connection(stream, service),
+        );
     }
 }
 
@@ -41,7 +48,12 @@ fn answer(name: &str, request: &Request<Incoming>) -> Response<Full<bytes::Bytes
     let headers: Map<String, Value> = request
         .headers()
         .iter()
-        .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()))
+        .map(|(name, value)| {
+            (
+                name.to_string(),
+                String::from_utf8_lossy(value.as_bytes()).into(),
+            )
+        })
         .collect();
     let body = json!({
         "origin": name,

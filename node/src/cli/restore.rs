@@ -41,7 +41,11 @@ pub(crate) async fn run(
     settings: Option<Settings>,
     catalog: Catalog,
 ) -> anyhow::Result<()> {
-    let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
+    let _source = if from.is_dir() {
+        Some(lock_member(&from)?)
+    } else {
+        None
+    };
     let (remains, days) = if from.is_dir() {
         if !key.is_none() {
             bail!(
@@ -50,48 +54,73 @@ pub(crate) async fn run(
             );
         }
         if !data_key::unlock(&from, data_key.as_ref())? {
-            bail!("{} is only partly encrypted: start its node once with the data key", from.display());
+            bail!(
+                "{} is only partly encrypted: start its node once with the data key",
+                from.display()
+            );
         }
         (RestoreSource::from_data_dir(&from), None)
     } else {
         let read = Days::read(key.open(&from)?);
-        let (days, snapshot) =
-            read.map_err(|error| anyhow::anyhow!("nothing was restored: {}: {error:#}", from.display()))?;
+        let (days, snapshot) = read.map_err(|error| {
+            anyhow::anyhow!("nothing was restored: {}: {error:#}", from.display())
+        })?;
         (RestoreSource::from_backup(&from, snapshot), Some(days))
     };
     // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
     describe(&from, &remains, days.as_ref(), &catalog)?;
     let cluster = remains.cluster();
-    let Some(settings) = settings else { return Ok(()) };
+    let Some(settings) = settings else {
+        return Ok(());
+    };
     let (data, voting) = (settings.data.clone(), settings.voting());
-    let advertise = settings
-        .advertise
-        .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
+    let advertise = settings.advertise.context(
+        "the address at which other nodes reach this one is missing: --advertise HOST:PORT",
+    )?;
     data_key::unlock(&data, data_key.as_ref())?;
     let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
     data_key::encrypt(&data, data_key.as_ref())?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
-    let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise, voting };
+    let info = NodeInfo {
+        name: settings.name,
+        advertise,
+        admin: settings.admin_advertise,
+        voting,
+    };
     let (identity, node) = identity::found_restored(&data, &info, cluster, remains.node_id())?;
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let members = cluster.nodes.clone();
-    let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
+    let revision = remains
+        .found(&data, node, tokens::gossip_key(newest.wrapping_add(1)))
+        .await?;
     match days {
-        Some(days) => days.restore(&data, &members).context("restore the traffic statistics")?,
+        Some(days) => days
+            .restore(&data, &members)
+            .context("restore the traffic statistics")?,
         // A damaged disk must not prevent the recovery of the cluster.
         None => {
             if let Err(error) = restore_from_member(&from, &data, &members) {
-                let _ = writeln!(io::stderr(), "Some traffic statistics were not restored: {error}");
+                let _ = writeln!(
+                    io::stderr(),
+                    "Some traffic statistics were not restored: {error}"
+                );
             }
         }
     }
     // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
-    let since = if from.is_dir() { "the old node's last contact with a leader" } else { "the backup" };
-    let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
+    let since = if from.is_dir() {
+        "the old node's last contact with a leader"
+    } else {
+        "the backup"
+    };
+    let socket = data
+        .join(crate::os::data_dir::SOCKET_FILE)
+        .display()
+        .to_string();
     let _ = writeln!(
         io::stdout(),
         "{} is now the data directory of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
@@ -120,7 +149,10 @@ fn describe(
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
     let (cluster, revision) = (remains.cluster(), remains.revision());
-    let founding = cluster.founding.as_ref().context("this node was never part of a cluster")?;
+    let founding = cluster
+        .founding
+        .as_ref()
+        .context("this node was never part of a cluster")?;
     let _ = writeln!(
         io::stdout(),
         "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin tokens",
@@ -131,7 +163,9 @@ fn describe(
         cluster.nodes.len(),
         cluster.all_admin_tokens().count(),
     );
-    let changed_ms = remains.last_change_ms().and_then(|ms| i64::try_from(ms).ok());
+    let changed_ms = remains
+        .last_change_ms()
+        .and_then(|ms| i64::try_from(ms).ok());
     if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
         let _ = writeln!(io::stdout(), "Time of its last change: {time:.0}");
     }
@@ -153,7 +187,10 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => {
-            bail!("{} is in use by a running gwnode: stop it first", folder.display())
+            bail!(
+                "{} is in use by a running gwnode: stop it first",
+                folder.display()
+            )
         }
         Err(std::fs::TryLockError::Error(error)) => Err(error).with_context(what),
     }
@@ -162,14 +199,20 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
 /// Accepts an empty directory, or the directory of a node that has run without a cluster, as after the
 /// installation of a package. Deletes the empty storage of such a node.
 fn must_be_unused(data: &Path) -> anyhow::Result<()> {
-    let has_cluster = ["identity.json", "forming.json"].iter().any(|name| data.join(name).exists());
+    let has_cluster = ["identity.json", "forming.json"]
+        .iter()
+        .any(|name| data.join(name).exists());
     if !has_cluster && Storage::delete_if_unused(data).is_ok_and(|is_deleted| is_deleted) {
         return Ok(());
     }
     let what = || format!("read the data directory {}", data.display());
     for entry in std::fs::read_dir(data).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
-        if name != "lock" && name != "lost+found" && name != data_key::FILE && name != base::file::GITIGNORE {
+        if name != "lock"
+            && name != "lost+found"
+            && name != data_key::FILE
+            && name != base::file::GITIGNORE
+        {
             bail!(
                 "{} is not empty (it contains {}): move the directory away, or choose an empty one",
                 data.display(),

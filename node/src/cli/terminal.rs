@@ -12,10 +12,12 @@ use clap::Command;
 /// generated from the same texts.
 pub(crate) fn without_links(command: Command) -> Command {
     command
-        .mut_args(|argument| match argument.get_help().map(ToString::to_string) {
-            Some(help) => argument.help(strip_links(&help)),
-            None => argument,
-        })
+        .mut_args(
+            |argument| match argument.get_help().map(ToString::to_string) {
+                Some(help) => argument.help(strip_links(&help)),
+                None => argument,
+            },
+        )
         .mut_subcommands(without_links)
 }
 
@@ -48,6 +50,9 @@ mod tests {
     #[test]
     fn links_are_replaced_with_their_text() {
         let help = "Address for [TLS](tls.md) (and [TCP routes](tcp.md#a)) [default: none]";
-        assert_eq!(strip_links(help), "Address for TLS (and TCP routes) [default: none]");
+        assert_eq!(
+            strip_links(help),
+            "Address for TLS (and TCP routes) [default: none]"
+        );
     }
 }

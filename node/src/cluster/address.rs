@@ -30,14 +30,22 @@ pub(crate) fn choose(
     let file = data.join(FILE);
     // If the file is damaged, the cluster still knows the address.
     let before = identity::read_file::<StoredAddress>(&file).ok().flatten();
-    let is_unchanged = before.as_ref().is_some_and(|before| before.settings.as_ref() == settings);
-    let known = before.as_ref().map(|before| before.address.clone()).or(listed);
+    let is_unchanged = before
+        .as_ref()
+        .is_some_and(|before| before.settings.as_ref() == settings);
+    let known = before
+        .as_ref()
+        .map(|before| before.address.clone())
+        .or(listed);
     let address = match given {
         Some(given) => Some(given),
         None if is_unchanged => known.or_else(|| settings.cloned()),
         None => settings.cloned().or(known),
     }?;
-    let chosen = StoredAddress { address: address.clone(), settings: settings.cloned() };
+    let chosen = StoredAddress {
+        address: address.clone(),
+        settings: settings.cloned(),
+    };
     if before.as_ref() != Some(&chosen)
         && let Err(error) = identity::write_file(&file, &chosen)
     {
@@ -56,12 +64,28 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let choose = |given: Option<&str>, settings: Option<&str>| {
             let (given, settings) = (given.map(str::to_owned), settings.map(str::to_owned));
-            super::choose(data.path(), given, settings.as_ref(), Some("listed:1".to_owned()))
+            super::choose(
+                data.path(),
+                given,
+                settings.as_ref(),
+                Some("listed:1".to_owned()),
+            )
         };
-        assert_eq!(choose(None, None).as_deref(), Some("listed:1"), "the file is missing");
+        assert_eq!(
+            choose(None, None).as_deref(),
+            Some("listed:1"),
+            "the file is missing"
+        );
         std::fs::remove_file(data.path().join(FILE)).unwrap();
-        assert_eq!(choose(None, Some("a:1")).as_deref(), Some("a:1"), "the node has also moved");
-        assert_eq!(choose(Some("given:1"), Some("a:1")).as_deref(), Some("given:1"));
+        assert_eq!(
+            choose(None, Some("a:1")).as_deref(),
+            Some("a:1"),
+            "the node has also moved"
+        );
+        assert_eq!(
+            choose(Some("given:1"), Some("a:1")).as_deref(),
+            Some("given:1")
+        );
         assert_eq!(choose(None, Some("a:1")).as_deref(), Some("given:1"));
         assert_eq!(choose(None, Some("b:1")).as_deref(), Some("b:1"));
         assert_eq!(choose(None, Some("b:1")).as_deref(), Some("b:1"));

@@ -28,21 +28,38 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    pub(crate) fn new(catalog: Catalog, member: Membership, admin_certificate: Option<Name>) -> Self {
-        Self { catalog, marks: OnceLock::new(), member, admin_certificate }
+    pub(crate) fn new(
+        catalog: Catalog,
+        member: Membership,
+        admin_certificate: Option<Name>,
+    ) -> Self {
+        Self {
+            catalog,
+            marks: OnceLock::new(),
+            member,
+            admin_certificate,
+        }
     }
 
     /// Returns the `admin_certificate` of this node, and those that other members have announced.
     fn admin_certificates(&self) -> Vec<Name> {
-        let peers = self.member.get().map(|member| member.gossip.peers()).unwrap_or_default();
-        let announced = peers.into_iter().filter_map(|peer| peer.facts?.admin_certificate);
+        let peers = self
+            .member
+            .get()
+            .map(|member| member.gossip.peers())
+            .unwrap_or_default();
+        let announced = peers
+            .into_iter()
+            .filter_map(|peer| peer.facts?.admin_certificate);
         announced.chain(self.admin_certificate.clone()).collect()
     }
 }
 
 impl Admission for Checks {
     fn check(&self, config: &Config, change: &Change) -> CheckResult {
-        check_with(config, change, |after| find_violations(&self.catalog, config, after, change))
+        check_with(config, change, |after| {
+            find_violations(&self.catalog, config, after, change)
+        })
     }
 
     fn recheck(&self, config: &Config, change: &Change) -> CheckResult {
@@ -70,15 +87,27 @@ impl Admission for Checks {
         &self.catalog
     }
 
-    fn authorize_operator(&self, before: &Config, after: &Config, ops: &[Op]) -> Result<(), NeedsAdmin> {
-        model::check::operator_edit(before, after, ops, &self.admin_certificates(), &self.catalog)
+    fn authorize_operator(
+        &self,
+        before: &Config,
+        after: &Config,
+        ops: &[Op],
+    ) -> Result<(), NeedsAdmin> {
+        model::check::operator_edit(
+            before,
+            after,
+            ops,
+            &self.admin_certificates(),
+            &self.catalog,
+        )
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
         match command {
-            Command::Change(change) => {
-                self.marks.get_or_init(|| Marks::new(&self.catalog.schemas())).feature_level(&change.ops)
-            }
+            Command::Change(change) => self
+                .marks
+                .get_or_init(|| Marks::new(&self.catalog.schemas()))
+                .feature_level(&change.ops),
             Command::Cluster(change) => cluster_change_level(change),
             Command::Usage(_) => FeatureLevel::first_release(),
         }
@@ -128,24 +157,34 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
 /// violation found by the data plane is left out if the model has found one at the same path, or
 /// one with the same message at a part of that path. The model may append a hint to the message.
 pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    let checked = check_with(config, change, |after| find_violations(catalog, config, after, change));
+    let checked = check_with(config, change, |after| {
+        find_violations(catalog, config, after, change)
+    });
     checked.err().unwrap_or_default()
 }
 
 /// Returns the violations that stored objects would have if they were new. `change` puts these
 /// objects of `config` unchanged.
-pub(crate) fn stored_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
+pub(crate) fn stored_violations(
+    catalog: &Catalog,
+    config: &Config,
+    change: &Change,
+) -> Vec<Violation> {
     let mut before = config.clone();
     for op in &change.ops {
         let (kind, name) = op.target();
         before.remove(kind, name);
     }
-    panics::with_stack("check", panics::STACK_BYTES, || find_violations(catalog, &before, config, change))
+    panics::with_stack("check", panics::STACK_BYTES, || {
+        find_violations(catalog, &before, config, change)
+    })
 }
 
 /// Checks a change only by the rules of the model. It compiles nothing.
 pub(crate) fn check_model(catalog: &Catalog, config: &Config, change: &Change) -> CheckResult {
-    check_with(config, change, |after| model::check::check_applied(after, change, catalog))
+    check_with(config, change, |after| {
+        model::check::check_applied(after, change, catalog)
+    })
 }
 
 /// Returns the changed config, or the violations that `find` reports for it.
@@ -159,25 +198,42 @@ fn check_with(
     panics::with_stack("check", panics::CHECK_STACK_BYTES, || {
         let after = config.with_ops(&change.ops);
         let violations = find(&after);
-        if violations.is_empty() { Ok(after) } else { Err(violations) }
+        if violations.is_empty() {
+            Ok(after)
+        } else {
+            Err(violations)
+        }
     })
 }
 
-fn find_violations(catalog: &Catalog, config: &Config, after: &Config, change: &Change) -> Vec<Violation> {
+fn find_violations(
+    catalog: &Catalog,
+    config: &Config,
+    after: &Config,
+    change: &Change,
+) -> Vec<Violation> {
     let mut violations = model::check::check_applied(after, change, catalog);
-    let found: BTreeSet<(String, String)> =
-        violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
+    let found: BTreeSet<(String, String)> = violations
+        .iter()
+        .map(|found| (found.path.clone(), found.message.clone()))
+        .collect();
     let is_found = |violation: &Violation| {
         let part = format!("{}.", violation.path);
         let at = |path: &str| found.range((path.to_owned(), String::new())..);
-        at(&violation.path).next().is_some_and(|(path, _)| *path == violation.path)
+        at(&violation.path)
+            .next()
+            .is_some_and(|(path, _)| *path == violation.path)
             || at(&part)
                 .take_while(|(path, _)| path.starts_with(&part))
                 .filter_map(|(_, message)| message.strip_prefix(violation.message.as_str()))
                 .any(|hint| hint.is_empty() || hint.starts_with(": "))
     };
     let of_data_plane = gateway_proxy::check_applied(catalog, config, after, change);
-    violations.extend(of_data_plane.into_iter().filter(|violation| !is_found(violation)));
+    violations.extend(
+        of_data_plane
+            .into_iter()
+            .filter(|violation| !is_found(violation)),
+    );
     violations.sort();
     violations.dedup();
     violations
@@ -198,22 +254,42 @@ mod tests {
             doc: document::canonical(&spec),
         };
         let ops = vec![
-            put(Kind::Upstream, "orders", json!({"targets": [{"address": "10.0.0.1:80"}]})),
+            put(
+                Kind::Upstream,
+                "orders",
+                json!({"targets": [{"address": "10.0.0.1:80"}]}),
+            ),
             put(Kind::Route, "r", json!({"upstream": "order"})),
         ];
         let found = violations(
             &policies_standard::standard(),
             &Config::default(),
-            &Change { base: Revision(0), ops },
+            &Change {
+                base: Revision(0),
+                ops,
+            },
         );
-        let messages: Vec<&str> = found.iter().map(|violation| violation.message.as_str()).collect();
-        assert_eq!(messages, ["there is no upstream order: did you mean orders?"]);
+        let messages: Vec<&str> = found
+            .iter()
+            .map(|violation| violation.message.as_str())
+            .collect();
+        assert_eq!(
+            messages,
+            ["there is no upstream order: did you mean orders?"]
+        );
     }
 
     fn put_policy(spec: &serde_json::Value) -> Change {
         let name = Name::new("p").unwrap();
         let doc = document::canonical(spec);
-        Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Policy, name, doc }] }
+        Change {
+            base: Revision(0),
+            ops: vec![Op::Put {
+                kind: Kind::Policy,
+                name,
+                doc,
+            }],
+        }
     }
 
     /// Returns a policy of each type of limit, with this value of `on_partition`. The quota is
@@ -229,11 +305,18 @@ mod tests {
     #[test]
     fn on_partition_needs_level_2_only_for_local_on_a_quota() {
         let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
-        let level = |spec: serde_json::Value| checks.feature_level(&Command::Change(put_policy(&spec))).level;
+        let level = |spec: serde_json::Value| {
+            checks
+                .feature_level(&Command::Change(put_policy(&spec)))
+                .level
+        };
         assert_eq!(limits("local").map(level), [1, 1, 2]);
         assert_eq!(limits("deny").map(level), [1, 1, 1]);
         assert_eq!(limits("share").map(level), [1, 1, 1]);
-        assert_eq!(level(json!({"type": "quota", "limit": {"requests": 1, "per": "day"}})), 1);
+        assert_eq!(
+            level(json!({"type": "quota", "limit": {"requests": 1, "per": "day"}})),
+            1
+        );
     }
 
     #[test]
@@ -250,15 +333,38 @@ mod tests {
         let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
         let wildcard = json!([{"path": {"prefix": "/admin/*"}}]);
         for (kind, spec, is_restored) in [
-            (Kind::Route, json!({"match": wildcard, "respond": {"status": 403}}), true),
-            (Kind::Route, json!({"match": wildcard, "upstream": "deleted"}), false),
-            (Kind::Policy, json!({"type": "ip", "allow": [], "deny": ["10.0.0.1"]}), true),
+            (
+                Kind::Route,
+                json!({"match": wildcard, "respond": {"status": 403}}),
+                true,
+            ),
+            (
+                Kind::Route,
+                json!({"match": wildcard, "upstream": "deleted"}),
+                false,
+            ),
+            (
+                Kind::Policy,
+                json!({"type": "ip", "allow": [], "deny": ["10.0.0.1"]}),
+                true,
+            ),
             (Kind::Policy, json!({"type": "unknown"}), false),
         ] {
-            let op = Op::Put { kind, name: Name::new("old").unwrap(), doc: document::canonical(&spec) };
-            let change = Change { base: Revision(0), ops: vec![op] };
+            let op = Op::Put {
+                kind,
+                name: Name::new("old").unwrap(),
+                doc: document::canonical(&spec),
+            };
+            let change = Change {
+                base: Revision(0),
+                ops: vec![op],
+            };
             assert!(checks.check(&Config::default(), &change).is_err(), "{spec}");
-            assert_eq!(checks.check_undo(&Config::default(), &change).is_ok(), is_restored, "{spec}");
+            assert_eq!(
+                checks.check_undo(&Config::default(), &change).is_ok(),
+                is_restored,
+                "{spec}"
+            );
         }
     }
 
@@ -267,11 +373,21 @@ mod tests {
         let spec = json!({"targets": [{"address": "10.0.0.1"}]});
         let name = Name::new("u").unwrap();
         let doc = document::canonical(&spec);
-        let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
+        let change = Change {
+            base: Revision(0),
+            ops: vec![Op::Put {
+                kind: Kind::Upstream,
+                name,
+                doc,
+            }],
+        };
         let catalog = policies_standard::standard();
         assert!(!gateway_proxy::check(&catalog, &Config::default(), &change).is_empty());
         let found = violations(&catalog, &Config::default(), &change);
-        let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
+        let paths: Vec<&str> = found
+            .iter()
+            .map(|violation| violation.path.as_str())
+            .collect();
         assert_eq!(paths, ["upstreams.u.targets[0].address"], "{found:?}");
     }
 }

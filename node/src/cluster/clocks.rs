@@ -35,7 +35,9 @@ impl Question for GetClock {
 
 /// Adds the responder for [`GetClock`].
 pub(crate) fn add_responders(responders: &mut Responders) {
-    responders.add(&(), |(), GetClock| async { Ok(clock::millis(clock::system_time())) });
+    responders.add(&(), |(), GetClock| async {
+        Ok(clock::millis(clock::system_time()))
+    });
 }
 
 /// The result of the last comparison of the clocks.
@@ -92,16 +94,29 @@ pub(crate) struct Timekeeper {
 
 impl Timekeeper {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { steps: 0, stepped_at: now, supported_at: now }
+        Self {
+            steps: 0,
+            stepped_at: now,
+            supported_at: now,
+        }
     }
 
     /// Returns which clock to follow from now on, and how far it can be trusted.
     pub(crate) fn decide(&mut self, readings: &Readings, now: Instant) -> (Source, Clocks) {
-        let Readings { own_ms, ref others, is_voter, has_one_voter } = *readings;
+        let Readings {
+            own_ms,
+            ref others,
+            is_voter,
+            has_one_voter,
+        } = *readings;
         // The clock of a follower may confirm that of a single voter. It outvotes nobody.
         let own = (is_voter || others.len() < 2).then_some(own_ms);
         let majority_ms = majority(others.values().copied().chain(own).collect());
-        let only_voter_ms = if is_voter { own } else { others.values().next().copied() };
+        let only_voter_ms = if is_voter {
+            own
+        } else {
+            others.values().next().copied()
+        };
         let is_supported = others.values().any(|ms| agree(*ms, 0));
         let source = match only_voter_ms.filter(|_| has_one_voter).or(majority_ms) {
             Some(ms) if agree(ms, own_ms) => Source::System,
@@ -123,7 +138,10 @@ impl Timekeeper {
         let is_confirmed = majority_ms.is_some();
         let is_undisputed = others.is_empty() && source == Source::System;
         let clocks = Clocks {
-            offsets: others.iter().map(|(node, ms)| (*node, ms.saturating_sub(own_ms))).collect(),
+            offsets: others
+                .iter()
+                .map(|(node, ms)| (*node, ms.saturating_sub(own_ms)))
+                .collect(),
             is_compared: true,
             steps: self.steps,
             is_confirmed,
@@ -153,23 +171,44 @@ mod tests {
 
     fn readings(own_ms: i64, others: &[i64]) -> Readings {
         let others = (2..).map(NodeId).zip(others.iter().copied()).collect();
-        Readings { own_ms, others, is_voter: true, has_one_voter: false }
+        Readings {
+            own_ms,
+            others,
+            is_voter: true,
+            has_one_voter: false,
+        }
     }
 
     #[test]
     fn the_clock_of_a_follower_outvotes_no_voter() {
         for (is_voter, has_one_voter, others, expected, is_confirmed) in [
-            (false, false, &[HOUR_MS, HOUR_MS, 0][..], Source::Running(HOUR_MS), true),
+            (
+                false,
+                false,
+                &[HOUR_MS, HOUR_MS, 0][..],
+                Source::Running(HOUR_MS),
+                true,
+            ),
             (false, true, &[HOUR_MS], Source::Running(HOUR_MS), false),
             (true, true, &[HOUR_MS], Source::System, false),
             (true, true, &[0], Source::System, true),
             // The other voters are down, so this one may be wrong.
             (false, false, &[HOUR_MS], Source::System, false),
         ] {
-            let (now, readings) =
-                (Instant::now(), Readings { is_voter, has_one_voter, ..readings(0, others) });
+            let (now, readings) = (
+                Instant::now(),
+                Readings {
+                    is_voter,
+                    has_one_voter,
+                    ..readings(0, others)
+                },
+            );
             let (source, clocks) = Timekeeper::new(now).decide(&readings, now);
-            assert_eq!((source, clocks.is_confirmed), (expected, is_confirmed), "{is_voter} {others:?}");
+            assert_eq!(
+                (source, clocks.is_confirmed),
+                (expected, is_confirmed),
+                "{is_voter} {others:?}"
+            );
         }
     }
 
@@ -192,7 +231,11 @@ mod tests {
         ] {
             let now = Instant::now();
             let (source, clocks) = Timekeeper::new(now).decide(&readings(own_ms, others), now);
-            assert_eq!((source, clocks.is_confirmed), (expected, is_confirmed), "{own_ms} {others:?}");
+            assert_eq!(
+                (source, clocks.is_confirmed),
+                (expected, is_confirmed),
+                "{own_ms} {others:?}"
+            );
         }
     }
 
@@ -202,7 +245,10 @@ mod tests {
         let (mut keeper, jumped) = (Timekeeper::new(now), readings(HOUR_MS, &[]));
         assert_eq!(keeper.decide(&jumped, now + HOLD / 2).0, Source::Running(0));
         assert_eq!(keeper.decide(&jumped, now + HOLD).0, Source::System);
-        let alone = Readings { has_one_voter: true, ..jumped };
+        let alone = Readings {
+            has_one_voter: true,
+            ..jumped
+        };
         assert_eq!(Timekeeper::new(now).decide(&alone, now).0, Source::System);
     }
 
@@ -211,12 +257,21 @@ mod tests {
         let now = Instant::now();
         let mut keeper = Timekeeper::new(now);
         let mut is_settled = |own_ms, others: &[i64], hours: u32| {
-            keeper.decide(&readings(own_ms, others), now + SETTLE * hours).1.is_settled
+            keeper
+                .decide(&readings(own_ms, others), now + SETTLE * hours)
+                .1
+                .is_settled
         };
         assert!(!is_settled(0, &[0, 0], 0) && is_settled(0, &[0, 0], 1));
-        assert!(is_settled(HOUR_MS, &[0, 0], 1), "one wrong clock is outvoted");
+        assert!(
+            is_settled(HOUR_MS, &[0, 0], 1),
+            "one wrong clock is outvoted"
+        );
         assert!(!is_settled(0, &[HOUR_MS], 1));
-        assert!(!is_settled(HOUR_MS, &[HOUR_MS, HOUR_MS], 1), "all clocks may be wrong");
+        assert!(
+            !is_settled(HOUR_MS, &[HOUR_MS, HOUR_MS], 1),
+            "all clocks may be wrong"
+        );
         assert!(is_settled(0, &[], 2));
     }
 }

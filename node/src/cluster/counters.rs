@@ -80,7 +80,13 @@ impl Counters {
         registry: &gateway_proxy::Registry,
     ) -> Result<Self, prometheus::Error> {
         let mut pusher = Pusher::new(rates.limiter().clone());
-        pusher.set_peers(Peers { has_members, ..Peers::default() }, Timestamp::now());
+        pusher.set_peers(
+            Peers {
+                has_members,
+                ..Peers::default()
+            },
+            Timestamp::now(),
+        );
 
         let now = Instant::now();
         Ok(Self {
@@ -132,14 +138,22 @@ impl Counters {
     /// # Errors
     /// [`Malformed`] if the body can't be decoded. The counters are unchanged then.
     pub(crate) fn receive(&mut self, from: NodeProcess, body: &[u8]) -> Result<(), Malformed> {
-        self.pusher.receive(to_process(from), body, Timestamp::now()).map_err(|_| Malformed)?;
+        self.pusher
+            .receive(to_process(from), body, Timestamp::now())
+            .map_err(|_| Malformed)?;
         self.make_due();
         Ok(())
     }
 
     /// Records any valid datagram of a member, which then counts as reachable for `timeout`.
     pub(crate) fn hear(&mut self, from: NodeId, boot_ms: u64, timeout: Duration, now: Instant) {
-        let before = self.peers.insert(from, Peer { boot_ms, expires_at: now + timeout });
+        let before = self.peers.insert(
+            from,
+            Peer {
+                boot_ms,
+                expires_at: now + timeout,
+            },
+        );
         if before.is_none_or(|peer| peer.expires_at <= now || peer.boot_ms != boot_ms) {
             self.wake_at = now;
         }
@@ -171,7 +185,8 @@ impl Counters {
             self.poll(now, send);
         }
         let next_update_at = self.update_at.max(self.wake_at);
-        self.poll_at.map_or(next_update_at, |poll_at| poll_at.min(next_update_at))
+        self.poll_at
+            .map_or(next_update_at, |poll_at| poll_at.min(next_update_at))
     }
 
     /// Polls the pusher, and sends its datagrams.
@@ -197,14 +212,22 @@ impl Counters {
         let roles = self.roles();
         let ids: BTreeSet<NodeId> = members.keys().copied().collect();
         let is_early = now < self.early_until;
-        let is_reached = |node| is_early || self.peers.get(&node).is_some_and(|peer| now < peer.expires_at);
+        let is_reached = |node| {
+            is_early
+                || self
+                    .peers
+                    .get(&node)
+                    .is_some_and(|peer| now < peer.expires_at)
+        };
 
         let mut others = Members::default();
         self.receivers.clear();
         for node in ids.iter().copied().filter(|node| *node != me) {
             if is_reached(node) {
                 let at_ms = self.peers.get(&node).map_or(0, |peer| peer.boot_ms);
-                others.reachable.push(to_process(NodeProcess { node, at_ms }));
+                others
+                    .reachable
+                    .push(to_process(NodeProcess { node, at_ms }));
             } else {
                 others.silent.push(node);
             }
@@ -221,17 +244,28 @@ impl Counters {
         };
         self.pusher.set_peers(peers, Timestamp::now());
         *self.view.members.lock() = others;
-        self.metrics.update(&self.view.limiter, self.pusher.totals());
+        self.metrics
+            .update(&self.view.limiter, self.pusher.totals());
 
-        let deadlines = self.peers.values().map(|peer| peer.expires_at).chain([self.early_until]);
-        self.wake_at = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now + PEER_TIMEOUT);
+        let deadlines = self
+            .peers
+            .values()
+            .map(|peer| peer.expires_at)
+            .chain([self.early_until]);
+        self.wake_at = deadlines
+            .filter(|deadline| *deadline > now)
+            .min()
+            .unwrap_or(now + PEER_TIMEOUT);
     }
 }
 
 /// Returns a process as the limiter names it.
 fn to_process(process: NodeProcess) -> Process {
     let started_at = Timestamp::EPOCH + Duration::from_millis(process.at_ms);
-    Process { node: Node::from_id(process.node.0), started_at }
+    Process {
+        node: Node::from_id(process.node.0),
+        started_at,
+    }
 }
 
 /// Adds the responders for the questions about counters.

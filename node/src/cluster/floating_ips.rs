@@ -49,8 +49,11 @@ impl FloatingIps {
 
     /// Appends this node's report to a heartbeat.
     pub(crate) fn write_report(&self, heartbeat: &mut Vec<u8>) {
-        if let Some(machine) =
-            self.machine.lock().as_ref().filter(|machine| !machine.is_paused(self.now_ms()))
+        if let Some(machine) = self
+            .machine
+            .lock()
+            .as_ref()
+            .filter(|machine| !machine.is_paused(self.now_ms()))
         {
             machine.report().encode(heartbeat);
         }
@@ -59,13 +62,19 @@ impl FloatingIps {
     /// True if the config has floating IPs, unless this node can never hold one.
     pub(crate) fn may_hold(&self) -> bool {
         let machine = self.machine.lock();
-        let mut entries = machine.iter().flat_map(|machine| machine.report().entries.values());
+        let mut entries = machine
+            .iter()
+            .flat_map(|machine| machine.report().entries.values());
         entries.any(|entry| entry.obstacle != Some(Obstacle::NoAnnouncer))
     }
 
     /// Returns the addresses that a member holds, as far as this node hears it.
     pub(crate) fn held_by(&self, id: NodeId) -> Vec<IpAddr> {
-        self.machine.lock().iter().flat_map(|machine| machine.held_by(id.0)).collect()
+        self.machine
+            .lock()
+            .iter()
+            .flat_map(|machine| machine.held_by(id.0))
+            .collect()
     }
 
     /// Returns why clients can't rely on the address, if this node can tell.

@@ -78,7 +78,10 @@ impl Gossip {
     /// time. Sends nothing while there is no gossip key. `ask` asks other members for their
     /// [`Session`]. Counters of rate limits, results of health checks and the reports about floating
     /// IPs use the same socket.
-    #[expect(clippy::too_many_arguments, reason = "the parts that a node is made of")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the parts that a node is made of"
+    )]
     pub(crate) async fn start(
         node_id: NodeId,
         cluster_id: &str,
@@ -97,7 +100,10 @@ impl Gossip {
         socket.writable().await.context("the gossip socket")?;
         let directory = Directory::new(node_id, cluster_id, address, cluster);
         let started_ms = boot.boot.started_ms;
-        exchanges.0.view().set_start(NodeProcess { node: node_id, at_ms: started_ms });
+        exchanges.0.view().set_start(NodeProcess {
+            node: node_id,
+            at_ms: started_ms,
+        });
         let port = Arc::new(GossipSocket {
             socket,
             node: node_id,
@@ -107,7 +113,8 @@ impl Gossip {
             contacts: Mutex::default(),
         });
         let (announced, announcements) = watch::channel(facts);
-        let (mut reader, messages) = Reader::new(&port, cluster_id, ask, removed_senders, exchanges);
+        let (mut reader, messages) =
+            Reader::new(&port, cluster_id, ask, removed_senders, exchanges);
         let starting = Exchange::start(port.clone(), address, cluster_id, messages, announcements);
         let mut exchange = Box::pin(starting).await?;
         let known = exchange.known.clone();
@@ -128,18 +135,29 @@ impl Gossip {
             }
             exchange.stop().await;
         });
-        Ok(Self { announced, known, port, closed, address, stop })
+        Ok(Self {
+            announced,
+            known,
+            port,
+            closed,
+            address,
+            stop,
+        })
     }
 
     /// Announces new facts about this node. Others receive them within a few hundred milliseconds.
     pub(crate) fn announce(&self, facts: Facts) {
-        self.announced.send_if_modified(|announced| std::mem::replace(announced, facts) != *announced);
+        self.announced
+            .send_if_modified(|announced| std::mem::replace(announced, facts) != *announced);
     }
 
     /// All other members, ordered by id. Their facts are up to 200 ms old.
     pub(crate) fn peers(&self) -> Vec<PeerFacts> {
-        let (members, contacts, now) =
-            (self.port.members.load_full(), self.port.contacts.lock(), Instant::now());
+        let (members, contacts, now) = (
+            self.port.members.load_full(),
+            self.port.contacts.lock(),
+            Instant::now(),
+        );
         let known = self.known.load();
         let peer = |node: &NodeId| {
             let contact = contacts.get(node);
@@ -150,7 +168,12 @@ impl Gossip {
                 facts: known.get(node).cloned(),
             }
         };
-        members.addresses.keys().filter(|node| **node != self.port.node).map(peer).collect()
+        members
+            .addresses
+            .keys()
+            .filter(|node| **node != self.port.node)
+            .map(peer)
+            .collect()
     }
 
     /// How many datagrams were dropped, by reason.
@@ -187,7 +210,10 @@ pub(crate) fn record_start(data: &Path) -> anyhow::Result<LocalBoot> {
 fn started_ms(data: &Path) -> anyhow::Result<u64> {
     let file = data.join("boot.json");
     // The file holds only a number that must grow, so a corrupt file is treated like a missing one.
-    let last = identity::read_file::<u64>(&file).ok().flatten().unwrap_or(0);
+    let last = identity::read_file::<u64>(&file)
+        .ok()
+        .flatten()
+        .unwrap_or(0);
     let started = clock::unix_ms().max(last.saturating_add(1));
     identity::write_file(&file, &started)?;
     Ok(started)

@@ -83,11 +83,18 @@ impl HealthGossip {
     ///
     /// # Errors
     /// [`Malformed`] if the body can't be decoded. No result is merged then.
-    pub(crate) fn receive(&mut self, from: NodeId, body: &[u8], now: Instant) -> Result<(), Malformed> {
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        body: &[u8],
+        now: Instant,
+    ) -> Result<(), Malformed> {
         let results = wire::decode(body).ok_or(Malformed)?;
         self.hear(from, now);
         self.metrics.received.inc_by(results.len() as u64);
-        results.into_iter().for_each(|result| self.checks.receive(from.0, result));
+        results
+            .into_iter()
+            .for_each(|result| self.checks.receive(from.0, result));
         Ok(())
     }
 
@@ -101,14 +108,25 @@ impl HealthGossip {
         mut send: impl FnMut(&[u8], &[NodeId]),
     ) -> Option<Instant> {
         let is_heard = |at: &Instant| now.saturating_duration_since(*at) < PEER_TIMEOUT;
-        self.heard.retain(|node, at| members.contains_key(node) && is_heard(at));
-        let others: Vec<NodeId> = self.heard.keys().copied().filter(|node| *node != me).collect();
+        self.heard
+            .retain(|node, at| members.contains_key(node) && is_heard(at));
+        let others: Vec<NodeId> = self
+            .heard
+            .keys()
+            .copied()
+            .filter(|node| *node != me)
+            .collect();
         if self.shared.len() != others.len() + 1
-            || !others.iter().zip(&self.shared[1..]).all(|(node, known)| node.0 == *known)
+            || !others
+                .iter()
+                .zip(&self.shared[1..])
+                .all(|(node, known)| node.0 == *known)
         {
             self.shared = [me].iter().chain(&others).map(|node| node.0).collect();
             self.checks.share(me.0, &self.shared[1..]);
-            self.metrics.nodes.set(i64::try_from(self.shared.len()).unwrap_or(i64::MAX));
+            self.metrics
+                .nodes
+                .set(i64::try_from(self.shared.len()).unwrap_or(i64::MAX));
         }
         if now >= self.send_at {
             self.send_at = now + SEND_INTERVAL;
@@ -117,7 +135,12 @@ impl HealthGossip {
         (now < self.idle_at).then_some(self.send_at)
     }
 
-    fn send_results(&mut self, others: &[NodeId], now: Instant, send: &mut impl FnMut(&[u8], &[NodeId])) {
+    fn send_results(
+        &mut self,
+        others: &[NodeId],
+        now: Instant,
+        send: &mut impl FnMut(&[u8], &[NodeId]),
+    ) {
         for _ in 0..DATAGRAMS_MAX {
             let next = std::iter::from_fn(|| self.checks.next_outgoing());
             let results: Vec<CheckResult> = next.take(wire::RESULTS_MAX).collect();
@@ -126,7 +149,9 @@ impl HealthGossip {
             }
             self.idle_at = now + IDLE_AFTER;
             if !others.is_empty() {
-                self.metrics.sent.inc_by((others.len() * results.len()) as u64);
+                self.metrics
+                    .sent
+                    .inc_by((others.len() * results.len()) as u64);
                 send(&wire::encode(&results), others);
             }
         }

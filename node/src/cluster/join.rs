@@ -97,23 +97,41 @@ pub(crate) async fn join(
     identity::check_address("the advertised address", &info.advertise)?;
     let file = joining_file(data);
     let key = match identity::read_file::<Joining>(&file)? {
-        Some(joining) => Key::from_pem(&joining.key_pem.0)
-            .map_err(|error| Error::Corrupt { file: file.clone(), reason: error.to_string() })?,
+        Some(joining) => Key::from_pem(&joining.key_pem.0).map_err(|error| Error::Corrupt {
+            file: file.clone(),
+            reason: error.to_string(),
+        })?,
         None => {
             let key = Key::generate()?;
-            identity::write_file(&file, &Joining { key_pem: Secret(key.pem()) })?;
+            identity::write_file(
+                &file,
+                &Joining {
+                    key_pem: Secret(key.pem()),
+                },
+            )?;
             key
         }
     };
     let request = request_without_token(info, key.csr()?);
     let answering = answer(listener, &key, calls)?;
     let asking = async {
-        let stream = connect_with_timeout(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
+        let stream =
+            connect_with_timeout(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
         let token = parsed.or_else(|| Some(calls?.secret.token(server_ca_sha256(&stream)?)));
-        let token =
-            token.ok_or_else(|| Error::refused(Code::NotFound, format!("{address} is in no cluster yet")))?;
+        let token = token.ok_or_else(|| {
+            Error::refused(Code::NotFound, format!("{address} is in no cluster yet"))
+        })?;
         let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
-        let reply = ask(address, stream, JoinRequest { token_id, token_secret, ..request }).await?;
+        let reply = ask(
+            address,
+            stream,
+            JoinRequest {
+                token_id,
+                token_secret,
+                ..request
+            },
+        )
+        .await?;
         Ok::<_, Error>((reply, token))
     };
     let (reply, token) = tokio::select! {
@@ -123,12 +141,15 @@ pub(crate) async fn join(
     if let Some(Calls { secret, .. }) = calls
         && !tokens::constant_time_eq(&reply.secret_proof, &secret.proof(&token.ca_sha256))
     {
-        let reason = format!("{address} does not have the join secret: this node does not trust it");
+        let reason =
+            format!("{address} does not have the join secret: this node does not trust it");
         return Err(Error::refused(Code::Denied, reason));
     }
     let identity = NodeIdentity::issued(data, &key, reply)?;
     if identity.ca_sha256()? != token.ca_sha256 {
-        return Err(Error::WrongCa { address: address.to_owned() });
+        return Err(Error::WrongCa {
+            address: address.to_owned(),
+        });
     }
     identity.store()?;
     identity::remove_file(&file)?;
@@ -147,7 +168,17 @@ pub(crate) async fn dry_run(
     let stream = connect_with_timeout(address, Some(token.ca_sha256)).await?;
     let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
     let request = request_without_token(info, identity.csr()?);
-    ask(address, stream, JoinRequest { token_id, token_secret, dry_run: true, ..request }).await
+    ask(
+        address,
+        stream,
+        JoinRequest {
+            token_id,
+            token_secret,
+            dry_run: true,
+            ..request
+        },
+    )
+    .await
 }
 
 fn request_without_token(info: &NodeInfo, csr: Vec<u8>) -> JoinRequest {
@@ -181,17 +212,31 @@ async fn connect_with_timeout(
 fn server_ca_sha256(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
     let (leaf, others) = stream.get_ref().1.peer_certificates()?.split_first()?;
     let now = UnixTime::now();
-    others.iter().find(|other| identity::chain(leaf, other, now).is_ok()).map(|ca| identity::sha256(ca))
+    others
+        .iter()
+        .find(|other| identity::chain(leaf, other, now).is_ok())
+        .map(|ca| identity::sha256(ca))
 }
 
-async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) -> Result<JoinReply, Error> {
-    let channel = channel_over(stream).await.map_err(|error| Error::unreachable(address, error))?;
+async fn ask(
+    address: &str,
+    stream: TlsStream<TcpStream>,
+    request: JoinRequest,
+) -> Result<JoinReply, Error> {
+    let channel = channel_over(stream)
+        .await
+        .map_err(|error| Error::unreachable(address, error))?;
     let mut client = JoinClient::new(channel);
     let reply = timeout(JOIN_TIMEOUT, client.join(request)).await;
     match reply.map_err(|_| Error::unreachable(address, "no answer within 15 s"))? {
         Ok(reply) => Ok(reply.into_inner()),
         // Members never answer with these codes: the other side speaks HTTP, but not this protocol.
-        Err(status) if matches!(status.code(), tonic::Code::Internal | tonic::Code::Unimplemented) => {
+        Err(status)
+            if matches!(
+                status.code(),
+                tonic::Code::Internal | tonic::Code::Unimplemented
+            ) =>
+        {
             Err(no_peer_port(address))
         }
         Err(status) => Err(status.into()),
@@ -200,10 +245,17 @@ async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) 
 
 /// Connects to a server. `ca_sha256`, if given, pins the CA, and is checked before any data is
 /// sent.
-async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
+async fn connect(
+    address: &str,
+    ca_sha256: Option<[u8; 32]>,
+) -> Result<TlsStream<TcpStream>, Error> {
     let check: Box<ServerCheck> = Box::new(move |leaf, others, now| {
-        let Some(ca_sha256) = ca_sha256 else { return Ok(()) };
-        let wanted = others.iter().find(|other| identity::sha256(other) == ca_sha256);
+        let Some(ca_sha256) = ca_sha256 else {
+            return Ok(());
+        };
+        let wanted = others
+            .iter()
+            .find(|other| identity::sha256(other) == ca_sha256);
         let ca = wanted.ok_or(CertificateError::ApplicationVerificationFailure)?;
         identity::chain(leaf, ca, now)
     });
@@ -216,21 +268,30 @@ async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream
                 | CertificateError::NotValidYetContext { .. }),
             )) => Error::unreachable(address, format!("{expired}; is a clock wrong?")),
             Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
-                Error::WrongCa { address: address.to_owned() }
+                Error::WrongCa {
+                    address: address.to_owned(),
+                }
             }
             // The server doesn't speak TLS, or rejects handshakes without one of its host names.
-            Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => no_peer_port(address),
+            Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => {
+                no_peer_port(address)
+            }
             _ => Error::unreachable(address, error),
         }
     })
 }
 
 /// Opens a TLS connection to a server that is only trusted if it passes `check`.
-async fn connect_checked(address: &str, check: Box<ServerCheck>) -> io::Result<TlsStream<TcpStream>> {
+async fn connect_checked(
+    address: &str,
+    check: Box<ServerCheck>,
+) -> io::Result<TlsStream<TcpStream>> {
     let config = identity::client_checked_by(check).map_err(io::Error::other)?;
     let name = ServerName::try_from(ANY_NAME).expect("it is a DNS name");
     let stream = Resolver::system().connect(address).await?;
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+    TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
 }
 
 fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
@@ -248,10 +309,14 @@ async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::tr
     let once = Arc::new(Mutex::new(Some(stream)));
     let connector = tower::service_fn(move |_| {
         let stream = once.lock().take();
-        let stream = stream.map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was closed"));
+        let stream = stream
+            .map(TokioIo::new)
+            .ok_or_else(|| io::Error::other("the connection was closed"));
         std::future::ready(stream)
     });
-    Endpoint::from_static("http://member.phalanx.internal").connect_with_connector(connector).await
+    Endpoint::from_static("http://member.phalanx.internal")
+        .connect_with_connector(connector)
+        .await
 }
 
 /// Returns a future that signals to connecting nodes that this node is in no cluster.
@@ -273,7 +338,8 @@ fn answer<'a, R>(
         let mut handshakes = JoinSet::new();
         // Evict old handshakes at the limit, so that attackers can't keep the leader from
         // connecting.
-        let mut limiter = ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX, AbortHandle::abort);
+        let mut limiter =
+            ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX, AbortHandle::abort);
         loop {
             tokio::select! {
                 // Reap finished tasks first. Otherwise they would pile up in a flood.
@@ -310,11 +376,21 @@ fn answer<'a, R>(
 
 /// Converts a gRPC status to an error code.
 fn status_to_code(status: &tonic::Status) -> Code {
-    use Code::{Conflict, Denied, Exhausted, Invalid, NotFound, Timeout, Unauthenticated, Unavailable};
-    [Invalid, Unauthenticated, Denied, NotFound, Conflict, Exhausted, Timeout]
-        .into_iter()
-        .find(|code| i32::from(code.grpc_status()) == status.code() as i32)
-        .unwrap_or(Unavailable)
+    use Code::{
+        Conflict, Denied, Exhausted, Invalid, NotFound, Timeout, Unauthenticated, Unavailable,
+    };
+    [
+        Invalid,
+        Unauthenticated,
+        Denied,
+        NotFound,
+        Conflict,
+        Exhausted,
+        Timeout,
+    ]
+    .into_iter()
+    .find(|code| i32::from(code.grpc_status()) == status.code() as i32)
+    .unwrap_or(Unavailable)
 }
 
 impl From<tonic::Status> for Error {

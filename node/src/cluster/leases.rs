@@ -46,16 +46,36 @@ pub(crate) struct Renewals(Mutex<Timers>);
 impl Renewals {
     /// Answers a [`RenewLease`].
     pub(crate) async fn renew(&self, member: &Member, renewal: &RenewLease) -> bool {
-        let RenewLease { upstream, address, ttl } = renewal;
-        self.0.lock().await.renew(upstream, *address, Instant::now());
-        let lease = member.consensus.cluster().borrow().leases.find(upstream, *address);
-        lease == Some(Lease { ttl: *ttl, is_held: false })
+        let RenewLease {
+            upstream,
+            address,
+            ttl,
+        } = renewal;
+        self.0
+            .lock()
+            .await
+            .renew(upstream, *address, Instant::now());
+        let lease = member
+            .consensus
+            .cluster()
+            .borrow()
+            .leases
+            .find(upstream, *address);
+        lease
+            == Some(Lease {
+                ttl: *ttl,
+                is_held: false,
+            })
     }
 
     /// Expires leases while this node is the leader. Without leases, it needs no timer.
     pub(crate) async fn expire(&self, member: &Member) {
         let mut cluster = member.consensus.cluster();
-        while cluster.wait_for(|cluster| cluster.leases.upstreams().next().is_some()).await.is_ok() {
+        while cluster
+            .wait_for(|cluster| cluster.leases.upstreams().next().is_some())
+            .await
+            .is_ok()
+        {
             let mut timers = self.0.lock().await;
             if let Err(error) = Box::pin(expire_due(member, &mut timers)).await {
                 tracing::debug!(%error, "leases can't expire now");
@@ -71,19 +91,38 @@ impl Renewals {
 async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Error> {
     let config = member.consensus.config().borrow().clone();
     // An upstream that this version can't read would look as if it was deleted.
-    let term = member.leading_term().filter(|_| config.unreadable.is_empty());
+    let term = member
+        .leading_term()
+        .filter(|_| config.unreadable.is_empty());
     let hold = |upstream: &Name, address: SocketAddr| {
-        Some(config.upstreams.get(upstream)?.spec.admitting_target(address)?.hold_or_default())
+        Some(
+            config
+                .upstreams
+                .get(upstream)?
+                .spec
+                .admitting_target(address)?
+                .hold_or_default(),
+        )
     };
     let due = timers.find_due(term, &config.leases, hold, Instant::now());
     for ((upstream, expiry), addresses) in due {
         // An entry that is appended without a quorum could be committed when the hosts are back.
         member.consensus.read_barrier(QUORUM_TIMEOUT).await?;
-        let (request, message) = (format!("DELETE /v1/upstreams/{upstream}/targets"), expiry.describe());
+        let (request, message) = (
+            format!("DELETE /v1/upstreams/{upstream}/targets"),
+            expiry.describe(),
+        );
         let action = Action::of_cluster(&request, message.to_owned());
         let (count, is_held) = (addresses.len(), expiry == Expiry::Held);
-        let change = ClusterChange::ExpireLeases { upstream: upstream.clone(), addresses, is_held };
-        member.consensus.act(change, AUTHOR, Some(action), None, COMMIT_TIMEOUT).await?;
+        let change = ClusterChange::ExpireLeases {
+            upstream: upstream.clone(),
+            addresses,
+            is_held,
+        };
+        member
+            .consensus
+            .act(change, AUTHOR, Some(action), None, COMMIT_TIMEOUT)
+            .await?;
         tracing::info!(target: "audit", author = AUTHOR, %upstream, count, reason = message, "leases have expired");
     }
     Ok(())

@@ -65,7 +65,9 @@ impl PeerPort {
     pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Self> {
         let what = || format!("listen for other nodes on {}", settings.peer);
         let tcp = TcpListener::bind(settings.peer).await.with_context(what)?;
-        let udp = UdpSocket::bind(tcp.local_addr()?).await.with_context(what)?;
+        let udp = UdpSocket::bind(tcp.local_addr()?)
+            .await
+            .with_context(what)?;
         Ok(Self { tcp, udp })
     }
 }
@@ -108,8 +110,14 @@ impl Member {
     pub(crate) fn newest_revision(&self) -> Revision {
         let (leader, peers) = (self.consensus.status().leader, self.gossip.peers());
         let leader = peers.iter().find(|peer| Some(peer.node_id) == leader);
-        let announced = leader.and_then(|leader| leader.facts.as_ref()).map(|facts| facts.applied);
-        self.consensus.config().borrow().revision.max(announced.unwrap_or_default())
+        let announced = leader
+            .and_then(|leader| leader.facts.as_ref())
+            .map(|facts| facts.applied);
+        self.consensus
+            .config()
+            .borrow()
+            .revision
+            .max(announced.unwrap_or_default())
     }
 
     /// Returns a function for the time since the last gossip of a member. If the member was never
@@ -117,7 +125,10 @@ impl Member {
     pub(crate) fn silences(&self) -> impl Fn(NodeId) -> Duration {
         let peers = self.gossip.peers();
         move |id: NodeId| {
-            let heard = peers.iter().find(|peer| peer.node_id == id).and_then(|peer| peer.last_contact);
+            let heard = peers
+                .iter()
+                .find(|peer| peer.node_id == id)
+                .and_then(|peer| peer.last_contact);
             if id == self.identity.node_id {
                 Duration::ZERO
             } else {
@@ -128,7 +139,10 @@ impl Member {
 
     /// Identifies this process in the cluster.
     pub(crate) fn process(&self) -> NodeProcess {
-        NodeProcess { node: self.identity.node_id, at_ms: self.boot.boot().started_ms }
+        NodeProcess {
+            node: self.identity.node_id,
+            at_ms: self.boot.boot().started_ms,
+        }
     }
 
     /// Asks one member, which may be this node. `limit` applies only to other nodes.
@@ -141,7 +155,8 @@ impl Member {
         if id == self.identity.node_id {
             return self.responders.ask(question).await;
         }
-        let answer = peer_service::send(&self.consensus, id, questions::encode(question)?, limit).await?;
+        let answer =
+            peer_service::send(&self.consensus, id, questions::encode(question)?, limit).await?;
         Ok(serde_json::from_slice(&answer)?)
     }
 
@@ -151,7 +166,11 @@ impl Member {
     }
 
     /// Like [`Self::ask`], with a custom timeout.
-    pub(crate) async fn ask_within<Q: Question>(&self, question: &Q, limit: Duration) -> Answers<Q::Answer> {
+    pub(crate) async fn ask_within<Q: Question>(
+        &self,
+        question: &Q,
+        limit: Duration,
+    ) -> Answers<Q::Answer> {
         self.ask_except(question, limit, &[]).await
     }
 
@@ -197,10 +216,15 @@ impl Member {
     /// Returns the members that nobody should miss: they have shut down gracefully, have no vote,
     /// and the cluster has `cluster_size` members without them. The leader removes them soon.
     pub(crate) fn scaled_in(&self, cluster_size: Option<usize>) -> Vec<NodeId> {
-        let (cluster, voters) = (self.consensus.cluster().borrow().clone(), self.consensus.status().voters);
+        let (cluster, voters) = (
+            self.consensus.cluster().borrow().clone(),
+            self.consensus.status().voters,
+        );
         let has_enough = cluster_size.is_some_and(|size| cluster.serving().count() >= size);
         let members = cluster.nodes.keys().copied();
-        members.filter(|id| has_enough && cluster.is_stopped(*id) && !voters.contains(id)).collect()
+        members
+            .filter(|id| has_enough && cluster.is_stopped(*id) && !voters.contains(id))
+            .collect()
     }
 
     /// Announces the shutdown, so that the leader gives this node's vote to another member while
@@ -239,7 +263,11 @@ pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> Ask {
 
 /// Waits for the first reason that is sent. Never returns if the sender is dropped before.
 pub(crate) async fn first_reason(why: &mut watch::Receiver<Option<String>>) -> String {
-    let reason = why.wait_for(Option::is_some).await.map(|why| why.clone().unwrap_or_default()).ok();
+    let reason = why
+        .wait_for(Option::is_some)
+        .await
+        .map(|why| why.clone().unwrap_or_default())
+        .ok();
     match reason {
         Some(why) => why,
         None => std::future::pending().await,

@@ -37,9 +37,18 @@ pub(crate) fn routes(
     responders: Responders,
     (auth_failures, secret): (Arc<AuthFailures>, Option<JoinSecret>),
 ) -> tonic::service::Routes {
-    let joins =
-        JoinService::new(consensus.clone(), identity.clone(), consensus.cluster(), auth_failures, secret);
-    let peers = PeerServer::new(PeerService { consensus: consensus.clone(), boot, responders });
+    let joins = JoinService::new(
+        consensus.clone(),
+        identity.clone(),
+        consensus.cluster(),
+        auth_failures,
+        secret,
+    );
+    let peers = PeerServer::new(PeerService {
+        consensus: consensus.clone(),
+        boot,
+        responders,
+    });
     tonic::service::Routes::new(joins.server())
         .add_service(peers.max_decoding_message_size(REQUEST_BYTES_MAX))
 }
@@ -53,18 +62,33 @@ struct PeerService {
 
 impl PeerService {
     async fn respond(&self, question: Bytes) -> Result<Bytes, Status> {
-        let unknown = |error| Status::unimplemented(format!("this node does not know the query: {error}"));
+        let unknown =
+            |error| Status::unimplemented(format!("this node does not know the query: {error}"));
         let pending = self.responders.respond(&question).map_err(unknown)?;
-        pending.await.map(Bytes::from).map_err(|reason| status(Code::Unavailable, reason))
+        pending
+            .await
+            .map(Bytes::from)
+            .map_err(|reason| status(Code::Unavailable, reason))
     }
 }
 
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
-        let (_, extensions, AskRequest { header, question, key }) = request.into_parts();
+        let (
+            _,
+            extensions,
+            AskRequest {
+                header,
+                question,
+                key,
+            },
+        ) = request.into_parts();
         let caller = self.consensus.caller(&extensions, header)?;
-        let answer = self.consensus.answer(caller, &key, question, |question| self.respond(question)).await?;
+        let answer = self
+            .consensus
+            .answer(caller, &key, question, |question| self.respond(question))
+            .await?;
         Ok(Response::new(AskReply { answer }))
     }
 
@@ -72,8 +96,17 @@ impl Peer for PeerService {
         &self,
         request: Request<ConfirmStartRequest>,
     ) -> Result<Response<ConfirmStartReply>, Status> {
-        let (_, extensions, ConfirmStartRequest { header, caller_nonce }) = request.into_parts();
-        let is_own_id = header.as_ref().is_some_and(|header| header.from == header.to);
+        let (
+            _,
+            extensions,
+            ConfirmStartRequest {
+                header,
+                caller_nonce,
+            },
+        ) = request.into_parts();
+        let is_own_id = header
+            .as_ref()
+            .is_some_and(|header| header.from == header.to);
         let caller = self.consensus.caller(&extensions, header)?;
         if is_own_id && caller_nonce != self.boot.boot().nonce {
             tracing::error!(
@@ -81,8 +114,15 @@ impl Peer for PeerService {
                  directory. It should stop by itself"
             );
         }
-        let Session { boot: Boot { started_ms, nonce }, secret } = self.boot.session(caller);
-        Ok(Response::new(ConfirmStartReply { started_ms, nonce, secret: secret.into() }))
+        let Session {
+            boot: Boot { started_ms, nonce },
+            secret,
+        } = self.boot.session(caller);
+        Ok(Response::new(ConfirmStartReply {
+            started_ms,
+            nonce,
+            secret: secret.into(),
+        }))
     }
 }
 
@@ -95,13 +135,25 @@ pub(crate) async fn send(
     limit: Duration,
 ) -> Result<Vec<u8>, Error> {
     let key = Bytes::copy_from_slice(&tokens::random::<8>());
-    let mut client = PeerClient::new(consensus.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX);
-    let request =
-        AskRequest { header: Some(consensus.header(node)), question: Bytes::new(), key: key.clone() };
-    let call = move |question: Bytes| async move {
-        client.ask(AskRequest { question, ..request }).await.map(|reply| reply.into_inner().answer)
+    let mut client =
+        PeerClient::new(consensus.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX);
+    let request = AskRequest {
+        header: Some(consensus.header(node)),
+        question: Bytes::new(),
+        key: key.clone(),
     };
-    let answer = consensus.ask(node, &key, question.into(), limit, call).await;
+    let call = move |question: Bytes| async move {
+        client
+            .ask(AskRequest {
+                question,
+                ..request
+            })
+            .await
+            .map(|reply| reply.into_inner().answer)
+    };
+    let answer = consensus
+        .ask(node, &key, question.into(), limit, call)
+        .await;
     let name = || consensus.cluster().borrow().name_of(node);
     Ok(answer.ok_or_else(|| timed_out(&name(), limit))??.into())
 }
@@ -113,13 +165,25 @@ pub(crate) async fn confirm_start(
     boot: &LocalBoot,
 ) -> Result<Session, Error> {
     let channel = consensus.channel(node)?;
-    let request =
-        ConfirmStartRequest { header: Some(consensus.header(node)), caller_nonce: boot.boot().nonce };
+    let request = ConfirmStartRequest {
+        header: Some(consensus.header(node)),
+        caller_nonce: boot.boot().nonce,
+    };
     let reply = PeerClient::new(channel).confirm_start(request).await?;
-    let ConfirmStartReply { started_ms, nonce, secret } = reply.into_inner();
-    Ok(Session { boot: Boot { started_ms, nonce }, secret: secret.to_vec() })
+    let ConfirmStartReply {
+        started_ms,
+        nonce,
+        secret,
+    } = reply.into_inner();
+    Ok(Session {
+        boot: Boot { started_ms, nonce },
+        secret: secret.to_vec(),
+    })
 }
 
 fn timed_out(node: &str, limit: Duration) -> Error {
-    Error::unreachable(&format!("node {node}"), format!("no answer within {limit:?}"))
+    Error::unreachable(
+        &format!("node {node}"),
+        format!("no answer within {limit:?}"),
+    )
 }

@@ -38,10 +38,17 @@ impl Reachability {
         limit: Duration,
     ) -> Self {
         let is_recent = |silence: Duration| silence <= limit;
-        let answers = |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
-        let replicates =
-            if status.leader == Some(id) { followers.map(|_| true) } else { followers.map(answers) };
-        Self { replicates, gossips: silence.is_some_and(is_recent) }
+        let answers =
+            |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
+        let replicates = if status.leader == Some(id) {
+            followers.map(|_| true)
+        } else {
+            followers.map(answers)
+        };
+        Self {
+            replicates,
+            gossips: silence.is_some_and(is_recent),
+        }
     }
 
     /// True if the member is reached in neither way.
@@ -67,7 +74,9 @@ pub(crate) enum Quorum {
 impl Quorum {
     /// True if the cluster accepts changes through this node.
     pub(crate) fn is_held(member: &Member, status: &Status, followers: Option<&Followers>) -> bool {
-        status.quorum && !member.consensus.lacks_majority(followers) && !member.consensus.is_leader_failing()
+        status.quorum
+            && !member.consensus.lacks_majority(followers)
+            && !member.consensus.is_leader_failing()
     }
 
     /// `is_reached` says which members answer and have no fault.
@@ -78,7 +87,9 @@ impl Quorum {
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Self {
         let me = member.identity.node_id;
-        let since_leader = status.leader_contact.unwrap_or_else(|| member.since.elapsed());
+        let since_leader = status
+            .leader_contact
+            .unwrap_or_else(|| member.since.elapsed());
         if Self::is_held(member, status, followers) {
             Self::Held
         } else if !status.quorum

@@ -11,8 +11,15 @@ use serde::{Deserialize, Serialize};
 use super::{member::Member, questions::Question};
 
 /// The states of a target. If nodes differ, the first one counts for the cluster.
-const STATES: [&str; 7] =
-    ["unhealthy", "ejected", "unresolved", "drained", "not_ready", "terminating", "in_use"];
+const STATES: [&str; 7] = [
+    "unhealthy",
+    "ejected",
+    "unresolved",
+    "drained",
+    "not_ready",
+    "terminating",
+    "in_use",
+];
 /// The maximum number of nodes that a summary names for one state.
 const NAMES_MAX: usize = 2;
 
@@ -32,7 +39,10 @@ impl Question for FindTargets {
 impl FindTargets {
     /// Selects one target of an upstream.
     pub(crate) fn one(upstream: &Name, target: &str) -> Self {
-        Self { upstream: Some(upstream.clone()), target: Some(target.to_owned()) }
+        Self {
+            upstream: Some(upstream.clone()),
+            target: Some(target.to_owned()),
+        }
     }
 
     /// Returns the state of the selected targets in the cluster.
@@ -40,8 +50,15 @@ impl FindTargets {
         let asked = member.ask(self).await;
         let cluster = member.consensus.cluster().borrow().clone();
         let name = |id: NodeId| cluster.name_of(id);
-        let silent = asked.silent.into_iter().filter(|id| !cluster.is_stopped(*id)).collect();
-        TargetHealthReport { silent, ..merge(asked.answers, &name) }
+        let silent = asked
+            .silent
+            .into_iter()
+            .filter(|id| !cluster.is_stopped(*id))
+            .collect();
+        TargetHealthReport {
+            silent,
+            ..merge(asked.answers, &name)
+        }
     }
 }
 
@@ -57,10 +74,15 @@ fn merge(
         // A node may have more targets than it lists.
         (targets, out) = (report.targets.max(targets), report.out.max(out));
         for item in report.items {
-            rows.entry((item.upstream.clone(), item.target.clone())).or_default().push((id, item));
+            rows.entry((item.upstream.clone(), item.target.clone()))
+                .or_default()
+                .push((id, item));
         }
     }
-    let mut items: Vec<TargetHealth> = rows.values().filter_map(|views| merge_target(views)).collect();
+    let mut items: Vec<TargetHealth> = rows
+        .values()
+        .filter_map(|views| merge_target(views))
+        .collect();
     items.sort_by_key(|item| item.state == "in_use");
     targets = targets.max(items.len());
     out = out.max(items.iter().filter(|item| item.state != "in_use").count());
@@ -69,15 +91,24 @@ fn merge(
         item.summary = summarize(&item.nodes, answered, name);
     }
     let empty = empty.into_iter().take(LISTED_TARGETS_MAX).collect();
-    TargetHealthReport { targets, out, items, empty, silent: Vec::new() }
+    TargetHealthReport {
+        targets,
+        out,
+        items,
+        empty,
+        silent: Vec::new(),
+    }
 }
 
 /// Combines what the nodes report about one target.
 fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
     let all = || views.iter().map(|(_, view)| view);
     // A target that is in use may have failed on only some nodes.
-    let with_state =
-        |state: &str| all().filter(|view| view.state == state).min_by_key(|view| view.why.is_none());
+    let with_state = |state: &str| {
+        all()
+            .filter(|view| view.state == state)
+            .min_by_key(|view| view.why.is_none())
+    };
     let worst = STATES.into_iter().find_map(with_state)?;
     let mut found: Vec<TargetCheckResult> = Vec::new();
     for (id, view) in views {
@@ -99,7 +130,9 @@ fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
     });
     Some(TargetHealth {
         drain: all().find_map(|view| view.drain.clone()),
-        open_requests: all().map(|view| view.open_requests).fold(0, usize::saturating_add),
+        open_requests: all()
+            .map(|view| view.open_requests)
+            .fold(0, usize::saturating_add),
         found,
         nodes: nodes.collect(),
         ..worst.clone()
@@ -109,9 +142,15 @@ fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
 /// Describes the states of a target. Nodes are only named if they differ.
 fn summarize(nodes: &[TargetOnNode], answered: usize, name: &dyn Fn(NodeId) -> String) -> String {
     let parts = STATES.into_iter().filter_map(|state| {
-        let names: Vec<String> =
-            nodes.iter().filter(|node| node.state == state).map(|node| name(node.node_id)).collect();
-        let (words, names_max) = (state.replace('_', " "), if state == "in_use" { 1 } else { NAMES_MAX });
+        let names: Vec<String> = nodes
+            .iter()
+            .filter(|node| node.state == state)
+            .map(|node| name(node.node_id))
+            .collect();
+        let (words, names_max) = (
+            state.replace('_', " "),
+            if state == "in_use" { 1 } else { NAMES_MAX },
+        );
         match names.len() {
             0 => None,
             count if count == answered => Some(words),
@@ -132,8 +171,16 @@ mod tests {
     fn a_target_has_the_worst_state_of_any_node_and_names_that_node() {
         for (states, state, summary) in [
             (["in_use", "in_use", "in_use"], "in_use", "in use"),
-            (["in_use", "in_use", "ejected"], "ejected", "ejected on gw-3, in use on 2 nodes"),
-            (["drained", "in_use", "drained"], "drained", "drained on gw-1 and gw-3, in use on gw-2"),
+            (
+                ["in_use", "in_use", "ejected"],
+                "ejected",
+                "ejected on gw-3, in use on 2 nodes",
+            ),
+            (
+                ["drained", "in_use", "drained"],
+                "drained",
+                "drained on gw-1 and gw-3, in use on gw-2",
+            ),
         ] {
             let reports = (1..).map(NodeId).zip(states).map(|(id, state)| {
                 let item = json!({
@@ -151,7 +198,10 @@ mod tests {
             assert_eq!((&*item.state, &*item.summary), (state, summary));
             assert_eq!(item.why.as_deref(), Some("refused"));
             assert_eq!((item.open_requests, item.found.len()), (6, 3));
-            assert_eq!((report.targets, report.out), (1, usize::from(state != "in_use")));
+            assert_eq!(
+                (report.targets, report.out),
+                (1, usize::from(state != "in_use"))
+            );
         }
     }
 }

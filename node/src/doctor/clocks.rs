@@ -6,10 +6,18 @@ use super::CheckContext;
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (me, voters) = (visit.member.identity.node_id, visit.member.consensus.status().voters);
+    let (me, voters) = (
+        visit.member.identity.node_id,
+        visit.member.consensus.status().voters,
+    );
     let offsets = visit.node.clocks.borrow().offsets.clone();
-    let offsets_ms: Vec<i64> = voters.iter().filter_map(|id| offsets.get(id).copied()).collect();
-    let Some(behind_ms) = offset_of_most(&offsets_ms) else { return Vec::new() };
+    let offsets_ms: Vec<i64> = voters
+        .iter()
+        .filter_map(|id| offsets.get(id).copied())
+        .collect();
+    let Some(behind_ms) = offset_of_most(&offsets_ms) else {
+        return Vec::new();
+    };
     let word = if behind_ms > 0 { "behind" } else { "ahead of" };
     let (name, seconds) = (visit.member.name_of(me), behind_ms.unsigned_abs() / 1_000);
     vec![FoundProblem::new(
@@ -23,9 +31,14 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Returns the smallest offset above the tolerance, if most offsets are above it.
 fn offset_of_most(offsets_ms: &[i64]) -> Option<i64> {
-    let differing = offsets_ms.iter().copied().filter(|ms| ms.unsigned_abs() > OFFSET_MAX_MS);
+    let differing = offsets_ms
+        .iter()
+        .copied()
+        .filter(|ms| ms.unsigned_abs() > OFFSET_MAX_MS);
     let is_outvoted = 2 * differing.clone().count() > offsets_ms.len();
-    differing.min_by_key(|ms| ms.unsigned_abs()).filter(|_| is_outvoted)
+    differing
+        .min_by_key(|ms| ms.unsigned_abs())
+        .filter(|_| is_outvoted)
 }
 
 #[cfg(test)]

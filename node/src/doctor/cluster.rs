@@ -25,14 +25,22 @@ const PROBLEMS_MAX: usize = 500;
 
 /// Asks all nodes for their problems.
 pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
-    let Answers { answers, mut silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
+    let Answers {
+        answers,
+        mut silent,
+    } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     silent.retain(|id| !scaled_in.contains(id));
     let mut problems = merge(&answers);
     problems.extend(compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
     problems.sort_by(rank);
     let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
-    ProblemReport { problems, checks, nodes, silent }
+    ProblemReport {
+        problems,
+        checks,
+        nodes,
+        silent,
+    }
 }
 
 /// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to clients.
@@ -40,18 +48,27 @@ fn rank(one: &FoundProblem, other: &FoundProblem) -> Ordering {
     let class = |found: &FoundProblem| (found.ended_ms.map(Reverse), found.severity);
     let harm = |found: &FoundProblem| found.impact.map_or(-1.0, |impact| impact.harmed_per_s);
     let names = (one.problem, &one.subject).cmp(&(other.problem, &other.subject));
-    class(one).cmp(&class(other)).then(harm(other).total_cmp(&harm(one))).then(names)
+    class(one)
+        .cmp(&class(other))
+        .then(harm(other).total_cmp(&harm(one)))
+        .then(names)
 }
 
 /// Merges the problems of all nodes into one for each cause, with the most urgent description. Problems
 /// without a subject are node-specific.
 fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
-    let mut all: Vec<&FoundProblem> =
-        answers.values().flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX)).collect();
+    let mut all: Vec<&FoundProblem> = answers
+        .values()
+        .flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX))
+        .collect();
     // A node may see the errors of routes before it knows their cause, which another node has found.
     let lacks_cause =
         |found: &FoundProblem| found.problem == ProblemKind::ErrorsUp && found.revision.is_none();
-    all.sort_by(|one, other| lacks_cause(one).cmp(&lacks_cause(other)).then_with(|| rank(one, other)));
+    all.sort_by(|one, other| {
+        lacks_cause(one)
+            .cmp(&lacks_cause(other))
+            .then_with(|| rank(one, other))
+    });
     let mut merged: Vec<FoundProblem> = Vec::new();
     for problem in all {
         let is_same = |known: &&mut FoundProblem| {
@@ -59,7 +76,10 @@ fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
                 && !lacks_cause(known)
                 && known.impact.is_some()
                 && known.ended_ms.is_some() == problem.ended_ms.is_some()
-                && problem.routes.iter().all(|route| known.routes.contains(route));
+                && problem
+                    .routes
+                    .iter()
+                    .all(|route| known.routes.contains(route));
             let is_same_part = if problem.subject.is_empty() {
                 known.what == problem.what
             } else {
@@ -93,7 +113,10 @@ mod tests {
             nodes: vec![NodeId(node)],
             ..FoundProblem::new(ProblemKind::TargetsOut, "orders", what, "", "")
         };
-        let examined = |problem| CheckReport { problems: vec![problem], settings: BTreeMap::new() };
+        let examined = |problem| CheckReport {
+            problems: vec![problem],
+            settings: BTreeMap::new(),
+        };
         let answers = BTreeMap::from([
             (NodeId(1), examined(problem(1, 9, "1 of 3"))),
             (NodeId(2), examined(problem(2, 7, "1 of 3"))),
@@ -119,9 +142,17 @@ mod tests {
             ..problem(ProblemKind::ErrorsUp).critical()
         };
         let (busy, quiet) = (harmful(0.4, 200.0), harmful(1.0, 1.0));
-        let ended = FoundProblem { ended_ms: Some(1), ..busy.clone() };
-        let ranked =
-            [busy, quiet, problem(ProblemKind::NodeDown).critical(), problem(ProblemKind::TargetsOut), ended];
+        let ended = FoundProblem {
+            ended_ms: Some(1),
+            ..busy.clone()
+        };
+        let ranked = [
+            busy,
+            quiet,
+            problem(ProblemKind::NodeDown).critical(),
+            problem(ProblemKind::TargetsOut),
+            ended,
+        ];
         assert!(ranked.is_sorted_by(|one, other| rank(one, other).is_lt()));
     }
 }

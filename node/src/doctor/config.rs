@@ -30,7 +30,9 @@ impl Lag {
         if self.0.is_none() && installed < newest {
             self.0 = Some((newest, now));
         }
-        self.0.map(|(_, since)| since).filter(|since| now.duration_since(*since) >= LAG_MAX)
+        self.0
+            .map(|(_, since)| since)
+            .filter(|since| now.duration_since(*since) >= LAG_MAX)
     }
 }
 
@@ -38,12 +40,15 @@ impl Lag {
 pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
     let (newest, installed) = (member.newest_revision(), *node.installed.borrow());
     let mut lag = doctor.lag.lock();
-    lag.update(installed, newest, Instant::now()).map(|_| newest)
+    lag.update(installed, newest, Instant::now())
+        .map(|_| newest)
 }
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (newest, installed) =
-        (track_lag(visit.doctor, visit.node, visit.member), *visit.node.installed.borrow());
+    let (newest, installed) = (
+        track_lag(visit.doctor, visit.node, visit.member),
+        *visit.node.installed.borrow(),
+    );
     let (what, next) = match (panic_location(visit.node), newest) {
         (Some(location), _) => (
             format!(
@@ -56,7 +61,9 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             ),
         ),
         (None, Some(newest)) => (
-            format!("the node serves clients with revision {installed}, and the newest is {newest}"),
+            format!(
+                "the node serves clients with revision {installed}, and the newest is {newest}"
+            ),
             format!(
                 "gwctl cluster status or the log of the node has the reason. gwctl diff {installed} shows what \
                  it lacks"
@@ -65,16 +72,30 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         (None, None) => return Vec::new(),
     };
     let clients = "are served with an outdated config by this node";
-    vec![FoundProblem::new(ProblemKind::ConfigStuck, "", what, clients, next)]
+    vec![FoundProblem::new(
+        ProblemKind::ConfigStuck,
+        "",
+        what,
+        clients,
+        next,
+    )]
 }
 
 /// Reports the errors of the files that `gwnode serve` follows.
 pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Served { name, errors, .. } = &*visit.node.served.lock();
-    let Some(first) = errors.first() else { return Vec::new() };
+    let Some(first) = errors.first() else {
+        return Vec::new();
+    };
     let what = format!("the last save of {name} is not applied: {first}");
     let next = "fix this and the other errors that `gwnode serve` has printed";
-    vec![FoundProblem::new(ProblemKind::FileBroken, name, what, "are served with the last good config", next)]
+    vec![FoundProblem::new(
+        ProblemKind::FileBroken,
+        name,
+        what,
+        "are served with the last good config",
+        next,
+    )]
 }
 
 /// Returns where the installation of the newest config has panicked, if it has.
@@ -92,7 +113,8 @@ mod tests {
         let (mut lag, start) = (Lag::default(), Instant::now());
         let mut update = |installed, newest, after_s| {
             let now = start + Duration::from_secs(after_s);
-            lag.update(Revision(installed), Revision(newest), now).is_some()
+            lag.update(Revision(installed), Revision(newest), now)
+                .is_some()
         };
         assert!(!update(1, 2, 0) && !update(1, 3, 9));
         assert!(update(1, 3, 10));

@@ -34,7 +34,10 @@ impl SyncWindow {
 /// Begins the next minute of syncs.
 pub(super) fn advance_window(doctor: &Doctor, member: &Member) {
     let mut window = doctor.syncs.lock();
-    *window = SyncWindow { before: window.last, last: member.consensus.syncs() };
+    *window = SyncWindow {
+        before: window.last,
+        last: member.consensus.syncs(),
+    };
 }
 
 /// True if less than 10 % or 1 GiB of the disk is free.
@@ -44,8 +47,14 @@ fn is_full(free_bytes: u64, total_bytes: u64) -> bool {
 
 /// Returns the free and the total bytes of the disk with this directory.
 pub(super) async fn measure_space(data: PathBuf) -> Option<(u64, u64)> {
-    let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data)).await.ok()?.ok()?;
-    Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+    let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data))
+        .await
+        .ok()?
+        .ok()?;
+    Some((
+        disk.f_bavail.saturating_mul(disk.f_frsize),
+        disk.f_blocks.saturating_mul(disk.f_frsize),
+    ))
 }
 
 /// Finds the faults of all members, because a node whose disk hangs may not answer.
@@ -87,7 +96,9 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         ));
     }
     let window = visit.doctor.syncs.lock();
-    if window.is_slow(visit.member.consensus.syncs()) || visit.member.consensus.disk_delay() >= DELAY_MAX {
+    if window.is_slow(visit.member.consensus.syncs())
+        || visit.member.consensus.disk_delay() >= DELAY_MAX
+    {
         found.push(FoundProblem::new(
             ProblemKind::DiskSlow,
             "",
@@ -111,10 +122,34 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_if_one_percent_of_the_syncs_are() {
-        let window = SyncWindow { before: SyncCounts { all: 1_000, slow: 50 }, last: SyncCounts::default() };
-        assert!(window.is_slow(SyncCounts { all: 1_400, slow: 54 }));
-        assert!(!window.is_slow(SyncCounts { all: 1_400, slow: 53 }));
-        assert!(window.is_slow(SyncCounts { all: 1_003, slow: 53 }), "a slow disk finishes few syncs");
-        assert!(!window.is_slow(SyncCounts { all: 1_050, slow: 52 }), "too few to tell");
+        let window = SyncWindow {
+            before: SyncCounts {
+                all: 1_000,
+                slow: 50,
+            },
+            last: SyncCounts::default(),
+        };
+        assert!(window.is_slow(SyncCounts {
+            all: 1_400,
+            slow: 54
+        }));
+        assert!(!window.is_slow(SyncCounts {
+            all: 1_400,
+            slow: 53
+        }));
+        assert!(
+            window.is_slow(SyncCounts {
+                all: 1_003,
+                slow: 53
+            }),
+            "a slow disk finishes few syncs"
+        );
+        assert!(
+            !window.is_slow(SyncCounts {
+                all: 1_050,
+                slow: 52
+            }),
+            "too few to tell"
+        );
     }
 }

@@ -55,10 +55,16 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Checks the addresses that this node holds.
 pub(super) fn check_standbys(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (config, me) = (visit.node.config.borrow().clone(), visit.member.identity.node_id);
+    let (config, me) = (
+        visit.node.config.borrow().clone(),
+        visit.member.identity.node_id,
+    );
     let others = member::others(&visit.member.consensus.cluster().borrow(), me);
     let held = visit.node.floating.held_by(me);
-    let addresses = config.floating_ips.iter().filter(|(_, entry)| held.contains(&entry.spec.ip));
+    let addresses = config
+        .floating_ips
+        .iter()
+        .filter(|(_, entry)| held.contains(&entry.spec.ip));
     let problems = addresses.filter_map(|(name, entry)| {
         let ip = entry.spec.ip;
         let obstacles = visit.node.floating.machine.lock().as_ref()?.obstacles(ip);
@@ -69,14 +75,27 @@ pub(super) fn check_standbys(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             Some(obstacle) => obstacle.map(|obstacle| (*id, describe(obstacle))),
             None => Some((*id, SILENT)),
         });
-        let (reasons, steps): (Vec<String>, Vec<&str>) =
-            reasons.map(|(id, (why, next))| (format!("{} ({why})", visit.member.name_of(id)), next)).unzip();
+        let (reasons, steps): (Vec<String>, Vec<&str>) = reasons
+            .map(|(id, (why, next))| (format!("{} ({why})", visit.member.name_of(id)), next))
+            .unzip();
         let (who, clients) = match has_standby {
-            true => ("not all nodes", "not affected; another node holds the address"),
+            true => (
+                "not all nodes",
+                "not affected; another node holds the address",
+            ),
             false => ("no second node", "lose this address if its holder fails"),
         };
-        let what = format!("{who} can hold {ip}, the floating IP {name}: {}", list_names(&reasons));
-        Some(FoundProblem::new(ProblemKind::FloatingIpAtRisk, name.as_str(), what, clients, *steps.first()?))
+        let what = format!(
+            "{who} can hold {ip}, the floating IP {name}: {}",
+            list_names(&reasons)
+        );
+        Some(FoundProblem::new(
+            ProblemKind::FloatingIpAtRisk,
+            name.as_str(),
+            what,
+            clients,
+            *steps.first()?,
+        ))
     });
     problems.collect()
 }
@@ -85,7 +104,10 @@ pub(super) fn check_standbys(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 fn describe(obstacle: Obstacle) -> (&'static str, &'static str) {
     match obstacle {
         Obstacle::Stopping => ("it is stopping", "start a node"),
-        Obstacle::NotReady => ("it is not ready", "run `gwnode health` on that machine, which says why"),
+        Obstacle::NotReady => (
+            "it is not ready",
+            "run `gwnode health` on that machine, which says why",
+        ),
         Obstacle::NoListener => (
             "it has no listener on 0.0.0.0 or [::] for this IP version",
             "set `proxy` to [::]:PORT, which serves IPv4 and IPv6, and restart the node",
@@ -114,8 +136,9 @@ fn describe(obstacle: Obstacle) -> (&'static str, &'static str) {
             "it can't connect to targets that another node reaches",
             "check the network between that machine and the targets: gwctl targets",
         ),
-        Obstacle::Failed => {
-            ("its announcer can't add or announce the address", "read the log of the announcer")
-        }
+        Obstacle::Failed => (
+            "its announcer can't add or announce the address",
+            "read the log of the announcer",
+        ),
     }
 }

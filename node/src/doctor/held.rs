@@ -9,7 +9,9 @@ use super::{CheckContext, list_names};
 const UPSTREAMS_MAX: usize = 50;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+        return Vec::new();
+    };
     let found = plan.config().upstreams.keys().filter_map(|name| {
         let upstream = plan.upstream(name)?;
         let (why, held) = (upstream.why_held()?, list_names(&upstream.held_targets()));

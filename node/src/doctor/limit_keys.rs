@@ -18,7 +18,12 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let evictions = visit.member.limits.limiter.evictions();
     let config = visit.node.config.borrow().clone();
     let keys = visit.node.settings.rate_limit_keys;
-    let mut problems = Vec::from_iter(describe_evictions(evictions, &config, keys, Timestamp::now()));
+    let mut problems = Vec::from_iter(describe_evictions(
+        evictions,
+        &config,
+        keys,
+        Timestamp::now(),
+    ));
 
     if visit.member.consensus.usage().borrow().is_full() {
         problems.push(FoundProblem::new(
@@ -43,9 +48,14 @@ fn describe_evictions(
         return None;
     }
 
-    let policy = config.policies.keys().find(|name| PolicyId::from_name(name.as_str()) == evictions.policy);
-    let owner =
-        policy.map_or_else(|| "the policy with the most keys".to_owned(), |name| format!("policy {name}"));
+    let policy = config
+        .policies
+        .keys()
+        .find(|name| PolicyId::from_name(name.as_str()) == evictions.policy);
+    let owner = policy.map_or_else(
+        || "the policy with the most keys".to_owned(),
+        |name| format!("policy {name}"),
+    );
     Some(FoundProblem::new(
         ProblemKind::LimitKeysFull,
         "rate_limit_keys",
@@ -66,14 +76,32 @@ mod tests {
     #[test]
     fn an_eviction_names_its_policy_until_it_is_old() {
         let doc = br#"{"type":"rate-limit"}"#.as_slice().into();
-        let put = Op::Put { kind: Kind::Policy, name: Name::new("visitors").unwrap(), doc };
+        let put = Op::Put {
+            kind: Kind::Policy,
+            name: Name::new("visitors").unwrap(),
+            doc,
+        };
         let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops: vec![put] });
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![put],
+        });
 
         let last_at = Timestamp::EPOCH + Duration::from_hours(1);
-        let evictions = Evictions { keys: 80, last_at, policy: PolicyId::from_name("visitors") };
+        let evictions = Evictions {
+            keys: 80,
+            last_at,
+            policy: PolicyId::from_name("visitors"),
+        };
         let problem = describe_evictions(evictions, &config, 1_000, last_at).unwrap();
-        assert!(problem.what.ends_with("keys of policy visitors"), "{}", problem.what);
-        assert_eq!(describe_evictions(evictions, &config, 1_000, last_at + 2 * REPORTED_FOR), None);
+        assert!(
+            problem.what.ends_with("keys of policy visitors"),
+            "{}",
+            problem.what
+        );
+        assert_eq!(
+            describe_evictions(evictions, &config, 1_000, last_at + 2 * REPORTED_FOR),
+            None
+        );
     }
 }

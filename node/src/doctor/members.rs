@@ -22,24 +22,38 @@ const LIMIT_TYPES: [&str; 3] = ["rate-limit", "quota", "concurrency"];
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
 /// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
 static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
-    let shortened = std::env::var("PHALANX_TEST_SILENCE_S").ok().filter(|_| cfg!(debug_assertions));
-    Duration::from_secs(shortened.and_then(|seconds| seconds.parse().ok()).unwrap_or(15))
+    let shortened = std::env::var("PHALANX_TEST_SILENCE_S")
+        .ok()
+        .filter(|_| cfg!(debug_assertions));
+    Duration::from_secs(
+        shortened
+            .and_then(|seconds| seconds.parse().ok())
+            .unwrap_or(15),
+    )
 });
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let (member, followers) = (visit.member, visit.followers.as_ref());
     let me = member.identity.node_id;
     if member.consensus.was_removed_itself() {
-        let what = format!("node {} was removed from the cluster, and gets no changes", member.name_of(me));
+        let what = format!(
+            "node {} was removed from the cluster, and gets no changes",
+            member.name_of(me)
+        );
         let next = "take the node out of the load balancer, and stop it";
         let clients = "are served with an outdated config by this node";
         return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
-    let (status, cluster) = (member.consensus.status(), member.consensus.cluster().borrow().clone());
+    let (status, cluster) = (
+        member.consensus.status(),
+        member.consensus.cluster().borrow().clone(),
+    );
     let silence = member.silences();
-    let reach =
-        |id: NodeId, limit: Duration| Reachability::new(id, Some(silence(id)), &status, followers, limit);
-    let is_reached = |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
+    let reach = |id: NodeId, limit: Duration| {
+        Reachability::new(id, Some(silence(id)), &status, followers, limit)
+    };
+    let is_reached =
+        |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
     let mut found = Vec::new();
     if Quorum::judge(member, &status, followers, is_reached) == Quorum::Lost {
         let missing = status.voters.iter().filter(|id| !is_reached(**id));
@@ -49,8 +63,19 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let has_quorum = visit.has_quorum();
     let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
     let config = member.consensus.config().borrow().clone();
-    for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me && !scaled_in.contains(*id)) {
-        found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id), has_quorum, &config));
+    for (id, node) in cluster
+        .nodes
+        .iter()
+        .filter(|(id, _)| **id != me && !scaled_in.contains(*id))
+    {
+        found.extend(diagnose(
+            *id,
+            node,
+            reach(*id, DOWN_AFTER),
+            silence(*id),
+            has_quorum,
+            &config,
+        ));
     }
     found
 }
@@ -63,22 +88,34 @@ pub(super) fn check_voters(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let clients = "not affected; if a voter fails, the config can't be changed";
     let next = "add nodes, or set `may_vote = \"on\"`, until three nodes may vote";
     let problem = FoundProblem::new(ProblemKind::FewVoters, "cluster", what, clients, next);
-    if nodes > 1 && voters < 3 { vec![problem] } else { Vec::new() }
+    if nodes > 1 && voters < 3 {
+        vec![problem]
+    } else {
+        Vec::new()
+    }
 }
 
 /// Reports an unclean end of the previous process. A restart is too quick for `NodeDown`.
 pub(super) fn check_crash(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let is_recent = |at_ms: &u64| visit.now_ms < at_ms + LISTED_S * 1_000;
-    let Some(at_ms) = visit.doctor.recovered_ms.get().copied().filter(is_recent) else { return Vec::new() };
+    let Some(at_ms) = visit.doctor.recovered_ms.get().copied().filter(is_recent) else {
+        return Vec::new();
+    };
     let me = visit.member.identity.node_id;
     let problem = FoundProblem::new(
         ProblemKind::NodeCrashed,
         me,
-        format!("node {} has crashed, was killed or has lost power", visit.member.name_of(me)),
+        format!(
+            "node {} has crashed, was killed or has lost power",
+            visit.member.name_of(me)
+        ),
         "their open connections to this node broke",
         "read the node's log before its last start, and the kernel's log for an OOM kill",
     );
-    vec![FoundProblem { ended_ms: Some(at_ms), ..problem }]
+    vec![FoundProblem {
+        ended_ms: Some(at_ms),
+        ..problem
+    }]
 }
 
 /// Returns `None` if the loss may be a matter of a moment, or of this node alone. `missing` are the
@@ -92,17 +129,31 @@ fn describe_lost_quorum(
     let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
     let lacks_majority = member.consensus.lacks_majority(followers);
     // A new leader has not heard its followers yet.
-    let has_silent_follower =
-        followers.is_some_and(|all| all.values().flatten().any(|silence| *silence >= NO_QUORUM_AFTER));
-    let without_contact = status.quorum_contact.unwrap_or_else(|| member.since.elapsed());
+    let has_silent_follower = followers.is_some_and(|all| {
+        all.values()
+            .flatten()
+            .any(|silence| *silence >= NO_QUORUM_AFTER)
+    });
+    let without_contact = status
+        .quorum_contact
+        .unwrap_or_else(|| member.since.elapsed());
     // A node with a fault may not notice the leader of the others.
     let is_cut_off = without_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
     let (what, action) = if lacks_majority && status.voters.iter().any(has_fault) {
-        ("no majority of the nodes can store changes, so the config can't be changed", "repair or start")
+        (
+            "no majority of the nodes can store changes, so the config can't be changed",
+            "repair or start",
+        )
     } else if is_cut_off || (lacks_majority && has_silent_follower) {
-        ("no majority of the voters answers, so the config can't be changed", "start or reconnect")
+        (
+            "no majority of the voters answers, so the config can't be changed",
+            "start or reconnect",
+        )
     } else if member.consensus.is_leader_failing() {
-        ("changes fail, because the leader can't be called or can't replicate them", "start or reconnect")
+        (
+            "changes fail, because the leader can't be called or can't replicate them",
+            "start or reconnect",
+        )
     } else {
         return None;
     };
@@ -149,7 +200,10 @@ fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool)
     let mut names = Vec::new();
     for (name, entry) in config.policies.iter() {
         let policy: &Policy = &entry.spec;
-        let denies = policy.body.get("on_partition").is_some_and(|value| *value == "deny");
+        let denies = policy
+            .body
+            .get("on_partition")
+            .is_some_and(|value| *value == "deny");
         if denies && !policy.is_shadow() && is_affected(policy) {
             names.push(name.to_string());
         }
@@ -159,18 +213,28 @@ fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool)
         1 => "policy",
         _ => "policies",
     };
-    Some(format!("{noun} {} (`on_partition: deny`)", list_names(&names)))
+    Some(format!(
+        "{noun} {} (`on_partition: deny`)",
+        list_names(&names)
+    ))
 }
 
 /// Returns the member with the highest revision among those that answer. A voter wins a tie, because
 /// its log may have acknowledged changes that it has not applied.
 fn newest_survivor(member: &Member, status: &Status) -> NodeId {
     let peers = member.gossip.peers();
-    let heard = peers.iter().filter(|peer| peer.last_contact.is_some_and(|at| at.elapsed() <= SILENCE_MAX));
+    let heard = peers.iter().filter(|peer| {
+        peer.last_contact
+            .is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+    });
     let revisions = heard.filter_map(|peer| Some((peer.facts.as_ref()?.applied, peer.node_id)));
-    let own = (member.consensus.config().borrow().revision, member.identity.node_id);
-    let newest =
-        revisions.chain([own]).max_by_key(|(revision, id)| (*revision, status.voters.contains(id), *id));
+    let own = (
+        member.consensus.config().borrow().revision,
+        member.identity.node_id,
+    );
+    let newest = revisions
+        .chain([own])
+        .max_by_key(|(revision, id)| (*revision, status.voters.contains(id), *id));
     newest.unwrap_or(own).1
 }
 
@@ -215,7 +279,10 @@ fn diagnose(
             id,
             format!("node {name} does not answer"),
             clients,
-            format!("start the node at {address}{}", removal_advice(name, has_quorum)),
+            format!(
+                "start the node at {address}{}",
+                removal_advice(name, has_quorum)
+            ),
         )
         .critical()
     })
@@ -232,8 +299,15 @@ mod tests {
         let mut config = Config::default();
         for (name, spec) in policies {
             let name = Name::new(name).unwrap();
-            let put = Op::Put { kind: Kind::Policy, name, doc: document::canonical(spec) };
-            config.apply(&Change { base: config.revision, ops: [put].into() });
+            let put = Op::Put {
+                kind: Kind::Policy,
+                name,
+                doc: document::canonical(spec),
+            };
+            config.apply(&Change {
+                base: config.revision,
+                ops: [put].into(),
+            });
         }
         config
     }
@@ -241,12 +315,23 @@ mod tests {
     #[test]
     fn clients_are_served_unless_a_policy_denies() {
         let config = config_with(&[
-            ("local", json!({"type": "rate-limit", "on_partition": "local"})),
-            ("trial", json!({"type": "quota", "on_partition": "deny", "shadow": true})),
+            (
+                "local",
+                json!({"type": "rate-limit", "on_partition": "local"}),
+            ),
+            (
+                "trial",
+                json!({"type": "quota", "on_partition": "deny", "shadow": true}),
+            ),
         ]);
-        for clients in [describe_clients_without_quorum(&config), describe_clients_without_datagrams(&config)]
-        {
-            assert!(clients.starts_with("are served") && clients.contains("less exactly"), "{clients}");
+        for clients in [
+            describe_clients_without_quorum(&config),
+            describe_clients_without_datagrams(&config),
+        ] {
+            assert!(
+                clients.starts_with("are served") && clients.contains("less exactly"),
+                "{clients}"
+            );
         }
     }
 
@@ -257,16 +342,25 @@ mod tests {
             ("paid", json!({"type": "quota", "on_partition": "deny"})),
         ]);
         let clients = describe_clients_without_quorum(&config);
-        assert!(clients.starts_with("get 503 from policies keys, paid ("), "{clients}");
+        assert!(
+            clients.starts_with("get 503 from policies keys, paid ("),
+            "{clients}"
+        );
         let clients = describe_clients_without_datagrams(&config);
-        assert!(clients.starts_with("get 503 from policy paid ("), "{clients}");
+        assert!(
+            clients.starts_with("get 503 from policy paid ("),
+            "{clients}"
+        );
     }
 
     #[test]
     fn a_removal_is_only_advised_with_a_quorum() {
         assert!(removal_advice("b", true).ends_with("gwctl cluster remove b"));
         let advice = removal_advice("b", false);
-        assert!(advice.contains(RECOVERY_RECIPE) && !advice.contains("remove"), "{advice}");
+        assert!(
+            advice.contains(RECOVERY_RECIPE) && !advice.contains("remove"),
+            "{advice}"
+        );
     }
 
     #[test]
@@ -281,8 +375,12 @@ mod tests {
         };
         let problem = |silence_s, replicates| {
             let silence = Duration::from_secs(silence_s);
-            let reach = Reachability { replicates, gossips: silence <= DOWN_AFTER };
-            diagnose(NodeId(2), &node, reach, silence, true, &Config::default()).map(|found| found.problem)
+            let reach = Reachability {
+                replicates,
+                gossips: silence <= DOWN_AFTER,
+            };
+            diagnose(NodeId(2), &node, reach, silence, true, &Config::default())
+                .map(|found| found.problem)
         };
         assert_eq!(problem(9, Some(false)), None);
         assert_eq!(problem(11, Some(true)), None);

@@ -36,16 +36,34 @@ struct Use<'p> {
 }
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+        return Vec::new();
+    };
     let mut by_subject: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
-    for upstream in plan.config().upstreams.keys().filter_map(|name| plan.upstream(name)) {
+    for upstream in plan
+        .config()
+        .upstreams
+        .keys()
+        .filter_map(|name| plan.upstream(name))
+    {
         for name in upstream.failing_names() {
-            if !upstream.spec.targets.iter().any(|one| one.weight > 0 && has_name(&one.label(), &name.name)) {
+            if !upstream
+                .spec
+                .targets
+                .iter()
+                .any(|one| one.weight > 0 && has_name(&one.label(), &name.name))
+            {
                 continue;
             }
             let failing = upstream.failing_targets();
-            let is_lost = !name.has_addresses || failing.iter().any(|target| is_stale(target, &name));
-            let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();
+            let is_lost =
+                !name.has_addresses || failing.iter().any(|target| is_stale(target, &name));
+            let total = upstream
+                .endpoints
+                .all()
+                .iter()
+                .filter(|endpoint| endpoint.weight > 0)
+                .count();
             let subject = match name.failure {
                 LookupFailure::NoAddress => name.name.clone(),
                 LookupFailure::Server(_) => NAME_SERVER.to_owned(),
@@ -63,32 +81,65 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     }
     let errors = count_errors(&visit.node.traffic.history(), visit.now_ms / 1_000);
-    by_subject.values_mut().for_each(|uses| sort_by_harm(uses, &errors));
-    let (dependents, revisions) =
-        (Dependents::new(&visit.node.catalog, plan.config()), Revisions::new(visit));
-    let found = by_subject.iter().take(REPORTED_MAX).filter_map(|(subject, uses)| {
-        // While the known addresses work, the name can't be the cause of a route's errors.
-        let lost: Vec<&Name> = uses.iter().filter(|one| one.is_lost).map(|one| one.upstream).collect();
-        let empty: Vec<&Name> = uses.iter().filter(|one| one.is_total).map(|one| one.upstream).collect();
-        let is_harmful = !dependents.routes(&empty, &[]).is_empty()
-            || empty.iter().any(|upstream| dependents.has_tcp_route(upstream));
-        let routes = dependents.routes(&lost, &[]);
-        let culprit = match &uses[..] {
-            [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
-                revisions.of_name(upstream, &name.name, &routes)
-            }
-            _ => None,
-        };
-        Some(blame(FoundProblem { routes, ..describe(subject, uses, is_harmful)? }, culprit))
-    });
+    by_subject
+        .values_mut()
+        .for_each(|uses| sort_by_harm(uses, &errors));
+    let (dependents, revisions) = (
+        Dependents::new(&visit.node.catalog, plan.config()),
+        Revisions::new(visit),
+    );
+    let found = by_subject
+        .iter()
+        .take(REPORTED_MAX)
+        .filter_map(|(subject, uses)| {
+            // While the known addresses work, the name can't be the cause of a route's errors.
+            let lost: Vec<&Name> = uses
+                .iter()
+                .filter(|one| one.is_lost)
+                .map(|one| one.upstream)
+                .collect();
+            let empty: Vec<&Name> = uses
+                .iter()
+                .filter(|one| one.is_total)
+                .map(|one| one.upstream)
+                .collect();
+            let is_harmful = !dependents.routes(&empty, &[]).is_empty()
+                || empty
+                    .iter()
+                    .any(|upstream| dependents.has_tcp_route(upstream));
+            let routes = dependents.routes(&lost, &[]);
+            let culprit = match &uses[..] {
+                [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
+                    revisions.of_name(upstream, &name.name, &routes)
+                }
+                _ => None,
+            };
+            Some(blame(
+                FoundProblem {
+                    routes,
+                    ..describe(subject, uses, is_harmful)?
+                },
+                culprit,
+            ))
+        });
     found.collect()
 }
 
 /// Returns the number of recent errors by upstream.
 fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
-    let (times_s, mut errors) = (now_s.saturating_sub(RECENT_S)..now_s, BTreeMap::<String, u64>::new());
-    for series in history.routes(times_s.start).filter_map(|route| history.series(route)) {
-        for (failure, count) in series.during(&times_s).with_symptom(Symptom::Errors).failures() {
+    let (times_s, mut errors) = (
+        now_s.saturating_sub(RECENT_S)..now_s,
+        BTreeMap::<String, u64>::new(),
+    );
+    for series in history
+        .routes(times_s.start)
+        .filter_map(|route| history.series(route))
+    {
+        for (failure, count) in series
+            .during(&times_s)
+            .with_symptom(Symptom::Errors)
+            .failures()
+        {
             if let Some(upstream) = &failure.upstream {
                 *errors.entry(upstream.to_string()).or_default() += u64::from(count);
             }
@@ -100,23 +151,37 @@ fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
 /// Puts the upstreams first whose requests fail for lack of an address.
 fn sort_by_harm(uses: &mut [Use<'_>], errors: &BTreeMap<String, u64>) {
     uses.sort_by_key(|one| {
-        Reverse((one.is_lost, errors.get(one.upstream.as_str()).copied().unwrap_or_default(), one.is_total))
+        Reverse((
+            one.is_lost,
+            errors
+                .get(one.upstream.as_str())
+                .copied()
+                .unwrap_or_default(),
+            one.is_total,
+        ))
     });
 }
 
 fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundProblem> {
-    let Use { upstream, name: FailingName { name, failure, .. }, .. } = uses.first()?;
+    let Use {
+        upstream,
+        name: FailingName { name, failure, .. },
+        ..
+    } = uses.first()?;
     let (what, next) = match failure {
         LookupFailure::NoAddress => (
             format!("the DNS name {name} of upstream {upstream} has no address"),
             format!("add the DNS record, or correct the target: gwctl upstream get {upstream}"),
         ),
         LookupFailure::Server(error) => {
-            let names: Vec<String> =
-                uses.iter().map(|one| format!("{} of upstream {}", one.name.name, one.upstream)).collect();
+            let names: Vec<String> = uses
+                .iter()
+                .map(|one| format!("{} of upstream {}", one.name.name, one.upstream))
+                .collect();
             (
                 format!("the name server fails ({error}) for {}", list_names(&names)),
-                "check the name servers in the setting dns_servers, or else in /etc/resolv.conf".to_owned(),
+                "check the name servers in the setting dns_servers, or else in /etc/resolv.conf"
+                    .to_owned(),
             )
         }
     };
@@ -130,7 +195,11 @@ fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundPr
         "not affected while the known addresses work"
     };
     let problem = FoundProblem::new(ProblemKind::NameUnresolved, subject, what, clients, next);
-    Some(if is_harmful { problem.critical() } else { problem })
+    Some(if is_harmful {
+        problem.critical()
+    } else {
+        problem
+    })
 }
 
 #[cfg(test)]
@@ -139,14 +208,31 @@ mod tests {
 
     #[test]
     fn upstreams_whose_requests_fail_are_named_first() {
-        let upstreams = [("cached", false), ("idle", true), ("pay", true), ("shop", true)]
-            .map(|(name, is_lost)| (Name::new(name).unwrap(), is_lost));
+        let upstreams = [
+            ("cached", false),
+            ("idle", true),
+            ("pay", true),
+            ("shop", true),
+        ]
+        .map(|(name, is_lost)| (Name::new(name).unwrap(), is_lost));
         let mut uses = upstreams.each_ref().map(|(upstream, is_lost)| {
             let failure = LookupFailure::Server("no answer".into());
-            let name = FailingName { name: format!("{upstream}.test"), failure, has_addresses: !is_lost };
-            Use { upstream, name, is_lost: *is_lost, is_total: *is_lost }
+            let name = FailingName {
+                name: format!("{upstream}.test"),
+                failure,
+                has_addresses: !is_lost,
+            };
+            Use {
+                upstream,
+                name,
+                is_lost: *is_lost,
+                is_total: *is_lost,
+            }
         });
-        sort_by_harm(&mut uses, &BTreeMap::from([("pay".to_owned(), 5), ("shop".to_owned(), 90)]));
+        sort_by_harm(
+            &mut uses,
+            &BTreeMap::from([("pay".to_owned(), 5), ("shop".to_owned(), 90)]),
+        );
         assert_eq!(
             describe(NAME_SERVER, &uses, true).unwrap().what,
             "the name server fails (no answer) for shop.test of upstream shop, pay.test of upstream pay, \

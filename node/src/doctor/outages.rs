@@ -18,10 +18,18 @@ pub(super) struct Outages(BTreeMap<String, (FoundProblem, u64)>);
 
 /// Records the current outages, and the end of earlier ones.
 pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else { return };
+    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+        return;
+    };
     let now_ms = clock::unix_ms();
-    let found =
-        targets::find_lasting(&CheckContext { doctor, node, member, followers: None, space: None, now_ms });
+    let found = targets::find_lasting(&CheckContext {
+        doctor,
+        node,
+        member,
+        followers: None,
+        space: None,
+        now_ms,
+    });
     let served_ago = |upstream: &str| plan.upstream(&Name::new(upstream).ok()?)?.served_ago();
     doctor.outages.lock().update(found, served_ago, now_ms);
 }
@@ -35,23 +43,36 @@ impl Outages {
         served_ago: impl Fn(&str) -> Option<Duration>,
         now_ms: u64,
     ) {
-        self.0
-            .retain(|_, (problem, seen_ms)| now_ms < problem.ended_ms.unwrap_or(*seen_ms) + LISTED_S * 1_000);
+        self.0.retain(|_, (problem, seen_ms)| {
+            now_ms < problem.ended_ms.unwrap_or(*seen_ms) + LISTED_S * 1_000
+        });
         for (upstream, (problem, seen_ms)) in &mut self.0 {
             let unseen_for = Duration::from_millis(now_ms.saturating_sub(*seen_ms));
-            if problem.ended_ms.is_none() && served_ago(upstream).is_some_and(|ago| ago <= unseen_for) {
+            if problem.ended_ms.is_none()
+                && served_ago(upstream).is_some_and(|ago| ago <= unseen_for)
+            {
                 problem.ended_ms = Some(now_ms);
             }
         }
-        for problem in found.into_iter().filter(|problem| problem.severity == Severity::Critical) {
+        for problem in found
+            .into_iter()
+            .filter(|problem| problem.severity == Severity::Critical)
+        {
             self.0.insert(problem.subject.clone(), (problem, now_ms));
         }
     }
 
     /// Adds the outages that have ended, unless their upstream is already in the list.
     pub(super) fn add_to(&self, found: &mut Vec<FoundProblem>) {
-        for (ended, _) in self.0.values().filter(|(problem, _)| problem.ended_ms.is_some()) {
-            if !found.iter().any(|known| known.problem == ended.problem && known.subject == ended.subject) {
+        for (ended, _) in self
+            .0
+            .values()
+            .filter(|(problem, _)| problem.ended_ms.is_some())
+        {
+            if !found
+                .iter()
+                .any(|known| known.problem == ended.problem && known.subject == ended.subject)
+            {
                 found.push(ended.clone());
             }
         }
@@ -69,14 +90,24 @@ mod tests {
         let outage = FoundProblem::new(ProblemKind::TargetsOut, "orders", "", "", "").critical();
         let mut outages = Outages::default();
         let mut ends_ms = |found: Vec<FoundProblem>, served_ago_s: u64, now_s: u64| {
-            outages.update(found, |_| Some(Duration::from_secs(served_ago_s)), now_s * 1_000);
+            outages.update(
+                found,
+                |_| Some(Duration::from_secs(served_ago_s)),
+                now_s * 1_000,
+            );
             let mut listed = Vec::new();
             outages.add_to(&mut listed);
             outages.add_to(&mut listed);
-            listed.iter().map(|problem| problem.ended_ms).collect::<Vec<_>>()
+            listed
+                .iter()
+                .map(|problem| problem.ended_ms)
+                .collect::<Vec<_>>()
         };
         assert!(ends_ms(vec![outage], 4, 100).is_empty());
-        assert!(ends_ms(Vec::new(), 7, 103).is_empty(), "no request has arrived");
+        assert!(
+            ends_ms(Vec::new(), 7, 103).is_empty(),
+            "no request has arrived"
+        );
         assert_eq!(ends_ms(Vec::new(), 1, 106), [Some(106_000)]);
         assert_eq!(ends_ms(Vec::new(), 0, 166), [Some(106_000)]);
         assert!(ends_ms(Vec::new(), 0, 106 + LISTED_S).is_empty());

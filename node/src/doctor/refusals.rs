@@ -65,7 +65,9 @@ struct LimitedRoute {
 
 /// Records the connections and the busiest address of the slice that has just ended.
 pub(super) fn track(doctor: &Doctor, node: &Node) {
-    let Ok(totals) = node.with_gateway(Gateway::connection_counts) else { return };
+    let Ok(totals) = node.with_gateway(Gateway::connection_counts) else {
+        return;
+    };
     let busiest_address = node.traffic.busiest_address();
 
     let mut clients = doctor.recent_clients.lock();
@@ -79,23 +81,40 @@ pub(super) fn check_routes(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let traffic = &visit.node.traffic;
     let busiest_address = visit.doctor.recent_clients.lock().busiest_address;
     let from_s = now_s.saturating_sub(EDGE_S);
-    let routes: Vec<Name> =
-        traffic.history().routes(from_s).filter_map(|name| Name::new(name).ok()).collect();
+    let routes: Vec<Name> = traffic
+        .history()
+        .routes(from_s)
+        .filter_map(|name| Name::new(name).ok())
+        .collect();
 
     let mut by_policy = BTreeMap::<String, Vec<LimitedRoute>>::new();
     for route in routes {
-        let Some(series) = traffic.history().series(route.as_str()) else { continue };
+        let Some(series) = traffic.history().series(route.as_str()) else {
+            continue;
+        };
         if let Some(limited) = LimitedRoute::find(route, &series, busiest_address, now_s) {
-            by_policy.entry(limited.policy.clone()).or_default().push(limited);
+            by_policy
+                .entry(limited.policy.clone())
+                .or_default()
+                .push(limited);
         }
     }
-    by_policy.into_values().filter_map(describe_policy).collect()
+    by_policy
+        .into_values()
+        .filter_map(describe_policy)
+        .collect()
 }
 
 /// Reports that `connections_max` refuses most new connections of this node.
 pub(super) fn check_connections(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let share = visit.doctor.recent_clients.lock().refused_share(visit.now_ms / 1_000);
-    let Some(share) = share else { return Vec::new() };
+    let share = visit
+        .doctor
+        .recent_clients
+        .lock()
+        .refused_share(visit.now_ms / 1_000);
+    let Some(share) = share else {
+        return Vec::new();
+    };
 
     let wanted = visit.node.settings.limits.connections_max;
     let connections_max = visit.node.descriptors.clamp_connections_max(wanted);
@@ -104,10 +123,20 @@ pub(super) fn check_connections(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     } else {
         "raise the setting connections_max if the node has enough memory, or add nodes"
     };
-    let what =
-        format!("the node has reached connections_max ({connections_max}), and refuses most new connections");
-    let clients = format!("{} of the new connections of the last minute were closed at once", percent(share));
-    vec![FoundProblem::new(ProblemKind::LimitRefuses, "", what, clients, next)]
+    let what = format!(
+        "the node has reached connections_max ({connections_max}), and refuses most new connections"
+    );
+    let clients = format!(
+        "{} of the new connections of the last minute were closed at once",
+        percent(share)
+    );
+    vec![FoundProblem::new(
+        ProblemKind::LimitRefuses,
+        "",
+        what,
+        clients,
+        next,
+    )]
 }
 
 /// Returns the refused share of the last minute, if it is more than half, and the refusals have
@@ -133,7 +162,8 @@ impl RecentClients {
         let all = totals.accepted.saturating_sub(self.totals.accepted);
         let refused = totals.refused.saturating_sub(self.totals.refused);
         self.totals = totals;
-        self.connections.push_back((now_s.saturating_sub(SLICE_S), Attempts { all, refused }));
+        self.connections
+            .push_back((now_s.saturating_sub(SLICE_S), Attempts { all, refused }));
 
         let kept_s = now_s.saturating_sub(WINDOW_S + EDGE_S)..now_s;
         self.connections.retain(|(at_s, _)| kept_s.contains(at_s));
@@ -158,13 +188,26 @@ impl RecentClients {
 
 impl LimitedRoute {
     /// Returns `None` unless one policy has refused most of the route's requests for a minute.
-    fn find(route: Name, series: &Responses, busiest_address: Option<IpAddr>, now_s: u64) -> Option<Self> {
+    fn find(
+        route: Name,
+        series: &Responses,
+        busiest_address: Option<IpAddr>,
+        now_s: u64,
+    ) -> Option<Self> {
         let window = series.during(&(now_s.saturating_sub(WINDOW_S)..now_s));
         let policy = find_strictest_limit(&window)?;
-        let share = find_lasting_share(|times_s| count_requests(&series.during(&times_s), policy), now_s)?;
+        let share = find_lasting_share(
+            |times_s| count_requests(&series.during(&times_s), policy),
+            now_s,
+        )?;
         let only_address =
             busiest_address.filter(|address| has_nearly_all_refusals(*address, &window, policy));
-        Some(Self { route, policy: policy.to_owned(), share, only_address })
+        Some(Self {
+            route,
+            policy: policy.to_owned(),
+            share,
+            only_address,
+        })
     }
 }
 
@@ -172,7 +215,11 @@ impl LimitedRoute {
 /// causes no failures.
 fn refusing_limit(failure: &Failure) -> Option<&str> {
     let reason = failure.reason.as_deref()?;
-    if LIMIT_REASONS.contains(&reason) { failure.policy.as_deref() } else { None }
+    if LIMIT_REASONS.contains(&reason) {
+        failure.policy.as_deref()
+    } else {
+        None
+    }
 }
 
 /// Returns the name of the limit with the most refusals.
@@ -188,9 +235,14 @@ fn find_strictest_limit(responses: &Responses) -> Option<&str> {
 }
 
 fn count_requests(responses: &Responses, policy: &str) -> Attempts {
-    let refusals = responses.failures().filter(|(failure, _)| refusing_limit(failure) == Some(policy));
+    let refusals = responses
+        .failures()
+        .filter(|(failure, _)| refusing_limit(failure) == Some(policy));
     let refused: u64 = refusals.map(|(_, count)| u64::from(count)).sum();
-    Attempts { all: responses.sum().requests(), refused }
+    Attempts {
+        all: responses.sum().requests(),
+        refused,
+    }
 }
 
 /// True if the address has sent at least 90 % of the requests that the policy has refused.
@@ -202,14 +254,30 @@ fn has_nearly_all_refusals(address: IpAddr, responses: &Responses, policy: &str)
 
 /// Describes the routes of one policy. The route with the highest share is the example for all.
 fn describe_policy(mut limited: Vec<LimitedRoute>) -> Option<FoundProblem> {
-    limited.sort_by(|one, other| other.share.total_cmp(&one.share).then_with(|| one.route.cmp(&other.route)));
-    let LimitedRoute { route, policy, share, only_address } = limited.first()?;
+    limited.sort_by(|one, other| {
+        other
+            .share
+            .total_cmp(&one.share)
+            .then_with(|| one.route.cmp(&other.route))
+    });
+    let LimitedRoute {
+        route,
+        policy,
+        share,
+        only_address,
+    } = limited.first()?;
     let routes: Vec<Name> = limited.iter().map(|one| one.route.clone()).collect();
     let names: Vec<String> = routes.iter().map(ToString::to_string).collect();
 
     let noun = if names.len() == 1 { "route" } else { "routes" };
-    let what = format!("policy {policy} refuses most requests of {noun} {}", list_names(&names));
-    let clients = format!("{} of the requests to {route} were refused in the last minute", percent(*share));
+    let what = format!(
+        "policy {policy} refuses most requests of {noun} {}",
+        list_names(&names)
+    );
+    let clients = format!(
+        "{} of the requests to {route} were refused in the last minute",
+        percent(*share)
+    );
     let mut next = format!(
         "gwctl requests --route {route}. If the limit is too low, raise it: gwctl policy get {policy}"
     );

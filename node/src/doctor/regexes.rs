@@ -21,27 +21,47 @@ pub(super) struct OpenRegexes {
 }
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+        return Vec::new();
+    };
     let mut known = visit.doctor.open_regexes.lock();
     // A config with a held-back change has the same revision as the complete one.
     if known.revision != plan.revision() && plan.config().held_back.is_none() {
-        *known = OpenRegexes { revision: plan.revision(), problems: find(&plan) };
+        *known = OpenRegexes {
+            revision: plan.revision(),
+            problems: find(&plan),
+        };
     }
     known.problems.clone()
 }
 
 fn find(plan: &Plan) -> Vec<FoundProblem> {
     let is_regex = |one: &Match| matches!(one.path, Some(PathMatch::Regex(_)));
-    let routes = plan.config().routes.iter().filter(|(_, entry)| entry.spec.matches.iter().any(is_regex));
+    let routes = plan
+        .config()
+        .routes
+        .iter()
+        .filter(|(_, entry)| entry.spec.matches.iter().any(is_regex));
     let found = plan.unprotected_requests(&routes.map(|(name, _)| name).collect());
 
-    let problems = found.into_iter().filter(|lost| lost.is_by_regex).filter_map(|lost| {
-        let open_route = lost.open_route?;
-        let clients = format!("can avoid the protection of route {}", lost.route);
-        let problem =
-            FoundProblem::new(ProblemKind::RouteBypassed, &open_route, lost.what, clients, lost.next);
-        Some(FoundProblem { routes: vec![open_route, lost.route], ..problem })
-    });
+    let problems = found
+        .into_iter()
+        .filter(|lost| lost.is_by_regex)
+        .filter_map(|lost| {
+            let open_route = lost.open_route?;
+            let clients = format!("can avoid the protection of route {}", lost.route);
+            let problem = FoundProblem::new(
+                ProblemKind::RouteBypassed,
+                &open_route,
+                lost.what,
+                clients,
+                lost.next,
+            );
+            Some(FoundProblem {
+                routes: vec![open_route, lost.route],
+                ..problem
+            })
+        });
     problems.take(PAIRS_MAX).collect()
 }
 
@@ -61,10 +81,18 @@ mod tests {
             "styles": {"match": [{"path": {"regex": ".*[.]css"}}], "respond": respond},
         }});
         let empty = Config::default();
-        let ops = Document::read(&document.to_string()).unwrap().change(&empty, false).ops;
-        let plan = Plan::new(policies_standard::standard()).install(&empty.with_ops(&ops)).unwrap();
+        let ops = Document::read(&document.to_string())
+            .unwrap()
+            .change(&empty, false)
+            .ops;
+        let plan = Plan::new(policies_standard::standard())
+            .install(&empty.with_ops(&ops))
+            .unwrap();
 
-        let subjects: Vec<String> = find(&plan).into_iter().map(|problem| problem.subject).collect();
+        let subjects: Vec<String> = find(&plan)
+            .into_iter()
+            .map(|problem| problem.subject)
+            .collect();
         assert_eq!(subjects, ["reports"]);
     }
 }

@@ -18,31 +18,59 @@ const PORTS_MAX: usize = 50;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let failures = visit.node.registry_failures.current();
-    failures.iter().filter_map(|(name, failure)| describe(name, failure)).chain(check_ports(visit)).collect()
+    failures
+        .iter()
+        .filter_map(|(name, failure)| describe(name, failure))
+        .chain(check_ports(visit))
+        .collect()
 }
 
 fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
-    let Failure { part, reason, duration } = failure;
+    let Failure {
+        part,
+        reason,
+        duration,
+    } = failure;
     let what = format!("registry {name} fails ({part}): {reason}");
     let clients = "the last known targets and routes stay in use, but changes don't arrive";
-    let next =
-        format!("check the registry, its address, credentials and permissions: gwctl registry get {name}");
-    (*duration >= DOWN_AFTER).then(|| FoundProblem::new(ProblemKind::RegistryDown, name, what, clients, next))
+    let next = format!(
+        "check the registry, its address, credentials and permissions: gwctl registry get {name}"
+    );
+    (*duration >= DOWN_AFTER)
+        .then(|| FoundProblem::new(ProblemKind::RegistryDown, name, what, clients, next))
 }
 
 /// Reports the targets whose Service has endpoints, but not the port. Other empty services are normal.
 fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
-    let upstreams = plan.config().upstreams.keys().filter_map(|name| plan.upstream(name));
-    let targets = upstreams.flat_map(|upstream| upstream.spec.targets.iter().map(move |one| (upstream, one)));
-    let found = targets.filter(|(_, target)| target.weight > 0).filter_map(|(upstream, target)| {
-        let (name, label) = (&upstream.name, target.label());
-        let (_, why) = upstream.no_instance(&label).filter(|(cause, _)| *cause == NoInstance::WrongPort)?;
-        let what = format!("the target {label} of upstream {name} selects no port: {why}");
-        let clients = "requests get 503 while the upstream has no other target, and holds none";
-        let next = format!("correct the target's `port`, or the Service: gwctl upstream get {name}");
-        Some(FoundProblem::new(ProblemKind::NameUnresolved, label, what, clients, next))
-    });
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+        return Vec::new();
+    };
+    let upstreams = plan
+        .config()
+        .upstreams
+        .keys()
+        .filter_map(|name| plan.upstream(name));
+    let targets =
+        upstreams.flat_map(|upstream| upstream.spec.targets.iter().map(move |one| (upstream, one)));
+    let found = targets
+        .filter(|(_, target)| target.weight > 0)
+        .filter_map(|(upstream, target)| {
+            let (name, label) = (&upstream.name, target.label());
+            let (_, why) = upstream
+                .no_instance(&label)
+                .filter(|(cause, _)| *cause == NoInstance::WrongPort)?;
+            let what = format!("the target {label} of upstream {name} selects no port: {why}");
+            let clients = "requests get 503 while the upstream has no other target, and holds none";
+            let next =
+                format!("correct the target's `port`, or the Service: gwctl upstream get {name}");
+            Some(FoundProblem::new(
+                ProblemKind::NameUnresolved,
+                label,
+                what,
+                clients,
+                next,
+            ))
+        });
     found.take(PORTS_MAX).collect()
 }
 
@@ -53,8 +81,11 @@ mod tests {
     #[test]
     fn a_registry_is_down_after_ten_seconds_of_failures() {
         let name = Name::new("dc1").unwrap();
-        let failure =
-            |duration| Failure { part: "service billing".to_owned(), reason: "403".to_owned(), duration };
+        let failure = |duration| Failure {
+            part: "service billing".to_owned(),
+            reason: "403".to_owned(),
+            duration,
+        };
         assert_eq!(describe(&name, &failure(DOWN_AFTER / 2)), None);
         let problem = describe(&name, &failure(DOWN_AFTER)).unwrap();
         assert_eq!(problem.what, "registry dc1 fails (service billing): 403");

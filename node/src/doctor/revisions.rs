@@ -28,9 +28,18 @@ pub(super) struct Culprit {
 
 /// Adds the revision, if there is one, and the advice to revert it.
 pub(super) fn blame(problem: FoundProblem, culprit: Option<Culprit>) -> FoundProblem {
-    let Some(Culprit { revision, action }) = culprit else { return problem };
-    let next = format!("{}. Revision {revision} {action}: gwctl revert {revision}", problem.next);
-    FoundProblem { next, revision: Some(revision), ..problem }
+    let Some(Culprit { revision, action }) = culprit else {
+        return problem;
+    };
+    let next = format!(
+        "{}. Revision {revision} {action}: gwctl revert {revision}",
+        problem.next
+    );
+    FoundProblem {
+        next,
+        revision: Some(revision),
+        ..problem
+    }
 }
 
 /// The revisions that this process has seen arrive. It doesn't know what worked after older ones.
@@ -42,9 +51,16 @@ pub(super) struct Revisions {
 
 impl Revisions {
     pub(super) fn new(visit: &CheckContext<'_>) -> Self {
-        let started_s = visit.node.with_gateway(Gateway::started_s).unwrap_or(u64::MAX);
+        let started_s = visit
+            .node
+            .with_gateway(Gateway::started_s)
+            .unwrap_or(u64::MAX);
         let (past, now_ms) = (visit.member.consensus.past(), visit.now_ms);
-        Self { past, started_ms: started_s.saturating_mul(1_000), now_ms }
+        Self {
+            past,
+            started_ms: started_s.saturating_mul(1_000),
+            now_ms,
+        }
     }
 
     /// Returns the revision after which all these targets fail. `is_total` says that the upstream
@@ -60,7 +76,8 @@ impl Revisions {
             let culprit = self.of_route_move(upstream, routes).filter(|_| is_total)?;
             let age = self.age(culprit.revision)?;
             let has_failed_since = |target: &FailingTarget| {
-                target.worked_ago.is_none_or(|ago| ago > age) && target.failing_for + ONSET_MAX >= age
+                target.worked_ago.is_none_or(|ago| ago > age)
+                    && target.failing_for + ONSET_MAX >= age
             };
             failing.iter().all(has_failed_since).then_some(culprit)
         })
@@ -70,14 +87,26 @@ impl Revisions {
     pub(super) fn of_name(&self, upstream: &Name, name: &str, routes: &[Name]) -> Option<Culprit> {
         let revision = self.past.config.upstreams.get(upstream)?.changed;
         let before: Option<Upstream> = self.before(revision, Kind::Upstream, upstream);
-        if before.is_some_and(|before| !before.targets.iter().any(|target| has_name(&target.label(), name))) {
-            return Some(Culprit { revision, action: "added this name".to_owned() });
+        if before.is_some_and(|before| {
+            !before
+                .targets
+                .iter()
+                .any(|target| has_name(&target.label(), name))
+        }) {
+            return Some(Culprit {
+                revision,
+                action: "added this name".to_owned(),
+            });
         }
         self.of_route_move(upstream, routes)
     }
 
     /// Returns the revision that gave a policy the settings with which its provider has never answered.
-    pub(super) fn of_provider(&self, policy: &Name, never_answered_for: Duration) -> Option<Culprit> {
+    pub(super) fn of_provider(
+        &self,
+        policy: &Name,
+        never_answered_for: Duration,
+    ) -> Option<Culprit> {
         let revision = self.past.config.policies.get(policy)?.changed;
         let is_first_use = self.age(revision)?.abs_diff(never_answered_for) <= FIRST_USE_MAX;
         let before: Option<model::Policy> = self.before(revision, Kind::Policy, policy);
@@ -89,13 +118,18 @@ impl Revisions {
         let entry = self.past.config.upstreams.get(upstream)?;
         let (revision, age) = (entry.changed, self.age(entry.changed)?);
         let before: Upstream = self.before(revision, Kind::Upstream, upstream)?;
-        let actions: Option<Vec<&str>> =
-            failing.iter().map(|target| find_harm(&before, &entry.spec, target, age)).collect();
+        let actions: Option<Vec<&str>> = failing
+            .iter()
+            .map(|target| find_harm(&before, &entry.spec, target, age))
+            .collect();
         let action = match *actions?.first()? {
             ADDED if failing.len() > 1 => "added these targets",
             action => action,
         };
-        Some(Culprit { revision, action: action.to_owned() })
+        Some(Culprit {
+            revision,
+            action: action.to_owned(),
+        })
     }
 
     /// Returns the revision before which none of `routes` used the upstream.
@@ -105,10 +139,14 @@ impl Revisions {
         self.age(revision)?;
         let changes = self.past.changes_of(revision).ok()?;
         let moved = changes.iter().filter(|change| {
-            let old = change.before.as_ref().filter(|_| change.kind == Kind::Route);
+            let old = change
+                .before
+                .as_ref()
+                .filter(|_| change.kind == Kind::Route);
             let old: Option<Route> = old.and_then(|old| serde_json::from_slice(&old.doc).ok());
             let new = self.past.config.routes.get(&change.name);
-            old.is_some_and(|old| !calls(&old, upstream)) && new.is_some_and(|new| calls(&new.spec, upstream))
+            old.is_some_and(|old| !calls(&old, upstream))
+                && new.is_some_and(|new| calls(&new.spec, upstream))
         });
         let action = match routes.len() {
             1 => format!("moved route {first} there"),
@@ -119,22 +157,37 @@ impl Revisions {
 
     fn age(&self, revision: Revision) -> Option<Duration> {
         // The advice for a culprit is to revert it, which is refused for the revision of a controller.
-        let at_ms = self.past.history.event_of(revision).filter(|event| !event.is_by_controller())?.at_ms;
+        let at_ms = self
+            .past
+            .history
+            .event_of(revision)
+            .filter(|event| !event.is_by_controller())?
+            .at_ms;
         (at_ms >= self.started_ms).then(|| Duration::from_millis(self.now_ms.saturating_sub(at_ms)))
     }
 
     /// Returns the version of an object before the revision. A new object has no version to revert to.
-    fn before<T: DeserializeOwned>(&self, revision: Revision, kind: Kind, name: &Name) -> Option<T> {
+    fn before<T: DeserializeOwned>(
+        &self,
+        revision: Revision,
+        kind: Kind,
+        name: &Name,
+    ) -> Option<T> {
         self.age(revision)?;
         let changes = self.past.changes_of(revision).ok()?;
-        let change = changes.iter().find(|change| change.kind == kind && change.name == *name)?;
+        let change = changes
+            .iter()
+            .find(|change| change.kind == kind && change.name == *name)?;
         serde_json::from_slice(&change.before.as_ref()?.doc).ok()
     }
 }
 
 /// True if the address of a target has this DNS name.
 pub(super) fn has_name(address: &str, name: &str) -> bool {
-    address.rsplit_once(':').map_or(address, |(host, _)| host).eq_ignore_ascii_case(name)
+    address
+        .rsplit_once(':')
+        .map_or(address, |(host, _)| host)
+        .eq_ignore_ascii_case(name)
 }
 
 const ADDED: &str = "added this target";
@@ -146,12 +199,18 @@ fn find_harm(
     target: &FailingTarget,
     age: Duration,
 ) -> Option<&'static str> {
-    let has_worked_since = target.worked_ago.is_some_and(|ago| ago + INSTALLATION < age);
+    let has_worked_since = target
+        .worked_ago
+        .is_some_and(|ago| ago + INSTALLATION < age);
     let has_failed_before = target.failing_for > age + INSTALLATION;
     if has_worked_since || has_failed_before || target.failing_for + ONSET_MAX < age {
         return None;
     }
-    if !before.targets.iter().any(|known| known.label() == target.address() && known.weight > 0) {
+    if !before
+        .targets
+        .iter()
+        .any(|known| known.label() == target.address() && known.weight > 0)
+    {
         return target.worked_ago.is_none().then_some(ADDED);
     }
     let has_new_protocol = before.tls != after.tls
@@ -161,14 +220,19 @@ fn find_harm(
         TargetFault::Unreachable | TargetFault::ExpiredCertificate => None,
         _ if has_new_protocol => Some("changed TLS or the protocol"),
         TargetFault::Handshake => None,
-        _ if target.is_unhealthy && !target.fails_requests && before.health.active != after.health.active => {
+        _ if target.is_unhealthy
+            && !target.fails_requests
+            && before.health.active != after.health.active =>
+        {
             Some("changed the health check")
         }
         // Only a target that has worked shows that the old values were better.
         _ if target.worked_ago.is_none() => None,
         _ if before.timeout != after.timeout => Some("changed the timeouts"),
         _ if before.headers != after.headers => Some("changed the headers"),
-        _ if before.health.passive != after.health.passive => Some("changed what counts as a failure"),
+        _ if before.health.passive != after.health.passive => {
+            Some("changed what counts as a failure")
+        }
         _ => None,
     }
 }
@@ -186,27 +250,48 @@ mod tests {
             spec["targets"] = json!([{"address": address}]);
             serde_json::from_value(spec).unwrap()
         };
-        let harm = |before: &Upstream, after: &Upstream, fault, failing_s, worked_s: Option<u64>| {
-            let target = FailingTarget {
-                label: "web:80/10.0.0.1:80".into(),
-                fault,
-                error: String::new(),
-                is_unhealthy: true,
-                fails_requests: false,
-                failing_for: Duration::from_secs(failing_s),
-                failed_ago: None,
-                worked_ago: worked_s.map(Duration::from_secs),
+        let harm =
+            |before: &Upstream, after: &Upstream, fault, failing_s, worked_s: Option<u64>| {
+                let target = FailingTarget {
+                    label: "web:80/10.0.0.1:80".into(),
+                    fault,
+                    error: String::new(),
+                    is_unhealthy: true,
+                    fails_requests: false,
+                    failing_for: Duration::from_secs(failing_s),
+                    failed_ago: None,
+                    worked_ago: worked_s.map(Duration::from_secs),
+                };
+                find_harm(before, after, &target, Duration::from_secs(60))
             };
-            find_harm(before, after, &target, Duration::from_secs(60))
-        };
         let (plain, other) = (upstream("web:80", json!({})), upstream("web:81", json!({})));
-        let checked = upstream("web:80", json!({"health": {"active": {"http": {"path": "/"}}}}));
+        let checked = upstream(
+            "web:80",
+            json!({"health": {"active": {"http": {"path": "/"}}}}),
+        );
         let tls = upstream("web:80", json!({"tls": {}}));
-        assert_eq!(harm(&other, &plain, TargetFault::Unreachable, 59, None), Some(ADDED));
-        assert_eq!(harm(&other, &plain, TargetFault::Unreachable, 20, Some(21)), None, "it worked at first");
-        assert_eq!(harm(&plain, &checked, TargetFault::Unreachable, 59, None), None);
-        assert_eq!(harm(&plain, &checked, TargetFault::Response, 59, None), Some("changed the health check"));
-        assert_eq!(harm(&plain, &checked, TargetFault::Response, 90, None), None, "it failed before");
+        assert_eq!(
+            harm(&other, &plain, TargetFault::Unreachable, 59, None),
+            Some(ADDED)
+        );
+        assert_eq!(
+            harm(&other, &plain, TargetFault::Unreachable, 20, Some(21)),
+            None,
+            "it worked at first"
+        );
+        assert_eq!(
+            harm(&plain, &checked, TargetFault::Unreachable, 59, None),
+            None
+        );
+        assert_eq!(
+            harm(&plain, &checked, TargetFault::Response, 59, None),
+            Some("changed the health check")
+        );
+        assert_eq!(
+            harm(&plain, &checked, TargetFault::Response, 90, None),
+            None,
+            "it failed before"
+        );
         assert!(harm(&plain, &tls, TargetFault::Handshake, 59, Some(61)).is_some());
     }
 }

@@ -63,7 +63,9 @@ pub(super) async fn respond(
 ) -> Result<BTreeMap<String, Responses>, String> {
     let history = traffic.history();
     let routes = asked.0.into_iter().take(ROUTES_MAX);
-    Ok(routes.filter_map(|route| history.series(&route).map(|series| (route, series))).collect())
+    Ok(routes
+        .filter_map(|route| history.series(&route).map(|series| (route, series)))
+        .collect())
 }
 
 /// Tells a node that the present traffic of a route is as it should be. The answer says whether the node had
@@ -81,7 +83,11 @@ pub(super) async fn accept(
     Accept(route): Accept,
 ) -> Result<bool, String> {
     let (mut incidents, mut had_incident) = (doctor.incidents.lock(), false);
-    for incident in incidents.0.iter_mut().filter(|incident| incident.row.routes.contains(&route)) {
+    for incident in incidents
+        .0
+        .iter_mut()
+        .filter(|incident| incident.row.routes.contains(&route))
+    {
         incident.is_accepted |= incident.regression.ended_s.is_none();
         had_incident |= incident.regression.ended_s.is_none();
         incident.regression.ended_s.get_or_insert(clock::unix_s());
@@ -112,10 +118,16 @@ impl Row {
         self.routes.iter().chain(&self.receivers)
     }
 
-    fn add_up<'a>(&self, nodes: impl IntoIterator<Item = &'a BTreeMap<String, Responses>>) -> Responses {
+    fn add_up<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = &'a BTreeMap<String, Responses>>,
+    ) -> Responses {
         let mut sum = Responses::default();
         for node in nodes {
-            self.routes.iter().filter_map(|route| node.get(route)).for_each(|series| sum.merge(series));
+            self.routes
+                .iter()
+                .filter_map(|route| node.get(route))
+                .for_each(|series| sum.merge(series));
             self.receivers
                 .iter()
                 .filter_map(|route| node.get(route))
@@ -173,9 +185,17 @@ pub(super) async fn collect(
     watched: BTreeSet<String>,
     now_s: u64,
 ) -> Option<Evidence> {
-    let mut suspects: Vec<String> = node.traffic.history().suspects(now_s).map(str::to_owned).collect();
-    let changes =
-        if suspects.is_empty() { Vec::new() } else { recent_changes(node, &member.consensus.past(), now_s) };
+    let mut suspects: Vec<String> = node
+        .traffic
+        .history()
+        .suspects(now_s)
+        .map(str::to_owned)
+        .collect();
+    let changes = if suspects.is_empty() {
+        Vec::new()
+    } else {
+        recent_changes(node, &member.consensus.past(), now_s)
+    };
     // Requests without a route are only of interest if they have just lost it.
     suspects.retain(|route| {
         route != OTHERS && (route != NONE || changes.iter().any(|one| one.1.moves_requests()))
@@ -184,14 +204,24 @@ pub(super) async fn collect(
         return None;
     }
     let mut asked = watched;
-    for route in suspects.iter().chain(changes.iter().flat_map(|(.., routes)| routes)) {
+    for route in suspects
+        .iter()
+        .chain(changes.iter().flat_map(|(.., routes)| routes))
+    {
         if asked.len() < ROUTES_MAX {
             asked.insert(route.clone());
         }
     }
     let question = RecentTraffic(asked);
     let nodes = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
-    Some(Evidence { suspects, changes, traffic: ClusterTraffic { asked: question.0, nodes } })
+    Some(Evidence {
+        suspects,
+        changes,
+        traffic: ClusterTraffic {
+            asked: question.0,
+            nodes,
+        },
+    })
 }
 
 /// Returns the newest revisions, each with its time in seconds since the Unix epoch. Those of
@@ -210,27 +240,45 @@ fn revisions(past: &Past) -> impl Iterator<Item = (u64, model::Revision)> {
 fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<(u64, Arc<Change>, Vec<String>)> {
     let from_s = now_s.saturating_sub(DELAY_MAX_S + DETECTION_MAX_S);
     let used = LazyCell::new(|| {
-        let active: Vec<String> = node.traffic.history().routes(from_s).map(str::to_owned).collect();
+        let active: Vec<String> = node
+            .traffic
+            .history()
+            .routes(from_s)
+            .map(str::to_owned)
+            .collect();
         let mut dependencies = Dependencies::new(&past.config, &node.catalog);
-        active.into_iter().map(|route| (dependencies.objects_of(&route), route)).collect::<Vec<_>>()
+        active
+            .into_iter()
+            .map(|route| (dependencies.objects_of(&route), route))
+            .collect::<Vec<_>>()
     });
     let change = |(at_s, revision)| {
         let change = Change::new(past, revision)?;
-        let routes =
-            used.iter().filter(|(objects, _)| change.is_among(objects)).map(|(_, route)| route.clone());
+        let routes = used
+            .iter()
+            .filter(|(objects, _)| change.is_among(objects))
+            .map(|(_, route)| route.clone());
         let routes: Vec<String> = routes.collect();
         (!routes.is_empty()).then(|| (at_s, Arc::new(change), routes))
     };
-    revisions(past).take_while(|(at_s, _)| *at_s >= from_s).filter_map(change).collect()
+    revisions(past)
+        .take_while(|(at_s, _)| *at_s >= from_s)
+        .filter_map(change)
+        .collect()
 }
 
 /// True if hardly any of the harmed clients were served between a revision and the regression.
 fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> bool {
     let (since_s, series) = (regression.since_s, regression.harm.select(series));
     // On a quiet route, the series reaches back to older revisions.
-    let is_known =
-        at_s + DELAY_MAX_S >= since_s || series.times_s().first().is_some_and(|first_s| *first_s <= at_s);
-    at_s <= since_s + SLICE_S && is_known && series.during(&(at_s + SLICE_S..since_s)).sum().requests() < 10
+    let is_known = at_s + DELAY_MAX_S >= since_s
+        || series
+            .times_s()
+            .first()
+            .is_some_and(|first_s| *first_s <= at_s);
+    at_s <= since_s + SLICE_S
+        && is_known
+        && series.during(&(at_s + SLICE_S..since_s)).sum().requests() < 10
 }
 
 /// Returns the newest revision that has come just before the regression of a route, and can have caused it.
@@ -259,15 +307,27 @@ fn find_change(
 
 impl Incidents {
     fn open(&self) -> impl Iterator<Item = &Incident> {
-        self.0.iter().filter(|incident| incident.regression.ended_s.is_none())
+        self.0
+            .iter()
+            .filter(|incident| incident.regression.ended_s.is_none())
     }
 
     /// Returns the open incidents whose traffic is known. Missing traffic would look like a recovery.
-    fn measurable(&mut self, traffic: &ClusterTraffic, now_s: u64) -> impl Iterator<Item = &mut Incident> {
+    fn measurable(
+        &mut self,
+        traffic: &ClusterTraffic,
+        now_s: u64,
+    ) -> impl Iterator<Item = &mut Incident> {
         self.0.iter_mut().filter(move |incident| {
-            let have_answered = incident.harmed_nodes.iter().all(|id| traffic.nodes.contains_key(id));
+            let have_answered = incident
+                .harmed_nodes
+                .iter()
+                .all(|id| traffic.nodes.contains_key(id));
             incident.regression.ended_s.is_none()
-                && incident.row.all_routes().all(|route| traffic.asked.contains(route))
+                && incident
+                    .row
+                    .all_routes()
+                    .all(|route| traffic.asked.contains(route))
                 && (have_answered || now_s >= incident.measured_s + SILENCE_MAX_S)
         })
     }
@@ -278,7 +338,11 @@ impl Incidents {
         open.sort_by_key(|incident| incident.measured_s);
         let mut watched = BTreeSet::<String>::new();
         for Incident { row, .. } in open {
-            if watched.len() + row.all_routes().filter(|route| !watched.contains(*route)).count()
+            if watched.len()
+                + row
+                    .all_routes()
+                    .filter(|route| !watched.contains(*route))
+                    .count()
                 <= ROUTES_MAX
             {
                 watched.extend(row.all_routes().cloned());
@@ -289,13 +353,26 @@ impl Incidents {
 
     /// Updates the open incidents, and opens new ones.
     pub(super) fn judge(&mut self, evidence: &Evidence, node: &Node, member: &Member, now_s: u64) {
-        let (Evidence { suspects, changes, traffic }, past) = (evidence, member.consensus.past());
+        let (
+            Evidence {
+                suspects,
+                changes,
+                traffic,
+            },
+            past,
+        ) = (evidence, member.consensus.past());
         for incident in self.measurable(traffic, now_s) {
             let regression = &mut incident.regression;
             regression.update(&incident.row.add_up(traffic.nodes.values()), now_s);
             // The other consumers still form a good baseline.
-            for route in incident.row.routes.iter().filter(|_| regression.harm.consumer.is_none()) {
-                let times_s = regression.since_s.saturating_sub(SLICE_S)..regression.ended_s.unwrap_or(now_s);
+            for route in incident
+                .row
+                .routes
+                .iter()
+                .filter(|_| regression.harm.consumer.is_none())
+            {
+                let times_s =
+                    regression.since_s.saturating_sub(SLICE_S)..regression.ended_s.unwrap_or(now_s);
                 node.traffic.history().exclude(route, times_s);
             }
         }
@@ -308,32 +385,55 @@ impl Incidents {
         let cluster = member.consensus.cluster().borrow().clone();
         for incident in self.measurable(traffic, now_s) {
             let only_node = incident.measure(traffic, now_s);
-            incident.only_node = only_node.and_then(|id| Some(cluster.nodes.get(&id)?.name.to_string()));
+            incident.only_node =
+                only_node.and_then(|id| Some(cluster.nodes.get(&id)?.name.to_string()));
         }
         self.find_upstreams_of_steps(|route| steps::called_upstreams(&past.config, route));
     }
 
-    fn judge_route(&mut self, route: &str, traffic: &ClusterTraffic, node: &Node, past: &Past, now_s: u64) {
-        let row = Row { routes: vec![route.to_owned()], receivers: Vec::new() };
-        let Some((regression, series)) = self.find(&row, traffic, now_s) else { return };
+    fn judge_route(
+        &mut self,
+        route: &str,
+        traffic: &ClusterTraffic,
+        node: &Node,
+        past: &Past,
+        now_s: u64,
+    ) {
+        let row = Row {
+            routes: vec![route.to_owned()],
+            receivers: Vec::new(),
+        };
+        let Some((regression, series)) = self.find(&row, traffic, now_s) else {
+            return;
+        };
         // The revert of a repair would lead back to a worse incident.
         let (harm, since_s) = (&regression.harm, regression.since_s);
-        let follows_worse = self.0.iter().filter(|known| known.shares_route(&row)).any(|known| {
-            known.harm().symptom < harm.symptom
-                && known.regression.ended_s.is_some_and(|end_s| end_s + 3 * SLICE_S >= since_s)
-        });
+        let follows_worse = self
+            .0
+            .iter()
+            .filter(|known| known.shares_route(&row))
+            .any(|known| {
+                known.harm().symptom < harm.symptom
+                    && known
+                        .regression
+                        .ended_s
+                        .is_some_and(|end_s| end_s + 3 * SLICE_S >= since_s)
+            });
         let is_repair = follows_worse && (harm.symptom == Symptom::Slow || harm.share < 0.5);
         let change = find_change(node, past, route, &regression, &series).filter(|_| !is_repair);
         let spec = past.config.routes.get(route).map(|route| &route.spec);
         let is_problem = match harm.symptom {
-            Symptom::Redirects => change.is_some() && spec.is_none_or(|spec| spec.redirect.is_none()),
+            Symptom::Redirects => {
+                change.is_some() && spec.is_none_or(|spec| spec.redirect.is_none())
+            }
             // Small consumers use up their quotas all the time.
             _ if harm.is_minor => change.is_some(),
             // A maintenance page answers 503 on purpose.
             _ => regression.has_baseline || spec.is_none_or(|spec| spec.respond.is_none()),
         };
         if is_problem {
-            self.0.retain(|known| !known.is_open_for(&row, harm) || known.row.routes != row.routes);
+            self.0
+                .retain(|known| !known.is_open_for(&row, harm) || known.row.routes != row.routes);
             let details = describe::details(&past.config, &node.catalog, harm, now_s);
             let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
             let is_of_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
@@ -353,18 +453,36 @@ impl Incidents {
         evidence: &Evidence,
         now_s: u64,
     ) {
-        if self.0.iter().any(|known| known.change.as_ref().is_some_and(|own| own.revision == change.revision))
-        {
+        if self.0.iter().any(|known| {
+            known
+                .change
+                .as_ref()
+                .is_some_and(|own| own.revision == change.revision)
+        }) {
             return;
         }
-        let Evidence { suspects, traffic, .. } = evidence;
+        let Evidence {
+            suspects, traffic, ..
+        } = evidence;
         // A row must fit into one query, or its incident could never end.
         let is_free = |route: &&String| {
-            traffic.asked.contains(*route) && !self.open().any(|incident| incident.row.routes.contains(route))
+            traffic.asked.contains(*route)
+                && !self
+                    .open()
+                    .any(|incident| incident.row.routes.contains(route))
         };
-        let receivers = suspects.iter().filter(is_free).filter(|route| !routes.contains(*route));
-        let receivers = receivers.filter(|_| change.moves_requests()).cloned().collect();
-        let row = Row { routes: routes.iter().filter(is_free).cloned().collect(), receivers };
+        let receivers = suspects
+            .iter()
+            .filter(is_free)
+            .filter(|route| !routes.contains(*route));
+        let receivers = receivers
+            .filter(|_| change.moves_requests())
+            .cloned()
+            .collect();
+        let row = Row {
+            routes: routes.iter().filter(is_free).cloned().collect(),
+            receivers,
+        };
         if row.all_routes().count() > 1
             && let Some((regression, series)) = self.find(&row, traffic, now_s)
             && regression.harm.symptom == Symptom::ClientErrors
@@ -372,37 +490,63 @@ impl Incidents {
             && is_just_before(at_s, &regression, &series)
         {
             // The steady 4xx of the receivers often come from scanners.
-            let own =
-                Row { routes: row.routes.clone(), receivers: Vec::new() }.add_up(traffic.nodes.values());
-            let own = own.during(&(0..regression.since_s.saturating_sub(SLICE_S))).sum();
+            let own = Row {
+                routes: row.routes.clone(),
+                receivers: Vec::new(),
+            }
+            .add_up(traffic.nodes.values());
+            let own = own
+                .during(&(0..regression.since_s.saturating_sub(SLICE_S)))
+                .sum();
             let own_usual = own.bad(Symptom::ClientErrors) as f64 / own.requests().max(1) as f64;
             let own_usual = (!row.receivers.is_empty()).then_some(own_usual);
-            self.0.push(Incident { own_usual, ..Incident::new(row, regression, Some(change.clone())) });
+            self.0.push(Incident {
+                own_usual,
+                ..Incident::new(row, regression, Some(change.clone()))
+            });
         }
     }
 
     /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's open incidents.
-    fn find(&self, row: &Row, traffic: &ClusterTraffic, now_s: u64) -> Option<(Regression, Responses)> {
+    fn find(
+        &self,
+        row: &Row,
+        traffic: &ClusterTraffic,
+        now_s: u64,
+    ) -> Option<(Regression, Responses)> {
         // Ended regressions are no part of a baseline. The slice before one can have its first failures.
-        let times_s = |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
+        let times_s =
+            |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
         let related = self.0.iter().filter(|known| known.shares_route(row));
-        let earlier: Vec<Range<u64>> = related.filter_map(|known| times_s(&known.regression)).collect();
+        let earlier: Vec<Range<u64>> = related
+            .filter_map(|known| times_s(&known.regression))
+            .collect();
         let series = row.add_up(traffic.nodes.values());
         let regression = Regression::find(&series, now_s, &earlier)?;
-        let mut open = self.0.iter().filter(|known| known.is_open_for(row, &regression.harm));
+        let mut open = self
+            .0
+            .iter()
+            .filter(|known| known.is_open_for(row, &regression.harm));
         let is_worse = open.all(|known| regression.harm.symptom < known.regression.harm.symptom);
         (is_worse && self.open().count() < ROUTES_MAX).then_some((regression, series))
     }
 
     /// Forgets incidents some time after their end, and those whose routes were deleted since.
     pub(super) fn expire(&mut self, config: &Config, now_s: u64) {
-        self.0.retain(|Incident { row, regression, .. }| match regression.ended_s {
-            Some(ended_s) => now_s < ended_s + LISTED_S,
-            None => {
-                !row.receivers.is_empty()
-                    || row.routes.iter().any(|route| config.routes.get(route.as_str()).is_some())
-            }
-        });
+        self.0.retain(
+            |Incident {
+                 row, regression, ..
+             }| match regression.ended_s {
+                Some(ended_s) => now_s < ended_s + LISTED_S,
+                None => {
+                    !row.receivers.is_empty()
+                        || row
+                            .routes
+                            .iter()
+                            .any(|route| config.routes.get(route.as_str()).is_some())
+                }
+            },
+        );
     }
 }
 
@@ -431,7 +575,10 @@ impl Incident {
     }
 
     fn shares_route(&self, row: &Row) -> bool {
-        self.row.routes.iter().any(|route| row.routes.contains(route))
+        self.row
+            .routes
+            .iter()
+            .any(|route| row.routes.contains(route))
     }
 
     /// True if the incident is open, and includes the clients of this harm.
@@ -445,22 +592,38 @@ impl Incident {
     /// Updates the rate of harmed requests. Returns the node that has nearly all of them, if the other nodes
     /// have enough requests to tell.
     fn measure(&mut self, traffic: &ClusterTraffic, now_s: u64) -> Option<NodeId> {
-        let (harm, times_s) =
-            (&self.regression.harm, self.regression.since_s.max(now_s.saturating_sub(60))..now_s);
-        let recent = harm.select(&self.row.add_up(traffic.nodes.values())).during(&times_s);
+        let (harm, times_s) = (
+            &self.regression.harm,
+            self.regression.since_s.max(now_s.saturating_sub(60))..now_s,
+        );
+        let recent = harm
+            .select(&self.row.add_up(traffic.nodes.values()))
+            .during(&times_s);
         let (all, symptom) = (recent.sum(), harm.symptom);
         let usual_bad = harm.usual * (all.bad(symptom) + all.good(symptom)) as f64;
         let seconds = now_s.saturating_sub(times_s.start).max(1);
         self.harmed_per_s = (all.bad(symptom) as f64 - usual_bad).max(0.0) / seconds as f64;
         let slow = recent.with_symptom(Symptom::Slow);
-        let slowest =
-            slow.failures().max_by_key(|(_, count)| *count).filter(|(failure, _)| failure.policy.is_none());
-        let is_slow_too = symptom != Symptom::Slow && all.bad(Symptom::Slow) > all.good(Symptom::Slow);
-        self.slow_upstream =
-            slowest.filter(|_| is_slow_too).and_then(|(failure, _)| failure.upstream.clone());
+        let slowest = slow
+            .failures()
+            .max_by_key(|(_, count)| *count)
+            .filter(|(failure, _)| failure.policy.is_none());
+        let is_slow_too =
+            symptom != Symptom::Slow && all.bad(Symptom::Slow) > all.good(Symptom::Slow);
+        self.slow_upstream = slowest
+            .filter(|_| is_slow_too)
+            .and_then(|(failure, _)| failure.upstream.clone());
         let of_node = |node| harm.select(&self.row.add_up([node])).during(&times_s).sum();
-        let sums: Vec<_> = traffic.nodes.iter().map(|(id, node)| (*id, of_node(node))).collect();
-        self.harmed_nodes = sums.iter().filter(|(_, sum)| sum.bad(symptom) > 0).map(|(id, _)| *id).collect();
+        let sums: Vec<_> = traffic
+            .nodes
+            .iter()
+            .map(|(id, node)| (*id, of_node(node)))
+            .collect();
+        self.harmed_nodes = sums
+            .iter()
+            .filter(|(_, sum)| sum.bad(symptom) > 0)
+            .map(|(id, _)| *id)
+            .collect();
         self.measured_s = now_s;
         let (id, own) = sums.into_iter().max_by_key(|(_, sum)| sum.bad(symptom))?;
         let expected = (all.requests() - own.requests()) * own.bad(symptom) / own.requests().max(1);

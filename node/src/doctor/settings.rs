@@ -19,13 +19,22 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
     listeners.sort();
     let limits = &settings.limits;
     let values = [
-        ("trusted_proxies", format!("{:?}", settings.options.trusted_proxies)),
-        ("trusted_identity_proxies", format!("{:?}", settings.options.trusted_identity_proxies)),
+        (
+            "trusted_proxies",
+            format!("{:?}", settings.options.trusted_proxies),
+        ),
+        (
+            "trusted_identity_proxies",
+            format!("{:?}", settings.options.trusted_identity_proxies),
+        ),
         ("listeners", listeners.join(", ")),
         ("head_bytes_max", limits.head_bytes_max.to_string()),
         ("target_bytes_max", limits.target_bytes_max.to_string()),
         ("headers_max", limits.headers_max.to_string()),
-        ("underscores_in_headers", settings.limits.underscores_in_headers.to_string()),
+        (
+            "underscores_in_headers",
+            settings.limits.underscores_in_headers.to_string(),
+        ),
         ("body_bytes_max", format!("{:?}", limits.body_bytes_max)),
         // The keys may differ, and so may the paths, for example on a shared mount.
         ("data_key_file", settings.data_key.is_some().to_string()),
@@ -33,17 +42,30 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
     ];
     let mut values = Vec::from(values);
     if settings.announcer.is_some() {
-        values.push(("takeover_after", settings.takeover_after.as_millis().to_string()));
+        values.push((
+            "takeover_after",
+            settings.takeover_after.as_millis().to_string(),
+        ));
     }
     if settings.backup_dir.is_some() {
-        let keys: BTreeSet<String> = settings.backup_encrypt_to.iter().map(ToString::to_string).collect();
+        let keys: BTreeSet<String> = settings
+            .backup_encrypt_to
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         values.extend([
             ("backup_encrypt_to", Vec::from_iter(keys).join(", ")),
-            ("backup_every", settings.backup_every.as_millis().to_string()),
+            (
+                "backup_every",
+                settings.backup_every.as_millis().to_string(),
+            ),
             ("backup_keep", settings.backup_keep.to_string()),
         ]);
     }
-    values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    values
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
 }
 
 /// Compares the settings of all nodes. Returns a problem for each setting that differs.
@@ -52,7 +74,10 @@ pub(crate) fn compare(
     now_ms: u64,
     name_of: impl Fn(NodeId) -> String,
 ) -> Vec<FoundProblem> {
-    let known: BTreeSet<&String> = examined.values().flat_map(|one| one.settings.keys()).collect();
+    let known: BTreeSet<&String> = examined
+        .values()
+        .flat_map(|one| one.settings.keys())
+        .collect();
     let found = known.into_iter().filter_map(|name| {
         let mut by_value: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for (id, one) in examined {
@@ -83,7 +108,11 @@ pub(crate) fn compare(
                 _ => format!("set {name} to the same value on all nodes, and restart them"),
             },
         );
-        Some(FoundProblem { since_ms: now_ms, nodes: by_value.into_values().flatten().collect(), ..problem })
+        Some(FoundProblem {
+            since_ms: now_ms,
+            nodes: by_value.into_values().flatten().collect(),
+            ..problem
+        })
     });
     found.collect()
 }
@@ -94,10 +123,19 @@ mod tests {
 
     #[test]
     fn a_node_that_lacks_a_setting_neither_differs_nor_hides_a_difference() {
-        let report = |settings| CheckReport { problems: Vec::new(), settings };
+        let report = |settings| CheckReport {
+            problems: Vec::new(),
+            settings,
+        };
         let unset = shared(&Settings::default());
-        let set = shared(&Settings { backup_dir: Some("b".into()), ..Settings::default() });
-        let mut examined = BTreeMap::from([(NodeId(1), report(BTreeMap::new())), (NodeId(2), report(unset))]);
+        let set = shared(&Settings {
+            backup_dir: Some("b".into()),
+            ..Settings::default()
+        });
+        let mut examined = BTreeMap::from([
+            (NodeId(1), report(BTreeMap::new())),
+            (NodeId(2), report(unset)),
+        ]);
         assert_eq!(compare(&examined, 0, |id| id.to_string()), []);
         examined.insert(NodeId(3), report(set));
         let found = compare(&examined, 0, |id| id.to_string());
@@ -108,8 +146,11 @@ mod tests {
     fn a_setting_that_differs_names_the_nodes() {
         let with = |value: &str| CheckReport {
             problems: Vec::new(),
-            settings: [("headers_max".to_owned(), value.to_owned()), ("listeners".into(), "proxy".into())]
-                .into(),
+            settings: [
+                ("headers_max".to_owned(), value.to_owned()),
+                ("listeners".into(), "proxy".into()),
+            ]
+            .into(),
         };
         let mut examined = BTreeMap::from([(NodeId(1), with("100")), (NodeId(2), with("100"))]);
         let name_of = |id: NodeId| format!("n{id}");
@@ -117,6 +158,9 @@ mod tests {
         examined.insert(NodeId(3), with("50"));
         let found = compare(&examined, 0, name_of);
         assert_eq!(found.len(), 1);
-        assert_eq!(found[0].what, "the setting headers_max differs between node n1, n2 and node n3");
+        assert_eq!(
+            found[0].what,
+            "the setting headers_max differs between node n1, n2 and node n3"
+        );
     }
 }

@@ -28,7 +28,9 @@ impl FailingWebhooks {
     /// Records the outcome of a delivery.
     pub(crate) fn record(&self, sink: &Name, outcome: Result<(), String>) {
         let mut failing = self.0.lock();
-        let since = failing.remove(sink).map_or_else(Instant::now, |(since, _)| since);
+        let since = failing
+            .remove(sink)
+            .map_or_else(Instant::now, |(since, _)| since);
         if let Err(reason) = outcome {
             failing.insert(sink.clone(), (since, reason));
         }
@@ -44,9 +46,18 @@ impl FailingWebhooks {
         for (name, (since, reason)) in self.0.lock().iter() {
             let delay = now.saturating_duration_since(*since);
             if delay >= DELAY_MAX {
-                let what = format!("sink {name} is {} min behind: {reason}", delay.as_secs() / 60);
+                let what = format!(
+                    "sink {name} is {} min behind: {reason}",
+                    delay.as_secs() / 60
+                );
                 let next = format!("check the receiver: gwctl sink test {name}");
-                found.push(FoundProblem::new(ProblemKind::SinkBehind, name, what, "not affected", next));
+                found.push(FoundProblem::new(
+                    ProblemKind::SinkBehind,
+                    name,
+                    what,
+                    "not affected",
+                    next,
+                ));
             }
         }
         found
@@ -55,23 +66,47 @@ impl FailingWebhooks {
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let sinks = visit.node.with_gateway(Gateway::sinks).unwrap_or_default();
-    sinks.iter().filter_map(describe).chain(visit.doctor.webhooks.describe(Instant::now())).collect()
+    sinks
+        .iter()
+        .filter_map(describe)
+        .chain(visit.doctor.webhooks.describe(Instant::now()))
+        .collect()
 }
 
 fn describe(sink: &SinkState) -> Option<FoundProblem> {
-    let SinkState { name, delay, failure, .. } = sink;
+    let SinkState {
+        name,
+        delay,
+        failure,
+        ..
+    } = sink;
     let minutes = delay.as_secs() / 60;
-    let what = match (*delay > DELAY_MAX, sink.dropped_ago.is_some_and(|ago| ago < DROP_REPORT_WINDOW)) {
+    let what = match (
+        *delay > DELAY_MAX,
+        sink.dropped_ago.is_some_and(|ago| ago < DROP_REPORT_WINDOW),
+    ) {
         (false, false) => return None,
         (true, false) => format!("sink {name} is {minutes} min behind"),
         (true, true) => format!("sink {name} is {minutes} min behind, and data for it is dropped"),
         (false, true) => format!("data for sink {name} was dropped in the last 5 minutes"),
     };
     let (what, next) = match failure {
-        Some(failure) => (format!("{what}: {failure}"), format!("check the receiver: gwctl sink get {name}")),
-        None => (what, format!("send less, or increase the disk buffer: gwctl sink set {name} --spool 1GiB")),
+        Some(failure) => (
+            format!("{what}: {failure}"),
+            format!("check the receiver: gwctl sink get {name}"),
+        ),
+        None => (
+            what,
+            format!("send less, or increase the disk buffer: gwctl sink set {name} --spool 1GiB"),
+        ),
     };
-    Some(FoundProblem::new(ProblemKind::SinkBehind, name, what, "not affected", next))
+    Some(FoundProblem::new(
+        ProblemKind::SinkBehind,
+        name,
+        what,
+        "not affected",
+        next,
+    ))
 }
 
 #[cfg(test)]
@@ -86,7 +121,11 @@ mod tests {
         let later = Instant::now() + DELAY_MAX;
         webhooks.record(&name, Err("timeout".to_owned()));
         assert!(webhooks.describe(before).is_empty());
-        assert!(webhooks.describe(later)[0].what.ends_with("min behind: timeout"));
+        assert!(
+            webhooks.describe(later)[0]
+                .what
+                .ends_with("min behind: timeout")
+        );
         webhooks.record(&name, Ok(()));
         assert!(webhooks.describe(later).is_empty());
     }
@@ -111,6 +150,9 @@ mod tests {
             what(130, None, Some("connect_refused")).unwrap(),
             "sink siem is 2 min behind: connect_refused"
         );
-        assert_eq!(what(0, Some(3), None).unwrap(), "data for sink siem was dropped in the last 5 minutes");
+        assert_eq!(
+            what(0, Some(3), None).unwrap(),
+            "data for sink siem was dropped in the last 5 minutes"
+        );
     }
 }

@@ -63,7 +63,9 @@ impl StoredObjects {
 
     async fn check_installed(&self, node: &Node) {
         let mut progress = self.progress.clone().lock_owned().await;
-        let Ok(plan) = node.with_gateway(Gateway::plan) else { return };
+        let Ok(plan) = node.with_gateway(Gateway::plan) else {
+            return;
+        };
         // The objects of a change that is held back appear later, without a new revision.
         if plan.config().revision == progress.revision || plan.config().held_back.is_some() {
             return;
@@ -89,7 +91,13 @@ impl Progress {
 
     /// Checks the objects that have changed or were refused. Returns all problems of `config`.
     fn advance(&mut self, catalog: &Catalog, config: &Config) -> Vec<FoundProblem> {
-        let last = std::mem::replace(self, Self { revision: config.revision, ..Self::default() });
+        let last = std::mem::replace(
+            self,
+            Self {
+                revision: config.revision,
+                ..Self::default()
+            },
+        );
         // Certificates are checked together. Alone, one would seem to take hosts from the others.
         let checks_certificates = config
             .certificates
@@ -100,8 +108,14 @@ impl Progress {
         let mut change = Change::default();
         for kind in KINDS {
             // A controller reports on its own objects.
-            for name in config.names(kind).into_iter().filter(|name| !name.belongs_to_controller()) {
-                let Some(stored) = config.get(kind, &name) else { continue };
+            for name in config
+                .names(kind)
+                .into_iter()
+                .filter(|name| !name.belongs_to_controller())
+            {
+                let Some(stored) = config.get(kind, &name) else {
+                    continue;
+                };
                 let is_due = match kind {
                     Kind::Certificate => checks_certificates,
                     _ => last.is_due(kind, &name, stored.changed),
@@ -110,10 +124,18 @@ impl Progress {
                     continue;
                 }
                 if let Some((violation, clients)) = removed::find_stored(kind, &name, &stored.doc) {
-                    problems.push(problem(&violation, "uses a feature that was removed", clients));
+                    problems.push(problem(
+                        &violation,
+                        "uses a feature that was removed",
+                        clients,
+                    ));
                     self.refused.insert((kind, name));
                 } else {
-                    change.ops.push(Op::Put { kind, name, doc: stored.doc });
+                    change.ops.push(Op::Put {
+                        kind,
+                        name,
+                        doc: stored.doc,
+                    });
                 }
             }
         }
@@ -122,14 +144,23 @@ impl Progress {
         let is_incomplete = violations.len() >= VIOLATIONS_MAX;
         for (kind, name) in change.ops.iter().map(Op::target) {
             let path = format!("{}.{name}", kind.plural());
-            if is_incomplete || violations.iter().any(|violation| violation.path.starts_with(&path)) {
+            if is_incomplete
+                || violations
+                    .iter()
+                    .any(|violation| violation.path.starts_with(&path))
+            {
                 self.refused.insert((kind, name.clone()));
             }
         }
 
         for violation in &violations {
-            let clients = "are served as before, which may differ from what the config seems to say";
-            problems.push(problem(violation, "is stored, but would now be refused", clients));
+            let clients =
+                "are served as before, which may differ from what the config seems to say";
+            problems.push(problem(
+                violation,
+                "is stored, but would now be refused",
+                clients,
+            ));
         }
         problems.truncate(PROBLEMS_MAX);
         problems
@@ -140,7 +171,13 @@ fn problem(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
     let what = format!("{} {fault}", violation.path);
     // Viewers and webhooks get the problems too.
     let next = credential::hide_in_urls(&violation.message);
-    FoundProblem::new(ProblemKind::ConfigStuck, &violation.path, what, clients, next)
+    FoundProblem::new(
+        ProblemKind::ConfigStuck,
+        &violation.path,
+        what,
+        clients,
+        next,
+    )
 }
 
 #[cfg(test)]
@@ -166,7 +203,11 @@ routes:
         let catalog = policies_standard::standard();
         let mut progress = Progress::default();
         let mut subjects = |config: &Config| -> Vec<String> {
-            progress.advance(&catalog, config).into_iter().map(|problem| problem.subject).collect()
+            progress
+                .advance(&catalog, config)
+                .into_iter()
+                .map(|problem| problem.subject)
+                .collect()
         };
 
         let mut config = Config::default();

@@ -39,33 +39,57 @@ pub(super) fn find_lasting(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+        return Vec::new();
+    };
     let outages = plan.config().upstreams.keys().filter_map(|name| {
         let upstream = plan.upstream(name)?;
         let failing = upstream.failing_targets();
         if failing.is_empty() {
             return None;
         }
-        let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();
+        let total = upstream
+            .endpoints
+            .all()
+            .iter()
+            .filter(|endpoint| endpoint.weight > 0)
+            .count();
         let names = upstream.failing_names();
-        let is_explained = failing.iter().all(|target| names.iter().any(|name| is_stale(target, name)));
-        (!is_explained).then_some(Outage { upstream: name, failing, total })
+        let is_explained = failing
+            .iter()
+            .all(|target| names.iter().any(|name| is_stale(target, name)));
+        (!is_explained).then_some(Outage {
+            upstream: name,
+            failing,
+            total,
+        })
     });
     let outages: Vec<Outage<'_>> = outages.filter(is_wanted).take(UPSTREAMS_MAX).collect();
     if outages.is_empty() {
         return Vec::new();
     }
-    let (dependents, revisions) =
-        (Dependents::new(&visit.node.catalog, plan.config()), Revisions::new(visit));
+    let (dependents, revisions) = (
+        Dependents::new(&visit.node.catalog, plan.config()),
+        Revisions::new(visit),
+    );
     let found = outages.iter().map(|outage| {
         let routes = dependents.routes(&[outage.upstream], &[]);
-        let problem = outage.describe(!routes.is_empty() || dependents.has_tcp_route(outage.upstream));
-        let culprit = revisions.of_targets(outage.upstream, &outage.failing, outage.is_total(), &routes);
-        let past = visit.member.consensus.past();
+        let problem =
+            outage.describe(!routes.is_empty() || dependents.has_tcp_route(outage.upstream));
         let culprit =
-            culprit.filter(|one| !have_targets_changed(visit.node, &past, outage.upstream, one.revision));
+            revisions.of_targets(outage.upstream, &outage.failing, outage.is_total(), &routes);
+        let past = visit.member.consensus.past();
+        let culprit = culprit
+            .filter(|one| !have_targets_changed(visit.node, &past, outage.upstream, one.revision));
         let age_ms = u64::try_from(outage.age().as_millis()).unwrap_or(u64::MAX);
-        blame(FoundProblem { routes, since_ms: visit.now_ms.saturating_sub(age_ms), ..problem }, culprit)
+        blame(
+            FoundProblem {
+                routes,
+                since_ms: visit.now_ms.saturating_sub(age_ms),
+                ..problem
+            },
+            culprit,
+        )
     });
     found.collect()
 }
@@ -83,17 +107,29 @@ impl Outage<'_> {
 
     /// The time since the last of the targets began to fail.
     fn age(&self) -> Duration {
-        self.failing.iter().map(|target| target.failing_for).min().unwrap_or_default()
+        self.failing
+            .iter()
+            .map(|target| target.failing_for)
+            .min()
+            .unwrap_or_default()
     }
 
     /// True if no target works, and requests have failed for longer than a burst.
     fn is_lasting(&self) -> bool {
-        let failed_ago = self.failing.iter().filter_map(|target| target.failed_ago).min();
+        let failed_ago = self
+            .failing
+            .iter()
+            .filter_map(|target| target.failed_ago)
+            .min();
         self.is_total() && failed_ago.is_some_and(|ago| self.age() >= ago + LASTING_MIN)
     }
 
     fn describe(&self, is_used: bool) -> FoundProblem {
-        let Self { upstream, failing, total } = self;
+        let Self {
+            upstream,
+            failing,
+            total,
+        } = self;
         let errors: BTreeSet<&str> = failing.iter().map(|target| target.error.as_str()).collect();
         let errors = errors.into_iter().collect::<Vec<_>>().join("; ");
         let which = match total {
@@ -102,14 +138,26 @@ impl Outage<'_> {
         };
         let verb = if failing.len() == 1 { "is" } else { "are" };
         let labels: Vec<String> = failing.iter().map(|target| target.label.clone()).collect();
-        let what =
-            format!("{which} of upstream {upstream} {verb} unavailable: {} ({errors})", list_names(&labels));
+        let what = format!(
+            "{which} of upstream {upstream} {verb} unavailable: {} ({errors})",
+            list_names(&labels)
+        );
         let (clients, is_harmful) = self.describe_effect(is_used);
-        let has_expired = failing.iter().any(|target| target.fault == TargetFault::ExpiredCertificate);
-        let advice = if has_expired { "renew the certificate on the target. " } else { "" };
+        let has_expired = failing
+            .iter()
+            .any(|target| target.fault == TargetFault::ExpiredCertificate);
+        let advice = if has_expired {
+            "renew the certificate on the target. "
+        } else {
+            ""
+        };
         let next = format!("{advice}gwctl targets --upstream {upstream}");
         let problem = FoundProblem::new(ProblemKind::TargetsOut, upstream, what, clients, next);
-        if is_harmful || (has_expired && is_used) { problem.critical() } else { problem }
+        if is_harmful || (has_expired && is_used) {
+            problem.critical()
+        } else {
+            problem
+        }
     }
 
     /// Returns the effect on clients, and whether they are certainly harmed.
@@ -119,7 +167,10 @@ impl Outage<'_> {
             ("not affected; no route uses this upstream", false)
         } else if !self.is_total() {
             match targets().any(|target| target.fails_requests && !target.is_unhealthy) {
-                true => ("the other targets take the requests; some fail before a target is ejected", false),
+                true => (
+                    "the other targets take the requests; some fail before a target is ejected",
+                    false,
+                ),
                 false => ("not affected; the other targets take the requests", false),
             }
         } else if targets().all(|target| target.fault != TargetFault::Response) {
@@ -127,7 +178,10 @@ impl Outage<'_> {
         } else if targets().all(|target| target.fails_requests) {
             ("requests fail at every target", true)
         } else {
-            ("no target is healthy, so the requests go to the unhealthy ones", false)
+            (
+                "no target is healthy, so the requests go to the unhealthy ones",
+                false,
+            )
         }
     }
 }
@@ -156,20 +210,39 @@ mod tests {
     fn a_burst_is_no_lasting_outage() {
         let upstream = Name::new("orders").unwrap();
         let is_lasting = |times_s: [(u64, u64); 2], total| {
-            Outage { upstream: &upstream, failing: times_s.map(dead_target).into(), total }.is_lasting()
+            Outage {
+                upstream: &upstream,
+                failing: times_s.map(dead_target).into(),
+                total,
+            }
+            .is_lasting()
         };
         assert!(is_lasting([(5, 4), (5, 0)], 2));
         assert!(!is_lasting([(5, 4), (5, 0)], 3), "a target works");
-        assert!(!is_lasting([(9, 7), (9, 7)], 2), "no request has followed the burst");
-        assert!(!is_lasting([(600, 0), (2, 0)], 2), "one target has been dead for long");
+        assert!(
+            !is_lasting([(9, 7), (9, 7)], 2),
+            "no request has followed the burst"
+        );
+        assert!(
+            !is_lasting([(600, 0), (2, 0)], 2),
+            "one target has been dead for long"
+        );
     }
 
     #[test]
     fn an_outage_is_critical_if_clients_are_certainly_harmed() {
         let upstream = Name::new("orders").unwrap();
         let describe = |fault, total, is_used| {
-            let target = FailingTarget { fault, ..dead_target((0, 0)) };
-            Outage { upstream: &upstream, failing: vec![target], total }.describe(is_used)
+            let target = FailingTarget {
+                fault,
+                ..dead_target((0, 0))
+            };
+            Outage {
+                upstream: &upstream,
+                failing: vec![target],
+                total,
+            }
+            .describe(is_used)
         };
         let one = describe(TargetFault::Unreachable, 3, true);
         assert_eq!(
@@ -179,10 +252,20 @@ mod tests {
         assert_eq!(one.severity, Severity::Warning);
         let only = describe(TargetFault::Unreachable, 1, true);
         assert!(
-            only.severity == Severity::Critical && only.clients.ends_with("no target accepts connections")
+            only.severity == Severity::Critical
+                && only.clients.ends_with("no target accepts connections")
         );
-        assert_eq!(describe(TargetFault::Unreachable, 1, false).severity, Severity::Warning);
-        assert_eq!(describe(TargetFault::Response, 1, true).severity, Severity::Warning);
-        assert_eq!(describe(TargetFault::ExpiredCertificate, 3, true).severity, Severity::Critical);
+        assert_eq!(
+            describe(TargetFault::Unreachable, 1, false).severity,
+            Severity::Warning
+        );
+        assert_eq!(
+            describe(TargetFault::Response, 1, true).severity,
+            Severity::Warning
+        );
+        assert_eq!(
+            describe(TargetFault::ExpiredCertificate, 3, true).severity,
+            Severity::Critical
+        );
     }
 }

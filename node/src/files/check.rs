@@ -42,28 +42,48 @@ impl Files {
     pub(crate) fn check(&self, catalog: &Catalog) -> Report {
         let (text, origins) = match self.read() {
             Ok(read) => read,
-            Err(errors) => return Report { errors, ..Report::default() },
+            Err(errors) => {
+                return Report {
+                    errors,
+                    ..Report::default()
+                };
+            }
         };
         let (document, found) = Document::read_leniently(&text);
         let (mut before, mut after) = (Config::default(), Config::default());
         let ops = document.change(&before, false).ops;
         apply(&mut after, ops.clone());
         let references = outside_references(&after, catalog);
-        let must_exist: BTreeSet<NamedObject> =
-            references.iter().map(|to| NamedObject { kind: to.kind, name: to.name.clone() }).collect();
+        let must_exist: BTreeSet<NamedObject> = references
+            .iter()
+            .map(|to| NamedObject {
+                kind: to.kind,
+                name: to.name.clone(),
+            })
+            .collect();
         let doc = document::canonical(&json!({"value": STAND_IN}));
-        let secrets = must_exist.iter().filter(|object| object.kind == Kind::Secret);
+        let secrets = must_exist
+            .iter()
+            .filter(|object| object.kind == Kind::Secret);
         let secrets: Vec<Op> = secrets
-            .map(|secret| Op::Put { kind: Kind::Secret, name: secret.name.clone(), doc: doc.clone() })
+            .map(|secret| Op::Put {
+                kind: Kind::Secret,
+                name: secret.name.clone(),
+                doc: doc.clone(),
+            })
             .collect();
         apply(&mut before, secrets.clone());
         apply(&mut after, secrets);
         // A field that has only the name of such an object can be wrong only because of that
         // object. An expression can have errors of its own.
-        let unchecked: BTreeSet<&str> =
-            references.iter().filter(|to| !to.is_in_expression).map(|to| to.field.as_str()).collect();
-        let is_error =
-            |violation: &Violation| !unchecked.contains(violation.path.as_str()) || found.contains(violation);
+        let unchecked: BTreeSet<&str> = references
+            .iter()
+            .filter(|to| !to.is_in_expression)
+            .map(|to| to.field.as_str())
+            .collect();
+        let is_error = |violation: &Violation| {
+            !unchecked.contains(violation.path.as_str()) || found.contains(violation)
+        };
         let mut violations = admin::document_violations(catalog, &before, &document, found.clone());
         violations.extend(model::check::ownership(&ops, None));
         let errors: Vec<String> = violations
@@ -75,12 +95,20 @@ impl Files {
             true => Plan::new(catalog.clone()).warnings(&after, &ops),
             false => Vec::new(),
         };
-        Report { errors, warnings, must_exist, objects: document.objects.len() }
+        Report {
+            errors,
+            warnings,
+            must_exist,
+            objects: document.objects.len(),
+        }
     }
 }
 
 fn apply(config: &mut Config, ops: Vec<Op>) {
-    config.apply(&model::Change { base: config.revision, ops });
+    config.apply(&model::Change {
+        base: config.revision,
+        ops,
+    });
 }
 
 #[cfg(test)]
@@ -91,10 +119,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.yaml");
         std::fs::write(&path, text).unwrap();
-        let files = Files { file: vec![path.display().to_string()], values: Default::default() };
+        let files = Files {
+            file: vec![path.display().to_string()],
+            values: Default::default(),
+        };
         let mut report = files.check(&policies_standard::standard());
         let prefix = format!("{}/", folder.path().display());
-        report.errors.iter_mut().for_each(|error| *error = error.replace(&prefix, ""));
+        report
+            .errors
+            .iter_mut()
+            .for_each(|error| *error = error.replace(&prefix, ""));
         report
     }
 
@@ -110,10 +144,20 @@ routes:
   b: {upstream: orders, hosts: [b.example], polices: []}
 ",
         );
-        let locations: Vec<&str> = report.errors.iter().filter_map(|error| error.split(' ').next()).collect();
+        let locations: Vec<&str> = report
+            .errors
+            .iter()
+            .filter_map(|error| error.split(' ').next())
+            .collect();
         assert_eq!(
             locations,
-            ["a.yaml:4:", "a.yaml:6:", "a.yaml:7:", "a.yaml:2:", "a.yaml:1:"],
+            [
+                "a.yaml:4:",
+                "a.yaml:6:",
+                "a.yaml:7:",
+                "a.yaml:2:",
+                "a.yaml:1:"
+            ],
             "{report:?}"
         );
     }
@@ -134,7 +178,11 @@ routes:
 ",
         );
         assert_eq!(report.errors, [""; 0]);
-        let names: Vec<&str> = report.must_exist.iter().map(|object| object.name.as_str()).collect();
+        let names: Vec<&str> = report
+            .must_exist
+            .iter()
+            .map(|object| object.name.as_str())
+            .collect();
         assert_eq!(names, ["client", "hook", "htpasswd", "shop", "crs"]);
     }
 
@@ -142,7 +190,9 @@ routes:
     fn a_missing_secret_hides_no_error_of_its_expression() {
         let rule = |rest: &str| {
             let when = format!("secureEquals(request.path, secret('key')){rest}");
-            check(&format!("version: 1\npolicies: {{p: {{type: authorize, allow: [{{when: \"{when}\"}}]}}}}"))
+            check(&format!(
+                "version: 1\npolicies: {{p: {{type: authorize, allow: [{{when: \"{when}\"}}]}}}}"
+            ))
         };
         assert_eq!(rule("").errors, [""; 0]);
         assert_eq!(rule(" && nothing").errors.len(), 1);

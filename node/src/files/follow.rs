@@ -41,17 +41,24 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
     while member.consensus.cluster().borrow().nodes.len() <= 1 {
         let config = member.consensus.config().borrow().clone();
         let is_saved = tried.as_ref() != Some(&watcher.stamps);
-        let may_work = failure.as_ref().is_some_and(|failure| failure.invalid_at != Some(config.revision));
+        let may_work = failure
+            .as_ref()
+            .is_some_and(|failure| failure.invalid_at != Some(config.revision));
         if watcher.is_quiet() && (is_saved || may_work) {
             let read = block_in_place(|| files.read());
             block_in_place(|| watcher.poll());
             // Otherwise the next save has begun, and the text may be incomplete.
             if watcher.is_quiet() {
-                let previous = failure.take().filter(|_| !is_saved).map(|failure| failure.errors);
+                let previous = failure
+                    .take()
+                    .filter(|_| !is_saved)
+                    .map(|failure| failure.errors);
                 if is_saved && tried.is_some() {
                     trigger = Trigger::Save;
                 }
-                failure = Box::pin(apply(node, &config, files, read, trigger)).await.err();
+                failure = Box::pin(apply(node, &config, files, read, trigger))
+                    .await
+                    .err();
                 report(node, files, failure.as_ref(), previous.as_deref());
                 tried = Some(watcher.stamps.clone());
             }
@@ -63,9 +70,13 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
 
 /// Publishes the result of an attempt, and logs its errors unless they are the `previous` ones.
 fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Option<&[String]>) {
-    let errors = failure.map(|failure| failure.errors.clone()).unwrap_or_default();
+    let errors = failure
+        .map(|failure| failure.errors.clone())
+        .unwrap_or_default();
     if !errors.is_empty() && previous != Some(&errors) {
-        errors.iter().for_each(|error| tracing::error!(target: LOG_TARGET, "{error}"));
+        errors
+            .iter()
+            .for_each(|error| tracing::error!(target: LOG_TARGET, "{error}"));
         let (name, revision) = (files.name(), node.config.borrow().revision);
         tracing::error!(target: LOG_TARGET, "{name} is not applied until this is fixed. Revision {revision} stays");
     }
@@ -89,13 +100,22 @@ async fn apply(
     let invalid_at = Some(config.revision);
     let (text, origins) = read.map_err(|errors| Failure { errors, invalid_at })?;
     let invalid = |violations: Vec<Violation>| {
-        let errors = violations.iter().map(|violation| origins.locate_error(&violation.to_string()));
-        Failure { errors: errors.collect(), invalid_at }
+        let errors = violations
+            .iter()
+            .map(|violation| origins.locate_error(&violation.to_string()));
+        Failure {
+            errors: errors.collect(),
+            invalid_at,
+        }
     };
-    let passing = |error: String| Failure { errors: vec![error], invalid_at: None };
+    let passing = |error: String| Failure {
+        errors: vec![error],
+        invalid_at: None,
+    };
     let data = &node.settings.data;
     let owned = ownership::load(data).unwrap_or_default();
-    let document = block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
+    let document =
+        block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
     let objects: Objects = document.objects.keys().cloned().collect();
     let last = LastSave::load(data);
     let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned, &last));
@@ -109,7 +129,10 @@ async fn apply(
              undo that. Compare {} with `gwctl export`. Saving it again will {summary}",
             files.name()
         );
-        return Err(Failure { errors: vec![error], invalid_at });
+        return Err(Failure {
+            errors: vec![error],
+            invalid_at,
+        });
     }
 
     let store = |objects: &Objects| {
@@ -124,17 +147,28 @@ async fn apply(
         store(&(&owned | &objects))?;
         let written = admin::write_served(node, ops, config.revision).await;
         store(if written.is_ok() { &objects } else { &owned })?;
-        let written = written.map_err(|refusal| refusal.into_violations().map_or_else(passing, invalid))?;
+        let written =
+            written.map_err(|refusal| refusal.into_violations().map_or_else(passing, invalid))?;
 
         revision = written.revision;
         tracing::info!(target: LOG_TARGET, "Revision {revision}: {summary}");
-        written.unprotected.iter().for_each(|loss| tracing::warn!(target: LOG_TARGET, "route {loss}"));
-        written.warnings.iter().for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
+        written
+            .unprotected
+            .iter()
+            .for_each(|loss| tracing::warn!(target: LOG_TARGET, "route {loss}"));
+        written
+            .warnings
+            .iter()
+            .for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
     }
 
     node.served.lock().disabled.clone_from(&effect.disabled);
     warn_of_consumers(files, &effect);
-    let save = LastSave { digest, revision, disabled: effect.disabled };
+    let save = LastSave {
+        digest,
+        revision,
+        disabled: effect.disabled,
+    };
     save.store(data).map_err(|error| passing(error.to_string()))
 }
 
@@ -165,12 +199,21 @@ fn read_document(
 ) -> Result<Document, Vec<Violation>> {
     let (document, found) = Document::read_leniently(text);
     if !found.is_empty() {
-        return Err(admin::document_violations(&node.catalog, config, &document, found));
+        return Err(admin::document_violations(
+            &node.catalog,
+            config,
+            &document,
+            found,
+        ));
     }
     if document.objects.is_empty() && !owned.is_empty() {
         // A file that is cut off after its first line must not delete everything.
-        let message = "the document has no objects, so it may be cut off: keep at least one".to_owned();
-        return Err(vec![Violation { path: "version".to_owned(), message }]);
+        let message =
+            "the document has no objects, so it may be cut off: keep at least one".to_owned();
+        return Err(vec![Violation {
+            path: "version".to_owned(),
+            message,
+        }]);
     }
     Ok(document)
 }

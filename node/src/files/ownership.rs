@@ -44,7 +44,10 @@ pub(super) struct LastSave {
 impl LastSave {
     /// Returns the stored record. If it is missing or damaged, the default keeps all blocks.
     pub(super) fn load(data: &Path) -> Self {
-        identity::read_file(&data.join(LAST_SAVE_FILE)).ok().flatten().unwrap_or_default()
+        identity::read_file(&data.join(LAST_SAVE_FILE))
+            .ok()
+            .flatten()
+            .unwrap_or_default()
     }
 
     pub(super) fn store(&self, data: &Path) -> Result<(), identity::Error> {
@@ -54,12 +57,18 @@ impl LastSave {
     /// True if the files have disabled this consumer, and nobody has changed it since.
     fn has_disabled(&self, config: &Config, name: &Name) -> bool {
         self.disabled.contains(name)
-            && config.consumers.get(name).is_some_and(|entry| entry.changed <= self.revision)
+            && config
+                .consumers
+                .get(name)
+                .is_some_and(|entry| entry.changed <= self.revision)
     }
 
     /// True if an operator has disabled this consumer.
     fn is_blocked(&self, config: &Config, name: &Name) -> bool {
-        config.consumers.get(name).is_some_and(|entry| entry.spec.disabled)
+        config
+            .consumers
+            .get(name)
+            .is_some_and(|entry| entry.spec.disabled)
             && !self.has_disabled(config, name)
     }
 }
@@ -78,9 +87,22 @@ pub(super) struct SaveEffect {
 
 impl SaveEffect {
     /// Plans to apply `document`, and to remove the `owned` objects that it lacks.
-    pub(super) fn new(config: &Config, mut document: Document, owned: &Objects, last: &LastSave) -> Self {
-        let disabled = last.disabled.iter().filter(|name| last.has_disabled(config, name)).cloned().collect();
-        let mut effect = Self { disabled, ..Self::default() };
+    pub(super) fn new(
+        config: &Config,
+        mut document: Document,
+        owned: &Objects,
+        last: &LastSave,
+    ) -> Self {
+        let disabled = last
+            .disabled
+            .iter()
+            .filter(|name| last.has_disabled(config, name))
+            .cloned()
+            .collect();
+        let mut effect = Self {
+            disabled,
+            ..Self::default()
+        };
         effect.keep_blocks(config, &mut document, last);
 
         effect.ops = document.change(config, true).ops;
@@ -93,9 +115,14 @@ impl SaveEffect {
 
     /// Disables each consumer of `document` that an operator has blocked.
     fn keep_blocks(&mut self, config: &Config, document: &mut Document, last: &LastSave) {
-        let consumers = document.objects.iter_mut().filter(|((kind, _), _)| *kind == Kind::Consumer);
+        let consumers = document
+            .objects
+            .iter_mut()
+            .filter(|((kind, _), _)| *kind == Kind::Consumer);
         for ((_, name), doc) in consumers {
-            let Ok(mut consumer) = serde_json::from_slice::<Consumer>(doc) else { continue };
+            let Ok(mut consumer) = serde_json::from_slice::<Consumer>(doc) else {
+                continue;
+            };
             if consumer.disabled {
                 self.disabled.insert(name.clone());
             } else if last.is_blocked(config, name) {
@@ -107,7 +134,11 @@ impl SaveEffect {
             }
 
             // The end of a block leaves `disabled: false`, which is no difference to the files.
-            if let Some(old) = config.consumers.get(name).filter(|old| *old.spec == consumer) {
+            if let Some(old) = config
+                .consumers
+                .get(name)
+                .filter(|old| *old.spec == consumer)
+            {
                 *doc = Arc::clone(&old.doc);
             }
         }
@@ -118,12 +149,23 @@ impl SaveEffect {
     fn keep_consumers(&mut self, config: &Config, last: &LastSave) {
         let with_keys: BTreeSet<&Name> = config.keys.iter().map(|key| &key.consumer).collect();
         for op in &mut self.ops {
-            let Op::Delete { kind: Kind::Consumer, name } = &*op else { continue };
-            let Some(old) = config.consumers.get(name) else { continue };
+            let Op::Delete {
+                kind: Kind::Consumer,
+                name,
+            } = &*op
+            else {
+                continue;
+            };
+            let Some(old) = config.consumers.get(name) else {
+                continue;
+            };
 
             // Its groups may be deleted. Another consumer may get its aliases, unless they are blocked.
-            let mut consumer =
-                Consumer { disabled: true, labels: old.spec.labels.clone(), ..Consumer::default() };
+            let mut consumer = Consumer {
+                disabled: true,
+                labels: old.spec.labels.clone(),
+                ..Consumer::default()
+            };
             if last.is_blocked(config, name) {
                 consumer.aliases.clone_from(&old.spec.aliases);
             } else if with_keys.contains(name) {
@@ -132,7 +174,11 @@ impl SaveEffect {
                 continue;
             }
             self.kept.push(name.clone());
-            *op = Op::Put { kind: Kind::Consumer, name: name.clone(), doc: to_doc(&consumer) };
+            *op = Op::Put {
+                kind: Kind::Consumer,
+                name: name.clone(),
+                doc: to_doc(&consumer),
+            };
         }
     }
 }

@@ -38,13 +38,19 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Checks the settings, with the defaults of `serve`.
 pub(crate) fn settings(given: RawSettings) -> anyhow::Result<Settings> {
     // No other node can join without an address, so the port need not be open to the network.
-    let given = if given.has("advertise") { given } else { given.or("peer", "127.0.0.1:7000") };
+    let given = if given.has("advertise") {
+        given
+    } else {
+        given.or("peer", "127.0.0.1:7000")
+    };
     let mut settings = given.or("bootstrap", "init").or("log", LOG).check()?;
     ensure!(
         settings.bootstrap == Bootstrap::Init,
         "serve forms a cluster by itself: leave out the setting bootstrap, or use `gwnode run`"
     );
-    settings.advertise.get_or_insert_with(|| format!("127.0.0.1:{}", settings.peer.port()));
+    settings
+        .advertise
+        .get_or_insert_with(|| format!("127.0.0.1:{}", settings.peer.port()));
     Ok(settings)
 }
 
@@ -54,12 +60,19 @@ impl Files {
     pub(crate) fn check_before_start(&self, data: &Path, catalog: &Catalog) -> anyhow::Result<()> {
         let real_data = std::fs::canonicalize(data).or_else(|_| std::path::absolute(data))?;
         for path in &self.paths() {
-            let is_stream = std::fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir());
-            ensure!(path != "-" && !is_stream, "{path}: serve reads its files again, so it can't use a pipe");
-            let inner =
-                std::fs::canonicalize(path).ok().and_then(|folder| real_data.strip_prefix(folder).ok());
+            let is_stream =
+                std::fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir());
             ensure!(
-                inner.is_none_or(|inner| inner.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))),
+                path != "-" && !is_stream,
+                "{path}: serve reads its files again, so it can't use a pipe"
+            );
+            let inner = std::fs::canonicalize(path)
+                .ok()
+                .and_then(|folder| real_data.strip_prefix(folder).ok());
+            ensure!(
+                inner.is_none_or(|inner| inner
+                    .iter()
+                    .any(|name| name.as_encoded_bytes().starts_with(b"."))),
                 "{path}: this folder contains the data directory {}, whose files are no documents. Name the \
                  files, or choose another directory with --data",
                 data.display()
@@ -67,7 +80,12 @@ impl Files {
         }
         if NodeIdentity::load(data)?.is_none() {
             let errors = self.check(catalog).errors;
-            ensure!(errors.is_empty(), "{} can't be served:\n  {}", self.name(), errors.join("\n  "));
+            ensure!(
+                errors.is_empty(),
+                "{} can't be served:\n  {}",
+                self.name(),
+                errors.join("\n  ")
+            );
         }
         Ok(())
     }
@@ -103,7 +121,11 @@ impl Files {
         }
         let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
         let ops = Document::read_leniently(&text).0.change(config, false).ops;
-        match ops.iter().map(Op::target).find(|(kind, name)| config.get(*kind, name).is_some()) {
+        match ops
+            .iter()
+            .map(Op::target)
+            .find(|(kind, name)| config.get(*kind, name).is_some())
+        {
             Some((kind, object)) => bail!(
                 "{} has a config that is not from files, and {name} would overwrite its {kind} {object}. {ADVICE}. \
                  Or serve the output of `gwctl export`, or choose another directory with --data",
@@ -117,7 +139,8 @@ impl Files {
 /// Follows the files from the time that the node leads its cluster, until another node joins.
 pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
     let can_write = |member: &Arc<Member>| {
-        member.consensus.status().leader.is_some() && member.consensus.cluster().borrow().founding.is_some()
+        member.consensus.status().leader.is_some()
+            && member.consensus.cluster().borrow().founding.is_some()
     };
     let member = loop {
         match node.member.get().filter(can_write) {
@@ -127,7 +150,9 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
     };
     let context = Box::pin(install_context(&node, &member)).await;
     match &context {
-        Ok(_) => tracing::info!(target: LOG_TARGET, "gwctl uses this node while it runs (context {CONTEXT})"),
+        Ok(_) => {
+            tracing::info!(target: LOG_TARGET, "gwctl uses this node while it runs (context {CONTEXT})")
+        }
         Err(error) => tracing::info!(
             target: LOG_TARGET,
             "gwctl gets no context ({error:#}). Use `gwctl --socket {}`",
@@ -153,17 +178,33 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
 
 /// Makes this node the current context of gwctl, with a new admin token.
 async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Installed> {
-    let (token, addresses) = (tokens::Admin::generate(), vec![node.settings.admin_advertise.clone()]);
-    let context = Context { addresses, token: token.text(), ca: member.identity.ca_pem() };
+    let (token, addresses) = (
+        tokens::Admin::generate(),
+        vec![node.settings.admin_advertise.clone()],
+    );
+    let context = Context {
+        addresses,
+        token: token.text(),
+        ca: member.identity.ca_pem(),
+    };
     let installed = Installed::new(&contexts::path()?, CONTEXT, context)?;
     let cluster = member.consensus.cluster().borrow().clone();
-    let old = cluster.admin_tokens.iter().filter(|(_, old)| old.label == TOKEN_LABEL);
+    let old = cluster
+        .admin_tokens
+        .iter()
+        .filter(|(_, old)| old.label == TOKEN_LABEL);
     let deletions = old.map(|(id, _)| ClusterChange::DeleteAdminToken { id: id.clone() });
     let stored = token.stored(Role::Admin, TOKEN_LABEL.to_owned(), None);
-    let mut changes = vec![ClusterChange::PutAdminToken { id: token.id.clone(), token: stored }];
+    let mut changes = vec![ClusterChange::PutAdminToken {
+        id: token.id.clone(),
+        token: stored,
+    }];
     changes.extend(deletions);
     for change in changes {
-        member.consensus.cluster_change(change, CONTEXT, None, TOKEN_TIMEOUT).await?;
+        member
+            .consensus
+            .cluster_change(change, CONTEXT, None, TOKEN_TIMEOUT)
+            .await?;
     }
     Ok(installed)
 }
@@ -171,7 +212,9 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
 /// Says where the node listens, and what to do next.
 pub(super) fn log_start(node: &Node, files: &Files) {
     let addresses = |gateway: &Gateway| {
-        let tls = gateway.address_tls().map(|address| format!(" and https://{address}"));
+        let tls = gateway
+            .address_tls()
+            .map(|address| format!(" and https://{address}"));
         format!("http://{}{}", gateway.address(), tls.unwrap_or_default())
     };
     if let Ok(addresses) = node.with_gateway(addresses) {

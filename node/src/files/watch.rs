@@ -35,30 +35,53 @@ impl Watcher {
     /// Takes the present state of the files for a complete save. Blocks on the disk.
     pub(super) fn new(paths: Vec<String>) -> Self {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
-        let mut watcher = Self { paths, stamps: Vec::new(), quiet_polls: 0, events, open: BTreeSet::new() };
+        let mut watcher = Self {
+            paths,
+            stamps: Vec::new(),
+            quiet_polls: 0,
+            events,
+            open: BTreeSet::new(),
+        };
         watcher.poll();
-        Self { quiet_polls: QUIET_POLLS, ..watcher }
+        Self {
+            quiet_polls: QUIET_POLLS,
+            ..watcher
+        }
     }
 
     /// True if no save is in progress.
     pub(super) fn is_quiet(&self) -> bool {
-        self.quiet_polls >= if self.open.is_empty() { QUIET_POLLS } else { OPEN_QUIET_POLLS }
+        self.quiet_polls
+            >= if self.open.is_empty() {
+                QUIET_POLLS
+            } else {
+                OPEN_QUIET_POLLS
+            }
     }
 
     /// Looks at the files again. Blocks on the disk.
     pub(super) fn poll(&mut self) {
         let mut problems = Vec::new();
-        let listed =
-            self.paths.iter().filter_map(|path| model_files::folder::files(path, &mut problems).ok());
+        let listed = self
+            .paths
+            .iter()
+            .filter_map(|path| model_files::folder::files(path, &mut problems).ok());
         let files: Vec<String> = listed.flatten().collect();
         self.track_writers(&files);
         let stamp = |path: String| {
             let file = std::fs::metadata(&path).ok();
-            (path, file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())))
+            (
+                path,
+                file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())),
+            )
         };
         // Removing a file with a doubtful name also counts as a save.
         let stamps: Stamps = files.into_iter().chain(problems).map(stamp).collect();
-        self.quiet_polls = if stamps == self.stamps { self.quiet_polls.saturating_add(1) } else { 0 };
+        self.quiet_polls = if stamps == self.stamps {
+            self.quiet_polls.saturating_add(1)
+        } else {
+            0
+        };
         self.stamps = stamps;
     }
 
@@ -66,8 +89,10 @@ impl Watcher {
     fn track_writers(&mut self, files: &[String]) {
         let Some(events) = &self.events else { return };
         let flags = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE;
-        let watched: BTreeSet<i32> =
-            files.iter().filter_map(|file| inotify::add_watch(events, file, flags).ok()).collect();
+        let watched: BTreeSet<i32> = files
+            .iter()
+            .filter_map(|file| inotify::add_watch(events, file, flags).ok())
+            .collect();
         let mut buffer = [MaybeUninit::uninit(); 1_024];
         let mut reader = inotify::Reader::new(events, &mut buffer);
         while let Ok(event) = reader.next() {

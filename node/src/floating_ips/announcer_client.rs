@@ -9,7 +9,9 @@ use std::{
     time::Instant,
 };
 
-use announcer::protocol::{Channel, DESCRIPTORS_MAX, Event, Request, TIMEOUT, UPDATE_INTERVAL, Update};
+use announcer::protocol::{
+    Channel, DESCRIPTORS_MAX, Event, Request, TIMEOUT, UPDATE_INTERVAL, Update,
+};
 use floating::Obstacle;
 use socket2::SockRef;
 
@@ -50,7 +52,10 @@ impl AnnouncerClient {
 
     /// Returns why the announcer can't hold the address.
     pub(super) fn obstacle(&self, ip: IpAddr) -> Option<Obstacle> {
-        let status = self.session.as_ref().and_then(|session| session.status.get(&ip).copied());
+        let status = self
+            .session
+            .as_ref()
+            .and_then(|session| session.status.get(&ip).copied());
         status.unwrap_or(Some(if self.path.is_some() {
             Obstacle::AnnouncerSilent
         } else {
@@ -60,7 +65,9 @@ impl AnnouncerClient {
 
     /// Returns the filtered addresses whose removal the announcer has not confirmed.
     pub(super) fn filtered_and_held(&self) -> impl Iterator<Item = &IpAddr> {
-        self.session.iter().flat_map(|session| session.held.intersection(&self.filtered))
+        self.session
+            .iter()
+            .flat_map(|session| session.held.intersection(&self.filtered))
     }
 
     /// Sends the update if it has news, or the last one is too old.
@@ -90,9 +97,14 @@ impl AnnouncerClient {
         let Some(session) = self.session.as_ref().filter(|_| !addresses.is_empty()) else {
             // Removing a filter needs no capability, and fails if there is none. It is repeated,
             // because the announcer may not have read the last request yet.
-            let timeout = self.last.as_ref().map_or(TIMEOUT, |(update, _)| update.timeout);
+            let timeout = self
+                .last
+                .as_ref()
+                .map_or(TIMEOUT, |(update, _)| update.timeout);
             if !self.filtered.is_empty() || self.filter_sent_at.elapsed() < 2 * timeout {
-                listeners.iter().for_each(|listener| drop(SockRef::from(listener).detach_filter()));
+                listeners
+                    .iter()
+                    .for_each(|listener| drop(SockRef::from(listener).detach_filter()));
             }
             return self.filtered.clear();
         };
@@ -101,8 +113,9 @@ impl AnnouncerClient {
         }
         let descriptors: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
         let request = Request::DropSyns(addresses.clone());
-        let sent =
-            descriptors.chunks(DESCRIPTORS_MAX).try_for_each(|some| session.channel.send(&request, some));
+        let sent = descriptors
+            .chunks(DESCRIPTORS_MAX)
+            .try_for_each(|some| session.channel.send(&request, some));
         (self.filtered, self.filter_sent_at) = (addresses, Instant::now());
         if let Err(error) = sent {
             self.fail(&error);
@@ -117,7 +130,11 @@ impl AnnouncerClient {
                 Ok((Event::Conflicts(conflicts), _)) => return conflicts,
                 Ok((Event::Status(status), _)) => {
                     session.status = status;
-                    session.held = session.unanswered.pop_front().map(|(_, hold)| hold).unwrap_or_default();
+                    session.held = session
+                        .unanswered
+                        .pop_front()
+                        .map(|(_, hold)| hold)
+                        .unwrap_or_default();
                     if std::mem::take(&mut self.has_logged_failure) {
                         tracing::info!("the announcer answers again");
                     }
@@ -138,14 +155,24 @@ impl AnnouncerClient {
 
 impl Session {
     fn new(channel: Channel) -> Self {
-        Self { channel, status: BTreeMap::new(), held: BTreeSet::new(), unanswered: VecDeque::new() }
+        Self {
+            channel,
+            status: BTreeMap::new(),
+            held: BTreeSet::new(),
+            unanswered: VecDeque::new(),
+        }
     }
 
     fn send(&mut self, update: &Update) -> io::Result<()> {
-        if self.unanswered.front().is_some_and(|(sent_at, _)| sent_at.elapsed() >= update.timeout) {
+        if self
+            .unanswered
+            .front()
+            .is_some_and(|(sent_at, _)| sent_at.elapsed() >= update.timeout)
+        {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        self.unanswered.push_back((Instant::now(), update.hold.clone()));
+        self.unanswered
+            .push_back((Instant::now(), update.hold.clone()));
         self.channel.send(&Request::Update(update.clone()), &[])
     }
 }

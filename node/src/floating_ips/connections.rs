@@ -20,7 +20,10 @@ const UNANSWERED_COLUMNS: [usize; 2] = [6, 8];
 
 /// Returns the addresses that have no open connection at these ports. Blocks. If the table can't
 /// be read, it returns none, so that a handover takes its full time.
-pub(super) fn without_connections(mut addresses: BTreeSet<IpAddr>, ports: &[u16]) -> BTreeSet<IpAddr> {
+pub(super) fn without_connections(
+    mut addresses: BTreeSet<IpAddr>,
+    ports: &[u16],
+) -> BTreeSet<IpAddr> {
     let is_read = scan(|Connection { local, .. }| {
         if ports.contains(&local.port()) {
             addresses.remove(&local.ip());
@@ -34,11 +37,19 @@ pub(super) fn without_connections(mut addresses: BTreeSet<IpAddr>, ports: &[u16]
 /// One stalled connection is enough, because idle ones look healthy long after their path has failed.
 pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
     let (mut healthy, mut stalled) = (BTreeSet::new(), BTreeSet::new());
-    scan(|Connection { remote, is_stalled, .. }| {
-        let peers = if is_stalled { &mut stalled } else { &mut healthy };
-        peers.insert(remote);
-        true
-    });
+    scan(
+        |Connection {
+             remote, is_stalled, ..
+         }| {
+            let peers = if is_stalled {
+                &mut stalled
+            } else {
+                &mut healthy
+            };
+            peers.insert(remote);
+            true
+        },
+    );
     &healthy - &stalled
 }
 
@@ -56,8 +67,9 @@ impl Ages {
                 return true;
             }
             let key = (local, remote);
-            let long_at =
-                self.0.as_ref().map_or(0, |known| known.get(&key).copied().unwrap_or(now_ms + LONG_MS));
+            let long_at = self.0.as_ref().map_or(0, |known| {
+                known.get(&key).copied().unwrap_or(now_ms + LONG_MS)
+            });
             long.extend((long_at <= now_ms).then_some(local.ip()));
             open.insert(key, long_at);
             true
@@ -79,8 +91,8 @@ fn scan(mut visit: impl FnMut(Connection) -> bool) -> bool {
         Ok(())
     };
     // The second file is missing if IPv6 is disabled.
-    let scanned =
-        read("/proc/self/net/tcp").map(|()| read("/proc/self/net/tcp6").map_err(|error| error.kind()));
+    let scanned = read("/proc/self/net/tcp")
+        .map(|()| read("/proc/self/net/tcp6").map_err(|error| error.kind()));
     matches!(scanned, Ok(Ok(()) | Err(io::ErrorKind::NotFound)))
 }
 
@@ -98,18 +110,31 @@ fn parse_open(line: &str) -> Option<Connection> {
     column(3).filter(|state| OPEN_STATES.contains(state))?;
     let mut unanswered = UNANSWERED_COLUMNS.into_iter().filter_map(column);
     let is_stalled = unanswered.any(|count| !matches!(count.trim_start_matches('0'), "" | "1"));
-    Some(Connection { local: parse_address(column(1)?)?, remote: parse_address(column(2)?)?, is_stalled })
+    Some(Connection {
+        local: parse_address(column(1)?)?,
+        remote: parse_address(column(2)?)?,
+        is_stalled,
+    })
 }
 
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     // The kernel prints each four bytes as a number in the byte order of the machine.
     let words = hex::decode(&ip.to_ascii_lowercase())?;
-    let octets: Vec<u8> =
-        words.as_chunks().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
+    let octets: Vec<u8> = words
+        .as_chunks()
+        .0
+        .iter()
+        .flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes())
+        .collect();
     let ipv4 = <[u8; 4]>::try_from(&octets[..]).map(IpAddr::from);
-    let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(&octets[..]).map(IpAddr::from)).ok()?;
-    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+    let ip = ipv4
+        .or_else(|_| <[u8; 16]>::try_from(&octets[..]).map(IpAddr::from))
+        .ok()?;
+    Some(SocketAddr::new(
+        ip.to_canonical(),
+        u16::from_str_radix(port, 16).ok()?,
+    ))
 }
 
 #[cfg(test)]
@@ -132,18 +157,26 @@ mod tests {
         let all = BTreeSet::from([local.ip(), other.ip()]);
         assert_eq!(without_connections(all.clone(), &[local.port()]), all);
         let _client = TcpStream::connect(local).unwrap();
-        assert_eq!(without_connections(all.clone(), &[local.port()]), BTreeSet::from([other.ip()]));
+        assert_eq!(
+            without_connections(all.clone(), &[local.port()]),
+            BTreeSet::from([other.ip()])
+        );
         assert_eq!(without_connections(all.clone(), &[0]), all);
     }
 
     #[test]
     fn a_connection_is_long_after_two_seconds_or_if_its_age_is_unknown() {
         let ((_listener, local), mut ages) = (listen(4), Ages::default());
-        let has_long =
-            |ages: &mut Ages, now_ms| ages.find_long(&[local.port()], now_ms).contains(&local.ip());
+        let has_long = |ages: &mut Ages, now_ms| {
+            ages.find_long(&[local.port()], now_ms)
+                .contains(&local.ip())
+        };
         assert!(!has_long(&mut ages, 0));
         let _client = TcpStream::connect(local).unwrap();
-        assert_eq!([100, 2_000, 2_100].map(|now_ms| has_long(&mut ages, now_ms)), [false, false, true]);
+        assert_eq!(
+            [100, 2_000, 2_100].map(|now_ms| has_long(&mut ages, now_ms)),
+            [false, false, true]
+        );
         assert!(has_long(&mut Ages::default(), 0));
     }
 
@@ -151,17 +184,26 @@ mod tests {
     #[cfg(target_endian = "little")]
     fn an_ipv4_client_of_an_ipv6_listener_has_its_ipv4_address() {
         let line = |state| {
-            format!("0: 0000000000000000FFFF0000640200C0:0050 010200C0:C000 {state} 00000000:00000000")
+            format!(
+                "0: 0000000000000000FFFF0000640200C0:0050 010200C0:C000 {state} 00000000:00000000"
+            )
         };
-        assert_eq!(parse_open(&line("04")).map(|open| open.local), "192.0.2.100:80".parse().ok());
+        assert_eq!(
+            parse_open(&line("04")).map(|open| open.local),
+            "192.0.2.100:80".parse().ok()
+        );
         assert!(parse_open(&line("06")).is_none());
     }
 
     #[test]
     fn a_connection_is_stalled_after_two_unanswered_retransmissions_or_probes() {
-        for (retransmissions, probes, expected) in
-            [(0, 0, false), (1, 1, false), (2, 0, true), (10, 0, true), (0, 2, true)]
-        {
+        for (retransmissions, probes, expected) in [
+            (0, 0, false),
+            (1, 1, false),
+            (2, 0, true),
+            (10, 0, true),
+            (0, 2, true),
+        ] {
             let start = "0: 0100007F:C000 0200007F:0050 01 00000200:00000000 01:00000014";
             let line = format!("{start} {retransmissions:08X} 1000 {probes} 4711");
             assert_eq!(parse_open(&line).unwrap().is_stalled, expected, "{line}");
@@ -172,7 +214,10 @@ mod tests {
     fn a_target_that_refuses_new_connections_answers_while_it_has_an_open_one() {
         let (listener, target) = listen(1);
         assert!(!answering_peers().contains(&target));
-        let _ends = (TcpStream::connect(target).unwrap(), listener.accept().unwrap());
+        let _ends = (
+            TcpStream::connect(target).unwrap(),
+            listener.accept().unwrap(),
+        );
         drop(listener);
         assert!(answering_peers().contains(&target));
     }

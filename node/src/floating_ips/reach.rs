@@ -68,9 +68,16 @@ async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
     let plan = node.with_gateway(Gateway::plan)?;
     let mut attempts = Vec::new();
     for name in question.0.iter().take(UPSTREAMS_MAX) {
-        let endpoints = plan.upstream(name).into_iter().flat_map(|upstream| upstream.endpoints.all());
-        let addresses = endpoints.filter(|endpoint| endpoint.weight > 0).map(|endpoint| endpoint.address);
-        let served_ago = plan.upstream(name).and_then(|upstream| upstream.served_ago());
+        let endpoints = plan
+            .upstream(name)
+            .into_iter()
+            .flat_map(|upstream| upstream.endpoints.all());
+        let addresses = endpoints
+            .filter(|endpoint| endpoint.weight > 0)
+            .map(|endpoint| endpoint.address);
+        let served_ago = plan
+            .upstream(name)
+            .and_then(|upstream| upstream.served_ago());
         attempts.push(reach_any(addresses.take(TARGETS_MAX).collect(), served_ago));
     }
     Ok(join_all(attempts).await)
@@ -78,7 +85,11 @@ async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
 
 /// `served_ago` is the time since the last successful request to the upstream.
 async fn reach_any(addresses: Vec<SocketAddr>, served_ago: Option<Duration>) -> Reach {
-    let reach = join_all(addresses.into_iter().map(connect)).await.into_iter().flatten().max();
+    let reach = join_all(addresses.into_iter().map(connect))
+        .await
+        .into_iter()
+        .flatten()
+        .max();
     // An overloaded target drops connections at random, or those of its busiest source.
     let is_serving = served_ago.is_some_and(|ago| ago < SERVING_FOR);
     reach.filter(|is_reached| *is_reached || !is_serving)
@@ -86,7 +97,8 @@ async fn reach_any(addresses: Vec<SocketAddr>, served_ago: Option<Duration>) -> 
 
 async fn connect(address: SocketAddr) -> Reach {
     use ErrorKind::{
-        ConnectionRefused, HostUnreachable, InvalidInput, NetworkDown, NetworkUnreachable, PermissionDenied,
+        ConnectionRefused, HostUnreachable, InvalidInput, NetworkDown, NetworkUnreachable,
+        PermissionDenied,
     };
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     match connected.map(|result| result.map_err(|error| error.kind())) {
@@ -114,7 +126,11 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
             }
             _ => Vec::new(),
         };
-        let names = if peers.is_empty() { Vec::new() } else { choose_upstreams(&node, &unreached) };
+        let names = if peers.is_empty() {
+            Vec::new()
+        } else {
+            choose_upstreams(&node, &unreached)
+        };
         let (mut own, answers) = ask(&node, &member, &peers, &names).await;
         // The kernel's table can be large, so it is read only if it can change the result.
         if answers.iter().any(|theirs| wins(theirs, &own)) {
@@ -122,15 +138,25 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
         }
         let previous = std::mem::take(&mut scores);
         for (id, theirs) in peers.into_iter().zip(answers) {
-            scores.insert(id, next_score(previous.get(&id).copied().unwrap_or(0), &own, &theirs));
+            scores.insert(
+                id,
+                next_score(previous.get(&id).copied().unwrap_or(0), &own, &theirs),
+            );
         }
         if scores.values().all(|score| *score == 0) {
             unreached.clear();
         } else if own.contains(&Some(false)) {
-            let failed = names.into_iter().zip(own).filter(|(_, reach)| *reach == Some(false));
+            let failed = names
+                .into_iter()
+                .zip(own)
+                .filter(|(_, reach)| *reach == Some(false));
             unreached = failed.map(|(name, _)| name).collect();
         }
-        let better = scores.iter().filter(|(_, score)| **score >= WINS_MIN).map(|(id, _)| *id).collect();
+        let better = scores
+            .iter()
+            .filter(|(_, score)| **score >= WINS_MIN)
+            .map(|(id, _)| *id)
+            .collect();
         if let Some(machine) = &mut *node.floating.machine.lock() {
             machine.set_better_nodes(better);
         }
@@ -141,26 +167,46 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
 /// another node leads. They stay in the list, because a node without addresses gets no requests.
 /// The remaining upstreams follow then, because that node must be worse at none.
 fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+        return Vec::new();
+    };
     let config = plan.config();
     let is_suspect = |name: &&Name| {
         unreached.contains(name)
             || plan.upstream(name).is_some_and(|upstream| {
-                let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();
+                let total = upstream
+                    .endpoints
+                    .all()
+                    .iter()
+                    .filter(|endpoint| endpoint.weight > 0)
+                    .count();
                 upstream.failing_targets().len() >= total.max(1)
             })
     };
-    let (mut names, others): (Vec<&Name>, Vec<&Name>) = config.upstreams.keys().partition(is_suspect);
+    let (mut names, others): (Vec<&Name>, Vec<&Name>) =
+        config.upstreams.keys().partition(is_suspect);
     if names.is_empty() {
         return Vec::new();
     }
     if !unreached.is_empty() {
         names.extend(others);
     }
-    let http = config.routes.values().flat_map(|route| route.spec.calls()).map(|(_, name)| name);
-    let tcp = config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
+    let http = config
+        .routes
+        .values()
+        .flat_map(|route| route.spec.calls())
+        .map(|(_, name)| name);
+    let tcp = config
+        .tcp_routes
+        .values()
+        .flat_map(|route| route.spec.weighted_upstreams());
     let used: BTreeSet<&Name> = http.chain(tcp.map(|(name, _)| name)).collect();
-    names.into_iter().filter(|name| used.contains(name)).take(UPSTREAMS_MAX).cloned().collect()
+    names
+        .into_iter()
+        .filter(|name| used.contains(name))
+        .take(UPSTREAMS_MAX)
+        .cloned()
+        .collect()
 }
 
 /// Returns the results of this node, and of each peer. A node that fails to answer has none.
@@ -178,17 +224,28 @@ async fn ask(
         asking.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
     }
     let (own, answers) = tokio::join!(probe(node.clone(), Probe(names.to_vec())), join_all(asking));
-    (own.unwrap_or_default(), answers.into_iter().map(Result::unwrap_or_default).collect())
+    (
+        own.unwrap_or_default(),
+        answers.into_iter().map(Result::unwrap_or_default).collect(),
+    )
 }
 
 /// Discards the failures of upstreams that still answer on open connections. One client can fill a
 /// target's limit for each source, and the target then refuses or drops only this node's probe.
 async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
-    let answering = tokio::task::spawn_blocking(answering_peers).await.unwrap_or_default();
-    let Ok(plan) = node.with_gateway(Gateway::plan) else { return };
+    let answering = tokio::task::spawn_blocking(answering_peers)
+        .await
+        .unwrap_or_default();
+    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+        return;
+    };
     for (name, reach) in names.iter().zip(own) {
-        let mut endpoints = plan.upstream(name).into_iter().flat_map(|upstream| upstream.endpoints.all());
-        if *reach == Some(false) && endpoints.any(|endpoint| answering.contains(&endpoint.address)) {
+        let mut endpoints = plan
+            .upstream(name)
+            .into_iter()
+            .flat_map(|upstream| upstream.endpoints.all());
+        if *reach == Some(false) && endpoints.any(|endpoint| answering.contains(&endpoint.address))
+        {
             *reach = None;
         }
     }
@@ -196,7 +253,9 @@ async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
 
 /// True if `one` reaches an upstream that `other` does not.
 fn wins(one: &[Reach], other: &[Reach]) -> bool {
-    one.iter().zip(other).any(|pair| pair == (&Some(true), &Some(false)))
+    one.iter()
+        .zip(other)
+        .any(|pair| pair == (&Some(true), &Some(false)))
 }
 
 /// Returns the score of another node after a round. The node is better from [`WINS_MIN`] on.
@@ -225,9 +284,15 @@ mod tests {
         // A bound socket that does not listen refuses connections.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        for (served_ago, expected) in [(None, DOWN), (Some(SERVING_FOR), DOWN), (Some(Duration::ZERO), None)]
-        {
-            assert_eq!(reach_any(vec![socket.local_addr().unwrap()], served_ago).await, expected);
+        for (served_ago, expected) in [
+            (None, DOWN),
+            (Some(SERVING_FOR), DOWN),
+            (Some(Duration::ZERO), None),
+        ] {
+            assert_eq!(
+                reach_any(vec![socket.local_addr().unwrap()], served_ago).await,
+                expected
+            );
         }
     }
 

@@ -8,8 +8,9 @@ use model::{
 };
 use raft::server_name;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
+    SubjectPublicKeyInfo,
 };
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject};
 use x509_parser::certificate::X509Certificate;
@@ -26,7 +27,9 @@ pub(crate) struct Key(KeyPair);
 
 impl Key {
     pub(crate) fn generate() -> Result<Self, Error> {
-        Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?))
+        Ok(Self(
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?,
+        ))
     }
 
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {
@@ -52,14 +55,22 @@ impl Key {
     pub(crate) fn csr(&self) -> Result<Vec<u8>, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        Ok(params.serialize_request(&self.0).map_err(certificate_error)?.der().to_vec())
+        Ok(params
+            .serialize_request(&self.0)
+            .map_err(certificate_error)?
+            .der()
+            .to_vec())
     }
 
     /// A self-signed certificate. It only proves that its holder has the private key.
     pub(super) fn self_signed(&self) -> Result<CertificateDer<'static>, Error> {
-        let params =
-            CertificateParams::new(vec!["joining.phalanx.internal".to_owned()]).map_err(certificate_error)?;
-        Ok(params.self_signed(&self.0).map_err(certificate_error)?.der().clone())
+        let params = CertificateParams::new(vec!["joining.phalanx.internal".to_owned()])
+            .map_err(certificate_error)?;
+        Ok(params
+            .self_signed(&self.0)
+            .map_err(certificate_error)?
+            .der()
+            .clone())
     }
 }
 
@@ -83,13 +94,20 @@ impl Authority {
         params.not_after = rcgen::date_time_ymd(9999, 12, 31);
         params.serial_number = Some(serial());
         let certificate_pem = params.self_signed(&key).map_err(certificate_error)?.pem();
-        Ok(Self { certificate_pem, issuer: Issuer::new(params, key) })
+        Ok(Self {
+            certificate_pem,
+            issuer: Issuer::new(params, key),
+        })
     }
 
     pub(super) fn load(founding: &Founding) -> Result<Self, Error> {
         let Key(key) = Key::from_pem(&founding.ca_key.0)?;
-        let issuer = Issuer::from_ca_cert_pem(&founding.ca_certificate, key).map_err(certificate_error)?;
-        Ok(Self { certificate_pem: founding.ca_certificate.clone(), issuer })
+        let issuer =
+            Issuer::from_ca_cert_pem(&founding.ca_certificate, key).map_err(certificate_error)?;
+        Ok(Self {
+            certificate_pem: founding.ca_certificate.clone(),
+            issuer,
+        })
     }
 
     /// The private key of the CA (PKCS#8 PEM).
@@ -99,43 +117,66 @@ impl Authority {
 
     /// Signs a certificate (PEM) for the key in this request, with the names of this node.
     pub(crate) fn sign(&self, csr_der: &[u8], id: NodeId, node: &Node) -> Result<String, Error> {
-        let key = SubjectPublicKeyInfo::from_der(csr::public_key(csr_der).map_err(certificate_error)?)
-            .map_err(certificate_error)?;
+        let key =
+            SubjectPublicKeyInfo::from_der(csr::public_key(csr_der).map_err(certificate_error)?)
+                .map_err(certificate_error)?;
         // Nodes are identified by the node id in the subject. The names of the CA and of this
         // certificate contain the cluster id.
         let cluster_id = self.cluster_id()?;
-        let mut params = CertificateParams::new(names(&cluster_id, id, node)).map_err(certificate_error)?;
+        let mut params =
+            CertificateParams::new(names(&cluster_id, id, node)).map_err(certificate_error)?;
         params.distinguished_name = named(&server_name(id, &cluster_id));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         let now = UNIX_EPOCH + base::clock::unix_time();
         params.not_before = (now - BACKDATE).into();
         params.not_after = (now + Duration::from_secs(LIFETIME_S)).into();
         params.serial_number = Some(serial());
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(&key, &self.issuer).map_err(certificate_error)?.pem())
+        Ok(params
+            .signed_by(&key, &self.issuer)
+            .map_err(certificate_error)?
+            .pem())
     }
 
     fn cluster_id(&self) -> Result<String, Error> {
         let der = certificate(&self.certificate_pem)?;
         let parsed = parse(&der)?;
-        let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        let name = parsed
+            .subject()
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
         let id = name.and_then(|name| name.strip_prefix("Phalanx cluster "));
-        id.map(str::to_owned).ok_or_else(|| certificate_error("the CA's certificate names no cluster"))
+        id.map(str::to_owned)
+            .ok_or_else(|| certificate_error("the CA's certificate names no cluster"))
     }
 }
 
 /// The DNS names and IP addresses in this node's certificate.
 pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
     let own = server_name(id, cluster_id);
-    let mut names = vec![own, "localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
+    let mut names = vec![
+        own,
+        "localhost".to_owned(),
+        "127.0.0.1".to_owned(),
+        "::1".to_owned(),
+    ];
     for address in [&node.address, &node.admin] {
-        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let host = address
+            .rsplit_once(':')
+            .map_or(address.as_str(), |(host, _)| host);
+        let host = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
         // Otherwise a node could get a certificate with another node's name, by advertising that
         // name as its address.
-        let is_usable = !host.is_empty() && !host.to_ascii_lowercase().ends_with(".phalanx.internal");
+        let is_usable =
+            !host.is_empty() && !host.to_ascii_lowercase().ends_with(".phalanx.internal");
         if is_usable && !names.contains(&host) {
             names.push(host);
         }
@@ -146,7 +187,9 @@ pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
 /// Checks the signature of a signing request. Returns the SHA-256 digest of its key
 /// (SubjectPublicKeyInfo) as 64 hexadecimal digits.
 pub(crate) fn csr_public_key(csr_der: &[u8]) -> Result<String, Error> {
-    Ok(tokens::sha256_hex(csr::public_key(csr_der).map_err(certificate_error)?))
+    Ok(tokens::sha256_hex(
+        csr::public_key(csr_der).map_err(certificate_error)?,
+    ))
 }
 
 /// The SHA-256 digest of a certificate's key (SubjectPublicKeyInfo), as 64 hexadecimal digits.
@@ -156,11 +199,15 @@ pub(crate) fn leaf_public_key(der: &[u8]) -> Result<String, Error> {
 
 /// Returns when a certificate expires, in milliseconds since the Unix epoch.
 pub(super) fn expires_at_ms(der: &[u8]) -> Result<u64, Error> {
-    Ok(u64::try_from(parse(der)?.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000))
+    Ok(u64::try_from(parse(der)?.validity().not_after.timestamp())
+        .unwrap_or(0)
+        .saturating_mul(1000))
 }
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
-    Ok(x509_parser::parse_x509_certificate(der).map_err(certificate_error)?.1)
+    Ok(x509_parser::parse_x509_certificate(der)
+        .map_err(certificate_error)?
+        .1)
 }
 
 /// The first certificate of a PEM text.
@@ -170,7 +217,10 @@ pub(super) fn certificate(pem: &str) -> Result<CertificateDer<'static>, Error> {
 
 pub(crate) fn sha256(der: &[u8]) -> [u8; 32] {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, der);
-    digest.as_ref().try_into().expect("a digest of SHA-256 has 32 bytes")
+    digest
+        .as_ref()
+        .try_into()
+        .expect("a digest of SHA-256 has 32 bytes")
 }
 
 fn named(name: &str) -> DistinguishedName {

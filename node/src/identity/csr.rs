@@ -10,8 +10,8 @@ use x509_parser::{
 pub const BYTES_MAX: usize = 1 << 10;
 /// The DER prefix of every uncompressed P-256 key (RFC 5480, section 2).
 const P256_PREFIX: [u8; 27] = [
-    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
-    0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00, 0x04,
+    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
+    0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00, 0x04,
 ];
 const P256_BYTES: usize = 91;
 
@@ -35,8 +35,11 @@ pub fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
     if algorithm.algorithm != OID_SIG_ECDSA_WITH_SHA256 || algorithm.parameters.is_some() {
         return Err("the signing request is not signed with ECDSA and SHA-256");
     }
-    UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &info.subject_pki.subject_public_key.data)
-        .verify(info.raw, &parsed.signature_value.data)
-        .map_err(|_| "the signing request is not signed with the key that it contains")?;
+    UnparsedPublicKey::new(
+        &ECDSA_P256_SHA256_ASN1,
+        &info.subject_pki.subject_public_key.data,
+    )
+    .verify(info.raw, &parsed.signature_value.data)
+    .map_err(|_| "the signing request is not signed with the key that it contains")?;
     Ok(key)
 }

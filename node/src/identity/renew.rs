@@ -21,7 +21,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps this node's certificate valid.
-pub(crate) async fn keep_renewed(identity: NodeIdentity, mut cluster: watch::Receiver<Arc<Cluster>>) {
+pub(crate) async fn keep_renewed(
+    identity: NodeIdentity,
+    mut cluster: watch::Receiver<Arc<Cluster>>,
+) {
     // Up to 12 hours of jitter, so that nodes that joined together do not all renew at once.
     let jitter_ms = u64::from(u16::from_be_bytes(tokens::random())) * 659;
     loop {
@@ -48,13 +51,18 @@ pub(crate) async fn keep_renewed(identity: NodeIdentity, mut cluster: watch::Rec
 
 /// True if the cluster's current CA signed this node's certificate.
 fn has_current_ca(identity: &NodeIdentity, cluster: &Cluster) -> bool {
-    cluster.founding.as_ref().is_none_or(|founding| founding.ca_certificate == identity.ca_pem())
+    cluster
+        .founding
+        .as_ref()
+        .is_none_or(|founding| founding.ca_certificate == identity.ca_pem())
 }
 
 /// True if this node needs a new certificate. Returns false for a node that is not in the
 /// replicated state yet or was removed, because it can't get one.
 fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
-    let Some(node) = cluster.nodes.get(&identity.node_id) else { return false };
+    let Some(node) = cluster.nodes.get(&identity.node_id) else {
+        return false;
+    };
     let now_ms = clock::unix_ms();
     let left_ms = identity.certificate_expires_at_ms().saturating_sub(now_ms);
     left_ms < LIFETIME_S * 1000 / 3 + jitter_ms
@@ -74,5 +82,8 @@ pub(crate) fn renew(identity: &NodeIdentity, cluster: &Cluster) -> Result<(), Er
         return Err(refused("the key is not the one that the node joined with"));
     }
     let authority = identity::authority(cluster)?;
-    identity.renew(&authority.sign(&csr_der, identity.node_id, node)?, &authority.certificate_pem)
+    identity.renew(
+        &authority.sign(&csr_der, identity.node_id, node)?,
+        &authority.certificate_pem,
+    )
 }

@@ -33,17 +33,30 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error>
     let text = match encryption::read(file) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(Error::File { file: file.to_owned(), source }),
+        Err(source) => {
+            return Err(Error::File {
+                file: file.to_owned(),
+                source,
+            });
+        }
     };
-    let corrupt = |reason: String| Error::Corrupt { file: file.to_owned(), reason };
+    let corrupt = |reason: String| Error::Corrupt {
+        file: file.to_owned(),
+        reason,
+    };
     // JSON alone does not detect damage: with a flipped bit, the file could name another node or
     // cluster.
-    let sealed = text.len().checked_sub(SEAL_BYTES).map(|at| text.split_at(at));
+    let sealed = text
+        .len()
+        .checked_sub(SEAL_BYTES)
+        .map(|at| text.split_at(at));
     match sealed {
-        Some((json, sum)) if sum == seal(json).as_bytes() => {
-            serde_json::from_slice(json).map(Some).map_err(|error| corrupt(error.to_string()))
-        }
-        _ => Err(corrupt("the checksum in its last line does not match the rest".to_owned())),
+        Some((json, sum)) if sum == seal(json).as_bytes() => serde_json::from_slice(json)
+            .map(Some)
+            .map_err(|error| corrupt(error.to_string())),
+        _ => Err(corrupt(
+            "the checksum in its last line does not match the rest".to_owned(),
+        )),
     }
 }
 
@@ -54,18 +67,28 @@ fn seal(json: &[u8]) -> String {
 
 /// Replaces the file durably. Only its owner can read it.
 pub(crate) fn write<T: Serialize>(file: &Path, value: &T) -> Result<(), Error> {
-    let mut text = serde_json::to_vec_pretty(value).map_err(|error| Error::Certificate(error.to_string()))?;
+    let mut text =
+        serde_json::to_vec_pretty(value).map_err(|error| Error::Certificate(error.to_string()))?;
     text.extend_from_slice(seal(&text).as_bytes());
     encryption::encode(file, &text)
         .and_then(|stored| write_atomically(file, &stored))
-        .map_err(|source| Error::File { file: file.to_owned(), source })
+        .map_err(|source| Error::File {
+            file: file.to_owned(),
+            source,
+        })
 }
 
 /// Removes the file durably, if it exists.
 pub(crate) fn remove(file: &Path) -> Result<(), Error> {
     match fs::remove_file(file) {
-        Ok(()) => sync_parent(file).map_err(|source| Error::File { file: file.to_owned(), source }),
+        Ok(()) => sync_parent(file).map_err(|source| Error::File {
+            file: file.to_owned(),
+            source,
+        }),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(Error::File { file: file.to_owned(), source }),
+        Err(source) => Err(Error::File {
+            file: file.to_owned(),
+            source,
+        }),
     }
 }

@@ -37,9 +37,15 @@ async fn handshake(
     let address = listener.local_addr().unwrap();
     let serving = async {
         let (stream, _) = listener.accept().await.unwrap();
-        let mut stream = TlsAcceptor::from(server).accept(stream).await.map_err(|error| error.to_string())?;
+        let mut stream = TlsAcceptor::from(server)
+            .accept(stream)
+            .await
+            .map_err(|error| error.to_string())?;
         let client = stream.get_ref().1.peer_certificates().map_or(0, <[_]>::len);
-        stream.write_all(&[u8::try_from(client).unwrap()]).await.map_err(|error| error.to_string())?;
+        stream
+            .write_all(&[u8::try_from(client).unwrap()])
+            .await
+            .map_err(|error| error.to_string())?;
         stream.shutdown().await.map_err(|error| error.to_string())
     };
     let calling = async {
@@ -58,17 +64,33 @@ async fn handshake(
 #[tokio::test]
 async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
     let data = tempfile::tempdir().unwrap();
-    let (one, other) = [(); 2].map(|()| found(data.path(), &node_info()).unwrap().identity).into();
-    let (server, client) = (one.peer_tls().unwrap().server, other.peer_tls().unwrap().client);
+    let (one, other) = [(); 2]
+        .map(|()| found(data.path(), &node_info()).unwrap().identity)
+        .into();
+    let (server, client) = (
+        one.peer_tls().unwrap().server,
+        other.peer_tls().unwrap().client,
+    );
     let shown = handshake(server, client, "any.name").await.unwrap();
-    assert_eq!(leaf_public_key(&shown).unwrap(), one.key.public_key_sha256());
+    assert_eq!(
+        leaf_public_key(&shown).unwrap(),
+        one.key.public_key_sha256()
+    );
 }
 
 #[tokio::test]
 async fn a_client_with_a_long_chain_of_certificates_is_refused() {
     let data = tempfile::tempdir().unwrap();
-    let tls = found(data.path(), &node_info()).unwrap().identity.peer_tls().unwrap();
-    let own = tls.client.client_auth_cert_resolver.resolve(&[], &[]).unwrap();
+    let tls = found(data.path(), &node_info())
+        .unwrap()
+        .identity
+        .peer_tls()
+        .unwrap();
+    let own = tls
+        .client
+        .client_auth_cert_resolver
+        .resolve(&[], &[])
+        .unwrap();
     for (length, is_accepted) in [(3, true), (4, false), (1_000, false)] {
         let (mut client, mut padded) = ((*tls.client).clone(), (*own).clone());
         padded.cert.resize(length, vec![0].into());
@@ -89,15 +111,23 @@ async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
         (tls.server, tls.client)
     };
     let name = server_name(NodeId(1), &one.cluster_id);
-    let first = handshake(server.clone(), client.clone(), &name).await.unwrap();
+    let first = handshake(server.clone(), client.clone(), &name)
+        .await
+        .unwrap();
     let cluster = signer(&founded);
     let node = &cluster.nodes[&NodeId(1)];
-    let renewed = authority(&cluster).unwrap().sign(&one.csr().unwrap(), NodeId(1), node).unwrap();
+    let renewed = authority(&cluster)
+        .unwrap()
+        .sign(&one.csr().unwrap(), NodeId(1), node)
+        .unwrap();
     one.renew(&renewed, &one.ca_pem()).unwrap();
     let second = handshake(server, client, &name).await.unwrap();
     assert_ne!(first, second);
     let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
-    assert_eq!((loaded.node_id, loaded.certificate_pem()), (NodeId(1), renewed));
+    assert_eq!(
+        (loaded.node_id, loaded.certificate_pem()),
+        (NodeId(1), renewed)
+    );
 
     let other = found(data.path(), &node_info()).unwrap().identity;
     assert!(one.renew(&other.certificate_pem(), &one.ca_pem()).is_err());
@@ -110,9 +140,16 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
 
     let data = tempfile::tempdir().unwrap();
     assert!(NodeIdentity::load(data.path()).unwrap().is_none());
-    found(data.path(), &node_info()).unwrap().identity.store().unwrap();
+    found(data.path(), &node_info())
+        .unwrap()
+        .identity
+        .store()
+        .unwrap();
     let file = data.path().join(FILE);
-    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let sound = std::fs::read(&file).unwrap();
     let refused = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();
@@ -138,13 +175,25 @@ fn only_the_key_is_taken_from_a_signing_request() {
     let key = Key::generate().unwrap();
     let mut node = cluster.nodes[&NodeId(1)].clone();
     node.admin = format!("{}:1", server_name(NodeId(1), "x"));
-    let signed = authority(&cluster).unwrap().sign(&key.csr().unwrap(), NodeId(9), &node).unwrap();
+    let signed = authority(&cluster)
+        .unwrap()
+        .sign(&key.csr().unwrap(), NodeId(9), &node)
+        .unwrap();
     let der = ca::certificate(&signed).unwrap();
     assert_eq!(leaf_public_key(&der).unwrap(), key.public_key_sha256());
-    assert_eq!(csr_public_key(&key.csr().unwrap()).unwrap(), key.public_key_sha256());
+    assert_eq!(
+        csr_public_key(&key.csr().unwrap()).unwrap(),
+        key.public_key_sha256()
+    );
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
-    let names = format!("{:?}", parsed.subject_alternative_name().unwrap().unwrap().value);
-    assert!(names.contains("node-9.") && !names.contains("node-1."), "{names}");
+    let names = format!(
+        "{:?}",
+        parsed.subject_alternative_name().unwrap().unwrap().value
+    );
+    assert!(
+        names.contains("node-9.") && !names.contains("node-1."),
+        "{names}"
+    );
     assert!(csr_public_key(b"no request").is_err());
 }
 
@@ -158,22 +207,45 @@ fn a_signing_request_must_be_signed_with_its_own_p256_key() {
         // The signature does not cover the name of its algorithm, so a change there does not change
         // the key.
         let read = csr_public_key(&damaged);
-        assert!(read.as_ref().ok().is_none_or(|read| *read == key), "byte {at}: {read:?}");
+        assert!(
+            read.as_ref().ok().is_none_or(|read| *read == key),
+            "byte {at}: {read:?}"
+        );
         assert!(csr_public_key(&sound[..at]).is_err(), "cut at {at}");
     }
-    assert!(csr_public_key(&[&sound[..], &[0]].concat()).is_err(), "a byte too many");
+    assert!(
+        csr_public_key(&[&sound[..], &[0]].concat()).is_err(),
+        "a byte too many"
+    );
     let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-    let request = rcgen::CertificateParams::default().serialize_request(&other).unwrap();
+    let request = rcgen::CertificateParams::default()
+        .serialize_request(&other)
+        .unwrap();
     let error = csr_public_key(request.der()).unwrap_err().to_string();
     assert!(error.contains("not an uncompressed P-256 key"), "{error}");
 }
 
 #[test]
 fn addresses_that_nobody_can_dial_are_refused() {
-    for good in ["10.0.0.1:7080", "[::1]:7080", "gw-1.example:7080", "localhost:1"] {
+    for good in [
+        "10.0.0.1:7080",
+        "[::1]:7080",
+        "gw-1.example:7080",
+        "localhost:1",
+    ] {
         check_address("it", good).unwrap();
     }
-    for bad in ["", "7080", "host", "host:0", "host:70000", "0.0.0.0:7080", "[::]:7080", "a b:1", ":7080"] {
+    for bad in [
+        "",
+        "7080",
+        "host",
+        "host:0",
+        "host:70000",
+        "0.0.0.0:7080",
+        "[::]:7080",
+        "a b:1",
+        ":7080",
+    ] {
         assert!(check_address("it", bad).is_err(), "{bad}");
     }
 }

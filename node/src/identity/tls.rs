@@ -4,8 +4,8 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme, SupportedProtocolVersion, WantsVerifier,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, RootCertStore,
+    ServerConfig, SignatureScheme, SupportedProtocolVersion, WantsVerifier,
     client::{
         ResolvesClientCert, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -59,28 +59,46 @@ impl Certificate {
     pub(super) fn new(key: &Key, pem: &str, ca_pem: &str) -> Result<Self, Error> {
         let (leaf, root) = (ca::certificate(pem)?, ca::certificate(ca_pem)?);
         if ca::leaf_public_key(&leaf)? != key.public_key_sha256() {
-            return Err(certificate_error("the certificate does not belong to this node's key"));
+            return Err(certificate_error(
+                "the certificate does not belong to this node's key",
+            ));
         }
         let expires_at_ms = ca::expires_at_ms(&leaf)?;
-        let inside = UnixTime::since_unix_epoch(Duration::from_millis(expires_at_ms.saturating_sub(60_000)));
+        let inside =
+            UnixTime::since_unix_epoch(Duration::from_millis(expires_at_ms.saturating_sub(60_000)));
         chain(&leaf, &root, inside).map_err(|error| {
-            Error::Certificate(format!("the certificate was not signed by the cluster's CA: {error}"))
+            Error::Certificate(format!(
+                "the certificate was not signed by the cluster's CA: {error}"
+            ))
         })?;
         // Send the CA certificate too, because a joining node only knows its hash.
         let certified = Arc::new(certify(key, vec![leaf, root])?);
-        Ok(Self { certified, pem: pem.to_owned(), ca_pem: ca_pem.to_owned(), expires_at_ms })
+        Ok(Self {
+            certified,
+            pem: pem.to_owned(),
+            ca_pem: ca_pem.to_owned(),
+            expires_at_ms,
+        })
     }
 
     /// True if the certificate contains this DNS name or IP address.
     pub(super) fn is_valid_for(&self, name: String) -> bool {
-        let parsed = self.certified.cert.first().map(rustls::server::ParsedCertificate::try_from);
-        let (Some(Ok(parsed)), Ok(name)) = (parsed, ServerName::try_from(name)) else { return false };
+        let parsed = self
+            .certified
+            .cert
+            .first()
+            .map(rustls::server::ParsedCertificate::try_from);
+        let (Some(Ok(parsed)), Ok(name)) = (parsed, ServerName::try_from(name)) else {
+            return false;
+        };
         rustls::client::verify_server_name(&parsed, &name).is_ok()
     }
 }
 
 fn certify(key: &Key, chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKey, Error> {
-    let signer = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()));
+    let signer = provider()
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()));
     Ok(CertifiedKey::new(chain, signer.map_err(certificate_error)?))
 }
 
@@ -94,7 +112,13 @@ pub(crate) fn chain(
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone().into_owned())?;
     let parsed = rustls::server::ParsedCertificate::try_from(leaf)?;
-    rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], at, supported().all)
+    rustls::client::verify_server_cert_signed_by_trust_anchor(
+        &parsed,
+        &roots,
+        &[],
+        at,
+        supported().all,
+    )
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -160,7 +184,9 @@ impl ClientCertVerifier for AcceptAnyClient {
         // Limit the chain length: rustls stores the chain, and an empty certificate takes 13 times
         // its wire size in memory.
         if intermediates.len() > INTERMEDIATES_MAX {
-            return Err(rustls::Error::General("the client has sent too many certificates".to_owned()));
+            return Err(rustls::Error::General(
+                "the client has sent too many certificates".to_owned(),
+            ));
         }
         Ok(ClientCertVerified::assertion())
     }
@@ -194,7 +220,9 @@ fn no_tls12() -> rustls::Error {
 
 /// TLS of the admin port. Callers prove their identity with a token, not with a certificate.
 pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
-    let mut config = server(&[&TLS13, &TLS12])?.with_no_client_auth().with_cert_resolver(live.clone());
+    let mut config = server(&[&TLS13, &TLS12])?
+        .with_no_client_auth()
+        .with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -203,22 +231,26 @@ pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConf
 /// that the node has the key.
 pub(crate) fn server_for_dial_back(key: &Key) -> Result<Arc<ServerConfig>, Error> {
     let certified = SingleCertAndKey::from(certify(key, vec![key.self_signed()?])?);
-    let mut config = server(&[&TLS13])?.with_no_client_auth().with_cert_resolver(Arc::new(certified));
+    let mut config = server(&[&TLS13])?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(certified));
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// Checks the certificate of a server and the rest of its chain, at this time.
-pub(crate) type ServerCheck =
-    dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error> + Send + Sync;
+pub(crate) type ServerCheck = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error>
+    + Send
+    + Sync;
 
 /// TLS to a server whose certificates are only checked by `check`. TLS still verifies that the
 /// server has the private key.
 pub(crate) fn client_checked_by(check: Box<ServerCheck>) -> Result<ClientConfig, Error> {
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let config = config.map_err(certificate_error)?.dangerous();
-    let mut config =
-        config.with_custom_certificate_verifier(Arc::new(CallbackVerifier(check))).with_no_client_auth();
+    let mut config = config
+        .with_custom_certificate_verifier(Arc::new(CallbackVerifier(check)))
+        .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)

@@ -48,7 +48,10 @@ impl Default for Logins {
         Self {
             sso: OnceLock::new(),
             open: Budget::new(OPEN_MAX.0, OPEN_MAX.1),
-            codes: PerMinute { reserved: CODES_RESERVED, ..PerMinute::new(CODES_MAX) },
+            codes: PerMinute {
+                reserved: CODES_RESERVED,
+                ..PerMinute::new(CODES_MAX)
+            },
             tokens: PerMinute::new(TOKENS_MAX),
             jwts: PerMinute::new((u32::MAX, JWT_USES_MAX)),
         }
@@ -60,10 +63,15 @@ impl Logins {
     /// replays of one JWT leave room for other JWTs with the same label.
     pub(crate) fn admit_token(&self, label: &str, proof: &Proof, now: Instant) -> bool {
         let admit_label = || self.tokens.admit(label.to_owned(), now);
-        let Proof::Jwt { jwt, .. } = proof else { return admit_label() };
+        let Proof::Jwt { jwt, .. } = proof else {
+            return admit_label();
+        };
         // Anybody can turn an ECDSA signature into a second valid one.
-        let signed = jwt.rsplit_once('.').map_or(jwt.as_str(), |(signed, _)| signed);
-        self.jwts.admit_if(sha256_hex(signed.as_bytes()), now, admit_label)
+        let signed = jwt
+            .rsplit_once('.')
+            .map_or(jwt.as_str(), |(signed, _)| signed);
+        self.jwts
+            .admit_if(sha256_hex(signed.as_bytes()), now, admit_label)
     }
 }
 
@@ -84,13 +92,22 @@ struct Minute<K> {
 
 impl<K> Minute<K> {
     fn new(start: Instant) -> Self {
-        Self { start, total: 0, counts: HashMap::new() }
+        Self {
+            start,
+            total: 0,
+            counts: HashMap::new(),
+        }
     }
 }
 
 impl<K: Hash + Eq> PerMinute<K> {
     fn new((max, max_per_key): (u32, u32)) -> Self {
-        Self { max, max_per_key, reserved: 0, minute: Mutex::new(Minute::new(Instant::now())) }
+        Self {
+            max,
+            max_per_key,
+            reserved: 0,
+            minute: Mutex::new(Minute::new(Instant::now())),
+        }
     }
 
     /// Counts an event. Returns `false` and counts nothing if that would exceed a limit.
@@ -118,7 +135,9 @@ impl<K: Hash + Eq> PerMinute<K> {
 
 /// Keeps the keys of the config's providers fresh, so that logins cause no fetches of their own.
 pub(crate) async fn watch_providers(node: Arc<Node>) {
-    let Some(sso) = node.logins.sso.get() else { return };
+    let Some(sso) = node.logins.sso.get() else {
+        return;
+    };
     let mut configs = node.config.clone();
     loop {
         let config = configs.borrow_and_update().clone();
@@ -145,7 +164,10 @@ mod tests {
 
     #[test]
     fn at_the_total_a_limited_number_of_keys_get_their_first_events() {
-        let limit = PerMinute { reserved: 2, ..PerMinute::new((3, 9)) };
+        let limit = PerMinute {
+            reserved: 2,
+            ..PerMinute::new((3, 9))
+        };
         let now = Instant::now();
         let admitted = [0, 0, 0, 0, 1, 1, 1].map(|key| limit.admit(key, now));
         assert_eq!(admitted, [true, true, true, false, true, true, false]);
@@ -157,8 +179,12 @@ mod tests {
     fn replays_of_a_jwt_leave_room_for_its_label() {
         let (logins, now) = (Logins::default(), Instant::now());
         let admit = |jwt: String| logins.admit_token("ci:job", &Proof::Jwt { sso: None, jwt }, now);
-        let replays = (0..1_000).filter(|signature| admit(format!("head.claims.{signature}"))).count();
-        let others = (0..1_000).filter(|claims| admit(format!("head.{claims}.signature"))).count();
+        let replays = (0..1_000)
+            .filter(|signature| admit(format!("head.claims.{signature}")))
+            .count();
+        let others = (0..1_000)
+            .filter(|claims| admit(format!("head.{claims}.signature")))
+            .count();
         assert_eq!((replays, others), (5, 295));
         assert_eq!(logins.jwts.minute.lock().counts.len(), 296);
     }

@@ -29,7 +29,10 @@ impl Cluster for Node {
     fn members(&self) -> Option<Members> {
         let member = self.member.get()?;
         let (me, peers) = (member.identity.node_id, member.gossip.peers());
-        let reachable = peers.iter().filter(|peer| peer.health.is_reachable()).map(|peer| peer.node_id);
+        let reachable = peers
+            .iter()
+            .filter(|peer| peer.health.is_reachable())
+            .map(|peer| peer.node_id);
         Some(Members {
             me,
             others: others(&member.consensus.cluster().borrow(), me),
@@ -38,10 +41,17 @@ impl Cluster for Node {
     }
 
     fn name_of(&self, node: NodeId) -> String {
-        self.member.get().map_or_else(|| node.to_string(), |member| member.name_of(node))
+        self.member
+            .get()
+            .map_or_else(|| node.to_string(), |member| member.name_of(node))
     }
 
-    async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError> {
+    async fn send(
+        &self,
+        node: NodeId,
+        question: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, BoxError> {
         let member = self.member.require()?;
         if node != member.identity.node_id {
             return Ok(peer_service::send(&member.consensus, node, question, timeout).await?);
@@ -50,10 +60,26 @@ impl Cluster for Node {
         Ok(tokio::time::timeout(timeout, answer).await??)
     }
 
-    async fn change(&self, author: &str, ops: Vec<Op>, timeout: Duration) -> Result<Outcome, (Code, String)> {
-        let member = self.member.require().map_err(|why| (Code::Unavailable, why.to_owned()))?;
-        let edit = Edit { author: author.to_owned(), ops, ..Edit::default() };
-        member.consensus.change(edit, timeout).await.map_err(|error| (error.code(), error.to_string()))
+    async fn change(
+        &self,
+        author: &str,
+        ops: Vec<Op>,
+        timeout: Duration,
+    ) -> Result<Outcome, (Code, String)> {
+        let member = self
+            .member
+            .require()
+            .map_err(|why| (Code::Unavailable, why.to_owned()))?;
+        let edit = Edit {
+            author: author.to_owned(),
+            ops,
+            ..Edit::default()
+        };
+        member
+            .consensus
+            .change(edit, timeout)
+            .await
+            .map_err(|error| (error.code(), error.to_string()))
     }
 
     async fn await_installed(&self, revision: Revision, timeout: Duration) {

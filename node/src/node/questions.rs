@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use gateway_proxy::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
-    api::{FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter, TargetHealthReport},
+    api::{
+        FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter,
+        TargetHealthReport,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,8 +39,13 @@ async fn renew_lease(node: Arc<Node>, renewal: RenewLease) -> Result<bool, Strin
     Ok(node.renewals.renew(&member, &renewal).await)
 }
 
-async fn find_targets(node: Arc<Node>, question: FindTargets) -> Result<TargetHealthReport, String> {
-    node.with_gateway(|gateway| gateway.find_targets(question.upstream.as_ref(), question.target.as_deref()))
+async fn find_targets(
+    node: Arc<Node>,
+    question: FindTargets,
+) -> Result<TargetHealthReport, String> {
+    node.with_gateway(|gateway| {
+        gateway.find_targets(question.upstream.as_ref(), question.target.as_deref())
+    })
 }
 
 /// Asks when the API keys in this range of names were last used.
@@ -61,7 +69,10 @@ impl Question for GetKeyUses {
     type Answer = KeyUses;
 }
 
-async fn get_key_uses(node: Arc<Node>, GetKeyUses { first, last }: GetKeyUses) -> Result<KeyUses, String> {
+async fn get_key_uses(
+    node: Arc<Node>,
+    GetKeyUses { first, last }: GetKeyUses,
+) -> Result<KeyUses, String> {
     node.with_gateway(|gateway| KeyUses {
         since_s: gateway.started_s(),
         last_used_s: gateway.key_uses(first..=last),
@@ -124,7 +135,10 @@ impl Question for GetFailures {
     type Answer = Vec<FailedRequest>;
 }
 
-async fn get_failures(node: Arc<Node>, question: GetFailures) -> Result<Vec<FailedRequest>, String> {
+async fn get_failures(
+    node: Arc<Node>,
+    question: GetFailures,
+) -> Result<Vec<FailedRequest>, String> {
     node.with_gateway(|gateway| gateway.failed_requests(&question.0))
 }
 
@@ -144,21 +158,43 @@ impl Question for PollTap {
     type Answer = Result<TapBatch, TapError>;
 }
 
-async fn poll_tap(node: Arc<Node>, question: PollTap) -> Result<Result<TapBatch, TapError>, String> {
-    let PollTap { id, filter, takes, token_id } = question;
+async fn poll_tap(
+    node: Arc<Node>,
+    question: PollTap,
+) -> Result<Result<TapBatch, TapError>, String> {
+    let PollTap {
+        id,
+        filter,
+        takes,
+        token_id,
+    } = question;
     check_token(&node, &token_id)?;
     if takes {
-        return Ok(node.with_gateway(|gateway| gateway.read_tap(&id, &filter))?.await);
+        return Ok(node
+            .with_gateway(|gateway| gateway.read_tap(&id, &filter))?
+            .await);
     }
-    let opened = node.with_gateway(|gateway| gateway.open_tap(&id, &filter))?.await;
+    let opened = node
+        .with_gateway(|gateway| gateway.open_tap(&id, &filter))?
+        .await;
     Ok(opened.map(|()| TapBatch::default()))
 }
 
 /// Fails if an admin token was deleted. The asking node may have missed the deletion.
 fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
     let member = node.member.require()?;
-    let is_known = token_id.is_empty() || member.consensus.cluster().borrow().admin_token(token_id).is_some();
-    if is_known { Ok(()) } else { Err("the admin token is unknown".to_owned()) }
+    let is_known = token_id.is_empty()
+        || member
+            .consensus
+            .cluster()
+            .borrow()
+            .admin_token(token_id)
+            .is_some();
+    if is_known {
+        Ok(())
+    } else {
+        Err("the admin token is unknown".to_owned())
+    }
 }
 
 /// Closes a tap.

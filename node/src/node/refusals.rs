@@ -46,7 +46,11 @@ struct RecentAttempts {
 
 /// The owner of the token, or else the address.
 fn sender(attempt: &RefusedAttempt) -> &str {
-    if attempt.author.is_empty() { &attempt.action.address } else { &attempt.author }
+    if attempt.author.is_empty() {
+        &attempt.action.address
+    } else {
+        &attempt.author
+    }
 }
 
 impl RecentAttempts {
@@ -57,7 +61,10 @@ impl RecentAttempts {
             return;
         }
         let most = self.counts.values().max();
-        let oldest = self.attempts.iter().position(|attempt| self.counts.get(sender(attempt)) == most);
+        let oldest = self
+            .attempts
+            .iter()
+            .position(|attempt| self.counts.get(sender(attempt)) == most);
         if let Some(removed) = oldest.and_then(|at| self.attempts.remove(at))
             && let Some((sender, count @ 2..)) = self.counts.remove_entry(sender(&removed))
         {
@@ -74,13 +81,18 @@ impl Refusals {
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let help = "Refused requests to the admin API: `token_missing`, `token_invalid`, \
                     `role_too_low` or `login_refused`. `gwctl audit --refused` lists the last ones.";
-        let total = IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
+        let total =
+            IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
         registry.register(Box::new(total.clone()))?;
         // Initialize the counters to 0, so that the first refusal shows as an increase.
         for reason in RefusalReason::VARIANTS {
             total.with_label_values(&[reason]);
         }
-        Ok(Self { total, with_token: Mutex::default(), without_token: Mutex::default() })
+        Ok(Self {
+            total,
+            with_token: Mutex::default(),
+            without_token: Mutex::default(),
+        })
     }
 
     /// Adds an attempt. `owner` is the label of the token, if it is known.
@@ -95,7 +107,11 @@ impl Refusals {
         };
         // Anybody with an account at a provider can cause a refused login with a label.
         let has_token = owner.is_some() && reason != RefusalReason::LoginRefused;
-        let kept = if has_token { &self.with_token } else { &self.without_token };
+        let kept = if has_token {
+            &self.with_token
+        } else {
+            &self.without_token
+        };
         kept.lock().add(attempt);
     }
 
@@ -123,20 +139,39 @@ mod tests {
             refusals.add(RefusalReason::TokenInvalid, None, action);
         }
         let kept = refusals.list();
-        assert_eq!((kept.len(), kept[0].action.message.as_str()), (KEPT_MAX, "1006"));
-        let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
-        assert!(text.contains("phalanx_admin_refusals_total{reason=\"token_invalid\"} 1007"), "{text}");
-        assert!(text.contains("phalanx_admin_refusals_total{reason=\"role_too_low\"} 0"), "{text}");
+        assert_eq!(
+            (kept.len(), kept[0].action.message.as_str()),
+            (KEPT_MAX, "1006")
+        );
+        let text = prometheus::TextEncoder::new()
+            .encode_to_string(&registry.gather())
+            .unwrap();
+        assert!(
+            text.contains("phalanx_admin_refusals_total{reason=\"token_invalid\"} 1007"),
+            "{text}"
+        );
+        assert!(
+            text.contains("phalanx_admin_refusals_total{reason=\"role_too_low\"} 0"),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_flood_does_not_hide_the_attempts_of_others() {
         let refusals = Refusals::new(&Registry::new()).unwrap();
         let add = |owner: Option<&str>, address: &str| {
-            let action = Action { address: address.to_owned(), ..Action::of_cluster("", String::new()) };
+            let action = Action {
+                address: address.to_owned(),
+                ..Action::of_cluster("", String::new())
+            };
             refusals.add(RefusalReason::TokenInvalid, owner, action);
         };
-        let has = |name: &str| refusals.list().iter().any(|attempt| sender(attempt) == name);
+        let has = |name: &str| {
+            refusals
+                .list()
+                .iter()
+                .any(|attempt| sender(attempt) == name)
+        };
         add(Some("ana"), "10.0.0.1");
         add(None, "10.0.0.2");
         (0..2 * KEPT_MAX).for_each(|_| add(None, "10.0.0.3"));

@@ -30,9 +30,13 @@ impl Served {
             self.name
         );
         if kind == Kind::Consumer && !self.disabled.contains(name) {
-            message += &format!(". To block the consumer now: gwctl consumer set {name} --disabled");
+            message +=
+                &format!(". To block the consumer now: gwctl consumer set {name} --disabled");
         }
-        Some(Violation { path: format!("{}.{name}", kind.plural()), message })
+        Some(Violation {
+            path: format!("{}.{name}", kind.plural()),
+            message,
+        })
     }
 
     fn overwrites(&self, config: &Config, op: &Op) -> bool {

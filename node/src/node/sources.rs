@@ -35,7 +35,10 @@ const DELAY: Duration = Duration::from_millis(200);
 /// touched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 /// The backoff between questions to the members while a source has no answer.
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(10) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(250),
+    max: Duration::from_secs(10),
+};
 /// How long the stored answers for unused sources stay after a start. After a crash, the first
 /// config can lack the newest upstreams.
 const UNUSED_KEPT: Duration = Duration::from_secs(60);
@@ -56,7 +59,13 @@ pub(crate) struct StoredSources {
 
 impl StoredSources {
     pub(crate) fn new(table: Arc<Sources>, stored: SourceAnswers) -> Self {
-        Self { table, stored, started: Instant::now(), has_asked: false.into(), is_ready: false.into() }
+        Self {
+            table,
+            stored,
+            started: Instant::now(),
+            has_asked: false.into(),
+            is_ready: false.into(),
+        }
     }
 
     /// True if each source has an answer, or if it has failed and the members have none. `waited` is
@@ -77,19 +86,33 @@ impl StoredSources {
 
     /// Returns the sources that have an answer.
     fn answers(&self) -> SourceAnswers {
-        self.table.resolutions().into_iter().filter(|(_, result)| result.is_known()).collect()
+        self.table
+            .resolutions()
+            .into_iter()
+            .filter(|(_, result)| result.is_known())
+            .collect()
     }
 
     /// Returns the sources without an answer.
     fn missing(&self) -> Vec<Source> {
         let results = self.table.resolutions().into_iter();
-        results.filter(|(_, result)| !result.is_known()).map(|(source, _)| source).collect()
+        results
+            .filter(|(_, result)| !result.is_known())
+            .map(|(source, _)| source)
+            .collect()
     }
 
     /// Returns the answers that belong into [`FILE`].
     fn answers_to_store(&self) -> SourceAnswers {
         let is_kept = self.started.elapsed() < UNUSED_KEPT;
-        overlay(if is_kept { self.stored.clone() } else { Vec::new() }, self.answers())
+        overlay(
+            if is_kept {
+                self.stored.clone()
+            } else {
+                Vec::new()
+            },
+            self.answers(),
+        )
     }
 }
 
@@ -104,7 +127,10 @@ fn overlay(older: SourceAnswers, newer: SourceAnswers) -> SourceAnswers {
 pub(crate) fn load(data: &Path) -> SourceAnswers {
     let mut answers = overlay(FILE.load_json(data), RECENT_FILE.load_json(data));
     // The previous process may have run for one more interval after its last touch.
-    let downtime = FILE.age(data).unwrap_or_default().saturating_sub(WRITE_INTERVAL);
+    let downtime = FILE
+        .age(data)
+        .unwrap_or_default()
+        .saturating_sub(WRITE_INTERVAL);
     for (_, answer) in &mut answers {
         if let Resolution::Listed(listing) = answer {
             listing.add_downtime(downtime);
@@ -117,16 +143,25 @@ pub(crate) fn load(data: &Path) -> SourceAnswers {
 /// are those of the previous round.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
     let (sources, data) = (&node.sources, &node.settings.data);
-    let (mut changes, mut written, mut written_at) = (sources.table.changes(), Vec::new(), Instant::now());
+    let (mut changes, mut written, mut written_at) =
+        (sources.table.changes(), Vec::new(), Instant::now());
     // If anything was stored, the first round must replace the recent answers.
     let (mut recent, mut written_recent) = (Vec::new(), sources.stored.clone());
     loop {
         recent = overlay(recent, sources.table.take_unstored());
-        let is_due = recent.len() * RECENT_SHARE >= written.len() || written_at.elapsed() >= WRITE_INTERVAL;
-        if is_due && FILE.update_json(data, sources.answers_to_store(), &mut written).await {
+        let is_due =
+            recent.len() * RECENT_SHARE >= written.len() || written_at.elapsed() >= WRITE_INTERVAL;
+        if is_due
+            && FILE
+                .update_json(data, sources.answers_to_store(), &mut written)
+                .await
+        {
             (recent, written_at) = (Vec::new(), Instant::now());
         }
-        if RECENT_FILE.update_json(data, recent.clone(), &mut written_recent).await {
+        if RECENT_FILE
+            .update_json(data, recent.clone(), &mut written_recent)
+            .await
+        {
             FILE.touch(data).await;
         }
         sleep(DELAY).await;
@@ -172,10 +207,18 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
 }
 
 async fn ask_members(node: &Node, member: &Member, missing: Vec<Source>) {
-    let received = member.ask(&GetSourceAnswers(missing.into_iter().collect())).await;
-    received.answers.values().for_each(|answers| node.sources.table.adopt(answers));
+    let received = member
+        .ask(&GetSourceAnswers(missing.into_iter().collect()))
+        .await;
+    received
+        .answers
+        .values()
+        .for_each(|answers| node.sources.table.adopt(answers));
     // This node answers too.
-    node.sources.has_asked.fetch_or(received.silent.is_empty() || received.answers.len() > 1, Relaxed);
+    node.sources.has_asked.fetch_or(
+        received.silent.is_empty() || received.answers.len() > 1,
+        Relaxed,
+    );
 }
 
 #[cfg(test)]
@@ -190,10 +233,20 @@ mod tests {
     async fn the_downtime_counts_from_the_last_touch() {
         let dir = tempfile::tempdir().unwrap();
         let service = json!({"registry": "dc1", "service": "billing", "tags": []});
-        assert!(FILE.save(dir.path(), json!([[service, {"instances": []}]]).to_string().as_bytes()));
-        let downtime_ms = || json!(load(dir.path()))[0][1]["downtime_ms"].as_u64().unwrap();
+        assert!(FILE.save(
+            dir.path(),
+            json!([[service, {"instances": []}]]).to_string().as_bytes()
+        ));
+        let downtime_ms = || {
+            json!(load(dir.path()))[0][1]["downtime_ms"]
+                .as_u64()
+                .unwrap()
+        };
         let stopped = SystemTime::now() - WRITE_INTERVAL - Duration::from_secs(3_600);
-        File::open(dir.path().join(FILE.0)).unwrap().set_modified(stopped).unwrap();
+        File::open(dir.path().join(FILE.0))
+            .unwrap()
+            .set_modified(stopped)
+            .unwrap();
         assert!(downtime_ms() > 3_000_000);
         FILE.touch(dir.path()).await;
         assert_eq!(downtime_ms(), 0);

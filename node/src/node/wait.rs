@@ -47,20 +47,33 @@ impl Question for AwaitGoal {
 
 pub(super) async fn respond(node: Arc<Node>, AwaitGoal(goal): AwaitGoal) -> Result<(), String> {
     let reached = timeout(WAIT_MAX, Box::pin(reach(&node, goal))).await;
-    reached.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    reached
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())
 }
 
 /// Returns once this node has reached the goal. Fails if the node is stopping.
 async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
     match goal {
-        Goal::Installed(revision) => drop(node.installed.clone().wait_for(|now| *now >= revision).await?),
+        Goal::Installed(revision) => drop(
+            node.installed
+                .clone()
+                .wait_for(|now| *now >= revision)
+                .await?,
+        ),
         Goal::Purged(number) => drop(node.purged.clone().wait_for(|now| *now >= number).await?),
         Goal::Reset { key, resets } => {
-            let (member, key) = (node.member.require()?, NonZeroU64::new(key).ok_or("0 is not a key")?);
+            let (member, key) = (
+                node.member.require()?,
+                NonZeroU64::new(key).ok_or("0 is not a key")?,
+            );
             member.limits.until_reset(key, resets).await;
         }
         Goal::Served => {
-            let (member, mut installed) = (node.member.require()?, node.with_gateway(Gateway::installed)?);
+            let (member, mut installed) = (
+                node.member.require()?,
+                node.with_gateway(Gateway::installed)?,
+            );
             member.consensus.read_barrier(SERVED_TIMEOUT).await?;
             while !is_served(node, member.consensus.past())? {
                 installed.changed().await?;
@@ -73,7 +86,9 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
 /// True if the data plane serves all of this state that applies to this node.
 fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String> {
     let plan = node.with_gateway(Gateway::plan)?;
-    let is_on_one_node = history.unconfirmed().is_some_and(|open| open.first_node().is_some());
+    let is_on_one_node = history
+        .unconfirmed()
+        .is_some_and(|open| open.first_node().is_some());
     let served = plan.config();
     Ok(served.revision >= config.revision
         && served.canaries == config.canaries
@@ -116,14 +131,27 @@ pub(crate) async fn for_members(
 
 /// Like [`for_members`], for all members that the cluster has not scaled in. A stopped member counts,
 /// because it serves its old config if it starts again in a partition.
-pub(crate) async fn for_all(node: &Node, member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
+pub(crate) async fn for_all(
+    node: &Node,
+    member: &Member,
+    goal: Goal,
+    limit: Duration,
+) -> Vec<NodeId> {
     let without_scaled_in = |mut ids: Vec<NodeId>| {
         let scaled_in = member.scaled_in(node.settings.cluster_size);
         ids.retain(|id| !scaled_in.contains(id));
         ids
     };
     let me = member.identity.node_id;
-    let others = member.consensus.cluster().borrow().nodes.keys().copied().filter(|id| *id != me).collect();
+    let others = member
+        .consensus
+        .cluster()
+        .borrow()
+        .nodes
+        .keys()
+        .copied()
+        .filter(|id| *id != me)
+        .collect();
     let all = [vec![me], without_scaled_in(others)].concat();
     // The cluster may scale in during the wait.
     without_scaled_in(for_members(member, all, usize::MAX, goal, limit).await)
@@ -134,7 +162,14 @@ pub(crate) async fn for_all(node: &Node, member: &Member, goal: Goal, limit: Dur
 pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
     let me = member.identity.node_id;
     let running = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
-    for_members(member, running, usize::MAX, goal, limit + member.consensus.distance_allowance()).await
+    for_members(
+        member,
+        running,
+        usize::MAX,
+        goal,
+        limit + member.consensus.distance_allowance(),
+    )
+    .await
 }
 
 /// Waits briefly until all members serve what was committed.

@@ -33,14 +33,19 @@ impl Ledger {
     /// Returns the problems that a sink has got as `found`, and not yet as `resolved`.
     pub(super) fn open(&self, sink: &str) -> Vec<&Record> {
         let records = self.0.get(sink).into_iter().flat_map(BTreeMap::values);
-        records.filter(|record| record.notification.is_open()).collect()
+        records
+            .filter(|record| record.notification.is_open())
+            .collect()
     }
 
     /// Adds delivered records. The higher counter wins.
     pub(super) fn add(&mut self, sink: &str, records: impl IntoIterator<Item = Record>) {
         let known = self.0.entry(sink.to_owned()).or_default();
         for record in records {
-            if known.get(&record.notification.key).is_none_or(|old| old.counter < record.counter) {
+            if known
+                .get(&record.notification.key)
+                .is_none_or(|old| old.counter < record.counter)
+            {
                 known.insert(record.notification.key.clone(), record);
             }
         }

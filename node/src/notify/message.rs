@@ -51,8 +51,18 @@ pub(super) fn is_about_receiver(problem: &FoundProblem, upstream: &Name) -> bool
 
 /// Adds the names of the nodes that have found a problem, if it belongs to them, or if some of the
 /// `answered` nodes have not found it.
-pub(super) fn name_finders(problem: &mut FoundProblem, answered: usize, name_of: impl Fn(NodeId) -> String) {
-    let names = problem.nodes.iter().copied().map(name_of).collect::<Vec<_>>().join(", ");
+pub(super) fn name_finders(
+    problem: &mut FoundProblem,
+    answered: usize,
+    name_of: impl Fn(NodeId) -> String,
+) {
+    let names = problem
+        .nodes
+        .iter()
+        .copied()
+        .map(name_of)
+        .collect::<Vec<_>>()
+        .join(", ");
     if problem.subject.is_empty() {
         problem.what = format!("{} (node {names})", problem.what);
     } else if (1..answered).contains(&problem.nodes.len()) {
@@ -77,13 +87,20 @@ impl Notification {
     /// Returns a notification if the event is a revert by the cluster itself.
     pub(super) fn reverted(event: &Event) -> Option<Self> {
         let action = &event.action;
-        if action.tool != Tool::Cluster || action.role.is_some() || action.request != "POST /v1/revert" {
+        if action.tool != Tool::Cluster
+            || action.role.is_some()
+            || action.request != "POST /v1/revert"
+        {
             return None;
         }
         // Only the message names the reverted revision. It need not be the one before the revert.
-        let named = action.message.split_once("revision ").and_then(|(_, rest)| rest.split(' ').next());
-        let revision =
-            named.and_then(|number| number.parse::<u64>().ok()).or(event.revision.map(|own| own.0))?;
+        let named = action
+            .message
+            .split_once("revision ")
+            .and_then(|(_, rest)| rest.split(' ').next());
+        let revision = named
+            .and_then(|number| number.parse::<u64>().ok())
+            .or(event.revision.map(|own| own.0))?;
         Some(Self {
             key: format!("{REVERTED}/{revision}"),
             state: State::Found,
@@ -115,8 +132,18 @@ impl Notification {
     }
 
     fn line(&self) -> String {
-        let Self { problem, what, clients, next, .. } = self;
-        let severity = if self.severity == Severity::Critical { "Critical" } else { "Warning" };
+        let Self {
+            problem,
+            what,
+            clients,
+            next,
+            ..
+        } = self;
+        let severity = if self.severity == Severity::Critical {
+            "Critical"
+        } else {
+            "Warning"
+        };
         let line = match self.state {
             State::Resolved => format!("Resolved: {problem}: {what}."),
             State::Found | State::Test => {
@@ -135,7 +162,11 @@ pub(super) fn body(
     sender: &str,
     notifications: &[&Notification],
 ) -> String {
-    let lines: Vec<String> = notifications.iter().take(LINES_MAX).map(|one| one.line()).collect();
+    let lines: Vec<String> = notifications
+        .iter()
+        .take(LINES_MAX)
+        .map(|one| one.line())
+        .collect();
     let text = match notifications.len() - lines.len() {
         0 => lines.join("\n"),
         more => format!("{} (and {more} more notifications)", lines.join("\n")),
@@ -164,7 +195,10 @@ mod tests {
             name_finders(&mut found, answered, |id| format!("gw-{}", id.0));
             found.what
         };
-        assert_eq!([text(2), text(3)], ["down", "down (found by node gw-1, gw-2)"]);
+        assert_eq!(
+            [text(2), text(3)],
+            ["down", "down (found by node gw-1, gw-2)"]
+        );
     }
 
     #[test]
@@ -172,7 +206,12 @@ mod tests {
         let problem = FoundProblem::new(ProblemKind::TargetsOut, "a", "<!here>\n&", "none", "wait");
         let one = Notification::found("TargetsOut/a".to_owned(), &problem.critical());
         let parse = |text: String| serde_json::from_str::<Value>(&text).unwrap();
-        let slack = parse(body(Some(WebhookFormat::Slack), "0123456789", "gw", &[&one]));
+        let slack = parse(body(
+            Some(WebhookFormat::Slack),
+            "0123456789",
+            "gw",
+            &[&one],
+        ));
         assert_eq!(
             slack,
             json!({"text": "Cluster 01234567, from node gw:\nCritical: TargetsOut: &lt;!here&gt; &amp;. Clients: none. Next: wait"})
@@ -187,19 +226,42 @@ mod tests {
         let [slack, orders] = ["slack", "orders"].map(|name| Name::new(name).unwrap());
         let problem = FoundProblem::new(ProblemKind::TargetsOut, "slack", "", "", "");
         assert!(is_about_receiver(&problem, &slack) && !is_about_receiver(&problem, &orders));
-        assert!(!is_about_receiver(&FoundProblem { routes: vec![orders], ..problem }, &slack));
+        assert!(!is_about_receiver(
+            &FoundProblem {
+                routes: vec![orders],
+                ..problem
+            },
+            &slack
+        ));
     }
 
     #[test]
     fn only_reverts_by_the_cluster_are_reported_with_the_reverted_revision() {
         let key = |tool, message: &str| {
-            let action = Action { tool, ..Action::of_cluster("POST /v1/revert", message.to_owned()) };
+            let action = Action {
+                tool,
+                ..Action::of_cluster("POST /v1/revert", message.to_owned())
+            };
             let (author, objects, revision) = (String::new(), Vec::new(), Some(Revision(9)));
-            let event = Event { number: 1, at_ms: 1, author, action, objects, objects_total: 0, revision };
+            let event = Event {
+                number: 1,
+                at_ms: 1,
+                author,
+                action,
+                objects,
+                objects_total: 0,
+                revision,
+            };
             Notification::reverted(&event).map(|notification| notification.key)
         };
-        assert_eq!(key(Tool::Cluster, "nobody has confirmed revision 7 within 1s").unwrap(), "Reverted/7");
-        assert_eq!(key(Tool::Cluster, "revision 7 was reverted after 9s: errors").unwrap(), "Reverted/7");
+        assert_eq!(
+            key(Tool::Cluster, "nobody has confirmed revision 7 within 1s").unwrap(),
+            "Reverted/7"
+        );
+        assert_eq!(
+            key(Tool::Cluster, "revision 7 was reverted after 9s: errors").unwrap(),
+            "Reverted/7"
+        );
         assert_eq!(key(Tool::Gwctl, "revision 7 is wrong"), None);
     }
 }

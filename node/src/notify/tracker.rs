@@ -62,7 +62,10 @@ pub(super) struct Tracker {
 impl Tracker {
     /// Ends a round in which another node is the sender.
     pub(super) fn stand_by(&mut self) {
-        *self = Self { is_taking_over: true, ..Self::default() };
+        *self = Self {
+            is_taking_over: true,
+            ..Self::default()
+        };
     }
 
     /// Ends a round. Returns the due notifications for each subscriber. They are due again in each round
@@ -73,9 +76,15 @@ impl Tracker {
         subscribers: &[Subscriber],
         ledger: &Ledger,
     ) -> Vec<Vec<Record>> {
-        let open: Vec<&Record> = subscribers.iter().flat_map(|sink| ledger.open(&sink.id)).collect();
+        let open: Vec<&Record> = subscribers
+            .iter()
+            .flat_map(|sink| ledger.open(&sink.id))
+            .collect();
         let mut present: BTreeMap<String, &FoundProblem> = BTreeMap::new();
-        for problem in round.problems.iter().filter(|problem| problem.ended_ms.is_none() || is_event(problem))
+        for problem in round
+            .problems
+            .iter()
+            .filter(|problem| problem.ended_ms.is_none() || is_event(problem))
         {
             present.entry(key_of(problem, &open)).or_insert(problem);
         }
@@ -84,14 +93,20 @@ impl Tracker {
         for (key, problem) in &present {
             let is_old = round.now_ms.saturating_sub(problem.since_ms) >= SEEN_AGE_MS;
             if is_event(problem) || self.seen.contains(key) || (self.is_taking_over && is_old) {
-                confirmed.push((Notification::found(key.clone(), problem), problem.nodes.clone()));
+                confirmed.push((
+                    Notification::found(key.clone(), problem),
+                    problem.nodes.clone(),
+                ));
             }
         }
         self.seen = present.into_keys().collect();
         self.is_taking_over = false;
-        self.unsent.retain(|id, _| subscribers.iter().any(|sink| sink.id == *id));
-        let mut due: Vec<Vec<Record>> =
-            subscribers.iter().map(|sink| self.collect_due(sink, round, &confirmed, ledger)).collect();
+        self.unsent
+            .retain(|id, _| subscribers.iter().any(|sink| sink.id == *id));
+        let mut due: Vec<Vec<Record>> = subscribers
+            .iter()
+            .map(|sink| self.collect_due(sink, round, &confirmed, ledger))
+            .collect();
         defer_recoveries(subscribers, &mut due);
         due
     }
@@ -105,15 +120,23 @@ impl Tracker {
         let keys: BTreeSet<&String> = open.iter().map(|record| &record.notification.key).collect();
         self.watches.retain(|key, _| keys.contains(key));
         for record in open {
-            let watch = || Watch { finders: record.finders.clone(), misses: 0 };
-            self.watches.entry(record.notification.key.clone()).or_insert_with(watch);
+            let watch = || Watch {
+                finders: record.finders.clone(),
+                misses: 0,
+            };
+            self.watches
+                .entry(record.notification.key.clone())
+                .or_insert_with(watch);
         }
         for (key, watch) in &mut self.watches {
             let has_finder = |nodes: &[NodeId]| watch.finders.iter().any(|id| nodes.contains(id));
             // A silent finder may still have the problem.
             let is_conclusive = has_finder(&round.answered) || !has_finder(&round.members);
             if let Some(problem) = present.get(key) {
-                *watch = Watch { finders: problem.nodes.clone(), misses: 0 };
+                *watch = Watch {
+                    finders: problem.nodes.clone(),
+                    misses: 0,
+                };
             } else if is_conclusive {
                 watch.misses = watch.misses.saturating_add(1);
             }
@@ -128,28 +151,47 @@ impl Tracker {
         ledger: &Ledger,
     ) -> Vec<Record> {
         let record = |notification: Notification, finders: Vec<NodeId>| {
-            let next =
-                ledger.get(&sink.id, &notification.key).map_or(0, |last| last.counter.saturating_add(1));
-            Record { counter: next.max(round.now_ms), notification, finders }
+            let next = ledger
+                .get(&sink.id, &notification.key)
+                .map_or(0, |last| last.counter.saturating_add(1));
+            Record {
+                counter: next.max(round.now_ms),
+                notification,
+                finders,
+            }
         };
         let is_wanted = |record: &Record| !sink.ignore.contains(&record.notification.problem);
         let unsent = self.unsent.entry(sink.id.clone()).or_default();
-        let reverts = round.reverts.iter().filter(|(revision, _)| *revision > sink.created);
+        let reverts = round
+            .reverts
+            .iter()
+            .filter(|(revision, _)| *revision > sink.created);
         let reverts = reverts.map(|(_, notification)| (notification.clone(), Vec::new()));
         for (notification, finders) in confirmed.iter().cloned().chain(reverts) {
             unsent.insert(notification.key.clone(), record(notification, finders));
         }
         unsent.retain(|key, waiting| {
-            let is_delivered =
-                ledger.get(&sink.id, key).is_some_and(|last| last.notification.state == State::Found);
-            is_wanted(waiting) && !is_delivered && round.now_ms.saturating_sub(waiting.counter) < RETENTION_MS
+            let is_delivered = ledger
+                .get(&sink.id, key)
+                .is_some_and(|last| last.notification.state == State::Found);
+            is_wanted(waiting)
+                && !is_delivered
+                && round.now_ms.saturating_sub(waiting.counter) < RETENTION_MS
         });
         let mut due: Vec<Record> = unsent
             .values()
             .map(|waiting| record(waiting.notification.clone(), waiting.finders.clone()))
             .collect();
-        for last in ledger.open(&sink.id).into_iter().filter(|last| is_wanted(last)) {
-            if self.watches.get(&last.notification.key).is_some_and(|watch| watch.misses >= MISSES_MIN) {
+        for last in ledger
+            .open(&sink.id)
+            .into_iter()
+            .filter(|last| is_wanted(last))
+        {
+            if self
+                .watches
+                .get(&last.notification.key)
+                .is_some_and(|watch| watch.misses >= MISSES_MIN)
+            {
                 let mut notification = last.notification.clone();
                 notification.state = State::Resolved;
                 due.push(record(notification, Vec::new()));

@@ -20,10 +20,18 @@ impl Installed {
     /// Fails if the file can't be read or written.
     pub(crate) fn new(path: &Path, name: &'static str, context: Context) -> Result<Self, Error> {
         let mut contexts = Contexts::load(path)?;
-        let previous = contexts.current.replace(name.to_owned()).filter(|previous| previous != name);
+        let previous = contexts
+            .current
+            .replace(name.to_owned())
+            .filter(|previous| previous != name);
         contexts.contexts.insert(name.to_owned(), context.clone());
         contexts.save(path)?;
-        Ok(Self { path: path.to_owned(), name, context: Some(context), previous })
+        Ok(Self {
+            path: path.to_owned(),
+            name,
+            context: Some(context),
+            previous,
+        })
     }
 
     /// Leaves the context in the file.
@@ -48,7 +56,10 @@ impl Installed {
 impl Drop for Installed {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
-            base::stderr::write_fatal(format_args!("gwctl still has the context {}: {error}", self.name));
+            base::stderr::write_fatal(format_args!(
+                "gwctl still has the context {}: {error}",
+                self.name
+            ));
         }
     }
 }
@@ -61,15 +72,20 @@ mod tests {
     fn the_previous_context_is_current_again_after_the_demo() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("folder/contexts.toml");
-        let context =
-            Context { addresses: vec!["a:1".to_owned()], token: "t".to_owned(), ca: "c\n".to_owned() };
+        let context = Context {
+            addresses: vec!["a:1".to_owned()],
+            token: "t".to_owned(),
+            ca: "c\n".to_owned(),
+        };
         let current = || Contexts::load(&path).unwrap().current;
         drop(Installed::new(&path, "demo", context.clone()).unwrap());
         assert_eq!(current(), None);
 
         let mut production = Contexts::load(&path).unwrap();
         production.current = Some("production".to_owned());
-        production.contexts.insert("production".to_owned(), context.clone());
+        production
+            .contexts
+            .insert("production".to_owned(), context.clone());
         production.save(&path).unwrap();
         let before = std::fs::read(&path).unwrap();
         let installed = Installed::new(&path, "demo", context).unwrap();

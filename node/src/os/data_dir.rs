@@ -76,18 +76,26 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
 /// Recursively removes the group and other permissions from a path. Skips files that other users
 /// own.
 fn close(path: &Path) {
-    let Ok(found) = fs::symlink_metadata(path) else { return };
+    let Ok(found) = fs::symlink_metadata(path) else {
+        return;
+    };
     if found.is_symlink() {
         return;
     }
     if found.permissions().mode() & NON_OWNER_BITS != 0
-        && let Err(error) =
-            fs::set_permissions(path, Permissions::from_mode(found.permissions().mode() & 0o7700))
+        && let Err(error) = fs::set_permissions(
+            path,
+            Permissions::from_mode(found.permissions().mode() & 0o7700),
+        )
     {
         tracing::warn!(path = %path.display(), %error, "other users may be able to read this");
     }
     if found.is_dir() {
-        fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| close(&entry.path()));
+        fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|entry| close(&entry.path()));
     }
 }
 
@@ -101,7 +109,9 @@ pub(crate) fn lock(data: &Path) -> anyhow::Result<fs::File> {
     let file = fs::File::create(data.join("lock")).with_context(what)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(fs::TryLockError::WouldBlock) => bail!("{} is in use by another gwnode", data.display()),
+        Err(fs::TryLockError::WouldBlock) => {
+            bail!("{} is in use by another gwnode", data.display())
+        }
         Err(fs::TryLockError::Error(error)) => Err(error).with_context(what),
     }
 }
@@ -138,7 +148,10 @@ mod tests {
         fs::write(&file, "hush").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
         make_private(dir.path()).unwrap();
-        assert_eq!((mode(dir.path()), mode(&dir.path().join("log")), mode(&file)), (0o700, 0o700, 0o600));
+        assert_eq!(
+            (mode(dir.path()), mode(&dir.path().join("log")), mode(&file)),
+            (0o700, 0o700, 0o600)
+        );
         let new = dir.path().join("a/b");
         make_private(&new).unwrap();
         assert_eq!(mode(&new), 0o700);

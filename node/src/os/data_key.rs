@@ -67,14 +67,17 @@ struct Wrapped {
 impl DataKey {
     /// Reads a key file. The error never contains a part of it.
     pub(crate) fn read(file: PathBuf) -> Result<Self, String> {
-        let text =
-            secret::read_file(&file, Form::Text).map_err(|error| format!("{}: {error}", file.display()))?;
-        let parse = |line: &str| hex::decode_array(&line.to_ascii_lowercase()).map(|key| Cipher::new(&key));
+        let text = secret::read_file(&file, Form::Text)
+            .map_err(|error| format!("{}: {error}", file.display()))?;
+        let parse =
+            |line: &str| hex::decode_array(&line.to_ascii_lowercase()).map(|key| Cipher::new(&key));
         let keys: Option<Vec<Cipher>> = text.split_whitespace().map(parse).collect();
         match keys.as_deref() {
-            Some([current, previous @ ..]) if previous.len() <= 1 => {
-                Ok(Self { file, current: current.clone(), previous: previous.first().cloned() })
-            }
+            Some([current, previous @ ..]) if previous.len() <= 1 => Ok(Self {
+                file,
+                current: current.clone(),
+                previous: previous.first().cloned(),
+            }),
             _ => Err(format!(
                 "{}: must have one or two lines of 64 hexadecimal digits, as from `openssl rand -hex 32`",
                 file.display()
@@ -84,7 +87,10 @@ impl DataKey {
 
     /// True if the key file, or a link to it, is in this directory.
     pub(crate) fn is_inside(&self, data: &Path) -> bool {
-        self.file.ancestors().take(2).any(|path| is_inside(path, data))
+        self.file
+            .ancestors()
+            .take(2)
+            .any(|path| is_inside(path, data))
     }
 }
 
@@ -97,7 +103,10 @@ impl Wrapped {
     fn decrypt(cipher: &Cipher, message: &[u8]) -> Option<Self> {
         let plain = cipher.decrypt(FILE.as_bytes(), message)?;
         let (key, rest) = plain.split_first_chunk::<KEY_BYTES>()?;
-        Some(Self { key: *key, is_complete: rest.first() == Some(&1) })
+        Some(Self {
+            key: *key,
+            is_complete: rest.first() == Some(&1),
+        })
     }
 
     fn store(&self, data: &Path, key: &DataKey) -> io::Result<()> {
@@ -111,7 +120,10 @@ impl Wrapped {
 /// Mounts the key of an encrypted directory. Returns it, and whether the current data key wraps it.
 /// Returns `None` for a plain directory.
 fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, bool)>> {
-    let locked = |reason: String| Locked { data: data.to_owned(), reason };
+    let locked = |reason: String| Locked {
+        data: data.to_owned(),
+        reason,
+    };
     let lost = |how: &str| {
         locked(format!(
             "but its file {FILE} is {how}. Put back a copy of that file, or move the directory away and join as a new node"
@@ -119,17 +131,22 @@ fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, 
     };
     let record = match fs::read(data.join(FILE)) {
         Ok(record) => record,
-        Err(error) if is_absent(&error) && has_encrypted_file(data) => return Err(lost("missing").into()),
+        Err(error) if is_absent(&error) && has_encrypted_file(data) => {
+            return Err(lost("missing").into());
+        }
         Err(error) if is_absent(&error) => return Ok(None),
         Err(error) => {
-            return Err(error).with_context(|| format!("use the data directory {}", data.display()));
+            return Err(error)
+                .with_context(|| format!("use the data directory {}", data.display()));
         }
     };
     let message = journal::open(FILE.as_bytes(), &record).map_err(|_| lost("damaged"))?;
-    let key =
-        key.ok_or_else(|| locked("and needs its data key: give it with --data-key-file FILE".to_owned()))?;
+    let key = key.ok_or_else(|| {
+        locked("and needs its data key: give it with --data-key-file FILE".to_owned())
+    })?;
     let by_current = Wrapped::decrypt(&key.current, message).map(|wrapped| (wrapped, true));
-    let found = by_current.or_else(|| Some((Wrapped::decrypt(key.previous.as_ref()?, message)?, false)));
+    let found =
+        by_current.or_else(|| Some((Wrapped::decrypt(key.previous.as_ref()?, message)?, false)));
     let (wrapped, is_current) = found.ok_or_else(|| {
         locked(format!(
             "but not with the data key in {}. Give the right key. For a rotation, put the old key in the second line",
@@ -158,8 +175,15 @@ pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<()> 
     let found = mount(data, key)?;
     let Some(key) = key else { return Ok(()) };
     let what = || format!("encrypt the data directory {}", data.display());
-    let (mut wrapped, is_current) =
-        found.unwrap_or_else(|| (Wrapped { key: tokens::random(), is_complete: false }, false));
+    let (mut wrapped, is_current) = found.unwrap_or_else(|| {
+        (
+            Wrapped {
+                key: tokens::random(),
+                is_complete: false,
+            },
+            false,
+        )
+    });
     if is_current {
         // An earlier process may have been killed before the name of the file was durable.
         sync_parent(&data.join(FILE)).with_context(what)?;
@@ -182,7 +206,8 @@ fn rewrite(data: &Path, cipher: &Cipher) -> anyhow::Result<()> {
         Storage::delete_store(&folder)?;
     }
     for file in secret_files(data)? {
-        encryption::rewrite(&SystemFiles, cipher, &file).with_context(|| file.display().to_string())?;
+        encryption::rewrite(&SystemFiles, cipher, &file)
+            .with_context(|| file.display().to_string())?;
     }
     Ok(())
 }
@@ -192,8 +217,12 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 fn has_encrypted_file(data: &Path) -> bool {
-    let is_encrypted = |path: &PathBuf| File::open(path).and_then(|file| encryption::is_encrypted(&file));
-    secret_files(data).unwrap_or_default().iter().any(|path| is_encrypted(path).unwrap_or(false))
+    let is_encrypted =
+        |path: &PathBuf| File::open(path).and_then(|file| encryption::is_encrypted(&file));
+    secret_files(data)
+        .unwrap_or_default()
+        .iter()
+        .any(|path| is_encrypted(path).unwrap_or(false))
 }
 
 /// Returns the data directory, and its directories with the data of removed members.
@@ -201,7 +230,12 @@ fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
     let mut folders = vec![data.to_owned()];
     for entry in fs::read_dir(data)? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(OLD_DIR_PREFIX) && entry.path().is_dir() {
+        if entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(OLD_DIR_PREFIX)
+            && entry.path().is_dir()
+        {
             folders.push(entry.path());
         }
     }
@@ -213,7 +247,9 @@ fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut pending, mut files) = (Vec::new(), Vec::new());
     for folder in with_old_data(data)? {
         pending.extend(
-            REWRITTEN.iter().flat_map(|name| [folder.join(name), folder.join(format!("{name}.tmp"))]),
+            REWRITTEN
+                .iter()
+                .flat_map(|name| [folder.join(name), folder.join(format!("{name}.tmp"))]),
         );
     }
     while let Some(path) = pending.pop() {
@@ -239,22 +275,44 @@ mod tests {
 
     #[test]
     fn a_key_file_has_one_or_two_keys_and_is_found_through_links() {
-        let (dir, data, key) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), "aB".repeat(32));
-        for bad in [String::new(), "abab".to_owned(), format!("{key}\n{key}\n{key}"), format!("{key}\nabab")]
-        {
+        let (dir, data, key) = (
+            tempfile::tempdir().unwrap(),
+            tempfile::tempdir().unwrap(),
+            "aB".repeat(32),
+        );
+        for bad in [
+            String::new(),
+            "abab".to_owned(),
+            format!("{key}\n{key}\n{key}"),
+            format!("{key}\nabab"),
+        ] {
             assert!(!key_file(dir.path(), &bad).unwrap_err().contains("abab"));
         }
-        assert!(!key_file(dir.path(), &format!("{key}\r\n{key}\r\n")).unwrap().is_inside(data.path()));
+        assert!(
+            !key_file(dir.path(), &format!("{key}\r\n{key}\r\n"))
+                .unwrap()
+                .is_inside(data.path())
+        );
         assert!(key_file(data.path(), &key).unwrap().is_inside(data.path()));
         std::os::unix::fs::symlink(data.path().join("key"), dir.path().join("link")).unwrap();
-        assert!(DataKey::read(dir.path().join("link")).unwrap().is_inside(data.path()));
+        assert!(
+            DataKey::read(dir.path().join("link"))
+                .unwrap()
+                .is_inside(data.path())
+        );
     }
 
     #[test]
     fn an_interrupted_rewrite_continues_and_covers_old_data_and_temporary_files() {
         let (keys, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (key, data) = (key_file(keys.path(), &"ab".repeat(32)).unwrap(), dir.path());
-        let names = ["identity.json", "move.json.tmp", "log/1", "removed-7/log/1", "gateway/spools/a/1"];
+        let names = [
+            "identity.json",
+            "move.json.tmp",
+            "log/1",
+            "removed-7/log/1",
+            "gateway/spools/a/1",
+        ];
         let stores = ["store/db", "removed-7/store/db"];
         for path in names.iter().chain(&stores).map(|name| data.join(name)) {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -275,10 +333,20 @@ mod tests {
         assert!(stores.iter().all(|name| !data.join(name).exists()));
 
         fs::write(data.join(FILE), "damaged").unwrap();
-        assert!(encrypt(data, Some(&key)).unwrap_err().to_string().contains("is damaged"));
+        assert!(
+            encrypt(data, Some(&key))
+                .unwrap_err()
+                .to_string()
+                .contains("is damaged")
+        );
         fs::remove_file(data.join(FILE)).unwrap();
         for key in [None, Some(&key)] {
-            assert!(encrypt(data, key).unwrap_err().to_string().contains("is missing"));
+            assert!(
+                encrypt(data, key)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("is missing")
+            );
         }
     }
 }

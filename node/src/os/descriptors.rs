@@ -37,11 +37,17 @@ impl Descriptors {
     /// Raises the soft limit of open files to the hard one, and divides the descriptors.
     pub(crate) fn claim() -> Self {
         let limit = getrlimit(Resource::Nofile);
-        let (soft, hard) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
+        let (soft, hard) = (
+            limit.current.unwrap_or(u64::MAX),
+            limit.maximum.unwrap_or(u64::MAX),
+        );
         if soft >= hard {
             return Self::divide(soft);
         }
-        let all = Rlimit { current: Some(hard), maximum: Some(hard) };
+        let all = Rlimit {
+            current: Some(hard),
+            maximum: Some(hard),
+        };
         match setrlimit(Resource::Nofile, all) {
             Ok(()) => {
                 tracing::info!(from = soft, to = hard, "raised the limit of open files");
@@ -58,10 +64,15 @@ impl Descriptors {
         // If the limit is very low, half of the descriptors are reserved.
         let end = |reserved: u64| limit - reserved.min(limit / 2);
         // A low limit is too small for a large cluster anyway.
-        let members = if limit >= 8 * RESERVED_FOR_MEMBERS { RESERVED_FOR_MEMBERS } else { 0 };
+        let members = if limit >= 8 * RESERVED_FOR_MEMBERS {
+            RESERVED_FOR_MEMBERS
+        } else {
+            0
+        };
         let fd = |end: u64| RawFd::try_from(end).unwrap_or(RawFd::MAX);
-        let clients_max =
-            usize::try_from(end(RESERVED + members) / DESCRIPTORS_PER_CLIENT).unwrap_or(usize::MAX).max(1);
+        let clients_max = usize::try_from(end(RESERVED + members) / DESCRIPTORS_PER_CLIENT)
+            .unwrap_or(usize::MAX)
+            .max(1);
         Self {
             proxy_end: fd(end(RESERVED + members)),
             admin_end: fd(end(RESERVED_FROM_ADMIN + members)),
@@ -95,14 +106,36 @@ mod tests {
     #[test]
     fn clients_leave_descriptors_to_the_cluster() {
         let divided = Descriptors::divide(1_024);
-        assert_eq!(divided, Descriptors { proxy_end: 824, admin_end: 924, peer_end: 974, clients_max: 412 });
-        assert_eq!((divided.clamp_connections_max(65_536), divided.clamp_connections_max(10)), (412, 10));
+        assert_eq!(
+            divided,
+            Descriptors {
+                proxy_end: 824,
+                admin_end: 924,
+                peer_end: 974,
+                clients_max: 412
+            }
+        );
+        assert_eq!(
+            (
+                divided.clamp_connections_max(65_536),
+                divided.clamp_connections_max(10)
+            ),
+            (412, 10)
+        );
         assert_eq!(
             Descriptors::divide(100),
-            Descriptors { proxy_end: 50, admin_end: 50, peer_end: 50, clients_max: 25 }
+            Descriptors {
+                proxy_end: 50,
+                admin_end: 50,
+                peer_end: 50,
+                clients_max: 25
+            }
         );
         assert_eq!(Descriptors::divide(10_000).proxy_end, 9_032);
         let unlimited = Descriptors::divide(u64::MAX);
-        assert_eq!((unlimited.proxy_end, unlimited.clamp_connections_max(65_536)), (RawFd::MAX, 65_536));
+        assert_eq!(
+            (unlimited.proxy_end, unlimited.clamp_connections_max(65_536)),
+            (RawFd::MAX, 65_536)
+        );
     }
 }

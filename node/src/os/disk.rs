@@ -24,7 +24,9 @@ pub(crate) async fn until_writable(data: PathBuf, node: NodeId) {
     let mut delay = Duration::ZERO;
     loop {
         let data = data.clone();
-        let Ok(Err(error)) = tokio::task::spawn_blocking(move || probe(&data)).await else { break };
+        let Ok(Err(error)) = tokio::task::spawn_blocking(move || probe(&data)).await else {
+            break;
+        };
         tracing::debug!(%error, "the disk does not accept writes yet");
         delay = TURN * (u32::try_from(node.0.saturating_sub(1)).unwrap_or_default() % TURNS);
         tokio::time::sleep(INTERVAL).await;
@@ -68,6 +70,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         probe(dir.path()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert_eq!(probe(&dir.path().join("gone")).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(
+            probe(&dir.path().join("gone")).unwrap_err().kind(),
+            io::ErrorKind::NotFound
+        );
     }
 }

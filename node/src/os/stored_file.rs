@@ -18,7 +18,11 @@ pub(crate) struct StoredFile(pub(crate) &'static str);
 
 impl StoredFile {
     /// Reads the file. A missing or damaged file counts as empty. Blocks on file I/O.
-    pub(crate) fn load<T: Default>(self, data: &Path, decode: impl Fn(&[u8]) -> anyhow::Result<T>) -> T {
+    pub(crate) fn load<T: Default>(
+        self,
+        data: &Path,
+        decode: impl Fn(&[u8]) -> anyhow::Result<T>,
+    ) -> T {
         let file = data.join(self.0);
         let read = || -> anyhow::Result<T> {
             match encryption::read(&file) {
@@ -37,19 +41,28 @@ impl StoredFile {
         let file = data.join(self.0);
         encryption::encode(&file, &journal::seal(self.0.as_bytes(), content))
             .and_then(|stored| write_atomically(&file, &stored))
-            .inspect_err(|error| tracing::warn!(%error, file = %file.display(), "can't store a file"))
+            .inspect_err(
+                |error| tracing::warn!(%error, file = %file.display(), "can't store a file"),
+            )
             .is_ok()
     }
 
     /// Returns the time since the file was last saved or touched. Blocks on file I/O.
     pub(crate) fn age(self, data: &Path) -> Option<Duration> {
-        data.join(self.0).metadata().ok()?.modified().ok()?.elapsed().ok()
+        data.join(self.0)
+            .metadata()
+            .ok()?
+            .modified()
+            .ok()?
+            .elapsed()
+            .ok()
     }
 
     /// Records that the file is still up to date, if it exists.
     pub(crate) async fn touch(self, data: &Path) {
         let file = data.join(self.0);
-        let _ = panics::spawn_blocking(move || File::open(file)?.set_modified(SystemTime::now())).await;
+        let _ =
+            panics::spawn_blocking(move || File::open(file)?.set_modified(SystemTime::now())).await;
     }
 
     /// Like [`Self::load`], for JSON.
@@ -67,7 +80,8 @@ impl StoredFile {
     ) -> bool {
         if value != *written {
             let (data, json) = (data.to_owned(), serde_json::to_vec(&value));
-            let saving = panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
+            let saving =
+                panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
             if !saving.await.unwrap_or(false) {
                 return false;
             }
@@ -86,7 +100,10 @@ mod tests {
         let (dir, file) = (tempfile::tempdir().unwrap(), StoredFile("numbers"));
         let load = || file.load_json::<Vec<u8>>(dir.path());
         assert!(load().is_empty());
-        assert!(file.update_json(dir.path(), vec![7_u8], &mut Vec::new()).await);
+        assert!(
+            file.update_json(dir.path(), vec![7_u8], &mut Vec::new())
+                .await
+        );
         assert_eq!(load(), [7]);
         std::fs::write(dir.path().join("numbers"), "[7]").unwrap();
         assert!(load().is_empty());

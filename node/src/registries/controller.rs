@@ -33,12 +33,23 @@ pub(crate) async fn lead(node: Arc<Node>, member: Arc<Member>) {
     let controllers = Controllers {
         connector: node.settings.options.connector(),
         failures: node.registry_failures.clone(),
-        cluster: Arc::new(Leader { node, member: member.clone() }),
+        cluster: Arc::new(Leader {
+            node,
+            member: member.clone(),
+        }),
     };
     let mut configs = member.consensus.config();
-    while configs.wait_for(|config| controller::has_work(config)).await.is_ok() {
+    while configs
+        .wait_for(|config| controller::has_work(config))
+        .await
+        .is_ok()
+    {
         if let Some(term) = member.leading_term()
-            && member.consensus.read_barrier(CATCH_UP_TIMEOUT).await.is_ok()
+            && member
+                .consensus
+                .read_barrier(CATCH_UP_TIMEOUT)
+                .await
+                .is_ok()
         {
             tokio::select! {
                 () = controllers.run() => {}
@@ -69,10 +80,22 @@ impl Leader {
         let (status, cluster) = (consensus.status(), consensus.cluster().borrow().clone());
         let silence = member.silences();
         let is_down = |id: NodeId| {
-            Reachability::new(id, Some(silence(id)), &status, followers.as_ref(), DOWN_AFTER).is_down()
+            Reachability::new(
+                id,
+                Some(silence(id)),
+                &status,
+                followers.as_ref(),
+                DOWN_AFTER,
+            )
+            .is_down()
         };
         let scaled_in = member.scaled_in(self.node.settings.cluster_size);
-        cluster.nodes.keys().copied().filter(|id| !is_down(*id) && !scaled_in.contains(id)).collect()
+        cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| !is_down(*id) && !scaled_in.contains(id))
+            .collect()
     }
 }
 
@@ -83,13 +106,24 @@ impl Cluster for Leader {
     }
 
     fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation> {
-        let change = Change { base: config.revision, ops: ops.to_vec() };
+        let change = Change {
+            base: config.revision,
+            ops: ops.to_vec(),
+        };
         // A bug in the check of one object must not block the others.
-        panics::catch(|| admission::violations(&self.node.catalog, config, &change)).unwrap_or_else(|panic| {
-            let message = format!("a bug at {} has ended the check. Please report it", panic.location());
-            panic.report(panics::Operation::Check);
-            vec![Violation { path: String::new(), message }]
-        })
+        panics::catch(|| admission::violations(&self.node.catalog, config, &change)).unwrap_or_else(
+            |panic| {
+                let message = format!(
+                    "a bug at {} has ended the check. Please report it",
+                    panic.location()
+                );
+                panic.report(panics::Operation::Check);
+                vec![Violation {
+                    path: String::new(),
+                    message,
+                }]
+            },
+        )
     }
 
     async fn propose(
@@ -111,8 +145,15 @@ impl Cluster for Leader {
                 tracing::info!(target: "audit", author, %revision, "changed");
                 Ok(revision)
             }
-            Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => Err(Rejection::Outdated),
-            Err(error) if matches!(error.code(), Code::Unavailable | Code::Timeout | Code::Conflict) => {
+            Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => {
+                Err(Rejection::Outdated)
+            }
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Code::Unavailable | Code::Timeout | Code::Conflict
+                ) =>
+            {
                 tracing::debug!(author, %error, "the controller's change is repeated later");
                 Err(Rejection::Unavailable)
             }
@@ -123,22 +164,36 @@ impl Cluster for Leader {
     async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool {
         let limit = limit + self.member.consensus.distance_allowance();
         let members = self.running_members(limit).await;
-        wait::for_members(&self.member, members, usize::MAX, Goal::Installed(revision), limit)
-            .await
-            .is_empty()
+        wait::for_members(
+            &self.member,
+            members,
+            usize::MAX,
+            Goal::Installed(revision),
+            limit,
+        )
+        .await
+        .is_empty()
     }
 
     async fn lost_requests(&self) -> BTreeMap<Name, String> {
-        let Ok(plan) = self.node.with_gateway(Gateway::plan) else { return BTreeMap::new() };
+        let Ok(plan) = self.node.with_gateway(Gateway::plan) else {
+            return BTreeMap::new();
+        };
         let finding = panics::spawn_blocking(move || {
-            let generated = plan.config().routes.keys().filter(|name| name.belongs_to_controller());
+            let generated = plan
+                .config()
+                .routes
+                .keys()
+                .filter(|name| name.belongs_to_controller());
             plan.lost_requests(&generated.collect())
         });
 
         let mut warnings = BTreeMap::new();
         for lost in finding.await.unwrap_or_default() {
             for route in lost.open_route.iter().chain([&lost.route]) {
-                warnings.entry(route.clone()).or_insert_with(|| lost.warning());
+                warnings
+                    .entry(route.clone())
+                    .or_insert_with(|| lost.warning());
             }
         }
         warnings

@@ -12,7 +12,12 @@ const REQUEST: &str = "Gateway API";
 
 /// Returns the edit of the controller of `registry`. It has no guard, and conflicts unless the config
 /// is at `base`. The message is cut to the limit, and loses its control characters.
-pub(crate) fn controller_edit(registry: &Name, ops: Vec<Op>, base: Revision, mut message: String) -> Edit {
+pub(crate) fn controller_edit(
+    registry: &Name,
+    ops: Vec<Op>,
+    base: Revision,
+    mut message: String,
+) -> Edit {
     message.retain(|character| !character.is_control());
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     Edit {
@@ -31,7 +36,12 @@ mod tests {
     #[test]
     fn the_edit_has_the_author_of_the_controller_and_a_valid_message() {
         let message = format!("a\n{}", "é".repeat(MESSAGE_BYTES_MAX));
-        let edit = controller_edit(&Name::new("prod").unwrap(), Vec::new(), Revision(1), message);
+        let edit = controller_edit(
+            &Name::new("prod").unwrap(),
+            Vec::new(),
+            Revision(1),
+            message,
+        );
         let action = edit.action.unwrap();
         assert_eq!(action.controller(&edit.author), Some("prod"));
         assert_eq!(model::event::check_message(&action.message), Ok(()));

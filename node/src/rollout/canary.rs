@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use traffic::{Doubt, Trial, Variant};
 
 use super::{
-    Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, trials::Reports, without_own_harm,
+    Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, trials::Reports,
+    without_own_harm,
 };
 use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
 
@@ -25,7 +26,12 @@ const OVERDUE_FACTOR: u32 = 3;
 fn all(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
     let routes = config.routes.iter();
     routes.filter_map(|(name, route)| {
-        Some((name, config.canaries.progress(name, route.spec.canary.as_deref()?)))
+        Some((
+            name,
+            config
+                .canaries
+                .progress(name, route.spec.canary.as_deref()?),
+        ))
     })
 }
 
@@ -51,7 +57,8 @@ impl StepWatches {
         let mut old = std::mem::take(&mut self.0);
         for (route, progress) in running(config) {
             let known = old.remove(route).filter(|(known, _)| *known == progress);
-            self.0.insert(route.clone(), known.unwrap_or((progress, Instant::now())));
+            self.0
+                .insert(route.clone(), known.unwrap_or((progress, Instant::now())));
         }
     }
 
@@ -67,8 +74,8 @@ impl StepWatches {
         reports: &Reports,
         now_s: u64,
     ) -> BTreeMap<Name, Finding> {
-        let is_blocked =
-            member.consensus.unconfirmed().is_some() || member.consensus.cluster().borrow().freeze.is_some();
+        let is_blocked = member.consensus.unconfirmed().is_some()
+            || member.consensus.cluster().borrow().freeze.is_some();
         let mut findings = BTreeMap::new();
         for (route, (progress, began)) in &self.0 {
             let trial = reports.step(route, progress);
@@ -82,7 +89,9 @@ impl StepWatches {
                     if next.failure.is_some()
                         && let Some(down) = find_obstacle_to_abort(node, route).await =>
                 {
-                    Some(format!("it is worse than the stable version was, but {down}"))
+                    Some(format!(
+                        "it is worse than the stable version was, but {down}"
+                    ))
                 }
                 Decision::Move(next, detail) => {
                     commit(member, route, next, &detail).await;
@@ -90,35 +99,73 @@ impl StepWatches {
                 }
             };
             let left_ms = clock::millis(progress.spec.every.saturating_sub(began.elapsed()));
-            findings.insert(route.clone(), Finding { left_ms, note, worse: Vec::new() });
+            findings.insert(
+                route.clone(),
+                Finding {
+                    left_ms,
+                    note,
+                    worse: Vec::new(),
+                },
+            );
         }
         findings
     }
 
     /// Returns a problem for each step that has waited too long.
     pub(super) fn find_overdue(&self, findings: &BTreeMap<Name, Finding>) -> Vec<FoundProblem> {
-        let overdue = self
-            .0
-            .iter()
-            .filter(|(_, (progress, began))| began.elapsed() >= progress.spec.every * OVERDUE_FACTOR);
+        let overdue = self.0.iter().filter(|(_, (progress, began))| {
+            began.elapsed() >= progress.spec.every * OVERDUE_FACTOR
+        });
         let describe = |(route, (progress, _)): (&Name, &(CanaryProgress, Instant))| {
-            let (upstream, at, note) =
-                (&progress.spec.upstream, progress.percent(), findings.get(route)?.note.as_ref()?);
+            let (upstream, at, note) = (
+                &progress.spec.upstream,
+                progress.percent(),
+                findings.get(route)?.note.as_ref()?,
+            );
             let what = format!("the canary {upstream} of route {route} stays at {at} %: {note}");
-            let next = format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
-            let problem =
-                FoundProblem::new(ProblemKind::CanaryWaits, route, what, "stay on their version", next);
-            Some(FoundProblem { routes: vec![route.clone()], ..problem })
+            let next =
+                format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
+            let problem = FoundProblem::new(
+                ProblemKind::CanaryWaits,
+                route,
+                what,
+                "stay on their version",
+                next,
+            );
+            Some(FoundProblem {
+                routes: vec![route.clone()],
+                ..problem
+            })
         };
         overdue.filter_map(describe).collect()
     }
 }
 
 async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, detail: &str) {
-    let message = format!("the canary {} of route {route} {detail}", progress.spec.upstream);
-    let verb = if progress.failure.is_some() { "abort" } else { "promote" };
-    let action = Action::of_cluster(&format!("POST /v1/rollouts/{route}/{verb}"), message.clone());
-    match member.consensus.decide(ClusterChange::SetCanary { route: route.clone(), progress }, action).await {
+    let message = format!(
+        "the canary {} of route {route} {detail}",
+        progress.spec.upstream
+    );
+    let verb = if progress.failure.is_some() {
+        "abort"
+    } else {
+        "promote"
+    };
+    let action = Action::of_cluster(
+        &format!("POST /v1/rollouts/{route}/{verb}"),
+        message.clone(),
+    );
+    match member
+        .consensus
+        .decide(
+            ClusterChange::SetCanary {
+                route: route.clone(),
+                progress,
+            },
+            action,
+        )
+        .await
+    {
         Ok(()) => tracing::info!(target: "audit", "{message}"),
         Err(error) => tracing::debug!(%error, "a canary is judged again"),
     }
@@ -133,18 +180,32 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     }
     let next = end_step(progress, trial);
     let is_own = |doubt: &Doubt| matches!(doubt, Doubt::OneClient(_));
-    let worst = harms.iter().min_by_key(|harm| harm.doubt.as_ref().map(is_own));
+    let worst = harms
+        .iter()
+        .min_by_key(|harm| harm.doubt.as_ref().map(is_own));
     let note = match worst {
         None => None,
         Some(harm) => {
-            let ((reason, symptom), share, usual) =
-                (describe_symptom(harm.symptom), percent(harm.share), percent(harm.usual));
+            let ((reason, symptom), share, usual) = (
+                describe_symptom(harm.symptom),
+                percent(harm.share),
+                percent(harm.usual),
+            );
             let comparison = format!("it had {share} {symptom}, and the stable version {usual}");
             let Some(doubt) = &harm.doubt else {
-                let failed = CanaryProgress { failure: Some(reason), ..next };
-                return Decision::Move(Box::new(failed), format!("has failed at {at} %: {comparison}"));
+                let failed = CanaryProgress {
+                    failure: Some(reason),
+                    ..next
+                };
+                return Decision::Move(
+                    Box::new(failed),
+                    format!("has failed at {at} %: {comparison}"),
+                );
             };
-            let note = format!("{comparison}, but {}", explain(doubt, "the stable version does"));
+            let note = format!(
+                "{comparison}, but {}",
+                explain(doubt, "the stable version does")
+            );
             if !is_own(doubt) {
                 return Decision::Hold(Some(note));
             }
@@ -167,15 +228,25 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     }
     // An outage of both versions says nothing good about the canary. The last slice shows an outage that is
     // too new for the judge.
-    if [1, 27].into_iter().any(|slices| tested.last(slices).is_failing()) {
+    if [1, 27]
+        .into_iter()
+        .any(|slices| tested.last(slices).is_failing())
+    {
         return Decision::Hold(Some("most requests to the canary fail".to_owned()));
     }
     if !is_due {
         return Decision::Hold(note);
     }
-    let next = CanaryProgress { step: next.step + 1, ..next };
+    let next = CanaryProgress {
+        step: next.step + 1,
+        ..next
+    };
     let (stable, canary) = (next.stable, next.canary);
-    let result = if at == 100 { "has passed".to_owned() } else { format!("goes to {} %", next.percent()) };
+    let result = if at == 100 {
+        "has passed".to_owned()
+    } else {
+        format!("goes to {} %", next.percent())
+    };
     let detail = format!(
         "{result}: it had {} errors in {} requests, and the stable version {} in {}",
         canary.errors, canary.requests, stable.errors, stable.requests
@@ -186,7 +257,10 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
 /// Returns the progress that follows this one, with the traffic of the step that ends. In the last step, the
 /// stable side keeps its counts of the step before.
 fn end_step(progress: &CanaryProgress, trial: &Trial) -> CanaryProgress {
-    let mut next = CanaryProgress { version: progress.version + 1, ..progress.clone() };
+    let mut next = CanaryProgress {
+        version: progress.version + 1,
+        ..progress.clone()
+    };
     if progress.state() == CanaryState::Running {
         next.canary = counts(&trial.after.of_side(Variant::Canary));
         if progress.percent() < 100 {
@@ -198,9 +272,18 @@ fn end_step(progress: &CanaryProgress, trial: &Trial) -> CanaryProgress {
 
 /// Returns the next version of a route's progress, for the caller to change and propose. It has the
 /// traffic of the current step. `None` if the route has no canary.
-pub(crate) async fn next_step(member: &Member, config: &Config, route: &Name) -> Option<CanaryProgress> {
-    let progress = config.canaries.progress(route, config.routes.get(route)?.spec.canary.as_deref()?);
-    Some(end_step(&progress, &Reports::collect(member).await.step(route, &progress)))
+pub(crate) async fn next_step(
+    member: &Member,
+    config: &Config,
+    route: &Name,
+) -> Option<CanaryProgress> {
+    let progress = config
+        .canaries
+        .progress(route, config.routes.get(route)?.spec.canary.as_deref()?);
+    Some(end_step(
+        &progress,
+        &Reports::collect(member).await.step(route, &progress),
+    ))
 }
 
 /// Describes all canaries.
@@ -208,7 +291,9 @@ pub(super) fn describe_all(config: &Config, reports: &Reports) -> Vec<CanaryStat
     let status = |(route, progress): (&Name, CanaryProgress)| {
         let status = end_step(&progress, &reports.step(route, &progress)).status(route);
         let finding = reports.findings().and_then(|found| found.steps.get(route));
-        let left_ms = finding.map_or(clock::millis(progress.spec.every), |finding| finding.left_ms);
+        let left_ms = finding.map_or(clock::millis(progress.spec.every), |finding| {
+            finding.left_ms
+        });
         match status.state {
             CanaryState::Running => CanaryStatus {
                 left_ms: Some(left_ms),

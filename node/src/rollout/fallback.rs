@@ -92,16 +92,31 @@ fn stays_dead(before: &ResponseCounts, after: &ResponseCounts) -> bool {
 }
 
 /// Returns the pairs of routes between which a change has moved recent requests, if there are any.
-async fn find_moves(node: &Node, member: &Member, old: Config, now: Config) -> Option<Vec<Vec<String>>> {
+async fn find_moves(
+    node: &Node,
+    member: &Member,
+    old: Config,
+    now: Config,
+) -> Option<Vec<Vec<String>>> {
     let names = MatchedNames::new(&[&old, &now]);
-    let answers = member.ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT).await.answers;
+    let answers = member
+        .ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT)
+        .await
+        .answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
     let plan = node.with_gateway(Gateway::plan).ok()?;
     let routing = panics::spawn_blocking(move || plan.effects(&old, &now, &requests).0);
 
     let mut moves: Vec<Vec<String>> = Vec::new();
     for reroute in routing.await.ok()? {
-        moves.push(reroute.from.iter().chain(&reroute.to).map(Name::to_string).collect());
+        moves.push(
+            reroute
+                .from
+                .iter()
+                .chain(&reroute.to)
+                .map(Name::to_string)
+                .collect(),
+        );
     }
     (!moves.is_empty()).then_some(moves)
 }
@@ -154,10 +169,12 @@ impl Revert<'_> {
                 let is_displaced = route.is_some() && self.is_displaced(&name);
                 let current = shares(self.now, &mut used_now, kind, &name);
                 for (upstream, share) in shares(self.old, &mut used_before, kind, &name) {
-                    let gets_more = is_displaced || current.get(&upstream).is_none_or(|now| share > *now);
+                    let gets_more =
+                        is_displaced || current.get(&upstream).is_none_or(|now| share > *now);
                     if gets_more || !self.has_same_targets(&upstream) {
-                        let check =
-                            route.map_or(DefaultCheck::Tcp, |route| http_check(&route.spec, &upstream));
+                        let check = route.map_or(DefaultCheck::Tcp, |route| {
+                            http_check(&route.spec, &upstream)
+                        });
                         checks.entry(upstream).or_insert(check);
                     }
                 }
@@ -168,23 +185,31 @@ impl Revert<'_> {
 
     /// Returns the routes with which a route has exchanged requests, including itself.
     fn moved_with(&self, route: &Name) -> Option<&Vec<String>> {
-        self.moves?.iter().find(|routes| routes.iter().any(|moved| moved == route.as_str()))
+        self.moves?
+            .iter()
+            .find(|routes| routes.iter().any(|moved| moved == route.as_str()))
     }
 
     fn was_deleted_while_idle(&self, route: &Name) -> bool {
-        !self.now.routes.contains_key(route) && self.moves.is_some() && self.moved_with(route).is_none()
+        !self.now.routes.contains_key(route)
+            && self.moves.is_some()
+            && self.moved_with(route).is_none()
     }
 
     /// True if a new route has taken requests from this route.
     fn is_displaced(&self, route: &Name) -> bool {
-        let is_new = |name: &str| self.now.routes.get(name).is_some() && self.old.routes.get(name).is_none();
-        self.moved_with(route).is_some_and(|routes| routes.iter().any(|name| is_new(name)))
+        let is_new =
+            |name: &str| self.now.routes.get(name).is_some() && self.old.routes.get(name).is_none();
+        self.moved_with(route)
+            .is_some_and(|routes| routes.iter().any(|name| is_new(name)))
     }
 
     /// True if an upstream reaches the same targets in the same way in both configs.
     fn has_same_targets(&self, upstream: &Name) -> bool {
-        let (Some(now), Some(old)) = (self.now.upstreams.get(upstream), self.old.upstreams.get(upstream))
-        else {
+        let (Some(now), Some(old)) = (
+            self.now.upstreams.get(upstream),
+            self.old.upstreams.get(upstream),
+        ) else {
             return false;
         };
         now.spec.targets == old.spec.targets
@@ -229,12 +254,21 @@ fn weights<'c>(config: &'c Config, kind: Kind, name: &Name) -> Vec<(&'c Name, u1
             .collect();
     }
 
-    let Some(route) = config.routes.get(name).map(|entry| &entry.spec) else { return Vec::new() };
+    let Some(route) = config.routes.get(name).map(|entry| &entry.spec) else {
+        return Vec::new();
+    };
     if let (Some(stable), Some(canary)) = (&route.upstream, &route.canary) {
         let percent = u16::from(config.canaries.percent(name, canary));
-        return vec![(stable, 100_u16.saturating_sub(percent)), (&canary.upstream, percent)];
+        return vec![
+            (stable, 100_u16.saturating_sub(percent)),
+            (&canary.upstream, percent),
+        ];
     }
-    route.upstreams.iter().filter_map(|split| Some((split.upstream.as_ref()?, split.weight))).collect()
+    route
+        .upstreams
+        .iter()
+        .filter_map(|split| Some((split.upstream.as_ref()?, split.weight)))
+        .collect()
 }
 
 /// Returns a check with the host that the route sends, because a target may refuse other hosts.
@@ -243,10 +277,17 @@ fn http_check(route: &Route, upstream: &Name) -> DefaultCheck {
         return DefaultCheck::Http { host: None };
     }
 
-    let split = route.upstreams.iter().find(|split| split.upstream.as_ref() == Some(upstream));
-    let rewritten = split.and_then(|split| split.request.host.as_ref()).or(route.request.host.as_ref());
+    let split = route
+        .upstreams
+        .iter()
+        .find(|split| split.upstream.as_ref() == Some(upstream));
+    let rewritten = split
+        .and_then(|split| split.request.host.as_ref())
+        .or(route.request.host.as_ref());
     let exact = route.hosts.iter().find(|host| !host.starts_with('*'));
-    DefaultCheck::Http { host: rewritten.or(exact).cloned() }
+    DefaultCheck::Http {
+        host: rewritten.or(exact).cloned(),
+    }
 }
 
 #[cfg(test)]
@@ -257,22 +298,43 @@ mod tests {
     use super::*;
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(spec),
+        }
     }
 
     fn upstream(name: &str, address: &str) -> Op {
-        put(Kind::Upstream, name, &json!({"targets": [{"address": address}]}))
+        put(
+            Kind::Upstream,
+            name,
+            &json!({"targets": [{"address": address}]}),
+        )
     }
 
     /// Returns the upstreams that are checked before `change` is reverted to a config with `object`.
     fn checked(object: Op, change: Op, moves: Option<&[Vec<String>]>) -> String {
-        let login = put(Kind::Policy, "login", &json!({"type": "forward-auth", "upstream": "b"}));
-        let old = Config::default().with_ops(&[upstream("a", "a:80"), upstream("b", "b:80"), login, object]);
+        let login = put(
+            Kind::Policy,
+            "login",
+            &json!({"type": "forward-auth", "upstream": "b"}),
+        );
+        let old = Config::default().with_ops(&[
+            upstream("a", "a:80"),
+            upstream("b", "b:80"),
+            login,
+            object,
+        ]);
         let now = old.with_ops(&[change]);
         assert!(old.unreadable.is_empty() && now.unreadable.is_empty());
 
-        let checks = Revert { now: &now, old: &old, moves }
-            .checks(&policies_standard::standard(), &["dead".to_owned()]);
+        let checks = Revert {
+            now: &now,
+            old: &old,
+            moves,
+        }
+        .checks(&policies_standard::standard(), &["dead".to_owned()]);
         checks.keys().map(Name::as_str).collect()
     }
 
@@ -282,10 +344,13 @@ mod tests {
         let to = |name: &str| route(json!({"upstream": name}));
         let tcp = |name: &str| put(Kind::TcpRoute, "r", &json!({"upstream": name}));
         let split = |a: u16, b: u16| {
-            route(json!({"upstreams": [{"upstream": "a", "weight": a}, {"upstream": "b", "weight": b}]}))
+            route(
+                json!({"upstreams": [{"upstream": "a", "weight": a}, {"upstream": "b", "weight": b}]}),
+            )
         };
         let with_login = || route(json!({"upstream": "a", "policies": ["login"]}));
-        let all_on_canary = || route(json!({"upstream": "a", "canary": {"upstream": "b", "steps": [100]}}));
+        let all_on_canary =
+            || route(json!({"upstream": "a", "canary": {"upstream": "b", "steps": [100]}}));
 
         for (case, object, change, expected) in [
             ("new targets", to("a"), upstream("a", "new:80"), "a"),
@@ -325,7 +390,10 @@ mod tests {
     fn a_deleted_or_displaced_route_is_checked_unless_it_has_lost_no_requests() {
         let old = || put(Kind::Route, "old", &json!({"upstream": "a"}));
         let add = || put(Kind::Route, "new", &json!({"upstream": "b"}));
-        let delete = || Op::Delete { kind: Kind::Route, name: Name::new("old").unwrap() };
+        let delete = || Op::Delete {
+            kind: Kind::Route,
+            name: Name::new("old").unwrap(),
+        };
         let moves = [vec!["old".to_owned(), "new".to_owned()]];
 
         assert_eq!(checked(old(), delete(), None), "a");

@@ -80,7 +80,12 @@ impl PhaseWatch {
         let (open, _) = member.consensus.unconfirmed()?;
         let (revision, guard, now) = (open.revision, open.guard?, Instant::now());
         let old = old.filter(|old| old.revision == revision && old.guard == guard);
-        Some(old.unwrap_or(Self { revision, guard, began: now, heard: now }))
+        Some(old.unwrap_or(Self {
+            revision,
+            guard,
+            began: now,
+            heard: now,
+        }))
     }
 
     /// Judges the newest traffic, and commits the decision if there is one.
@@ -91,39 +96,75 @@ impl PhaseWatch {
         reports: &Reports,
         now_s: u64,
     ) -> Finding {
-        let phase =
-            Phase { revision: self.revision, is_first: self.guard.first_node.is_some(), is_serving: true };
-        let (rows, control) = (reports.rows(phase), reports.rows(Phase { is_serving: false, ..phase }));
+        let phase = Phase {
+            revision: self.revision,
+            is_first: self.guard.first_node.is_some(),
+            is_serving: true,
+        };
+        let (rows, control) = (
+            reports.rows(phase),
+            reports.rows(Phase {
+                is_serving: false,
+                ..phase
+            }),
+        );
         let duration = Duration::from_millis(self.guard.duration_ms).min(duration::MAX);
-        let from_s = rows.iter().flat_map(Rows::values).map(|(_, trial)| trial.from_s).max();
+        let from_s = rows
+            .iter()
+            .flat_map(Rows::values)
+            .map(|(_, trial)| trial.from_s)
+            .max();
         let is_over = is_over(self.began, duration, from_s.unwrap_or_default(), now_s);
         let times_s = [Some(now_s), None];
         let times_s = &times_s[..=usize::from(is_over)];
-        let harms = rows.as_ref().map(|rows| self.find_harms(node, member, rows, control.as_ref(), times_s));
+        let harms = rows
+            .as_ref()
+            .map(|rows| self.find_harms(node, member, rows, control.as_ref(), times_s));
         let mut harms = harms.unwrap_or_default();
         let fault = self.guard.first_node.and_then(|first| {
             let fault = self.find_fault(member, first, reports)?;
-            Some(format!("node {}, which went first, {fault}", member.name_of(first.node)))
+            Some(format!(
+                "node {}, which went first, {fault}",
+                member.name_of(first.node)
+            ))
         });
-        let decision = match (harms.first_mut().filter(|worst| worst.meaning == Meaning::Caused), fault) {
+        let decision = match (
+            harms
+                .first_mut()
+                .filter(|worst| worst.meaning == Meaning::Caused),
+            fault,
+        ) {
             // No node serves the change any more, so this revert moves no client.
             (_, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
-            (Some(worst), None) => self.decide_by_harm(node, member, rows.as_ref(), worst).await,
+            (Some(worst), None) => {
+                self.decide_by_harm(node, member, rows.as_ref(), worst)
+                    .await
+            }
             (None, None) => self.decide_by_time(reports, rows.as_ref(), &harms, is_over),
         };
         let worse: Vec<usize> = harms.iter().map(|one| one.index).collect();
         if let Some(decision) = decision {
-            match self.commit(member, decision, list(&rows.unwrap_or_default(), &worse)).await {
+            match self
+                .commit(member, decision, list(&rows.unwrap_or_default(), &worse))
+                .await
+            {
                 // A person was faster, or the next round tries again.
                 Ok(()) | Err(Error::NoQuorum | Error::TimedOut(_) | Error::Conflict { .. }) => {}
-                Err(Error::Refused { code: Code::Conflict, .. }) => {}
+                Err(Error::Refused {
+                    code: Code::Conflict,
+                    ..
+                }) => {}
                 Err(error) => {
                     tracing::error!(revision = %self.revision, %error, "a guard can't end. Run `gwctl confirm` and correct the config");
                 }
             }
         }
         let left_ms = clock::millis(duration.saturating_sub(self.began.elapsed()));
-        Finding { left_ms, note: harms.into_iter().next().map(|worst| worst.sentence), worse }
+        Finding {
+            left_ms,
+            note: harms.into_iter().next().map(|worst| worst.sentence),
+            worse,
+        }
     }
 
     /// Returns the harm of all rows, the most serious first. `control` has the rows of the nodes without the
@@ -137,17 +178,29 @@ impl PhaseWatch {
         times_s: &[Option<u64>],
     ) -> Vec<RowHarm> {
         let past = member.consensus.past();
-        let (change, mut found) = (LazyCell::new(|| Change::new(&past, self.revision)), Vec::new());
-        for ((index, (row, trial)), now_s) in
-            rows.iter().flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
+        let (change, mut found) = (
+            LazyCell::new(|| Change::new(&past, self.revision)),
+            Vec::new(),
+        );
+        for ((index, (row, trial)), now_s) in rows
+            .iter()
+            .flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
         {
-            let control = control.and_then(|rows| rows.get(index)).map(|(_, trial)| trial);
+            let control = control
+                .and_then(|rows| rows.get(index))
+                .map(|(_, trial)| trial);
             let sides = [&trial.before, &trial.after];
             for harm in trial.judge_change(control, now_s) {
                 let any_route = |test: &dyn Fn(&Change, &str) -> bool| {
-                    change.iter().any(|change| row.routes.iter().any(|route| test(change, route)))
+                    change
+                        .iter()
+                        .any(|change| row.routes.iter().any(|route| test(change, route)))
                 };
-                let other = if now_s.is_some() { Meaning::Outage } else { Meaning::Unclear };
+                let other = if now_s.is_some() {
+                    Meaning::Outage
+                } else {
+                    Meaning::Unclear
+                };
                 let (meaning, excuse) = match &harm.doubt {
                     _ if any_route(&|change, route| {
                         change.intends(&past.config, &node.catalog, route, &harm)
@@ -161,7 +214,10 @@ impl PhaseWatch {
                         change.is_excused_by_targets(node, &past, &harm, sides)
                     }) =>
                     {
-                        (other, "the targets have changed after the revision".to_owned())
+                        (
+                            other,
+                            "the targets have changed after the revision".to_owned(),
+                        )
                     }
                     None if any_route(&|change, route| {
                         change.can_cause(&past.config, &node.catalog, route, &harm)
@@ -170,10 +226,22 @@ impl PhaseWatch {
                         (Meaning::Caused, String::new())
                     }
                     // Consumers use up their quotas, and keys expire.
-                    None => (if harm.is_minor { Meaning::Tolerated } else { other }, other_cause(&harm)),
+                    None => (
+                        if harm.is_minor {
+                            Meaning::Tolerated
+                        } else {
+                            other
+                        },
+                        other_cause(&harm),
+                    ),
                 };
                 let sentence = describe_harm(&row.routes, &harm, &excuse);
-                found.push(RowHarm { meaning, index: *index, harm, sentence });
+                found.push(RowHarm {
+                    meaning,
+                    index: *index,
+                    harm,
+                    sentence,
+                });
             }
         }
         found.sort_by(|one, other| other.harm.share.total_cmp(&one.harm.share));
@@ -182,17 +250,32 @@ impl PhaseWatch {
     }
 
     /// Returns the fault of the first node, as the end of a sentence.
-    fn find_fault(&mut self, member: &Member, first: NodeProcess, reports: &Reports) -> Option<String> {
-        let is_serving = member.consensus.cluster().borrow().serving().any(|id| id == first.node);
+    fn find_fault(
+        &mut self,
+        member: &Member,
+        first: NodeProcess,
+        reports: &Reports,
+    ) -> Option<String> {
+        let is_serving = member
+            .consensus
+            .cluster()
+            .borrow()
+            .serving()
+            .any(|id| id == first.node);
         match reports.nodes.get(&first.node) {
             Some(report) if report.process != first => Some("has restarted".to_owned()),
             Some(report) => {
                 self.heard = Instant::now();
-                let fault = report.fault.as_ref().filter(|(revision, _)| *revision == self.revision);
+                let fault = report
+                    .fault
+                    .as_ref()
+                    .filter(|(revision, _)| *revision == self.revision);
                 fault.map(|(_, fault)| fault.chars().take(100).collect())
             }
             None if !is_serving => Some("has stopped or left the cluster".to_owned()),
-            None => (self.heard.elapsed() >= SILENCE_MAX).then(|| "has not answered for 5s".to_owned()),
+            None => {
+                (self.heard.elapsed() >= SILENCE_MAX).then(|| "has not answered for 5s".to_owned())
+            }
         }
     }
 
@@ -209,7 +292,8 @@ impl PhaseWatch {
             worst.sentence = format!("{}, but {obstacle}", worst.sentence);
             // A first phase holds, because its end would bring the harm to all nodes.
             let is_on_all_nodes = self.guard.first_node.is_none();
-            return is_on_all_nodes.then(|| Decision::End(Verdict::Undecided, None, worst.sentence.clone()));
+            return is_on_all_nodes
+                .then(|| Decision::End(Verdict::Undecided, None, worst.sentence.clone()));
         }
 
         let (reason, _) = describe_symptom(worst.harm.symptom);
@@ -228,47 +312,82 @@ impl PhaseWatch {
         harms: &[RowHarm],
         is_over: bool,
     ) -> Option<Decision> {
-        let serves = |id| reports.nodes.get(id).is_some_and(|report| report.serves == Some(self.revision));
+        let serves = |id| {
+            reports
+                .nodes
+                .get(id)
+                .is_some_and(|report| report.serves == Some(self.revision))
+        };
         if let Some(first) = &self.guard.first_node {
             // An outage hides what the change does.
             let is_held = harms.iter().any(|one| one.meaning == Meaning::Outage);
-            return (is_over && serves(&first.node) && !is_held).then_some(Decision::ServeOnAllNodes);
+            return (is_over && serves(&first.node) && !is_held)
+                .then_some(Decision::ServeOnAllNodes);
         }
         let undecided = |why: &str| Some(Decision::End(Verdict::Undecided, None, why.to_owned()));
         let is_complete = reports.nodes.keys().all(serves)
             && (!reports.has_silent_nodes || self.began.elapsed() >= IDLE_WAIT);
-        let mut own_rows = rows.into_iter().flatten().filter(|(_, (row, _))| !row.is_neighbour).peekable();
+        let mut own_rows = rows
+            .into_iter()
+            .flatten()
+            .filter(|(_, (row, _))| !row.is_neighbour)
+            .peekable();
         if rows.is_some() && own_rows.peek().is_none() && is_complete {
             return undecided("its routes have had no requests");
         }
         let is_tested = own_rows.any(|(index, (_, trial))| {
-            let own_harms = harms.iter().filter(|one| one.index == *index).map(|one| &one.harm);
-            trial.before.sum().requests().min(without_own_harm(&trial.after, own_harms).sum().requests())
+            let own_harms = harms
+                .iter()
+                .filter(|one| one.index == *index)
+                .map(|one| &one.harm);
+            trial
+                .before
+                .sum()
+                .requests()
+                .min(without_own_harm(&trial.after, own_harms).sum().requests())
                 >= REQUESTS_MIN
         });
         let passed = |detail: String| Some(Decision::End(Verdict::Passed, None, detail));
         match harms.first() {
             _ if !is_over => None,
-            Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => undecided(&worst.sentence),
+            Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
+                undecided(&worst.sentence)
+            }
             Some(worst) => passed(worst.sentence.clone()),
             None if is_tested => passed("traffic was not worse".to_owned()),
-            None => undecided("none of its routes had 100 requests both before and after the change"),
+            None => {
+                undecided("none of its routes had 100 requests both before and after the change")
+            }
         }
     }
 
-    async fn commit(&self, member: &Member, decision: Decision, rows: Vec<GuardRow>) -> Result<(), Error> {
+    async fn commit(
+        &self,
+        member: &Member,
+        decision: Decision,
+        rows: Vec<GuardRow>,
+    ) -> Result<(), Error> {
         let revision = self.revision;
         let message = match decision {
             Decision::ServeOnAllNodes => {
-                let message =
-                    format!("revision {revision} has passed on its first node, and all nodes serve it");
+                let message = format!(
+                    "revision {revision} has passed on its first node, and all nodes serve it"
+                );
                 let action = Action::of_cluster("POST /v1/confirm", message.clone());
-                member.consensus.decide(ClusterChange::ServeOnAllNodes { revision }, action).await?;
+                member
+                    .consensus
+                    .decide(ClusterChange::ServeOnAllNodes { revision }, action)
+                    .await?;
                 message
             }
             Decision::End(verdict, reason, detail) => {
                 let message = sentence(member, revision, verdict, &detail);
-                let report = GuardReport { verdict, reason, message: message.clone(), rows };
+                let report = GuardReport {
+                    verdict,
+                    reason,
+                    message: message.clone(),
+                    rows,
+                };
                 member.consensus.end_guard(revision, report).await?;
                 message
             }
@@ -281,7 +400,9 @@ impl PhaseWatch {
 /// Says that a change can't have caused this harm, as the end of a sentence.
 fn other_cause(Harm { failure, .. }: &Harm) -> String {
     match (&failure.policy, &failure.upstream) {
-        (Some(policy), _) => format!("they come from policy {policy}, which the change does not affect"),
+        (Some(policy), _) => {
+            format!("they come from policy {policy}, which the change does not affect")
+        }
         (_, Some(upstream)) if failure.is_unreachable => {
             format!("the targets of upstream {upstream} are down")
         }
@@ -290,19 +411,38 @@ fn other_cause(Harm { failure, .. }: &Harm) -> String {
 }
 
 fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
-    let more = if routes.len() > NAMED_MAX { " and others" } else { "" };
-    let consumer = harm.consumer.as_ref().map(|name| format!(" for consumer {name}")).unwrap_or_default();
-    let (routes, symptom) =
-        (routes[..routes.len().min(NAMED_MAX)].join(", "), describe_symptom(harm.symptom).1);
-    let (usual, share, but) =
-        (percent(harm.usual), percent(harm.share), if excuse.is_empty() { "" } else { ", but " });
+    let more = if routes.len() > NAMED_MAX {
+        " and others"
+    } else {
+        ""
+    };
+    let consumer = harm
+        .consumer
+        .as_ref()
+        .map(|name| format!(" for consumer {name}"))
+        .unwrap_or_default();
+    let (routes, symptom) = (
+        routes[..routes.len().min(NAMED_MAX)].join(", "),
+        describe_symptom(harm.symptom).1,
+    );
+    let (usual, share, but) = (
+        percent(harm.usual),
+        percent(harm.share),
+        if excuse.is_empty() { "" } else { ", but " },
+    );
     format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}{but}{excuse}")
 }
 
 fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str) -> String {
-    let made_ms = member.consensus.past().history.event_of(revision).map_or(u64::MAX, |event| event.at_ms);
-    let age =
-        duration::format(Duration::from_secs((clock::unix_ms().saturating_sub(made_ms) / 1_000).max(1)));
+    let made_ms = member
+        .consensus
+        .past()
+        .history
+        .event_of(revision)
+        .map_or(u64::MAX, |event| event.at_ms);
+    let age = duration::format(Duration::from_secs(
+        (clock::unix_ms().saturating_sub(made_ms) / 1_000).max(1),
+    ));
     match verdict {
         Verdict::Reverted => format!("revision {revision} was reverted after {age}: {detail}"),
         Verdict::Undecided => format!("revision {revision} stays undecided: {detail}"),
@@ -316,14 +456,24 @@ fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str)
 fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
     let mut listed: Vec<_> = rows.iter().collect();
     listed.sort_by_cached_key(|(index, (row, trial))| {
-        let rank = worse.iter().position(|one| one == *index).unwrap_or(usize::MAX);
-        (rank, row.is_neighbour, Reverse(trial.before.sum().requests() + trial.after.sum().requests()))
+        let rank = worse
+            .iter()
+            .position(|one| one == *index)
+            .unwrap_or(usize::MAX);
+        (
+            rank,
+            row.is_neighbour,
+            Reverse(trial.before.sum().requests() + trial.after.sum().requests()),
+        )
     });
-    let rows = listed.into_iter().take(LISTED_MAX).map(|(_, (row, trial))| GuardRow {
-        routes: row.routes.clone(),
-        before: counts(&trial.before),
-        after: counts(&trial.after),
-    });
+    let rows = listed
+        .into_iter()
+        .take(LISTED_MAX)
+        .map(|(_, (row, trial))| GuardRow {
+            routes: row.routes.clone(),
+            before: counts(&trial.before),
+            after: counts(&trial.after),
+        });
     rows.collect()
 }
 
@@ -334,18 +484,38 @@ pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange>
     let node = open.first_node().map(|first| member.name_of(first.node));
     let guard_ms = open.guard.map(|guard| guard.duration_ms);
     let found = reports.findings().and_then(|found| found.phase.clone());
-    let unjudged = Finding { left_ms: guard_ms.unwrap_or(clock::millis(left)), ..Finding::default() };
-    let finding =
-        found.filter(|(own, _)| *own == revision && guard_ms.is_some()).map_or(unjudged, |(_, one)| one);
-    let rows =
-        reports.rows(Phase { revision, is_first: node.is_some(), is_serving: true }).unwrap_or_default();
-    let objects = event.iter().flat_map(|event| &event.objects).take(NAMED_MAX);
+    let unjudged = Finding {
+        left_ms: guard_ms.unwrap_or(clock::millis(left)),
+        ..Finding::default()
+    };
+    let finding = found
+        .filter(|(own, _)| *own == revision && guard_ms.is_some())
+        .map_or(unjudged, |(_, one)| one);
+    let rows = reports
+        .rows(Phase {
+            revision,
+            is_first: node.is_some(),
+            is_serving: true,
+        })
+        .unwrap_or_default();
+    let objects = event
+        .iter()
+        .flat_map(|event| &event.objects)
+        .take(NAMED_MAX);
     Some(OpenChange {
         revision,
         author: open.author,
-        message: event.map(|event| event.action.message.clone()).unwrap_or_default(),
-        objects: objects.map(|object| format!("{} {}", object.kind, object.name)).collect(),
-        phase: if node.is_some() { RolloutPhase::OneNode } else { RolloutPhase::AllNodes },
+        message: event
+            .map(|event| event.action.message.clone())
+            .unwrap_or_default(),
+        objects: objects
+            .map(|object| format!("{} {}", object.kind, object.name))
+            .collect(),
+        phase: if node.is_some() {
+            RolloutPhase::OneNode
+        } else {
+            RolloutPhase::AllNodes
+        },
         node,
         guard_ms,
         left_ms: finding.left_ms,

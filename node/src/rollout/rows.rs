@@ -29,24 +29,45 @@ pub(super) fn find(
     moves: &[Vec<String>],
 ) -> Vec<Row> {
     let mut touched = BTreeSet::new();
-    if let (Ok(changes), Ok(before)) = (past.changes_of(revision), past.at(Revision(revision.0 - 1))) {
-        let changed = changes.iter().map(|one| (one.kind, one.name.clone())).collect();
-        let affected = Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
+    if let (Ok(changes), Ok(before)) =
+        (past.changes_of(revision), past.at(Revision(revision.0 - 1)))
+    {
+        let changed = changes
+            .iter()
+            .map(|one| (one.kind, one.name.clone()))
+            .collect();
+        let affected =
+            Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
         touched.extend(affected.iter().map(Name::to_string));
     }
-    let loaded = Change::new(past, revision).map(|change| change.loaded_upstreams(&past.config, catalog));
+    let loaded =
+        Change::new(past, revision).map(|change| change.loaded_upstreams(&past.config, catalog));
     let loaded = loaded.unwrap_or_default();
     let sharing = past.config.routes.iter().filter(|(name, route)| {
         !touched.contains(name.as_str())
-            && route.spec.calls().any(|(_, upstream)| loaded.contains(upstream.as_str()))
+            && route
+                .spec
+                .calls()
+                .any(|(_, upstream)| loaded.contains(upstream.as_str()))
     });
-    let neighbours = group(sharing.map(|(name, _)| name.to_string()).collect(), moves, NEIGHBOUR_ROWS_MAX);
+    let neighbours = group(
+        sharing.map(|(name, _)| name.to_string()).collect(),
+        moves,
+        NEIGHBOUR_ROWS_MAX,
+    );
     let own = moves
         .iter()
         .cloned()
         .chain(group(touched, moves, ROWS_MAX))
-        .map(|routes| Row { routes, is_neighbour: false });
-    own.chain(neighbours.into_iter().map(|routes| Row { routes, is_neighbour: true })).collect()
+        .map(|routes| Row {
+            routes,
+            is_neighbour: false,
+        });
+    own.chain(neighbours.into_iter().map(|routes| Row {
+        routes,
+        is_neighbour: true,
+    }))
+    .collect()
 }
 
 /// Divides the routes that are not in `moves` into at most `rows_max` rows.
@@ -75,7 +96,10 @@ mod tests {
             doc: document::canonical(spec),
         };
         let mut next = config.clone();
-        next.apply(&Change { base: config.revision, ops: objects.iter().map(put).collect() });
+        next.apply(&Change {
+            base: config.revision,
+            ops: objects.iter().map(put).collect(),
+        });
         next
     }
 
@@ -89,21 +113,38 @@ mod tests {
                 (Kind::Policy, "limit", limit),
                 (Kind::Policy, "keys", json!({"type": "api-key"})),
                 (Kind::Group, "gold", json!({"policies": {"limit": {}}})),
-                (Kind::Requirement, "all", json!({"policies": ["keys"], "for": ["c.example"]})),
-                (Kind::Route, "a", json!({"hosts": ["a.example"], "upstream": "app"})),
+                (
+                    Kind::Requirement,
+                    "all",
+                    json!({"policies": ["keys"], "for": ["c.example"]}),
+                ),
+                (
+                    Kind::Route,
+                    "a",
+                    json!({"hosts": ["a.example"], "upstream": "app"}),
+                ),
                 (
                     Kind::Route,
                     "b",
                     json!({"hosts": ["b.example"], "upstream": "other", "policies": ["limit"]}),
                 ),
-                (Kind::Route, "c", json!({"hosts": ["c.example"], "upstream": "other"})),
+                (
+                    Kind::Route,
+                    "c",
+                    json!({"hosts": ["c.example"], "upstream": "other"}),
+                ),
             ],
         );
         for (kind, name, spec, expected) in [
             (Kind::Upstream, "app", json!({"targets": []}), "a"),
             (Kind::Group, "gold", json!({}), "b"),
             (Kind::Consumer, "ann", json!({"groups": ["gold"]}), "b"),
-            (Kind::Requirement, "all", json!({"policies": ["keys"], "for": ["d.example"]}), "c"),
+            (
+                Kind::Requirement,
+                "all",
+                json!({"policies": ["keys"], "for": ["d.example"]}),
+                "c",
+            ),
         ] {
             let after = apply(&before, &[(kind, name, spec)]);
             let changed = [(kind, Name::new(name).unwrap())].into();
@@ -113,14 +154,22 @@ mod tests {
                 [&before, &after],
                 &policies_standard::standard(),
             );
-            assert_eq!(Vec::from_iter(touched.iter().map(Name::as_str)), [expected], "{kind}");
+            assert_eq!(
+                Vec::from_iter(touched.iter().map(Name::as_str)),
+                [expected],
+                "{kind}"
+            );
         }
     }
 
     #[test]
     fn each_route_is_in_one_row_and_the_rows_are_limited() {
         let moves = [vec!["r1".to_owned(), "old".to_owned()]];
-        let rows = group((0..1_000).map(|number| format!("r{number}")).collect(), &moves, ROWS_MAX);
+        let rows = group(
+            (0..1_000).map(|number| format!("r{number}")).collect(),
+            &moves,
+            ROWS_MAX,
+        );
         assert_eq!((rows.len(), rows.concat().len()), (ROWS_MAX, 999));
     }
 }

@@ -27,13 +27,17 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
         let preparing = panics::spawn_blocking(move || {
             let config = now.served_by(first.map(|(_, me)| me));
             // A bug must not keep the config from the data plane.
-            drop(panics::catch(|| trials::follow(&handles.0, &handles.1, &now, &config)));
+            drop(panics::catch(|| {
+                trials::follow(&handles.0, &handles.1, &now, &config)
+            }));
             config
         });
         let Ok(config) = preparing.await else { return };
         rollouts.served.send_replace(Arc::new(config));
         let failure = async {
-            let Some((revision, _)) = first else { return std::future::pending().await };
+            let Some((revision, _)) = first else {
+                return std::future::pending().await;
+            };
             (revision, wait_for_fault(&node).await)
         };
         tokio::select! {
@@ -47,13 +51,23 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
 }
 
 /// Returns the open change and this process, if this process is its first node and has not failed.
-fn own_first_phase(rollouts: &Rollouts, node: &Node, past: &Past) -> Option<(Revision, NodeProcess)> {
+fn own_first_phase(
+    rollouts: &Rollouts,
+    node: &Node,
+    past: &Past,
+) -> Option<(Revision, NodeProcess)> {
     let open = past.history.unconfirmed()?;
-    let me = open
-        .first_node()
-        .filter(|first| node.member.get().is_some_and(|member| member.process() == *first))?;
-    let has_failed =
-        rollouts.local.lock().fault.as_ref().is_some_and(|(revision, _)| *revision == open.revision);
+    let me = open.first_node().filter(|first| {
+        node.member
+            .get()
+            .is_some_and(|member| member.process() == *first)
+    })?;
+    let has_failed = rollouts
+        .local
+        .lock()
+        .fault
+        .as_ref()
+        .is_some_and(|(revision, _)| *revision == open.revision);
     (!has_failed).then_some((open.revision, me))
 }
 
@@ -61,12 +75,18 @@ fn own_first_phase(rollouts: &Rollouts, node: &Node, past: &Past) -> Option<(Rev
 async fn wait_for_fault(node: &Node) -> String {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let state = node
-            .with_gateway(|gateway| (gateway.installed().borrow().error.is_some(), gateway.longest_stall()));
+        let state = node.with_gateway(|gateway| {
+            (
+                gateway.installed().borrow().error.is_some(),
+                gateway.longest_stall(),
+            )
+        });
         let fault = match state {
             Ok((true, _)) => "can't install the config",
             Ok((_, stall)) if stall >= STALL_MAX => "has a stuck worker",
-            Ok(_) if node.lease.age().is_some_and(|age| age >= LEASE_MAX) => "had no quorum for 10s",
+            Ok(_) if node.lease.age().is_some_and(|age| age >= LEASE_MAX) => {
+                "had no quorum for 10s"
+            }
             Ok(_) if node.phase() != Phase::Draining => continue,
             Ok(_) | Err(_) => "is shutting down",
         };

@@ -49,7 +49,9 @@ pub(super) struct LocalTrials {
 }
 
 fn routes(rows: &[Row]) -> impl Iterator<Item = &str> {
-    rows.iter().flat_map(|row| &row.routes).map(|route| if route == NO_ROUTE { NONE } else { route })
+    rows.iter()
+        .flat_map(|row| &row.routes)
+        .map(|route| if route == NO_ROUTE { NONE } else { route })
 }
 
 /// Begins and ends trials, because the data plane is about to get the config `next`.
@@ -62,7 +64,10 @@ pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Confi
 
 impl LocalTrials {
     fn follow_guard(&mut self, node: &Node, past: &Past, [served, next]: [&Config; 2]) {
-        let open = past.history.unconfirmed().and_then(|open| Some((open.revision, open.guard.as_ref()?)));
+        let open = past
+            .history
+            .unconfirmed()
+            .and_then(|open| Some((open.revision, open.guard.as_ref()?)));
         let phase = open.map(|(revision, guard)| Phase {
             revision,
             is_first: guard.first_node.is_some(),
@@ -73,16 +78,25 @@ impl LocalTrials {
         }
         let ended = self.guard.take();
         if let Some((phase, rows)) = &ended {
-            let report = past.history.event_of(phase.revision).and_then(|event| event.action.guard.as_ref());
-            let is_undone =
-                phase.is_serving && report.is_some_and(|report| report.verdict == Verdict::Reverted);
-            node.traffic.history().end_trials(Watcher::Guard, routes(rows), is_undone);
+            let report = past
+                .history
+                .event_of(phase.revision)
+                .and_then(|event| event.action.guard.as_ref());
+            let is_undone = phase.is_serving
+                && report.is_some_and(|report| report.verdict == Verdict::Reverted);
+            node.traffic
+                .history()
+                .end_trials(Watcher::Guard, routes(rows), is_undone);
         }
-        let Some((phase, (revision, guard))) = phase.zip(open) else { return };
+        let Some((phase, (revision, guard))) = phase.zip(open) else {
+            return;
+        };
         // A node that has restarted with the change does not know the traffic before it.
         if ended.is_some() || !includes(served, revision) {
             let rows = rows::find(past, &node.catalog, revision, &guard.moves);
-            node.traffic.history().begin_trials(Watcher::Guard, routes(&rows));
+            node.traffic
+                .history()
+                .begin_trials(Watcher::Guard, routes(&rows));
             self.guard = Some((phase, rows));
         }
     }
@@ -92,7 +106,9 @@ impl LocalTrials {
             return;
         }
         self.followed = (config.routes.clone(), config.canaries.clone());
-        let running = canary::running(config).map(|(route, progress)| (route.clone(), progress)).collect();
+        let running = canary::running(config)
+            .map(|(route, progress)| (route.clone(), progress))
+            .collect();
         let (old, new) = (std::mem::replace(&mut self.steps, running), &self.steps);
         if old == *new {
             return;
@@ -100,7 +116,9 @@ impl LocalTrials {
         let mut history = node.traffic.history();
         let ended = old.keys().filter(|route| !new.contains_key(*route));
         history.end_trials(Watcher::Canary, ended.map(Name::as_str), false);
-        let begun = new.iter().filter(|(route, progress)| old.get(*route) != Some(progress));
+        let begun = new
+            .iter()
+            .filter(|(route, progress)| old.get(*route) != Some(progress));
         history.begin_trials(Watcher::Canary, begun.map(|(route, _)| route.as_str()));
     }
 
@@ -108,7 +126,10 @@ impl LocalTrials {
         let (phase, rows) = self.guard.as_ref()?;
         let read = |(index, row): (usize, &Row)| {
             let trial = history.trial(Watcher::Guard, routes(std::slice::from_ref(row)));
-            let listed = Row { routes: row.routes.iter().take(LISTED_MAX).cloned().collect(), ..*row };
+            let listed = Row {
+                routes: row.routes.iter().take(LISTED_MAX).cloned().collect(),
+                ..*row
+            };
             (trial.before.sum().requests() + trial.after.sum().requests() > 0)
                 .then_some((index, (listed, trial)))
         };
@@ -148,13 +169,22 @@ pub(super) async fn respond(
 ) -> Result<NodeReport, String> {
     let member = node.member.require()?;
     let (process, is_leader) = (member.process(), member.leading_term().is_some());
-    let open = member.consensus.unconfirmed().map(|(open, _)| open.revision);
+    let open = member
+        .consensus
+        .unconfirmed()
+        .map(|(open, _)| open.revision);
     let reading = node.traffic.run_blocking(move |traffic| {
         let serves = open.filter(|revision| includes(&rollouts.served.borrow(), *revision));
         let (local, mut history) = (rollouts.local.lock(), traffic.history());
         history.flush();
         let read_step = |(route, progress): (&Name, &CanaryProgress)| {
-            (route.clone(), (progress.clone(), history.trial(Watcher::Canary, [route.as_str()].into_iter())))
+            (
+                route.clone(),
+                (
+                    progress.clone(),
+                    history.trial(Watcher::Canary, [route.as_str()].into_iter()),
+                ),
+            )
         };
         NodeReport {
             process,
@@ -178,22 +208,33 @@ pub(super) struct Reports {
 impl Reports {
     pub(super) async fn collect(member: &Member) -> Self {
         let Answers { answers, silent } = member.ask_within(&GetTrials, ANSWER_TIMEOUT).await;
-        Self { nodes: answers, has_silent_nodes: !silent.is_empty() }
+        Self {
+            nodes: answers,
+            has_silent_nodes: !silent.is_empty(),
+        }
     }
 
     pub(super) fn findings(&self) -> Option<&Findings> {
-        self.nodes.values().find_map(|report| report.findings.as_ref())
+        self.nodes
+            .values()
+            .find_map(|report| report.findings.as_ref())
     }
 
     /// Adds up the rows of the nodes in this phase. Returns `None` if there is no such node.
     pub(super) fn rows(&self, phase: Phase) -> Option<Rows> {
         let mut sum = None;
-        for (_, rows) in
-            self.nodes.values().filter_map(|report| report.guard.as_ref()).filter(|(own, _)| *own == phase)
+        for (_, rows) in self
+            .nodes
+            .values()
+            .filter_map(|report| report.guard.as_ref())
+            .filter(|(own, _)| *own == phase)
         {
             let sum: &mut Rows = sum.get_or_insert_default();
             for (index, (row, trial)) in rows {
-                sum.entry(*index).or_insert_with(|| (row.clone(), Trial::default())).1.merge(trial);
+                sum.entry(*index)
+                    .or_insert_with(|| (row.clone(), Trial::default()))
+                    .1
+                    .merge(trial);
             }
         }
         sum
@@ -209,6 +250,12 @@ impl Reports {
         let mut sum = Trial::default();
         trials.clone().for_each(|(_, trial)| sum.merge(trial));
         // A node that restarts begins later, and must not delay the verdict of the others.
-        Trial { from_s: trials.map(|(_, trial)| trial.from_s).min().unwrap_or_default(), ..sum }
+        Trial {
+            from_s: trials
+                .map(|(_, trial)| trial.from_s)
+                .min()
+                .unwrap_or_default(),
+            ..sum
+        }
     }
 }

@@ -30,11 +30,16 @@ use crate::{
 /// Fails if a token file of the first cluster exists.
 pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
     let is_unfinished = settings.data.join(FORMING_FILE).exists();
-    if settings.bootstrap != Bootstrap::Init || is_unfinished || restored::is_moving(&settings.data) {
+    if settings.bootstrap != Bootstrap::Init || is_unfinished || restored::is_moving(&settings.data)
+    {
         return Ok(());
     }
-    let files = [&settings.join_token_file, &settings.admin_token_file].into_iter().flatten();
-    let Some(file) = files.into_iter().find(|file| file.exists()) else { return Ok(()) };
+    let files = [&settings.join_token_file, &settings.admin_token_file]
+        .into_iter()
+        .flatten();
+    let Some(file) = files.into_iter().find(|file| file.exists()) else {
+        return Ok(());
+    };
     anyhow::bail!(
         "{} exists, so this node has formed a cluster before, but its data directory {} is empty. A second cluster \
          would compete with the first.\n  To bring the node back, run these commands on another node and start \
@@ -50,15 +55,20 @@ impl Runner {
     pub(super) async fn resume(self: &Arc<Self>, identity: NodeIdentity) -> anyhow::Result<()> {
         let forming = identity::read_file(&self.forming_file())?;
         let admin = self.admin_listener().await?;
-        self.become_member(identity.clone(), forming, admin, None).await?;
+        self.become_member(identity.clone(), forming, admin, None)
+            .await?;
         identity::remove_file(&self.forming_file())?;
         identity::remove_file(&self.node.settings.data.join(restored::MOVE_FILE))?;
         if self.node.settings.join_secret.is_some() && !self.node.settings.join.is_empty() {
             let runner = self.clone();
-            self.node.tasks.spawn(async move { runner.rejoin_if_removed(true).await });
+            self.node
+                .tasks
+                .spawn(async move { runner.rejoin_if_removed(true).await });
         }
         let runner = self.clone();
-        self.node.tasks.spawn(async move { runner.resume_init(&identity).await });
+        self.node
+            .tasks
+            .spawn(async move { runner.resume_init(&identity).await });
         Ok(())
     }
 
@@ -66,18 +76,24 @@ impl Runner {
     pub(super) fn bootstrap(self: &Arc<Self>) {
         let runner = self.clone();
         match self.node.settings.bootstrap {
-            _ if restored::is_moving(&self.node.settings.data) => self.node.tasks.spawn(async move {
-                if let Err(error) = runner.finish_move().await {
-                    runner.failed.send_replace(Some(format!("join the restored cluster: {error}")));
-                }
-            }),
+            _ if restored::is_moving(&self.node.settings.data) => {
+                self.node.tasks.spawn(async move {
+                    if let Err(error) = runner.finish_move().await {
+                        runner
+                            .failed
+                            .send_replace(Some(format!("join the restored cluster: {error}")));
+                    }
+                })
+            }
             Bootstrap::None => tracing::info!(
                 socket = %self.node.socket_path().display(),
                 "in no cluster: gwctl cluster init, or gwctl cluster join"
             ),
             Bootstrap::Init => self.node.tasks.spawn_graceful(async move {
                 if let Err(error) = runner.bootstrap_init().await {
-                    runner.failed.send_replace(Some(format!("bootstrap init: {error:#}")));
+                    runner
+                        .failed
+                        .send_replace(Some(format!("bootstrap init: {error:#}")));
                 }
             }),
             Bootstrap::Join | Bootstrap::Auto => self.node.tasks.spawn(async move {
@@ -88,7 +104,9 @@ impl Runner {
                     }
                     None => {
                         runner
-                            .join_with_token(&runner.node.settings.join, None, || runner.read_join_token())
+                            .join_with_token(&runner.node.settings.join, None, || {
+                                runner.read_join_token()
+                            })
                             .await
                     }
                 }
@@ -105,12 +123,19 @@ impl Runner {
     /// On a restarted founder: writes the file with the join token if it is missing, because the
     /// node may have crashed before that.
     async fn resume_init(&self, identity: &NodeIdentity) {
-        let missing = self.node.settings.join_token_file.as_ref().is_some_and(|file| !file.exists());
+        let missing = self
+            .node
+            .settings
+            .join_token_file
+            .as_ref()
+            .is_some_and(|file| !file.exists());
         if !missing || !matches!(self.node.settings.bootstrap, Bootstrap::Init) {
             return;
         }
-        while let Err(error) =
-            self.first_join_token(identity).await.and_then(|token| self.share_join_token(&token))
+        while let Err(error) = self
+            .first_join_token(identity)
+            .await
+            .and_then(|token| self.share_join_token(&token))
         {
             tracing::info!(%error, "the join token is not created yet");
             tokio::time::sleep(Duration::from_secs(5)).await;
@@ -118,12 +143,22 @@ impl Runner {
     }
 
     fn share_join_token(&self, token: &str) -> Result<(), identity::Error> {
-        self.node.settings.join_token_file.as_ref().map_or(Ok(()), |file| write_secret(file, token))
+        self.node
+            .settings
+            .join_token_file
+            .as_ref()
+            .map_or(Ok(()), |file| write_secret(file, token))
     }
 
     /// Reads the file with the join token.
     fn read_join_token(&self) -> Result<String, identity::Error> {
-        match self.node.settings.join_token_file.as_ref().map(|file| read_file(file, Form::Token)) {
+        match self
+            .node
+            .settings
+            .join_token_file
+            .as_ref()
+            .map(|file| read_file(file, Form::Token))
+        {
             Some(Ok(token)) => Ok(token),
             Some(Err(error)) if error.kind() != ErrorKind::NotFound => {
                 let reason = format!("can't use the file with the join token: {error}");
@@ -143,11 +178,17 @@ impl Runner {
         advertise: Option<String>,
         token: impl Fn() -> Result<String, identity::Error>,
     ) {
-        let backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
+        let backoff = Backoff {
+            base: Duration::from_millis(200),
+            max: Duration::from_secs(5),
+        };
         for (retry, address) in (0..).zip(addresses.iter().cycle()) {
             let joined = match token() {
                 _ if self.node.member.get().is_some() => return,
-                Ok(token) => self.accept(address, &Invitation::Token(&token), advertise.clone()).await,
+                Ok(token) => {
+                    self.accept(address, &Invitation::Token(&token), advertise.clone())
+                        .await
+                }
                 Err(error) => Err(error),
             };
             let Err(error) = joined else { return };
@@ -169,7 +210,12 @@ impl Runner {
         while self.node.member.get().is_none() {
             let (mut without_cluster, mut has_found_member) = (0, false);
             let caller = calls.caller().filter(|caller| !nodes.contains(caller));
-            for address in caller.iter().chain(nodes).chain(&former).filter(|node| !is_own(node)) {
+            for address in caller
+                .iter()
+                .chain(nodes)
+                .chain(&former)
+                .filter(|node| !is_own(node))
+            {
                 match self.accept(address, &Invitation::Secret(calls), None).await {
                     Ok(_) => return,
                     Err(error) => {
@@ -190,7 +236,11 @@ impl Runner {
                 tracing::warn!(
                     "no cluster is formed while a flood on the peer port may hide an existing one"
                 );
-            } else if may_form && is_uncalled && !has_found_member && without_cluster >= nodes.len() / 2 {
+            } else if may_form
+                && is_uncalled
+                && !has_found_member
+                && without_cluster >= nodes.len() / 2
+            {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
                     Err(error) => tracing::warn!(%error, "no cluster was formed yet"),
@@ -204,7 +254,10 @@ impl Runner {
     async fn wait_to_join(&self, time: Duration, calls: &Calls) {
         let parts = self.member_parts.lock().await;
         let waiting = tokio::time::sleep(time);
-        match parts.as_ref().map(|parts| join::answer_without_cluster(&parts.port.tcp, calls)) {
+        match parts
+            .as_ref()
+            .map(|parts| join::answer_without_cluster(&parts.port.tcp, calls))
+        {
             Some(Ok(answering)) => tokio::select! {
                 () = waiting => {}
                 () = answering => {}

@@ -39,7 +39,10 @@ const JOINING_MAX: Duration = Duration::from_secs(15);
 
 /// Atomically writes a file that only its owner can read.
 pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), Error> {
-    write_atomically(file, text.as_bytes()).map_err(|source| Error::File { file: file.to_owned(), source })
+    write_atomically(file, text.as_bytes()).map_err(|source| Error::File {
+        file: file.to_owned(),
+        source,
+    })
 }
 
 #[async_trait::async_trait]
@@ -54,12 +57,20 @@ impl Formation for Runner {
             Ok::<_, Error>(())
         });
         let unfinished = |reason: String| Error::refused(Code::Unavailable, reason);
-        forming.await.map_err(|error| unfinished(error.to_string()))??;
+        forming
+            .await
+            .map_err(|error| unfinished(error.to_string()))??;
         let formed = self.formed.lock().await.take();
-        formed.ok_or_else(|| unfinished("another call has formed a cluster of this node".to_owned()))
+        formed
+            .ok_or_else(|| unfinished("another call has formed a cluster of this node".to_owned()))
     }
 
-    async fn join(&self, address: &str, token: &str, advertise: Option<String>) -> Result<JoinResult, Error> {
+    async fn join(
+        &self,
+        address: &str,
+        token: &str,
+        advertise: Option<String>,
+    ) -> Result<JoinResult, Error> {
         if let Some(member) = self.node.member.get() {
             member.consensus.ask_members().await;
             if member.consensus.was_removed_itself() {
@@ -67,11 +78,21 @@ impl Formation for Runner {
                 return Err(Error::refused(Code::Conflict, reason));
             }
             if Box::pin(self.start_move(&member, address, token, advertise)).await? {
-                return Ok(JoinResult { restarts: true, ..join_result(&member.identity, false) });
+                return Ok(JoinResult {
+                    restarts: true,
+                    ..join_result(&member.identity, false)
+                });
             }
-            let same = tokens::Join::parse(token)
-                .is_ok_and(|token| member.identity.ca_sha256().is_ok_and(|ca| ca == token.ca_sha256));
-            if same && member.consensus.status().leader.is_none() && member.since.elapsed() > JOINING_MAX {
+            let same = tokens::Join::parse(token).is_ok_and(|token| {
+                member
+                    .identity
+                    .ca_sha256()
+                    .is_ok_and(|ca| ca == token.ca_sha256)
+            });
+            if same
+                && member.consensus.status().leader.is_none()
+                && member.since.elapsed() > JOINING_MAX
+            {
                 let id = member.identity.node_id;
                 let reason = format!(
                     "this node is a member already, as node {id}, but no leader accepts it. If the members that it knew were \
@@ -89,7 +110,8 @@ impl Formation for Runner {
                           other members, stop gwnode, empty its data directory and start it again";
             return Err(Error::refused(Code::Conflict, reason));
         }
-        self.accept(address, &Invitation::Token(token), advertise).await
+        self.accept(address, &Invitation::Token(token), advertise)
+            .await
     }
 }
 
@@ -134,7 +156,10 @@ impl Runner {
         }
         let info = self.info(advertise)?;
         if self.member_parts.lock().await.is_none() {
-            return Err(Error::refused(Code::Conflict, "this node is forming or joining a cluster already"));
+            return Err(Error::refused(
+                Code::Conflict,
+                "this node is forming or joining a cluster already",
+            ));
         }
         // Bind before writing anything, because the port may be in use.
         let admin = self.admin_listener().await.map_err(unavailable)?;
@@ -142,14 +167,20 @@ impl Runner {
         // Kept until the change is committed: a crash before that must not lose the CA's key or the
         // pepper.
         identity::write_file(&self.forming_file(), &founded.change)?;
-        if let (Bootstrap::Init, Some(file)) =
-            (&self.node.settings.bootstrap, &self.node.settings.admin_token_file)
-        {
+        if let (Bootstrap::Init, Some(file)) = (
+            &self.node.settings.bootstrap,
+            &self.node.settings.admin_token_file,
+        ) {
             write_secret(file, &founded.admin_token)?;
         }
         founded.identity.store()?;
         let advertise = Some(info.advertise.clone());
-        let becoming = self.become_member(founded.identity.clone(), Some(founded.change), admin, advertise);
+        let becoming = self.become_member(
+            founded.identity.clone(),
+            Some(founded.change),
+            admin,
+            advertise,
+        );
         becoming.await.map_err(unavailable)?;
         identity::remove_file(&self.forming_file())?;
         let join_token = self.first_join_token(&founded.identity).await?;
@@ -173,9 +204,15 @@ impl Runner {
         };
         let until = Instant::now() + FIRST_TOKEN_TIMEOUT;
         loop {
-            let Some(member) = self.node.member.get() else { return Ok(String::new()) };
+            let Some(member) = self.node.member.get() else {
+                return Ok(String::new());
+            };
             let timeout = Duration::from_secs(10);
-            match member.consensus.cluster_change(change.clone(), "init", None, timeout).await {
+            match member
+                .consensus
+                .cluster_change(change.clone(), "init", None, timeout)
+                .await
+            {
                 Ok(_) => return Ok(token.text()),
                 // Keep retrying: the disk may be slow, and the caller waits for the only admin
                 // token.
@@ -192,7 +229,9 @@ impl Runner {
         let mut addresses = Resolver::system().resolve(member).await.ok()?;
         // Gossip needs addresses of the family of its socket.
         addresses.sort_by_key(|address| address.is_ipv4() != peer.is_ipv4());
-        let mut usable = addresses.into_iter().filter(|address| address.is_ipv4() || peer.is_ipv6());
+        let mut usable = addresses
+            .into_iter()
+            .filter(|address| address.is_ipv4() || peer.is_ipv6());
         let own = usable.find_map(address_towards)?;
         Some(SocketAddr::new(own, peer.port()).to_string())
     }
@@ -205,7 +244,9 @@ impl Runner {
         advertise: Option<String>,
     ) -> Result<JoinResult, Error> {
         let advertise = match advertise {
-            None if self.node.settings.advertise.is_none() => self.own_address_towards(address).await,
+            None if self.node.settings.advertise.is_none() => {
+                self.own_address_towards(address).await
+            }
             given => given,
         };
         let info = self.info(advertise)?;
@@ -216,12 +257,21 @@ impl Runner {
                 let reason = "this node is forming or joining a cluster already";
                 return Err(Error::refused(Code::Conflict, reason));
             };
-            join::join(&self.node.settings.data, address, invitation, &info, &port.tcp).await?
+            join::join(
+                &self.node.settings.data,
+                address,
+                invitation,
+                &info,
+                &port.tcp,
+            )
+            .await?
         };
         let joined = join_result(&identity, false);
         // A half-started node could neither serve as a member nor join again.
         let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));
-        panics::abort_on_panic(becoming).await.map_err(unavailable)?;
+        panics::abort_on_panic(becoming)
+            .await
+            .map_err(unavailable)?;
         Ok(joined)
     }
 }

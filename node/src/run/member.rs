@@ -33,8 +33,8 @@ use crate::{
     node::{Node, sources},
     notify, registries, rollout,
     tasks::{
-        acme, audit_log, certificates, clocks, drains, expiry, lease, listing::Listing, quotas, rotation,
-        windows,
+        acme, audit_log, certificates, clocks, drains, expiry, lease, listing::Listing, quotas,
+        rotation, windows,
     },
     traffic,
 };
@@ -63,17 +63,35 @@ impl Runner {
     ) -> anyhow::Result<Arc<Member>> {
         let (node, settings) = (&self.node, &self.node.settings);
         let tls = identity.admin_tls()?;
-        let parts = self.member_parts.lock().await.take().context("this node is in a cluster already")?;
+        let parts = self
+            .member_parts
+            .lock()
+            .await
+            .take()
+            .context("this node is in a cluster already")?;
         let cluster = parts.storage.cluster();
-        let listed = cluster.borrow().nodes.get(&identity.node_id).map(|entry| entry.address.clone());
-        let advertise = address::choose(&settings.data, advertise, settings.advertise.as_ref(), listed);
-        node.advertised.get_or_init(|| advertise.unwrap_or_default());
+        let listed = cluster
+            .borrow()
+            .nodes
+            .get(&identity.node_id)
+            .map(|entry| entry.address.clone());
+        let advertise = address::choose(
+            &settings.data,
+            advertise,
+            settings.advertise.as_ref(),
+            listed,
+        );
+        node.advertised
+            .get_or_init(|| advertise.unwrap_or_default());
         // Boxed, because the future is large.
-        let member = Box::pin(start_member(node, parts, identity, form)).await.inspect_err(|error| {
-            // The member's parts were consumed, so the process must exit. A restart resumes from
-            // disk.
-            self.failed.send_replace(Some(format!("become a member: {error:#}")));
-        })?;
+        let member = Box::pin(start_member(node, parts, identity, form))
+            .await
+            .inspect_err(|error| {
+                // The member's parts were consumed, so the process must exit. A restart resumes from
+                // disk.
+                self.failed
+                    .send_replace(Some(format!("become a member: {error:#}")));
+            })?;
         tracing::info!(id = %member.identity.node_id, cluster = %member.identity.cluster_id, "in the cluster");
         let member = Arc::new(member);
         node.member.replace(Some(member.clone()));
@@ -83,29 +101,71 @@ impl Runner {
             Some(name) => admin::with_public_certificate(&tls, name, member.consensus.config()),
             None => tls,
         };
-        node.tasks.spawn_graceful(admin::serve_tls(node.clone(), admin, tls, node.stopping().clone()));
+        node.tasks.spawn_graceful(admin::serve_tls(
+            node.clone(),
+            admin,
+            tls,
+            node.stopping().clone(),
+        ));
         Ok(member)
     }
 
     /// Starts the tasks whose panic aborts the process.
     fn spawn_essential_tasks(&self, member: &Arc<Member>) {
         let (node, tasks, consensus) = (&self.node, &self.node.tasks, &member.consensus);
-        tasks.spawn(keep_listed(node.clone(), member.clone(), self.failed.clone()));
+        tasks.spawn(keep_listed(
+            node.clone(),
+            member.clone(),
+            self.failed.clone(),
+        ));
         tasks.spawn(announce(node.clone(), member.clone()));
-        tasks.spawn(renew::keep_renewed(member.identity.clone(), consensus.cluster()));
-        tasks.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
-        tasks.spawn(clocks::keep_time(member.clone(), node.clocks.clone(), self.clock_offsets.clone()));
-        tasks.spawn(quotas::report_periodically(member.clone(), node.clocks.subscribe()));
+        tasks.spawn(renew::keep_renewed(
+            member.identity.clone(),
+            consensus.cluster(),
+        ));
+        tasks.spawn(lease::renew_periodically(
+            consensus.clone(),
+            node.installed.clone(),
+            node.lease.clone(),
+        ));
+        tasks.spawn(clocks::keep_time(
+            member.clone(),
+            node.clocks.clone(),
+            self.clock_offsets.clone(),
+        ));
+        tasks.spawn(quotas::report_periodically(
+            member.clone(),
+            node.clocks.subscribe(),
+        ));
         tasks.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
-        tasks.spawn(windows::catch_up(member.clone(), node.settings.data.clone(), node.clocks.subscribe()));
-        tasks.spawn(audit_log::publish(member.clone(), self.audit_log.clone(), self.audit_delivered.clone()));
-        tasks.spawn(audit_log::commit_progress(consensus.clone(), self.audit_delivered.subscribe()));
+        tasks.spawn(windows::catch_up(
+            member.clone(),
+            node.settings.data.clone(),
+            node.clocks.subscribe(),
+        ));
+        tasks.spawn(audit_log::publish(
+            member.clone(),
+            self.audit_log.clone(),
+            self.audit_delivered.clone(),
+        ));
+        tasks.spawn(audit_log::commit_progress(
+            consensus.clone(),
+            self.audit_delivered.subscribe(),
+        ));
         if let Some(secret) = node.settings.join_secret.clone() {
-            tasks.spawn(join::keep_calling(member.clone(), node.settings.join.clone(), secret.clone()));
+            tasks.spawn(join::keep_calling(
+                member.clone(),
+                node.settings.join.clone(),
+                secret.clone(),
+            ));
             tasks.spawn(join::keep_invitation(member.clone(), secret));
         }
         if let Some(size) = node.settings.cluster_size {
-            tasks.spawn(join::remove_surplus(member.clone(), size, node.settings.remove_after));
+            tasks.spawn(join::remove_surplus(
+                member.clone(),
+                size,
+                node.settings.remove_after,
+            ));
         }
     }
 
@@ -117,18 +177,42 @@ impl Runner {
         let (doctor, notifier) = (self.doctor.clone(), self.notifier.clone());
         tasks.spawn(restarted(member, certificates::watch));
         let shared = (rollouts, doctor.clone());
-        tasks.spawn(restarted(both, move |(node, member)| rollout::lead(shared.clone(), node, member)));
-        tasks.spawn(restarted(both, move |(node, member)| floating_ips::run(outputs.clone(), node, member)));
-        tasks.spawn(restarted(both, move |(node, member)| doctor::watch(doctor.clone(), node, member)));
-        tasks.spawn(restarted(both, move |(node, member)| notify::run(notifier.clone(), node, member)));
-        tasks.spawn(restarted(both, |(node, member)| floating_ips::reach::watch(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| sources::fill_missing(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| rollout::end_expired_changes(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| async move { node.renewals.expire(&member).await }));
-        tasks.spawn(restarted(both, |(node, member)| registries::controller::lead(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| write_backups(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| traffic::keep_copies(node.traffic.clone(), member)));
+        tasks.spawn(restarted(both, move |(node, member)| {
+            rollout::lead(shared.clone(), node, member)
+        }));
+        tasks.spawn(restarted(both, move |(node, member)| {
+            floating_ips::run(outputs.clone(), node, member)
+        }));
+        tasks.spawn(restarted(both, move |(node, member)| {
+            doctor::watch(doctor.clone(), node, member)
+        }));
+        tasks.spawn(restarted(both, move |(node, member)| {
+            notify::run(notifier.clone(), node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            floating_ips::reach::watch(node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            sources::fill_missing(node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            rollout::end_expired_changes(node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            expire_drains(node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| async move {
+            node.renewals.expire(&member).await
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            registries::controller::lead(node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            write_backups(node, member)
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            traffic::keep_copies(node.traffic.clone(), member)
+        }));
         tasks.spawn(restarted(both, |(node, member)| {
             expiry::remove_periodically(member, node.clocks.subscribe())
         }));
@@ -151,29 +235,61 @@ async fn start_member(
     identity: NodeIdentity,
     form: Option<ClusterChange>,
 ) -> anyhow::Result<Member> {
-    let MemberParts { storage, port: PeerPort { tcp, udp }, mut counters, health, responders } = parts;
-    let facts = Facts { certificate_expires_at_ms: identity.certificate_expires_at_ms(), ..node.facts(None) };
+    let MemberParts {
+        storage,
+        port: PeerPort { tcp, udp },
+        mut counters,
+        health,
+        responders,
+    } = parts;
+    let facts = Facts {
+        certificate_expires_at_ms: identity.certificate_expires_at_ms(),
+        ..node.facts(None)
+    };
     let (cluster, tls) = (storage.cluster(), identity.peer_tls()?);
     let settings = raft::Settings {
         promote_after: node.settings.promote_after,
         descriptors_end: node.descriptors.peer_end,
         ..raft::Settings::default()
     };
-    let (who, members) = (identity.raft_identity(node.advertised()), (*identity.members).clone());
+    let (who, members) = (
+        identity.raft_identity(node.advertised()),
+        (*identity.members).clone(),
+    );
     let admin_certificate = node.settings.admin_certificate.clone();
-    let checks = Arc::new(Checks::new(node.catalog.clone(), node.member.clone(), admin_certificate));
+    let checks = Arc::new(Checks::new(
+        node.catalog.clone(),
+        node.member.clone(),
+        admin_certificate,
+    ));
     let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
     consensus.follow_installed(node.installed.clone());
 
     let (server, boot) = (Tasks::default(), gossip::record_start(&node.settings.data)?);
-    let joining = (node.auth_failures.clone(), node.settings.join_secret.clone());
-    let routes = peer_service::routes(&consensus, &identity, boot.clone(), responders.clone(), joining);
-    let (serving, stop, failures) =
-        (consensus.clone(), server.stopping().clone(), node.auth_failures.clone());
-    let on_refusal: OnRefusal = Arc::new(move |address, why| failures.refuse(PEER_PORT, address, None, why));
+    let joining = (
+        node.auth_failures.clone(),
+        node.settings.join_secret.clone(),
+    );
+    let routes = peer_service::routes(
+        &consensus,
+        &identity,
+        boot.clone(),
+        responders.clone(),
+        joining,
+    );
+    let (serving, stop, failures) = (
+        consensus.clone(),
+        server.stopping().clone(),
+        node.auth_failures.clone(),
+    );
+    let on_refusal: OnRefusal =
+        Arc::new(move |address, why| failures.refuse(PEER_PORT, address, None, why));
     server.spawn_graceful(async move { serving.serve(tcp, &tls, routes, on_refusal, stop).await });
     if let Some(form) = form {
-        consensus.form(&node.advertised(), form).await.context("form the cluster")?;
+        consensus
+            .form(&node.advertised(), form)
+            .await
+            .context("form the cluster")?;
     }
 
     let (limits, roles, members) = (counters.view(), consensus.clone(), consensus.clone());
@@ -194,13 +310,26 @@ async fn start_member(
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");
     let (since, draining) = (Instant::now(), CancellationToken::new());
-    Ok(Member { consensus, identity, gossip, limits, since, boot, responders, draining, server })
+    Ok(Member {
+        consensus,
+        identity,
+        gossip,
+        limits,
+        since,
+        boot,
+        responders,
+        draining,
+        server,
+    })
 }
 
 /// Keeps the node's entry in the list of members up to date until the node drains. Sends the reason
 /// to `failed` once the member has failed permanently, or has a duplicate.
 async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender<Option<String>>) {
-    let listing = Listing { member: member.clone(), info: node.info(node.advertised()) };
+    let listing = Listing {
+        member: member.clone(),
+        info: node.info(node.advertised()),
+    };
     let why = tokio::select! {
         why = member.failure() => why,
         Some(duplicate) = member.draining.run_until_cancelled(Box::pin(listing.keep_updated())) => duplicate.to_string(),
@@ -211,15 +340,28 @@ async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender
 /// Ends the drains of addresses that have left their upstream.
 async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
     let is_missing = |upstream: &model::Name, address: &str| {
-        node.with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets) == Ok(0)
+        node.with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets)
+            == Ok(0)
     };
     drains::expire(&member, is_missing).await;
 }
 
 /// Writes the scheduled backups.
 async fn write_backups(node: Arc<Node>, member: Arc<Member>) {
-    let Node { settings, backups, traffic, .. } = &*node;
-    Scheduler { settings, status: backups, member: &member, traffic }.run().await;
+    let Node {
+        settings,
+        backups,
+        traffic,
+        ..
+    } = &*node;
+    Scheduler {
+        settings,
+        status: backups,
+        member: &member,
+        traffic,
+    }
+    .run()
+    .await;
 }
 
 /// Announces the state of the node at intervals, and after each installed revision.

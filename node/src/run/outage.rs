@@ -43,14 +43,28 @@ pub(super) async fn serve_last_config(
     let (_config, configs) = watch::channel(Arc::new(config));
     let mut proxy = settings.data_plane(&descriptors);
     proxy.source_answers = sources::load(&settings.data);
-    let gateway = Gateway::start(proxy, catalog.clone(), configs, &gateway_proxy::Registry::new())
-        .with_context(|| format!("serve clients on {}", settings.proxy))?;
+    let gateway = Gateway::start(
+        proxy,
+        catalog.clone(),
+        configs,
+        &gateway_proxy::Registry::new(),
+    )
+    .with_context(|| format!("serve clients on {}", settings.proxy))?;
     let stop = CancellationToken::new();
     let listener = TcpListener::bind(settings.admin).await;
-    let listener = listener.with_context(|| format!("serve the admin API on {}", settings.admin))?;
-    let api = Outage { descriptors, revision };
+    let listener =
+        listener.with_context(|| format!("serve the admin API on {}", settings.admin))?;
+    let api = Outage {
+        descriptors,
+        revision,
+    };
     let mut serving = JoinSet::new();
-    serving.spawn(admin::serve_tls(api.clone(), listener, identity.admin_tls()?, stop.clone()));
+    serving.spawn(admin::serve_tls(
+        api.clone(),
+        listener,
+        identity.admin_tls()?,
+        stop.clone(),
+    ));
     match data_dir::listen(&settings.data.join(SOCKET_FILE)) {
         Ok(socket) => drop(serving.spawn(admin::serve_socket(api, socket, stop.clone()))),
         // A full file system may have no room for the socket either.

@@ -3,7 +3,9 @@
 //! The node writes a marker, stops, and executes its binary again. At that start, it moves its old
 //! data to a subdirectory.
 
-use std::{env, fs, io, os::unix::process::CommandExt, path::Path, process::Command, time::Duration};
+use std::{
+    env, fs, io, os::unix::process::CommandExt, path::Path, process::Command, time::Duration,
+};
 
 use anyhow::Context;
 use cluster_proto::peer::{EvictionRequest, join_client::JoinClient};
@@ -43,7 +45,9 @@ impl Runner {
     /// keeps running, so that the removal does not undo itself. The exception is a node that
     /// `has_resumed` from its disk, and learns of the removal before a quorum has confirmed it.
     pub(super) async fn rejoin_if_removed(&self, has_resumed: bool) {
-        let Some(member) = self.node.member.get() else { return };
+        let Some(member) = self.node.member.get() else {
+            return;
+        };
         while !member.consensus.was_removed_itself() {
             sleep(INTERVAL).await;
         }
@@ -51,17 +55,21 @@ impl Runner {
             wait_until_evicted(&member).await;
         }
         let cluster = member.consensus.cluster().borrow().clone();
-        let reason = match mark_removed(&self.node.settings.data, &cluster, member.identity.node_id) {
-            Ok(()) => "this node was removed from its cluster. It restarts, and joins again".to_owned(),
-            Err(error) => error.to_string(),
-        };
+        let reason =
+            match mark_removed(&self.node.settings.data, &cluster, member.identity.node_id) {
+                Ok(()) => "this node was removed from its cluster. It restarts, and joins again"
+                    .to_owned(),
+                Err(error) => error.to_string(),
+            };
         self.failed.send_replace(Some(reason));
     }
 }
 
 /// Stores the addresses of the other members, and then the marker.
 fn mark_removed(data: &Path, cluster: &Cluster, me: NodeId) -> Result<(), identity::Error> {
-    let others = member::others(cluster, me).into_iter().filter_map(|id| cluster.nodes.get(&id));
+    let others = member::others(cluster, me)
+        .into_iter()
+        .filter_map(|id| cluster.nodes.get(&id));
     let addresses: Vec<&String> = others.map(|node| &node.address).collect();
     identity::write_file(&data.join(ADDRESSES_FILE), &addresses)?;
     identity::write_file(&data.join(MARKER_FILE), &me)
@@ -70,7 +78,10 @@ fn mark_removed(data: &Path, cluster: &Cluster, me: NodeId) -> Result<(), identi
 /// Returns the addresses of the members that this node knew when it was removed. They are only
 /// hints, so a file that can't be read counts as empty.
 pub(super) fn former_members(data: &Path) -> Vec<String> {
-    identity::read_file(&data.join(ADDRESSES_FILE)).ok().flatten().unwrap_or_default()
+    identity::read_file(&data.join(ADDRESSES_FILE))
+        .ok()
+        .flatten()
+        .unwrap_or_default()
 }
 
 /// Asks the other members in turn, until one says that this node was evicted.
@@ -79,9 +90,15 @@ async fn wait_until_evicted(member: &Member) {
     loop {
         let others = member::others(&member.consensus.cluster().borrow(), me);
         for id in others {
-            let Ok(channel) = member.consensus.channel(id) else { continue };
+            let Ok(channel) = member.consensus.channel(id) else {
+                continue;
+            };
             let mut client = JoinClient::new(channel);
-            let reply = timeout(ASK_INTERVAL, client.check_eviction(EvictionRequest { node_id: me.0 })).await;
+            let reply = timeout(
+                ASK_INTERVAL,
+                client.check_eviction(EvictionRequest { node_id: me.0 }),
+            )
+            .await;
             match reply {
                 Ok(Ok(reply)) if reply.get_ref().is_evicted => return,
                 Ok(Ok(_)) => sleep(ASK_INTERVAL).await,
@@ -103,18 +120,29 @@ pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
     base::stderr::flush();
     // After an upgrade has replaced the file, only the link leads to the running binary. The path comes
     // first, because the link changes the name of the process to `exe`.
-    let binary =
-        env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    let binary = env::current_exe()
+        .ok()
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| "/proc/self/exe".into());
     let mut words = env::args_os();
-    let error = Command::new(binary).arg0(words.next().unwrap_or_default()).args(words).exec();
-    Err(error)
-        .context("this node was removed from its cluster, and can't restart itself. Start it to join again")
+    let error = Command::new(binary)
+        .arg0(words.next().unwrap_or_default())
+        .args(words)
+        .exec();
+    Err(error).context(
+        "this node was removed from its cluster, and can't restart itself. Start it to join again",
+    )
 }
 
 /// True if the data directory has the data of a removed member, which shows that a cluster exists.
 pub(super) fn has_old_data(data: &Path) -> bool {
     let mut entries = fs::read_dir(data).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(OLD_DIR_PREFIX))
+    entries.any(|entry| {
+        entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(OLD_DIR_PREFIX)
+    })
 }
 
 /// Moves the data of a removed member into a subdirectory, if there is a marker. After a crash, the
@@ -124,7 +152,9 @@ pub(super) fn has_old_data(data: &Path) -> bool {
 /// Fails if the data directory can't be read or changed.
 pub(super) fn set_old_data_aside(data: &Path, name: &str) -> anyhow::Result<()> {
     let marker = data.join(MARKER_FILE);
-    let Some(id) = identity::read_file::<NodeId>(&marker)? else { return Ok(()) };
+    let Some(id) = identity::read_file::<NodeId>(&marker)? else {
+        return Ok(());
+    };
     let old = data.join(format!("{OLD_DIR_PREFIX}{id}"));
     set_statistics_aside(data, &old, id, name)
         .and_then(|()| move_entries(data, &old, &PRESERVED_ENTRIES))
@@ -154,8 +184,9 @@ fn move_entries(data: &Path, old: &Path, preserved: &[&str]) -> io::Result<()> {
     fs::create_dir_all(old)?;
     for entry in fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name();
-        let is_kept =
-            name.to_str().is_some_and(|name| preserved.contains(&name) || name.starts_with(OLD_DIR_PREFIX));
+        let is_kept = name
+            .to_str()
+            .is_some_and(|name| preserved.contains(&name) || name.starts_with(OLD_DIR_PREFIX));
         if !is_kept {
             fs::rename(entry.path(), old.join(name))?;
         }
@@ -174,7 +205,13 @@ mod tests {
     fn a_node_that_rejoins_remembers_the_addresses_of_the_other_members() {
         let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::default());
         for id in 1..=3 {
-            cluster.nodes.insert(NodeId(id), Node { address: format!("gw{id}:7000"), ..Node::default() });
+            cluster.nodes.insert(
+                NodeId(id),
+                Node {
+                    address: format!("gw{id}:7000"),
+                    ..Node::default()
+                },
+            );
         }
         mark_removed(dir.path(), &cluster, NodeId(2)).unwrap();
         set_old_data_aside(dir.path(), "gw").unwrap();
@@ -192,7 +229,14 @@ mod tests {
         assert!(!has_old_data(data));
         set_old_data_aside(data, "gw").unwrap();
         assert!(has_old_data(data));
-        let folders = ["traffic/copies", "traffic/minutes", "removed-7/traffic/minutes"];
-        assert_eq!(folders.map(|folder| data.join(folder).exists()), [true, false, true]);
+        let folders = [
+            "traffic/copies",
+            "traffic/minutes",
+            "removed-7/traffic/minutes",
+        ];
+        assert_eq!(
+            folders.map(|folder| data.join(folder).exists()),
+            [true, false, true]
+        );
     }
 }

@@ -42,17 +42,30 @@ impl Runner {
         advertise: Option<String>,
     ) -> Result<bool, Error> {
         let (own, data) = (&member.identity, &self.node.settings.data);
-        let listed =
-            member.consensus.cluster().borrow().nodes.get(&own.node_id).map(|node| node.address.clone());
-        let Some(advertise) = advertise.or(listed) else { return Ok(false) };
-        let other = match join::dry_run(address, token, &self.node.info(advertise.clone()), own).await {
-            Ok(other) if other.cluster_id == own.cluster_id && other.epoch > own.epoch => other,
-            Err(error) if !member.consensus.status().quorum => return Err(error),
-            // The cluster refuses the address or the feature level, or can't connect back.
-            Err(error @ Error::Refused { code: Code::Invalid | Code::Conflict, .. }) => return Err(error),
-            // For example a repeated join, whose token has expired.
-            _ => return Ok(false),
+        let listed = member
+            .consensus
+            .cluster()
+            .borrow()
+            .nodes
+            .get(&own.node_id)
+            .map(|node| node.address.clone());
+        let Some(advertise) = advertise.or(listed) else {
+            return Ok(false);
         };
+        let other =
+            match join::dry_run(address, token, &self.node.info(advertise.clone()), own).await {
+                Ok(other) if other.cluster_id == own.cluster_id && other.epoch > own.epoch => other,
+                Err(error) if !member.consensus.status().quorum => return Err(error),
+                // The cluster refuses the address or the feature level, or can't connect back.
+                Err(
+                    error @ Error::Refused {
+                        code: Code::Invalid | Code::Conflict,
+                        ..
+                    },
+                ) => return Err(error),
+                // For example a repeated join, whose token has expired.
+                _ => return Ok(false),
+            };
         let revision = member.consensus.config().borrow().revision;
         if other.epoch - own.epoch > 1 || revision.0 > other.restored_revision {
             let reason = format!(
@@ -66,18 +79,32 @@ impl Runner {
             );
             return Err(Error::refused(Code::Conflict, reason));
         }
-        let pending = Move { address: address.to_owned(), token: Secret(token.to_owned()), advertise };
+        let pending = Move {
+            address: address.to_owned(),
+            token: Secret(token.to_owned()),
+            advertise,
+        };
         identity::write_file(&data.join(MOVE_FILE), &pending)?;
         identity::write_file(&data.join(rejoin::MARKER_FILE), &own.node_id)?;
-        self.failed.send_replace(Some("this node restarts, and joins the restored cluster".to_owned()));
+        self.failed.send_replace(Some(
+            "this node restarts, and joins the restored cluster".to_owned(),
+        ));
         Ok(true)
     }
 
     /// Joins the restored cluster. If the token has expired, an admin can join with another one.
     pub(super) async fn finish_move(&self) -> Result<(), Error> {
         let file = self.node.settings.data.join(MOVE_FILE);
-        let Some(Move { address, token, advertise }) = identity::read_file(&file)? else { return Ok(()) };
-        self.join_with_token(&[address], Some(advertise), || Ok(token.0.clone())).await;
+        let Some(Move {
+            address,
+            token,
+            advertise,
+        }) = identity::read_file(&file)?
+        else {
+            return Ok(());
+        };
+        self.join_with_token(&[address], Some(advertise), || Ok(token.0.clone()))
+            .await;
         identity::remove_file(&file)
     }
 }

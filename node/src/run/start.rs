@@ -59,14 +59,18 @@ pub(super) async fn open_storage(
     }
     let storage = match (Storage::open(&settings.data), identity) {
         (Err(error @ raft::Error::Io { .. }), Some(identity)) => {
-            if outage::serve_last_config(settings, catalog, descriptors, identity, &error).await?.is_break() {
+            if outage::serve_last_config(settings, catalog, descriptors, identity, &error)
+                .await?
+                .is_break()
+            {
                 return Ok(ControlFlow::Break(()));
             }
             Storage::open(&settings.data)?
         }
         (opened, _) => opened?,
     };
-    let has_state = storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
+    let has_state =
+        storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
     anyhow::ensure!(
         identity.is_some() || !has_state,
         "{} has data of a cluster, but no identity of a node. If a restore has failed, move the directory away and \
@@ -96,7 +100,8 @@ pub(super) async fn start(
     let notifier = Arc::new(Notifier::new(doctor.clone(), &settings.data));
 
     let mut proxy = settings.data_plane(&descriptors);
-    let floating = Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
+    let floating =
+        Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
     proxy.handovers = settings.announcer.is_some().then(|| floating.handovers());
     let lease = proxy.lease.clone();
     let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
@@ -174,8 +179,18 @@ pub(super) async fn start(
         traffic::add_responders(&mut responders, &node.traffic, &node.member);
         clocks::add_responders(&mut responders);
         counters::add_responders(&mut responders, &counters.view());
-        acme::add_responders(&mut responders, &challenges, node.settings.options.connector());
-        let parts = MemberParts { storage, port, counters, health, responders };
+        acme::add_responders(
+            &mut responders,
+            &challenges,
+            node.settings.options.connector(),
+        );
+        let parts = MemberParts {
+            storage,
+            port,
+            counters,
+            health,
+            responders,
+        };
         Runner {
             node,
             member_parts: tokio::sync::Mutex::new(Some(parts)),
@@ -196,14 +211,20 @@ pub(super) async fn start(
             install.send_replace(newest.borrow_and_update().revision);
         }
     });
-    tasks.spawn(restarted(node, move |node| rollout::serve(rollouts.clone(), node)));
+    tasks.spawn(restarted(node, move |node| {
+        rollout::serve(rollouts.clone(), node)
+    }));
     // A clean shutdown removes the socket.
     let has_crashed = node.socket_path().exists();
     if has_crashed {
         runner.doctor.recovered_ms.get_or_init(base::clock::unix_ms);
     }
     let socket = data_dir::listen(&node.socket_path())?;
-    tasks.spawn_graceful(admin::serve_socket(node.clone(), socket, node.stopping().clone()));
+    tasks.spawn_graceful(admin::serve_socket(
+        node.clone(),
+        socket,
+        node.stopping().clone(),
+    ));
     match identity {
         Some(identity) => runner.resume(identity).await.inspect_err(|_| {
             // A failed start is no crash. But the next start must still report an earlier one.
@@ -217,7 +238,9 @@ pub(super) async fn start(
     tasks.spawn(restarted(node, sources::keep_stored));
     tasks.spawn(restarted(node, logins::watch_providers));
     tasks.spawn(restarted(node, registries::follow));
-    tasks.spawn(restarted(node, move |node| notify::keep_stored(notifier.clone(), node)));
+    tasks.spawn(restarted(node, move |node| {
+        notify::keep_stored(notifier.clone(), node)
+    }));
     tasks.spawn(purges::follow(purge_listeners, known_purges, purge));
     policy_tasks.into_iter().for_each(|task| tasks.spawn(task));
     Ok((runner, collector))
@@ -231,9 +254,13 @@ fn share_rate_limits(
     registry: &Registry,
 ) -> anyhow::Result<Counters> {
     let seed = u64::from_be_bytes(tokens::random());
-    let rates = gateway_proxy::RateLimits::new(limits::Settings { keys: settings.rate_limit_keys, seed });
+    let rates = gateway_proxy::RateLimits::new(limits::Settings {
+        keys: settings.rate_limit_keys,
+        seed,
+    });
     let has_members = storage.cluster().borrow().nodes.len() > 1;
-    let counters = Counters::new(rates.clone(), has_members, registry).context("metrics of rate limits")?;
+    let counters =
+        Counters::new(rates.clone(), has_members, registry).context("metrics of rate limits")?;
 
     // These counts are on the disk, so they are known before clients are served.
     let view = counters.view();

@@ -49,11 +49,14 @@ impl RawSettings {
     /// Fails if the file can't be read, or is not TOML. [`Self::check`] reports all other errors.
     pub(crate) fn over_file(mut self, path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(self) };
-        let table = read_file(path).with_context(|| format!("read the settings {}", path.display()))?;
+        let table =
+            read_file(path).with_context(|| format!("read the settings {}", path.display()))?;
         for (key, value) in table {
             match read_entry(&key, value) {
                 Ok((name, texts)) => drop(self.input.entry(name).or_insert(texts)),
-                Err(reason) => self.errors.push(format!("{key}: {reason} in {}", path.display())),
+                Err(reason) => self
+                    .errors
+                    .push(format!("{key}: {reason} in {}", path.display())),
             }
         }
         Ok(self)
@@ -66,7 +69,9 @@ impl RawSettings {
 
     /// Sets a setting, unless the user has set it.
     pub(crate) fn or(mut self, name: &'static str, value: &str) -> Self {
-        self.input.entry(name).or_insert_with(|| vec![value.to_owned()]);
+        self.input
+            .entry(name)
+            .or_insert_with(|| vec![value.to_owned()]);
         self
     }
 
@@ -75,7 +80,11 @@ impl RawSettings {
         if let Some(file) = systemd_credential("data-key") {
             self = self.or("data_key_file", &file);
         }
-        let mut reader = Reader { input: self.input, errors: self.errors, ..Reader::default() };
+        let mut reader = Reader {
+            input: self.input,
+            errors: self.errors,
+            ..Reader::default()
+        };
         let mut settings = Settings::read(&mut reader);
         anyhow::ensure!(
             reader.errors.is_empty(),
@@ -98,7 +107,9 @@ fn read_file(path: &Path) -> anyhow::Result<toml::Table> {
         true => std::io::read_to_string(std::io::stdin())?,
         false => std::fs::read_to_string(path)?,
     };
-    Ok(toml::from_str(text.strip_prefix('\u{feff}').unwrap_or(&text))?)
+    Ok(toml::from_str(
+        text.strip_prefix('\u{feff}').unwrap_or(&text),
+    )?)
 }
 
 /// Returns the name and the raw values of a setting in the file.
@@ -107,9 +118,14 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
         return Err(ACME_PROXY_ERROR.to_owned());
     }
     let settings = || DECLARED.iter().map(|declared| &declared.setting);
-    let setting = settings().find(|setting| setting.name == key).ok_or_else(|| {
-        model::document::unknown_field(key, &settings().map(|setting| setting.name).collect::<Vec<_>>())
-    })?;
+    let setting = settings()
+        .find(|setting| setting.name == key)
+        .ok_or_else(|| {
+            model::document::unknown_field(
+                key,
+                &settings().map(|setting| setting.name).collect::<Vec<_>>(),
+            )
+        })?;
     let values = match (setting.is_list, value) {
         (true, Value::Array(values)) => values,
         (true, _) => return Err("must be a list".to_owned()),
@@ -118,26 +134,42 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
     let texts = values.into_iter().map(|value| match value {
         Value::String(text) => Ok(text),
         Value::Integer(number) => Ok(number.to_string()),
-        other => Err(format!("has the type {}, but must be a text or an integer", other.type_str())),
+        other => Err(format!(
+            "has the type {}, but must be a text or an integer",
+            other.type_str()
+        )),
     });
     Ok((setting.name, texts.collect::<Result<_, _>>()?))
 }
 
 impl clap::Args for RawSettings {
     fn augment_args(command: Command) -> Command {
-        let replaced = Arg::new(ACME_PROXY).long("acme-proxy").env("PHALANX_ACME_PROXY").hide(true);
-        command.arg(replaced).args(DECLARED.iter().map(|Declared { setting, flag, variable }| {
-            Arg::new(setting.name)
-                .long(flag.as_str())
-                .env(variable.as_str())
-                // The URL of a proxy may contain a password.
-                .hide_env_values(true)
-                .value_name(setting.value_name)
-                .help(&setting.help)
-                .help_heading(setting.heading.as_str())
-                .action(if setting.is_list { ArgAction::Append } else { ArgAction::Set })
-                .value_delimiter(setting.is_list.then_some(','))
-        }))
+        let replaced = Arg::new(ACME_PROXY)
+            .long("acme-proxy")
+            .env("PHALANX_ACME_PROXY")
+            .hide(true);
+        command.arg(replaced).args(DECLARED.iter().map(
+            |Declared {
+                 setting,
+                 flag,
+                 variable,
+             }| {
+                Arg::new(setting.name)
+                    .long(flag.as_str())
+                    .env(variable.as_str())
+                    // The URL of a proxy may contain a password.
+                    .hide_env_values(true)
+                    .value_name(setting.value_name)
+                    .help(&setting.help)
+                    .help_heading(setting.heading.as_str())
+                    .action(if setting.is_list {
+                        ArgAction::Append
+                    } else {
+                        ArgAction::Set
+                    })
+                    .value_delimiter(setting.is_list.then_some(','))
+            },
+        ))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -148,10 +180,15 @@ impl clap::Args for RawSettings {
 impl clap::FromArgMatches for RawSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let names = DECLARED.iter().map(|declared| declared.setting.name);
-        let input =
-            names.filter_map(|name| Some((name, matches.get_many::<String>(name)?.cloned().collect())));
-        let error = matches.contains_id(ACME_PROXY).then(|| format!("{ACME_PROXY}: {ACME_PROXY_ERROR}"));
-        Ok(Self { input: input.collect(), errors: error.into_iter().collect() })
+        let input = names
+            .filter_map(|name| Some((name, matches.get_many::<String>(name)?.cloned().collect())));
+        let error = matches
+            .contains_id(ACME_PROXY)
+            .then(|| format!("{ACME_PROXY}: {ACME_PROXY_ERROR}"));
+        Ok(Self {
+            input: input.collect(),
+            errors: error.into_iter().collect(),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

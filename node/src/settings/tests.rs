@@ -10,7 +10,9 @@ fn flags(line: &str) -> RawSettings {
 fn from_arguments<'a>(arguments: impl IntoIterator<Item = &'a str>) -> RawSettings {
     // The environment of the test must not matter.
     let command = RawSettings::augment_args(clap::Command::new("run").no_binary_name(true));
-    let matches = command.mut_args(|argument| argument.env(None)).try_get_matches_from(arguments);
+    let matches = command
+        .mut_args(|argument| argument.env(None))
+        .try_get_matches_from(arguments);
     RawSettings::from_arg_matches(&matches.unwrap()).unwrap()
 }
 
@@ -73,16 +75,42 @@ fn all_errors_are_reported_together() {
 
 #[test]
 fn name_servers_use_port_53_unless_another_is_given() {
-    let given = from_arguments(["--dns-servers", "10.0.0.2, 10.0.0.2:5353,fd00::2,[fd00::2]:5353"]);
-    let addresses: Vec<String> =
-        given.check().unwrap().options.dns_servers.iter().map(SocketAddr::to_string).collect();
-    assert_eq!(addresses, ["10.0.0.2:53", "10.0.0.2:5353", "[fd00::2]:53", "[fd00::2]:5353"]);
+    let given = from_arguments([
+        "--dns-servers",
+        "10.0.0.2, 10.0.0.2:5353,fd00::2,[fd00::2]:5353",
+    ]);
+    let addresses: Vec<String> = given
+        .check()
+        .unwrap()
+        .options
+        .dns_servers
+        .iter()
+        .map(SocketAddr::to_string)
+        .collect();
+    assert_eq!(
+        addresses,
+        [
+            "10.0.0.2:53",
+            "10.0.0.2:5353",
+            "[fd00::2]:53",
+            "[fd00::2]:5353"
+        ]
+    );
 }
 
 #[test]
 fn proxies_that_report_addresses_are_not_trusted_with_identities() {
-    let options = flags("--trusted-proxies 10.0.0.0/8").check().unwrap().options;
-    assert_eq!((options.trusted_proxies.len(), options.trusted_identity_proxies.len()), (1, 0));
+    let options = flags("--trusted-proxies 10.0.0.0/8")
+        .check()
+        .unwrap()
+        .options;
+    assert_eq!(
+        (
+            options.trusted_proxies.len(),
+            options.trusted_identity_proxies.len()
+        ),
+        (1, 0)
+    );
 }
 
 #[test]
@@ -93,11 +121,22 @@ fn the_advertised_admin_address_can_be_reached() {
 
 #[test]
 fn bootstrap_needs_the_settings_of_its_mode() {
-    assert_errors(flags("--bootstrap auto --join a:1,b:1"), &["bootstrap: auto needs"]);
-    assert_errors(flags("--bootstrap join --join a:1"), &["bootstrap: join needs"]);
-    assert_errors(flags("--bootstrap join --join-token-file t"), &["bootstrap: join needs"]);
+    assert_errors(
+        flags("--bootstrap auto --join a:1,b:1"),
+        &["bootstrap: auto needs"],
+    );
+    assert_errors(
+        flags("--bootstrap join --join a:1"),
+        &["bootstrap: join needs"],
+    );
+    assert_errors(
+        flags("--bootstrap join --join-token-file t"),
+        &["bootstrap: join needs"],
+    );
     assert_errors(flags("--join a:1"), &["join: only works with"]);
-    let settings = flags("--bootstrap join --join 127.0.0.1:1 --join-token-file t").check().unwrap();
+    let settings = flags("--bootstrap join --join 127.0.0.1:1 --join-token-file t")
+        .check()
+        .unwrap();
     assert_eq!(settings.advertise.as_deref(), Some("127.0.0.1:7000"));
 }
 
@@ -105,22 +144,40 @@ fn bootstrap_needs_the_settings_of_its_mode() {
 fn the_access_log_is_off_by_default() {
     let descriptors = Descriptors::claim();
     let access_log = |line: &str| {
-        flags(&format!("--log-format json {line}")).check().unwrap().data_plane(&descriptors).access_log
+        flags(&format!("--log-format json {line}"))
+            .check()
+            .unwrap()
+            .data_plane(&descriptors)
+            .access_log
     };
-    assert_eq!((access_log(""), access_log("--access-log off")), (None, None));
+    assert_eq!(
+        (access_log(""), access_log("--access-log off")),
+        (None, None)
+    );
     for (text, to) in [
         ("stdout", Destination::Stdout),
         ("stderr", Destination::Stderr),
-        ("/var/log/phalanx/access.log", Destination::File("/var/log/phalanx/access.log".into())),
+        (
+            "/var/log/phalanx/access.log",
+            Destination::File("/var/log/phalanx/access.log".into()),
+        ),
     ] {
-        assert_eq!(access_log(&format!("--access-log {text}")), Some(AccessLog { to, json: true }));
+        assert_eq!(
+            access_log(&format!("--access-log {text}")),
+            Some(AccessLog { to, json: true })
+        );
     }
 }
 
 #[test]
 fn flags_override_the_file_and_the_file_overrides_defaults() {
-    let settings = over_file(flags("--name flag"), "name = \"file\"\ngrace = \"3s\"\n").check().unwrap();
-    assert_eq!((settings.name.as_str(), settings.grace), ("flag", Duration::from_secs(3)));
+    let settings = over_file(flags("--name flag"), "name = \"file\"\ngrace = \"3s\"\n")
+        .check()
+        .unwrap();
+    assert_eq!(
+        (settings.name.as_str(), settings.grace),
+        ("flag", Duration::from_secs(3))
+    );
     assert_eq!(settings.proxy, "0.0.0.0:8080".parse().unwrap());
 }
 
@@ -129,7 +186,11 @@ fn the_file_has_sizes_with_and_without_a_unit() {
     let content = "head_bytes_max = \"16KiB\"\ntarget_bytes_max = 1000\nbody_memory = 4096\n";
     let limits = over_file(flags(""), content).check().unwrap().limits;
     assert_eq!(
-        (limits.head_bytes_max, limits.target_bytes_max, limits.body_memory),
+        (
+            limits.head_bytes_max,
+            limits.target_bytes_max,
+            limits.body_memory
+        ),
         (16 << 10, 1_000, 4_096)
     );
 }
@@ -159,8 +220,14 @@ fn the_data_directory_has_room_for_the_path_of_its_socket() {
 
 #[test]
 fn listeners_of_tcp_routes_have_names() {
-    let tcp = from_arguments(["--tcp", "postgres=0.0.0.0:5432,redis = [::1]:6379"]).check().unwrap().tcp;
-    let tcp: Vec<_> = tcp.iter().map(|(name, address)| format!("{name} {address}")).collect();
+    let tcp = from_arguments(["--tcp", "postgres=0.0.0.0:5432,redis = [::1]:6379"])
+        .check()
+        .unwrap()
+        .tcp;
+    let tcp: Vec<_> = tcp
+        .iter()
+        .map(|(name, address)| format!("{name} {address}"))
+        .collect();
     assert_eq!(tcp, ["postgres 0.0.0.0:5432", "redis [::1]:6379"]);
     let twice = flags("--tcp a=127.0.0.1:1,a=127.0.0.1:2");
     assert_errors(twice, &["tcp: there are two listeners with the name a"]);
@@ -173,11 +240,27 @@ fn limits_that_are_not_set_have_defaults() {
          --compression-memory 1MiB --body-bytes-max 2GiB",
     );
     let limits = given.check().unwrap().limits;
-    assert_eq!((limits.headers_max, limits.idle_timeout), (20, Duration::from_secs(5)));
-    assert_eq!((limits.compression_bytes_max, limits.body_bytes_max), (1 << 20, Some(2 << 30)));
-    assert_eq!(RawSettings::default().check().unwrap().limits.body_bytes_max, None);
+    assert_eq!(
+        (limits.headers_max, limits.idle_timeout),
+        (20, Duration::from_secs(5))
+    );
+    assert_eq!(
+        (limits.compression_bytes_max, limits.body_bytes_max),
+        (1 << 20, Some(2 << 30))
+    );
+    assert_eq!(
+        RawSettings::default()
+            .check()
+            .unwrap()
+            .limits
+            .body_bytes_max,
+        None
+    );
     assert_eq!((limits.client_rate_min, limits.head_bytes_max), (0, 65_536));
-    assert_eq!((limits.http2.streams_max, limits.http2.resets_max), (7, 200));
+    assert_eq!(
+        (limits.http2.streams_max, limits.http2.resets_max),
+        (7, 200)
+    );
 }
 
 #[test]
@@ -185,14 +268,20 @@ fn http2_limits_are_checked() {
     let http2 = |line: &str| flags(line).check().unwrap().limits.http2;
     let usual = http2("");
     assert_eq!(usual.stream_window_bytes, 256 << 10);
-    assert_eq!((usual.frame_bytes_max, usual.ping_interval), (16 << 10, None));
+    assert_eq!(
+        (usual.frame_bytes_max, usual.ping_interval),
+        (16 << 10, None)
+    );
     let set = http2(
         "--http2-stream-window 2MiB --http2-frame-max 64KiB
          --http2-ping-interval 30s --http2-ping-timeout 5s",
     );
     assert_eq!(set.stream_window_bytes, 2 << 20);
     let times = (Some(Duration::from_secs(30)), Duration::from_secs(5));
-    assert_eq!((set.frame_bytes_max, (set.ping_interval, set.ping_timeout)), (64 << 10, times));
+    assert_eq!(
+        (set.frame_bytes_max, (set.ping_interval, set.ping_timeout)),
+        (64 << 10, times)
+    );
     assert_eq!(http2("--http2-ping-interval 0s").ping_interval, None);
     let invalid = flags(
         "--http2-stream-window 17MiB --http2-frame-max 1000
@@ -211,24 +300,45 @@ fn http2_limits_are_checked() {
 fn errors_of_proxy_settings_have_no_password_and_name_the_new_setting() {
     let given = flags("--http-proxy socks5://ann:hush@proxy.example --no-proxy a.example,a:1");
     let error = given.check().unwrap_err().to_string();
-    assert!(error.contains("http_proxy: must be http://") && !error.contains("hush"), "{error}");
-    assert!(error.contains("no_proxy: \"a:1\" is not a domain"), "{error}");
+    assert!(
+        error.contains("http_proxy: must be http://") && !error.contains("hush"),
+        "{error}"
+    );
+    assert!(
+        error.contains("no_proxy: \"a:1\" is not a domain"),
+        "{error}"
+    );
     let expected = ["acme_proxy: was replaced: write http_proxy instead"];
     assert_errors(flags("--acme-proxy http://proxy.example"), &expected);
-    assert_errors(over_file(flags(""), "acme_proxy = 'http://proxy.example'"), &expected);
+    assert_errors(
+        over_file(flags(""), "acme_proxy = 'http://proxy.example'"),
+        &expected,
+    );
 }
 
 #[test]
 fn backups_need_a_directory_and_a_public_key() {
     let key = "--backup-encrypt-to age1mwmc8p0w3yvskgzsgz84y6drwnm7tm94v5x8j6zqacwafmcms5sq2m2twa";
     let settings = flags(&format!("--backup-dir b {key}")).check().unwrap();
-    assert_eq!((settings.backup_every.as_secs(), settings.backup_keep), (3_600, 14));
+    assert_eq!(
+        (settings.backup_every.as_secs(), settings.backup_keep),
+        (3_600, 14)
+    );
     assert_errors(flags(key), &["only works with backup_dir"]);
     assert_errors(
         flags("--backup-dir b --backup-every 999ms --backup-keep 0"),
-        &["backup_dir needs a public key", "backup_every: must be at least 1s", "backup_keep: 0 is not"],
+        &[
+            "backup_dir needs a public key",
+            "backup_every: must be at least 1s",
+            "backup_keep: 0 is not",
+        ],
     );
-    let error =
-        flags("--backup-dir b --backup-encrypt-to AGE-SECRET-KEY-1HUSH").check().unwrap_err().to_string();
-    assert!(error.contains("this is a private key") && !error.contains("HUSH"), "{error}");
+    let error = flags("--backup-dir b --backup-encrypt-to AGE-SECRET-KEY-1HUSH")
+        .check()
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("this is a private key") && !error.contains("HUSH"),
+        "{error}"
+    );
 }

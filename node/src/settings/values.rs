@@ -46,7 +46,12 @@ impl Bootstrap {
     pub(super) fn parser() -> Parser<Self> {
         one_of(
             "BOOTSTRAP",
-            &[("none", Self::None), ("init", Self::Init), ("join", Self::Join), ("auto", Self::Auto)],
+            &[
+                ("none", Self::None),
+                ("init", Self::Init),
+                ("join", Self::Join),
+                ("auto", Self::Auto),
+            ],
         )
     }
 }
@@ -68,7 +73,8 @@ pub(super) fn data_dir() -> Parser<PathBuf> {
 /// The address of a listener. The error has an example with `usual_port`.
 pub(super) fn address(usual_port: u16) -> Parser<SocketAddr> {
     Parser::new("ADDR:PORT", move |text| {
-        text.parse().map_err(|_| format!("{text:?} is not ADDRESS:PORT, for example 0.0.0.0:{usual_port}"))
+        text.parse()
+            .map_err(|_| format!("{text:?} is not ADDRESS:PORT, for example 0.0.0.0:{usual_port}"))
     })
 }
 
@@ -76,10 +82,12 @@ pub(super) fn address(usual_port: u16) -> Parser<SocketAddr> {
 pub(super) fn tcp_listener() -> Parser<(Name, SocketAddr)> {
     Parser::new("NAME=ADDR:PORT", |text| {
         let parts = text.split_once('=');
-        match parts
-            .and_then(|(name, address)| Some((Name::new(name.trim()).ok()?, address.trim().parse().ok()?)))
-        {
-            None => Err(format!("{text:?} is not NAME=ADDRESS:PORT, for example postgres=0.0.0.0:5432")),
+        match parts.and_then(|(name, address)| {
+            Some((Name::new(name.trim()).ok()?, address.trim().parse().ok()?))
+        }) {
+            None => Err(format!(
+                "{text:?} is not NAME=ADDRESS:PORT, for example postgres=0.0.0.0:5432"
+            )),
             Some((name, _)) if name.as_str() == PROXY_TLS => {
                 Err(format!("{name} is reserved for the listener of proxy_tls"))
             }
@@ -98,18 +106,27 @@ pub(super) fn reachable_address() -> Parser<String> {
 
 /// A comma-separated list of addresses.
 pub(super) fn addresses() -> Parser<Vec<String>> {
-    Parser::new("HOST:PORT", |text| Ok(text.split(',').map(|address| address.trim().to_owned()).collect()))
+    Parser::new("HOST:PORT", |text| {
+        Ok(text
+            .split(',')
+            .map(|address| address.trim().to_owned())
+            .collect())
+    })
 }
 
 pub(super) fn object_name() -> Parser<Name> {
-    Parser::new("NAME", |text| Name::new(text).map_err(|error| error.to_string()))
+    Parser::new("NAME", |text| {
+        Name::new(text).map_err(|error| error.to_string())
+    })
 }
 
 pub(super) fn takeover_after() -> Parser<Duration> {
-    duration().and_then(|time: Duration| match (TIMEOUT..=TIMEOUT_MAX).contains(&time) {
-        true => Ok(time),
-        false => Err(format!("must be {TIMEOUT:?} to {TIMEOUT_MAX:?}")),
-    })
+    duration().and_then(
+        |time: Duration| match (TIMEOUT..=TIMEOUT_MAX).contains(&time) {
+            true => Ok(time),
+            false => Err(format!("must be {TIMEOUT:?} to {TIMEOUT_MAX:?}")),
+        },
+    )
 }
 
 pub(super) fn traffic_disk() -> Parser<u64> {
@@ -121,14 +138,20 @@ pub(super) fn traffic_disk() -> Parser<u64> {
 
 /// A public key of age. The error does not repeat the text, which may be a private key.
 pub(super) fn public_key() -> Parser<PublicKey> {
-    Parser::new("PUBLIC-KEY", |text| text.trim().parse::<PublicKey>().map_err(|error| error.to_string()))
+    Parser::new("PUBLIC-KEY", |text| {
+        text.trim()
+            .parse::<PublicKey>()
+            .map_err(|error| error.to_string())
+    })
 }
 
 pub(super) fn log_filter() -> Parser<String> {
-    text("LOG").and_then(|filter| match tracing_subscriber::EnvFilter::try_new(&filter) {
-        Ok(_) => Ok(filter),
-        Err(error) => Err(format!("{filter:?}: {error}")),
-    })
+    text("LOG").and_then(
+        |filter| match tracing_subscriber::EnvFilter::try_new(&filter) {
+            Ok(_) => Ok(filter),
+            Err(error) => Err(format!("{filter:?}: {error}")),
+        },
+    )
 }
 
 pub(super) fn log_destination() -> Parser<Option<Destination>> {
@@ -144,10 +167,15 @@ pub(super) fn log_destination() -> Parser<Option<Destination>> {
 /// Reads the secret from a file.
 pub(super) fn join_secret() -> Parser<JoinSecret> {
     path("FILE").and_then(|file| {
-        let text =
-            secret::read_file(&file, Form::Text).map_err(|error| format!("{}: {error}", file.display()))?;
-        JoinSecret::new(&text)
-            .ok_or_else(|| format!("{}: has less than {} characters", file.display(), JoinSecret::BYTES_MIN))
+        let text = secret::read_file(&file, Form::Text)
+            .map_err(|error| format!("{}: {error}", file.display()))?;
+        JoinSecret::new(&text).ok_or_else(|| {
+            format!(
+                "{}: has less than {} characters",
+                file.display(),
+                JoinSecret::BYTES_MIN
+            )
+        })
     })
 }
 

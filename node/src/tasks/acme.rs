@@ -68,7 +68,8 @@ pub(crate) async fn order_and_renew(handles: Handles) {
     loop {
         let term = consensus.status().leading_term();
         // A new leader may not have applied the last attempts and waits yet.
-        if term.is_some() && term != caught_up_in && consensus.read_barrier(INTERVAL).await.is_ok() {
+        if term.is_some() && term != caught_up_in && consensus.read_barrier(INTERVAL).await.is_ok()
+        {
             caught_up_in = term;
         }
         // In this order, the config has each certificate that an order names.
@@ -88,8 +89,12 @@ pub(crate) async fn order_and_renew(handles: Handles) {
         // The config is not kept while waiting, because it may be large.
         let certificates = config.certificates.clone();
         drop(config);
-        let certificates_changed =
-            async { configs.wait_for(|now| !now.certificates.ptr_eq(&certificates)).await.is_ok() };
+        let certificates_changed = async {
+            configs
+                .wait_for(|now| !now.certificates.ptr_eq(&certificates))
+                .await
+                .is_ok()
+        };
         tokio::select! {
             Some(Ok((id, advice))) = jobs.join_next() => schedule.finish(&id, advice),
             true = certificates_changed => {}
@@ -119,7 +124,10 @@ async fn run(
         }
         None
     });
-    let advice = match cancel.run_until_cancelled(panics::catch_future(working)).await {
+    let advice = match cancel
+        .run_until_cancelled(panics::catch_future(working))
+        .await
+    {
         Some(Ok(advice)) => advice,
         Some(Err(panic)) => {
             panic.report(panics::Operation::Background);

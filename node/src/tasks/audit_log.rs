@@ -33,7 +33,11 @@ pub(crate) async fn publish(
             false
         });
         let oldest = positions.values().min().copied().unwrap_or(u64::MAX);
-        let waiting = || history.events().take_while(move |event| event.number > oldest);
+        let waiting = || {
+            history
+                .events()
+                .take_while(move |event| event.number > oldest)
+        };
         let is_current = {
             let known = to.borrow();
             known.delivered == *positions && known.records.last() == waiting().next()
@@ -41,13 +45,19 @@ pub(crate) async fn publish(
         if !is_current {
             let mut records: Vec<_> = waiting().cloned().collect();
             records.reverse();
-            to.send_replace(AuditLog { records: records.into(), delivered: positions.clone() });
+            to.send_replace(AuditLog {
+                records: records.into(),
+                delivered: positions.clone(),
+            });
         }
     }
 }
 
 /// Commits the positions whenever the data plane has delivered records.
-pub(crate) async fn commit_progress(consensus: Consensus, mut delivered: watch::Receiver<AuditPositions>) {
+pub(crate) async fn commit_progress(
+    consensus: Consensus,
+    mut delivered: watch::Receiver<AuditPositions>,
+) {
     while delivered.changed().await.is_ok() {
         let positions = delivered.borrow_and_update().clone();
         if let Err(error) = commit(&consensus, positions).await {
@@ -62,13 +72,28 @@ pub(crate) async fn commit_progress(consensus: Consensus, mut delivered: watch::
 ///
 /// # Errors
 /// Fails if no majority answers in time.
-pub(crate) async fn commit(consensus: &Consensus, sinks: AuditPositions) -> Result<(), raft::Error> {
-    let Some(history) = history_if_leader(consensus) else { return Ok(()) };
-    if history.delivered().iter().any(|(name, known)| sinks.get(name).is_some_and(|own| own > known)) {
+pub(crate) async fn commit(
+    consensus: &Consensus,
+    sinks: AuditPositions,
+) -> Result<(), raft::Error> {
+    let Some(history) = history_if_leader(consensus) else {
+        return Ok(());
+    };
+    if history
+        .delivered()
+        .iter()
+        .any(|(name, known)| sinks.get(name).is_some_and(|own| own > known))
+    {
         // The timeout of a change restarts during any transfer, which may take minutes.
-        let committing =
-            consensus.cluster_change(ClusterChange::AuditDelivered { sinks }, "sinks", None, TIMEOUT);
-        tokio::time::timeout(TIMEOUT, committing).await.unwrap_or(Err(raft::Error::TimedOut(TIMEOUT)))?;
+        let committing = consensus.cluster_change(
+            ClusterChange::AuditDelivered { sinks },
+            "sinks",
+            None,
+            TIMEOUT,
+        );
+        tokio::time::timeout(TIMEOUT, committing)
+            .await
+            .unwrap_or(Err(raft::Error::TimedOut(TIMEOUT)))?;
     }
     Ok(())
 }

@@ -56,16 +56,29 @@ impl Expiries {
                 } else {
                     EXPIRY_WARNING_S
                 };
-                Some((name.clone(), facts.not_after_s.saturating_sub(soon_s), facts.not_after_s))
+                Some((
+                    name.clone(),
+                    facts.not_after_s.saturating_sub(soon_s),
+                    facts.not_after_s,
+                ))
             });
-            *self = Self { parsed: config.certificates.clone(), times_s: times_s.collect() };
+            *self = Self {
+                parsed: config.certificates.clone(),
+                times_s: times_s.collect(),
+            };
         }
         let days = |end_s: u64| {
-            let left_s = i64::try_from(end_s).unwrap_or(i64::MAX) - i64::try_from(now_s).unwrap_or(i64::MAX);
+            let left_s =
+                i64::try_from(end_s).unwrap_or(i64::MAX) - i64::try_from(now_s).unwrap_or(i64::MAX);
             left_s.div_euclid(86_400)
         };
-        let expiring = self.times_s.iter().filter(|(_, warning_s, _)| *warning_s < now_s);
-        expiring.map(|(name, _, end_s)| (name.clone(), days(*end_s))).collect()
+        let expiring = self
+            .times_s
+            .iter()
+            .filter(|(_, warning_s, _)| *warning_s < now_s);
+        expiring
+            .map(|(name, _, end_s)| (name.clone(), days(*end_s)))
+            .collect()
     }
 }
 
@@ -82,16 +95,31 @@ mod tests {
         let spec = json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
         let mut config = Config::default();
         let name = Name::new("a").unwrap();
-        let op = Op::Put { kind: Kind::Certificate, name: name.clone(), doc: document::canonical(&spec) };
-        config.apply(&Change { base: config.revision, ops: vec![op] });
-        let end_s = CertificateInfo::from_chain(&made.cert.pem()).unwrap().not_after_s;
+        let op = Op::Put {
+            kind: Kind::Certificate,
+            name: name.clone(),
+            doc: document::canonical(&spec),
+        };
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![op],
+        });
+        let end_s = CertificateInfo::from_chain(&made.cert.pem())
+            .unwrap()
+            .not_after_s;
         let mut expiries = Expiries::default();
         assert_eq!(expiries.expiring(&config, end_s - 15 * 86_400), []);
-        assert_eq!(expiries.expiring(&config, end_s - 86_400 - 1), [(name.clone(), 1)]);
+        assert_eq!(
+            expiries.expiring(&config, end_s - 86_400 - 1),
+            [(name.clone(), 1)]
+        );
         assert_eq!(expiries.expiring(&config, end_s + 1), [(name.clone(), -1)]);
         config.apply(&Change {
             base: config.revision,
-            ops: vec![Op::Delete { kind: Kind::Certificate, name }],
+            ops: vec![Op::Delete {
+                kind: Kind::Certificate,
+                name,
+            }],
         });
         assert_eq!(expiries.expiring(&config, end_s + 1), []);
     }

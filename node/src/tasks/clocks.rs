@@ -51,7 +51,11 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
     let limiter = &member.limits.limiter;
     clock::set(clock::system_time());
     // A node that has just joined learns the other members from the log.
-    let _ = member.consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&me)).await;
+    let _ = member
+        .consensus
+        .cluster()
+        .wait_for(|cluster| cluster.nodes.contains_key(&me))
+        .await;
     let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
     let mut suspended = suspended_time();
     loop {
@@ -75,13 +79,19 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
         gauge.reset();
         for (node, ahead_ms) in &compared.offsets {
             #[expect(clippy::cast_precision_loss, reason = "some microseconds in a century")]
-            gauge.with_label_values(&[&node.to_string()]).set(*ahead_ms as f64 / 1000.0);
+            gauge
+                .with_label_values(&[&node.to_string()])
+                .set(*ahead_ms as f64 / 1000.0);
         }
         report(&compared.offsets, &mut reported);
         let is_sure = source == Source::System && compared.is_confirmed;
         clocks.send_replace(compared);
         let interval = if is_sure { INTERVAL } else { INTERVAL_IN_DOUBT };
-        let _ = tokio::time::timeout(interval, wait_for_jump(readings.own_ms.saturating_sub(step_ms))).await;
+        let _ = tokio::time::timeout(
+            interval,
+            wait_for_jump(readings.own_ms.saturating_sub(step_ms)),
+        )
+        .await;
     }
 }
 
@@ -117,7 +127,9 @@ fn difference_ms(one_ms: u64, other_ms: u64) -> i64 {
 fn system_clock_ahead_ms() -> i64 {
     // The thread can be suspended between two readings. The quickest attempt is the most exact.
     let attempts = [(); 3].map(|()| (clock::unix_time(), clock::system_time(), clock::unix_time()));
-    let quickest = attempts.into_iter().min_by_key(|(before, _, after)| after.saturating_sub(*before));
+    let quickest = attempts
+        .into_iter()
+        .min_by_key(|(before, _, after)| after.saturating_sub(*before));
     let (before, system, _) = quickest.unwrap_or_default();
     let ms = i64::try_from(system.abs_diff(before).as_millis()).unwrap_or(i64::MAX);
     if system > before { ms } else { -ms }
@@ -179,6 +191,9 @@ mod tests {
             report(&ClockOffsets::from([(NodeId(2), ahead_ms)]), &mut reported);
             !reported.is_empty()
         };
-        assert_eq!([0, 900, -3_600_000, 5_000, 40].map(&mut after), [false, false, true, true, false]);
+        assert_eq!(
+            [0, 900, -3_600_000, 5_000, 40].map(&mut after),
+            [false, false, true, true, false]
+        );
     }
 }

@@ -46,13 +46,21 @@ impl Absences {
 /// Ends expired drains while this node is the leader. Followers also keep the time, so that a new
 /// leader does not begin again. `is_missing` is true if this node's data plane lacks an address.
 pub(crate) async fn expire(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) {
-    every(|| INTERVAL, |absences| end_expired(member, absences, find_missing(member, &is_missing))).await;
+    every(
+        || INTERVAL,
+        |absences| end_expired(member, absences, find_missing(member, &is_missing)),
+    )
+    .await;
 }
 
 fn find_missing(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) -> Vec<Drain> {
     let drains = member.consensus.cluster().borrow().drains.clone();
-    let missing = drains.iter().filter(|(upstream, address)| is_missing(upstream, address));
-    missing.map(|(upstream, address)| (upstream.clone(), address.clone())).collect()
+    let missing = drains
+        .iter()
+        .filter(|(upstream, address)| is_missing(upstream, address));
+    missing
+        .map(|(upstream, address)| (upstream.clone(), address.clone()))
+        .collect()
 }
 
 async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain>) -> Absences {
@@ -71,15 +79,27 @@ async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain
 }
 
 /// Ends a drain, unless another node still has its address.
-async fn end_if_missing_everywhere(member: &Member, (upstream, address): Drain) -> Result<(), raft::Error> {
+async fn end_if_missing_everywhere(
+    member: &Member,
+    (upstream, address): Drain,
+) -> Result<(), raft::Error> {
     let question = FindTargets::one(&upstream, &address);
     if question.ask_all(member).await.targets > 0 {
         return Ok(());
     }
     let request = format!("POST /v1/upstreams/{upstream}/undrain");
-    let action = Action::of_cluster(&request, format!("{address} left the upstream 10 minutes ago"));
-    let change = ClusterChange::Undrain { upstream: upstream.clone(), address: address.clone() };
-    member.consensus.act(change, AUTHOR, Some(action), None, TIMEOUT).await?;
+    let action = Action::of_cluster(
+        &request,
+        format!("{address} left the upstream 10 minutes ago"),
+    );
+    let change = ClusterChange::Undrain {
+        upstream: upstream.clone(),
+        address: address.clone(),
+    };
+    member
+        .consensus
+        .act(change, AUTHOR, Some(action), None, TIMEOUT)
+        .await?;
     tracing::info!(target: "audit", author = AUTHOR, %upstream, %address, "ended an expired drain");
     Ok(())
 }

@@ -31,11 +31,17 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// its time.
 pub(crate) async fn remove_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
     tokio::time::sleep(FIRST_DELAY).await;
-    member.while_leader(|| FIRST_DELAY, |()| remove(&member.consensus, &clocks)).await;
+    member
+        .while_leader(|| FIRST_DELAY, |()| remove(&member.consensus, &clocks))
+        .await;
 }
 
 async fn remove(consensus: &Consensus, clocks: &watch::Receiver<Clocks>) {
-    let Clocks { is_confirmed, is_settled, .. } = *clocks.borrow();
+    let Clocks {
+        is_confirmed,
+        is_settled,
+        ..
+    } = *clocks.borrow();
     if is_confirmed && is_settled {
         let now_s = clock::unix_s();
         remove_keys(consensus, now_s).await;
@@ -50,7 +56,11 @@ async fn remove_keys(consensus: &Consensus, now_s: u64) {
         return;
     }
     let count = ops.len();
-    let edit = Edit { author: AUTHOR.to_owned(), ops, ..Edit::default() };
+    let edit = Edit {
+        author: AUTHOR.to_owned(),
+        ops,
+        ..Edit::default()
+    };
     match consensus.change(edit, TIMEOUT).await {
         Ok(_) => {
             tracing::info!(target: "audit", author = AUTHOR, count, "removed expired API keys and revocations")
@@ -63,8 +73,13 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
     let expired = expired_tokens(&consensus.cluster().borrow().clone(), now_s);
     for id in expired {
         let change = ClusterChange::DeleteAdminToken { id: id.clone() };
-        match consensus.cluster_change(change, AUTHOR, None, TIMEOUT).await {
-            Ok(_) => tracing::info!(target: "audit", author = AUTHOR, id, "removed an expired admin token"),
+        match consensus
+            .cluster_change(change, AUTHOR, None, TIMEOUT)
+            .await
+        {
+            Ok(_) => {
+                tracing::info!(target: "audit", author = AUTHOR, id, "removed an expired admin token")
+            }
             Err(error) => return tracing::debug!(%error, "expired admin tokens are removed later"),
         }
     }
@@ -73,18 +88,32 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
 /// Returns the operations that delete expired revocations, and keys that expired more than
 /// [`RETENTION_S`] before `now_s`.
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
-    let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(RETENTION_S)));
-    let old = old.map(|key| Op::Delete { kind: Kind::Key, name: key.name() });
-    let expired = config.revocations.iter().filter(|(_, revocation)| revocation.spec.has_expired(now_s));
-    let expired = expired.map(|(name, _)| Op::Delete { kind: Kind::Revocation, name: name.clone() });
+    let old = config
+        .keys
+        .iter()
+        .filter(|key| key.is_expired(now_s.saturating_sub(RETENTION_S)));
+    let old = old.map(|key| Op::Delete {
+        kind: Kind::Key,
+        name: key.name(),
+    });
+    let expired = config
+        .revocations
+        .iter()
+        .filter(|(_, revocation)| revocation.spec.has_expired(now_s));
+    let expired = expired.map(|(name, _)| Op::Delete {
+        kind: Kind::Revocation,
+        name: name.clone(),
+    });
     old.chain(expired).take(REMOVALS_MAX).collect()
 }
 
 /// The ids of the admin tokens that expired more than [`RETENTION_S`] before `now_s`.
 fn expired_tokens(cluster: &Cluster, now_s: u64) -> Vec<String> {
     let cutoff_ms = now_s.saturating_sub(RETENTION_S) * 1_000;
-    let old =
-        cluster.admin_tokens.iter().filter(|(_, token)| token.expires_at_ms.is_some_and(|at| at < cutoff_ms));
+    let old = cluster
+        .admin_tokens
+        .iter()
+        .filter(|(_, token)| token.expires_at_ms.is_some_and(|at| at < cutoff_ms));
     old.map(|(id, _)| id.clone()).collect()
 }
 
@@ -100,23 +129,42 @@ mod tests {
     #[test]
     fn only_keys_that_expired_long_ago_are_removed() {
         let mut config = Config::default();
-        for (name, expiry) in
-            [("old", ",\"expires_at_s\":1000"), ("new", ",\"expires_at_s\":1001"), ("endless", "")]
-        {
+        for (name, expiry) in [
+            ("old", ",\"expires_at_s\":1000"),
+            ("new", ",\"expires_at_s\":1001"),
+            ("endless", ""),
+        ] {
             let digest = "0".repeat(64);
-            let doc = format!(r#"{{"consumer":"c","digest":"{digest}","hint":"h","issued_at_s":1{expiry}}}"#);
-            let op = Op::Put { kind: Kind::Key, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() };
+            let doc = format!(
+                r#"{{"consumer":"c","digest":"{digest}","hint":"h","issued_at_s":1{expiry}}}"#
+            );
+            let op = Op::Put {
+                kind: Kind::Key,
+                name: Name::new(name).unwrap(),
+                doc: doc.as_bytes().into(),
+            };
             let base = config.revision;
-            config.apply(&Change { base, ops: vec![op] });
+            config.apply(&Change {
+                base,
+                ops: vec![op],
+            });
         }
         let doc = r#"{"issuer":"i","tokens":"all","issued_before_s":1,"ends_at_s":2000}"#;
-        let op =
-            Op::Put { kind: Kind::Revocation, name: Name::new("r").unwrap(), doc: doc.as_bytes().into() };
-        config.apply(&Change { base: config.revision, ops: vec![op] });
+        let op = Op::Put {
+            kind: Kind::Revocation,
+            name: Name::new("r").unwrap(),
+            doc: doc.as_bytes().into(),
+        };
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![op],
+        });
         assert_eq!(removals(&config, 2_000).len(), 1);
         config.remove(Kind::Revocation, &Name::new("r").unwrap());
-        let removed: Vec<String> =
-            removals(&config, 1_000 + RETENTION_S).iter().map(|op| op.target().1.to_string()).collect();
+        let removed: Vec<String> = removals(&config, 1_000 + RETENTION_S)
+            .iter()
+            .map(|op| op.target().1.to_string())
+            .collect();
         assert_eq!(removed, ["old"]);
         assert!(removals(&config, 0).is_empty());
     }
@@ -124,7 +172,11 @@ mod tests {
     #[test]
     fn only_admin_tokens_that_expired_long_ago_are_removed() {
         let mut cluster = Cluster::default();
-        for (id, expires_at_ms) in [("old", Some(1_000_000)), ("new", Some(2_000_000)), ("endless", None)] {
+        for (id, expires_at_ms) in [
+            ("old", Some(1_000_000)),
+            ("new", Some(2_000_000)),
+            ("endless", None),
+        ] {
             let token = AdminToken {
                 digest: "d".into(),
                 role: Role::Viewer,

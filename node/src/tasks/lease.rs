@@ -46,7 +46,11 @@ pub(crate) async fn renew_periodically(
 
 /// Returns true after the data plane has installed everything that was committed before this call.
 /// If the last confirmation has succeeded, this one `can_wait` for the leader's next heartbeats.
-async fn confirm(consensus: &Consensus, installed: &mut watch::Receiver<Revision>, can_wait: bool) -> bool {
+async fn confirm(
+    consensus: &Consensus,
+    installed: &mut watch::Receiver<Revision>,
+    can_wait: bool,
+) -> bool {
     let timeout = TIMEOUT + consensus.distance_allowance();
     let confirming = async {
         let barrier = if can_wait {
@@ -56,7 +60,13 @@ async fn confirm(consensus: &Consensus, installed: &mut watch::Receiver<Revision
         };
         barrier.ok()?;
         let newest = consensus.config().borrow().revision;
-        installed.wait_for(|installed| *installed >= newest).await.ok().map(drop)
+        installed
+            .wait_for(|installed| *installed >= newest)
+            .await
+            .ok()
+            .map(drop)
     };
-    tokio::time::timeout(timeout, confirming).await.is_ok_and(|confirmed| confirmed.is_some())
+    tokio::time::timeout(timeout, confirming)
+        .await
+        .is_ok_and(|confirmed| confirmed.is_some())
 }

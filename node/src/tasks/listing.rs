@@ -52,7 +52,11 @@ impl Listing {
     pub(crate) async fn keep_updated(&self) -> Duplicate {
         let (mut cluster, mut is_first) = (self.member.consensus.cluster(), true);
         loop {
-            let listed = cluster.borrow_and_update().nodes.get(&self.member.identity.node_id).cloned();
+            let listed = cluster
+                .borrow_and_update()
+                .nodes
+                .get(&self.member.identity.node_id)
+                .cloned();
             let mut wait = Duration::MAX;
             // This is checked once at every start, before the node changes its address, because a
             // copy of the node may have the same settings.
@@ -65,14 +69,19 @@ impl Listing {
                 is_first = false;
             }
             if let Some(listed) = listed
-                && let entry = self.info.entry(listed.public_key.clone(), listed.joined_at_ms)
+                && let entry = self
+                    .info
+                    .entry(listed.public_key.clone(), listed.joined_at_ms)
                 && entry != listed
             {
                 match self.update_or_release_address(entry, &listed.address).await {
                     Ok(()) => tracing::info!("updated this node's entry in the list of members"),
                     // The attempt has already waited for a leader, and the lease reports the cause.
                     Err(error)
-                        if matches!(error.downcast_ref::<raft::Error>(), Some(raft::Error::NoQuorum)) =>
+                        if matches!(
+                            error.downcast_ref::<raft::Error>(),
+                            Some(raft::Error::NoQuorum)
+                        ) =>
                     {
                         wait = NO_QUORUM_BACKOFF;
                     }
@@ -95,18 +104,34 @@ impl Listing {
     async fn update_or_release_address(&self, entry: Node, listed: &str) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
         let address = format!("node-{}.moving.invalid:1", self.member.identity.node_id);
-        if updated.as_ref().is_err_and(|error| error.is::<AddressInUse>()) && listed != address {
+        if updated
+            .as_ref()
+            .is_err_and(|error| error.is::<AddressInUse>())
+            && listed != address
+        {
             self.update(Node { address, ..entry }).await?;
         }
         updated
     }
 
     async fn update(&self, node: Node) -> anyhow::Result<()> {
-        let change = ClusterChange::Update { node_id: self.member.identity.node_id, node };
-        let updated = self.member.consensus.cluster_change(change, "node", None, UPDATE_TIMEOUT).await;
+        let change = ClusterChange::Update {
+            node_id: self.member.identity.node_id,
+            node,
+        };
+        let updated = self
+            .member
+            .consensus
+            .cluster_change(change, "node", None, UPDATE_TIMEOUT)
+            .await;
         match updated.context("ask the leader")? {
-            ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
-            ClusterOutcome::Refused { code: Code::Conflict, reason } => Err(AddressInUse(reason).into()),
+            ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => {
+                Ok(())
+            }
+            ClusterOutcome::Refused {
+                code: Code::Conflict,
+                reason,
+            } => Err(AddressInUse(reason).into()),
             ClusterOutcome::Refused { reason, .. } => bail!("{reason}"),
         }
     }
@@ -118,6 +143,9 @@ impl Listing {
         let asking = peer_service::confirm_start(&self.member.consensus, node, &self.member.boot);
         let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;
         // The old address may still lead to this process.
-        (session.boot != self.member.boot.boot()).then(|| Duplicate { node, address: address.to_owned() })
+        (session.boot != self.member.boot.boot()).then(|| Duplicate {
+            node,
+            address: address.to_owned(),
+        })
     }
 }

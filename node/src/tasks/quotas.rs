@@ -35,13 +35,24 @@ const DELETIONS_MAX: usize = 10_000;
 /// Reports at intervals, and deletes the usage of old periods.
 pub(crate) async fn report_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
     tokio::time::sleep(INTERVAL).await;
-    every(|| INTERVAL, |()| panics::contain(panics::Operation::Background, round(&member, &clocks))).await;
+    every(
+        || INTERVAL,
+        |()| panics::contain(panics::Operation::Background, round(&member, &clocks)),
+    )
+    .await;
 }
 
 async fn round(member: &Member, clocks: &watch::Receiver<Clocks>) {
-    let (clocks, committed) = (clocks.borrow().clone(), member.consensus.usage().borrow().clone());
+    let (clocks, committed) = (
+        clocks.borrow().clone(),
+        member.consensus.usage().borrow().clone(),
+    );
     if member.leading_term().is_some() {
-        delete(&member.consensus, deletions(&committed, &clocks, clock::unix_s())).await;
+        delete(
+            &member.consensus,
+            deletions(&committed, &clocks, clock::unix_s()),
+        )
+        .await;
     }
     report(&member.consensus, &member.limits).await;
 }
@@ -65,13 +76,17 @@ fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
     });
     let mut old: Vec<(u64, u64)> = old.map(|used| (used.expires_at_s(), used.key)).collect();
     old.sort_unstable();
-    old.into_iter().take(DELETIONS_MAX).map(|(_, key)| key).collect()
+    old.into_iter()
+        .take(DELETIONS_MAX)
+        .map(|(_, key)| key)
+        .collect()
 }
 
 async fn delete(consensus: &Consensus, keys: Vec<u64>) {
     if !keys.is_empty()
-        && let Err(error) =
-            consensus.cluster_change(ClusterChange::DeleteUsage { keys }, "expiry", None, TIMEOUT).await
+        && let Err(error) = consensus
+            .cluster_change(ClusterChange::DeleteUsage { keys }, "expiry", None, TIMEOUT)
+            .await
     {
         tracing::debug!(%error, "the usage of old periods is deleted later");
     }
@@ -79,7 +94,10 @@ async fn delete(consensus: &Consensus, keys: Vec<u64>) {
 
 /// Reports the last counts before the node stops. Gives up after [`SHUTDOWN_TIMEOUT`].
 pub(crate) async fn report_last(consensus: &Consensus, view: &View) {
-    if tokio::time::timeout(SHUTDOWN_TIMEOUT, report(consensus, view)).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, report(consensus, view))
+        .await
+        .is_err()
+    {
         tracing::warn!("the last quota usage is not saved: no majority of the voters answers");
     }
 }
@@ -114,10 +132,18 @@ mod tests {
             ..QuotaUsage::default()
         };
         let mut usage = Usage::default();
-        [of_day(1, 19), of_day(2, 1), of_day(3, 20)].into_iter().for_each(|used| usage.insert(used));
+        [of_day(1, 19), of_day(2, 1), of_day(3, 20)]
+            .into_iter()
+            .for_each(|used| usage.insert(used));
         let (unknown, now_s) = (Clocks::default(), 20 * DAY_S + 3_600);
-        let confirmed = Clocks { is_confirmed: true, ..Clocks::default() };
-        let settled = Clocks { is_settled: true, ..Clocks::default() };
+        let confirmed = Clocks {
+            is_confirmed: true,
+            ..Clocks::default()
+        };
+        let settled = Clocks {
+            is_settled: true,
+            ..Clocks::default()
+        };
         assert!(deletions(&usage, &confirmed, now_s).is_empty());
         assert_eq!(deletions(&usage, &settled, now_s), [2]);
         (4..=KEYS_MAX as u64).for_each(|key| usage.insert(of_day(key, 20)));

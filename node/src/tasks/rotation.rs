@@ -51,13 +51,23 @@ pub(crate) async fn rotate_periodically(
     }
 }
 
-async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config, is_time_confirmed: bool) {
+async fn rotate_due(
+    consensus: &Consensus,
+    catalog: &Catalog,
+    config: &Config,
+    is_time_confirmed: bool,
+) {
     let now_s = clock::unix_s();
     let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().serving().count() == 1;
     if !is_alone && !is_time_confirmed {
         // Defer rotation while the clock is unconfirmed, but always give a policy its first key.
-        let has_key = |policy: &Name| config.rotating_keys.values().any(|key| key.spec.policy == *policy);
+        let has_key = |policy: &Name| {
+            config
+                .rotating_keys
+                .values()
+                .any(|key| key.spec.policy == *policy)
+        };
         due.create.retain(|(policy, ..)| !has_key(policy));
         due.delete.clear();
     }
@@ -70,10 +80,18 @@ async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config, i
         return;
     }
     let count = due.create.len();
-    let ops = panics::spawn_blocking(move || operations(due)).await.unwrap_or_default();
-    let edit = Edit { author: AUTHOR.to_owned(), ops, ..Edit::default() };
+    let ops = panics::spawn_blocking(move || operations(due))
+        .await
+        .unwrap_or_default();
+    let edit = Edit {
+        author: AUTHOR.to_owned(),
+        ops,
+        ..Edit::default()
+    };
     match consensus.change(edit, TIMEOUT).await {
-        Ok(_) => tracing::info!(target: "audit", author = AUTHOR, count, "created keys of policies"),
+        Ok(_) => {
+            tracing::info!(target: "audit", author = AUTHOR, count, "created keys of policies")
+        }
         Err(error) => tracing::debug!(%error, "key rotation for policies is postponed"),
     }
 }
@@ -81,9 +99,19 @@ async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config, i
 /// Returns the policies in these operations that need a key, each with its algorithm.
 pub(crate) fn needed_keys(catalog: &Catalog, ops: &[Op]) -> Vec<(Name, KeyAlgorithm)> {
     let needed = ops.iter().filter_map(|op| {
-        let Op::Put { kind: Kind::Policy, name, doc } = op else { return None };
+        let Op::Put {
+            kind: Kind::Policy,
+            name,
+            doc,
+        } = op
+        else {
+            return None;
+        };
         let policy: Policy = serde_json::from_slice(doc).ok()?;
-        Some((name.clone(), catalog.credentials(name, &policy)?.rotating_keys?))
+        Some((
+            name.clone(),
+            catalog.credentials(name, &policy)?.rotating_keys?,
+        ))
     });
     needed.collect()
 }
@@ -104,7 +132,13 @@ pub(crate) async fn wait_for_keys(
                 keys.any(|key| key.spec.policy == *policy && key.spec.algorithm == *algorithm)
             })
     });
-    Some(tokio::time::timeout(limit, has_keys).await.ok()?.ok()?.revision)
+    Some(
+        tokio::time::timeout(limit, has_keys)
+            .await
+            .ok()?
+            .ok()?
+            .revision,
+    )
 }
 
 /// Rotates all keys in the applied config immediately, because they may have been stolen. This
@@ -122,7 +156,12 @@ pub(crate) async fn rotate_all(
     let rotating = panics::spawn_blocking(move || rotate(&catalog, &config, |_| true, true));
     let ops = rotating.await.unwrap_or_default();
     if !ops.is_empty() {
-        let edit = Edit { author: author.to_owned(), action: Some(action.clone()), ops, ..Edit::default() };
+        let edit = Edit {
+            author: author.to_owned(),
+            action: Some(action.clone()),
+            ops,
+            ..Edit::default()
+        };
         consensus.change(edit, TIMEOUT).await?;
     }
     Ok(())
@@ -140,12 +179,21 @@ pub(crate) fn rotate(
     let mut due = Due::default();
     for (name, entry) in config.policies.iter().filter(|(name, _)| is_selected(name)) {
         let declared = catalog.credentials(name, &entry.spec);
-        let Some(algorithm) = declared.and_then(|declared| declared.rotating_keys) else { continue };
-        let first_use_s = if now { now_s } else { now_s + algorithm.notice_s() };
+        let Some(algorithm) = declared.and_then(|declared| declared.rotating_keys) else {
+            continue;
+        };
+        let first_use_s = if now {
+            now_s
+        } else {
+            now_s + algorithm.notice_s()
+        };
         due.create.push((name.clone(), algorithm, first_use_s));
     }
     if now {
-        let old = config.rotating_keys.iter().filter(|(_, key)| is_selected(&key.spec.policy));
+        let old = config
+            .rotating_keys
+            .iter()
+            .filter(|(_, key)| is_selected(&key.spec.policy));
         due.delete = old.map(|(id, _)| id.clone()).collect();
     }
     operations(due)
@@ -153,13 +201,29 @@ pub(crate) fn rotate(
 
 /// Creates the keys, and returns the operations that store them.
 fn operations(due: Due) -> Vec<Op> {
-    let deleted = due.delete.into_iter().map(|name| Op::Delete { kind: Kind::RotatingKey, name });
-    let created = due.create.into_iter().filter_map(|(policy, algorithm, used_from_s)| {
-        let value = Secret(hex::encode(&generate(algorithm)?));
-        let name = tokens::object_id('r');
-        let key = serde_json::to_value(RotatingKey { policy, algorithm, value, used_from_s }).ok()?;
-        Some(Op::Put { kind: Kind::RotatingKey, name, doc: document::canonical(&key) })
+    let deleted = due.delete.into_iter().map(|name| Op::Delete {
+        kind: Kind::RotatingKey,
+        name,
     });
+    let created = due
+        .create
+        .into_iter()
+        .filter_map(|(policy, algorithm, used_from_s)| {
+            let value = Secret(hex::encode(&generate(algorithm)?));
+            let name = tokens::object_id('r');
+            let key = serde_json::to_value(RotatingKey {
+                policy,
+                algorithm,
+                value,
+                used_from_s,
+            })
+            .ok()?;
+            Some(Op::Put {
+                kind: Kind::RotatingKey,
+                name,
+                doc: document::canonical(&key),
+            })
+        });
     deleted.chain(created).collect()
 }
 
@@ -171,7 +235,10 @@ fn generate(algorithm: KeyAlgorithm) -> Option<Vec<u8>> {
             Some(key.to_pkcs8v1().ok()?.as_ref().to_vec())
         }
         KeyAlgorithm::RS256 => {
-            let key: Pkcs8V1Der<'_> = rsa::KeyPair::generate(KeySize::Rsa2048).ok()?.as_der().ok()?;
+            let key: Pkcs8V1Der<'_> = rsa::KeyPair::generate(KeySize::Rsa2048)
+                .ok()?
+                .as_der()
+                .ok()?;
             Some(key.as_ref().to_vec())
         }
         KeyAlgorithm::Session => Some(tokens::random::<32>().to_vec()),
@@ -189,13 +256,27 @@ mod tests {
         let mut config = Config::default();
         let policy = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#;
         let name = Name::new("tokens").unwrap();
-        let op = Op::Put { kind: Kind::Policy, name, doc: policy.as_bytes().into() };
-        config.apply(&Change { base: config.revision, ops: vec![op] });
+        let op = Op::Put {
+            kind: Kind::Policy,
+            name,
+            doc: policy.as_bytes().into(),
+        };
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![op],
+        });
         let rotate_all = |config: &mut Config, now| {
             let ops = rotate(&policies_standard::standard(), config, |_| true, now);
-            config.apply(&Change { base: config.revision, ops });
+            config.apply(&Change {
+                base: config.revision,
+                ops,
+            });
             assert!(config.unreadable.is_empty());
-            config.rotating_keys.values().map(|key| key.spec.clone()).collect::<Vec<_>>()
+            config
+                .rotating_keys
+                .values()
+                .map(|key| key.spec.clone())
+                .collect::<Vec<_>>()
         };
         let first = rotate_all(&mut config, true);
         assert!(first[0].bytes().unwrap().len() > 100);

@@ -15,38 +15,64 @@ use crate::cluster::{clocks::Clocks, counters::windows::GetWindows, member::Memb
 
 /// Time limit for a member to begin its answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(30) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(250),
+    max: Duration::from_secs(30),
+};
 /// When each member is asked a second time. By then it has noticed the nodes that stopped just
 /// before this one started.
 const SECOND_ROUND_AFTER: Duration = Duration::from_secs(3);
 
 /// Learns the counts now, and again after each step of the time: by a wrong time, they may have
 /// seemed expired. `data` is the data directory.
-pub(crate) async fn catch_up(member: Arc<Member>, data: PathBuf, mut clocks: watch::Receiver<Clocks>) {
+pub(crate) async fn catch_up(
+    member: Arc<Member>,
+    data: PathBuf,
+    mut clocks: watch::Receiver<Clocks>,
+) {
     if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
         return;
     }
     // Only the first step corrects the time at the start. After a later one, the file would seem
     // younger.
     if clocks.borrow().steps > 0 {
-        let _ = member.limits.clone().scan(move |view| view.load_windows(&data)).await;
+        let _ = member
+            .limits
+            .clone()
+            .scan(move |view| view.load_windows(&data))
+            .await;
     }
 
     loop {
         let steps = clocks.borrow().steps;
         let learning = async {
             // Members that this node remembers as stopped may be running again.
-            let mut members: Vec<NodeId> =
-                member.consensus.cluster().borrow().nodes.keys().copied().collect();
+            let mut members: Vec<NodeId> = member
+                .consensus
+                .cluster()
+                .borrow()
+                .nodes
+                .keys()
+                .copied()
+                .collect();
             members.retain(|node| *node != member.identity.node_id);
             // An answer lacks the counts of the other running nodes, so the first one is not enough.
             let answers = join_all(members.iter().map(|node| ask(&member, *node))).await;
-            member.limits.has_caught_up.fetch_or(members.is_empty() || answers.contains(&true), Relaxed);
+            member
+                .limits
+                .has_caught_up
+                .fetch_or(members.is_empty() || answers.contains(&true), Relaxed);
             let rounds = members.into_iter().zip(answers);
-            join_all(rounds.map(|(node, has_answered)| learn_twice(&member, node, has_answered))).await;
+            join_all(rounds.map(|(node, has_answered)| learn_twice(&member, node, has_answered)))
+                .await;
             std::future::pending::<()>().await;
         };
-        let stepped = async { clocks.wait_for(|clocks| clocks.steps != steps).await.is_ok() };
+        let stepped = async {
+            clocks
+                .wait_for(|clocks| clocks.steps != steps)
+                .await
+                .is_ok()
+        };
         tokio::select! {
             () = learning => {}
             has_stepped = stepped => if !has_stepped { return },
@@ -64,11 +90,18 @@ async fn learn_twice(member: &Member, node: NodeId, has_answered: bool) {
 
 /// Asks a node until it answers, or is no longer a member.
 async fn learn_from(member: &Member, node: NodeId) {
-    let is_member = || member.consensus.cluster().borrow().nodes.contains_key(&node);
+    let is_member = || {
+        member
+            .consensus
+            .cluster()
+            .borrow()
+            .nodes
+            .contains_key(&node)
+    };
     for attempt in (0..u32::MAX).take_while(|_| is_member()) {
         // Without a quorum, a member can't announce that it has started again.
-        let is_stopped =
-            member.consensus.status().quorum && member.consensus.cluster().borrow().is_stopped(node);
+        let is_stopped = member.consensus.status().quorum
+            && member.consensus.cluster().borrow().is_stopped(node);
         if !is_stopped && ask(member, node).await {
             return member.limits.has_caught_up.store(true, Relaxed);
         }
@@ -78,8 +111,16 @@ async fn learn_from(member: &Member, node: NodeId) {
 
 /// Asks a node once. Returns `false` if it has not answered.
 async fn ask(member: &Member, node: NodeId) -> bool {
-    let answer = member.ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT).await;
-    let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "a member has sent no counts"));
+    let answer = member
+        .ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT)
+        .await;
+    let answer =
+        answer.inspect_err(|error| tracing::debug!(%node, %error, "a member has sent no counts"));
     let Ok(answer) = answer else { return false };
-    member.limits.clone().scan(move |view| view.learn_windows(answer)).await.is_ok()
+    member
+        .limits
+        .clone()
+        .scan(move |view| view.learn_windows(answer))
+        .await
+        .is_ok()
 }

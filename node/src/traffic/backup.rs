@@ -51,7 +51,13 @@ pub(crate) struct Export {
 
 impl Export {
     fn new(file: File) -> Self {
-        Self { file, bytes: 0, days: BTreeSet::new(), silent: BTreeSet::new(), frames: 0 }
+        Self {
+            file,
+            bytes: 0,
+            days: BTreeSet::new(),
+            silent: BTreeSet::new(),
+            frames: 0,
+        }
     }
 
     fn add(mut self, day: Day, summary: &[u8]) -> io::Result<Self> {
@@ -75,7 +81,9 @@ impl Export {
 
     fn write_frame(&mut self, payload: &[u8]) -> io::Result<()> {
         let record = journal::seal(&self.frames.to_le_bytes(), payload);
-        let length = u32::try_from(record.len()).map_err(io::Error::other)?.to_le_bytes();
+        let length = u32::try_from(record.len())
+            .map_err(io::Error::other)?
+            .to_le_bytes();
         let magic: &[u8] = if self.frames == 0 { MAGIC } else { &[] };
         let frame = [magic, &length[..], &record[..]].concat();
         self.file.write_all(&frame)?;
@@ -98,9 +106,14 @@ pub(crate) async fn export(
 ) -> anyhow::Result<Export> {
     let sharing = Sharing { traffic, member };
     let (me, data) = (member.identity.node_id, data.to_owned());
-    let mut export = Export::new(traffic.run_blocking(move |_| tempfile::tempfile_in(data)).await??);
+    let mut export = Export::new(
+        traffic
+            .run_blocking(move |_| tempfile::tempfile_in(data))
+            .await??,
+    );
     tokio::time::sleep(BATCH_DELAY.min(wait_max)).await;
-    let local = traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
+    let local =
+        traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
     let mut lists = vec![(me, local.await?)];
     let members = sharing.others(me);
     let listed = join_all(members.iter().map(|id| list(&sharing, *id, wait_max))).await;
@@ -113,7 +126,10 @@ pub(crate) async fn export(
     let mut sources = BTreeMap::<(u64, NodeId), Vec<(Day, NodeId)>>::new();
     for (holder, days) in lists {
         for day in days {
-            sources.entry((day.number, day.node)).or_default().push((day, holder));
+            sources
+                .entry((day.number, day.node))
+                .or_default()
+                .push((day, holder));
         }
     }
     for mut sources in sources.into_values() {
@@ -125,7 +141,9 @@ pub(crate) async fn export(
             }
             match fetch(&sharing, holder, day).await {
                 Ok(Some(summary)) => {
-                    export = traffic.run_blocking(move |_| export.add(day, &summary)).await??;
+                    export = traffic
+                        .run_blocking(move |_| export.add(day, &summary))
+                        .await??;
                     break;
                 }
                 Ok(None) => {}
@@ -134,11 +152,19 @@ pub(crate) async fn export(
             }
         }
     }
-    Ok(traffic.run_blocking(move |_| export.finish(clock::unix_s())).await??)
+    Ok(traffic
+        .run_blocking(move |_| export.finish(clock::unix_s()))
+        .await??)
 }
 
 async fn list(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
-    tokio::time::timeout(HAND_OVER_TIMEOUT.min(wait_max), sharing.ask(member, ListDays)).await.ok()?.ok()
+    tokio::time::timeout(
+        HAND_OVER_TIMEOUT.min(wait_max),
+        sharing.ask(member, ListDays),
+    )
+    .await
+    .ok()?
+    .ok()
 }
 
 async fn fetch(sharing: &Sharing<'_>, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
@@ -195,9 +221,9 @@ impl Days {
         let copies = open_copies(data);
         self.0.iter().try_for_each(|frame| match frame {
             Frame::Day(day, summary) => copies.store(*day, summary),
-            Frame::Silent { id, time_s } => {
-                members.get(id).map_or(Ok(()), |node| record_gap(&copies, *id, node, *time_s))
-            }
+            Frame::Silent { id, time_s } => members
+                .get(id)
+                .map_or(Ok(()), |node| record_gap(&copies, *id, node, *time_s)),
         })
     }
 }
@@ -208,9 +234,14 @@ fn open_copies(data: &Path) -> Copies {
 }
 
 /// Passes each frame to `each`, and returns the rest of the backup.
-fn read_frames(mut input: Box<dyn Read>, mut each: impl FnMut(Frame)) -> anyhow::Result<Box<dyn Read>> {
+fn read_frames(
+    mut input: Box<dyn Read>,
+    mut each: impl FnMut(Frame),
+) -> anyhow::Result<Box<dyn Read>> {
     let (mut number, mut start) = (0_u64, Vec::new());
-    (&mut input).take(MAGIC.len() as u64).read_to_end(&mut start)?;
+    (&mut input)
+        .take(MAGIC.len() as u64)
+        .read_to_end(&mut start)?;
     if start != MAGIC {
         return Ok(Box::new(Cursor::new(start).chain(input)));
     }
@@ -236,11 +267,21 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
     if payload.is_empty() {
         return Ok(None);
     }
-    let (time, node) = (read_number(&mut payload)?, NodeId(read_number(&mut payload)?));
+    let (time, node) = (
+        read_number(&mut payload)?,
+        NodeId(read_number(&mut payload)?),
+    );
     if payload.is_empty() {
-        return Ok(Some(Frame::Silent { id: node, time_s: time }));
+        return Ok(Some(Frame::Silent {
+            id: node,
+            time_s: time,
+        }));
     }
-    let day = Day { number: time, node, requests: read_number(&mut payload)? };
+    let day = Day {
+        number: time,
+        node,
+        requests: read_number(&mut payload)?,
+    };
     Ok(Some(Frame::Day(day, payload.to_vec())))
 }
 
@@ -262,7 +303,10 @@ pub(crate) fn restore_from_member(
     members: &BTreeMap<NodeId, Node>,
 ) -> io::Result<()> {
     copy_folder(&member.join(FOLDER), &data.join(FOLDER))?;
-    let own_id = NodeIdentity::load(member).ok().flatten().map(|identity| identity.node_id);
+    let own_id = NodeIdentity::load(member)
+        .ok()
+        .flatten()
+        .map(|identity| identity.node_id);
     let copies = open_copies(data);
     for (id, node) in members {
         if Some(*id) != own_id && node.presence != Presence::Stopped {
@@ -299,22 +343,40 @@ mod tests {
 
     #[test]
     fn summaries_are_read_back_and_damage_is_found() {
-        let day = Day { number: 20_000, node: NodeId(2), requests: 7 };
-        let mut export = Export::new(tempfile::tempfile().unwrap()).add(day, b"summary").unwrap();
+        let day = Day {
+            number: 20_000,
+            node: NodeId(2),
+            requests: 7,
+        };
+        let mut export = Export::new(tempfile::tempfile().unwrap())
+            .add(day, b"summary")
+            .unwrap();
         export.silent.insert(NodeId(3));
-        let frames = vec![Frame::Day(day, b"summary".to_vec()), Frame::Silent { id: NodeId(3), time_s: 9 }];
+        let frames = vec![
+            Frame::Day(day, b"summary".to_vec()),
+            Frame::Silent {
+                id: NodeId(3),
+                time_s: 9,
+            },
+        ];
         let (mut file, mut bytes) = (export.finish(9).unwrap().file, Vec::new());
         file.rewind().unwrap();
         file.read_to_end(&mut bytes).unwrap();
         let read = |bytes: Vec<u8>| Days::read(Box::new(Cursor::new(bytes)));
         for (before, expected) in [(&bytes[..], frames), (&bytes[..0], Vec::new())] {
             let (days, rest) = read([before, &b"the snapshot"[..]].concat()).unwrap();
-            assert_eq!((days.0, io::read_to_string(rest).unwrap()), (expected, "the snapshot".to_owned()));
+            assert_eq!(
+                (days.0, io::read_to_string(rest).unwrap()),
+                (expected, "the snapshot".to_owned())
+            );
         }
         for at in MAGIC.len()..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert!(read(damaged).is_err() && read(bytes[..at].to_vec()).is_err(), "{at}");
+            assert!(
+                read(damaged).is_err() && read(bytes[..at].to_vec()).is_err(),
+                "{at}"
+            );
         }
     }
 }

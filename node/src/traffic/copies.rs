@@ -35,9 +35,18 @@ impl Day {
     }
 
     fn from_file_name(name: &str) -> Option<Self> {
-        let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [number, node, requests] = numbers[..] else { return None };
-        Some(Self { number, node: NodeId(node), requests })
+        let numbers: Vec<u64> = name
+            .split('-')
+            .map(|number| number.parse().ok())
+            .collect::<Option<_>>()?;
+        let [number, node, requests] = numbers[..] else {
+            return None;
+        };
+        Some(Self {
+            number,
+            node: NodeId(node),
+            requests,
+        })
     }
 }
 
@@ -58,7 +67,9 @@ struct Index {
 
 impl Index {
     fn lacks(&self, day: Day) -> bool {
-        let same_day = self.files.range((day.number, NodeId(0))..=(day.number, NodeId(u64::MAX)));
+        let same_day = self
+            .files
+            .range((day.number, NodeId(0))..=(day.number, NodeId(u64::MAX)));
         day.number >= self.first_number
             && match self.files.get(&(day.number, day.node)) {
                 Some((stored, _)) => stored.requests < day.requests,
@@ -74,7 +85,11 @@ impl Index {
 impl Copies {
     /// Opens the copies in this folder, which may take `bytes_max` bytes.
     pub(super) fn open(folder: PathBuf, bytes_max: u64) -> Self {
-        let copies = Self { folder, bytes_max, index: Mutex::default() };
+        let copies = Self {
+            folder,
+            bytes_max,
+            index: Mutex::default(),
+        };
         // The folder is missing until the first copy is stored.
         for entry in fs::read_dir(&copies.folder).into_iter().flatten().flatten() {
             let day = entry.file_name().to_str().and_then(Day::from_file_name);
@@ -94,12 +109,21 @@ impl Copies {
 
     /// All copies, the oldest first.
     pub(super) fn days(&self) -> Vec<Day> {
-        self.index.lock().files.values().map(|(day, _)| *day).collect()
+        self.index
+            .lock()
+            .files
+            .values()
+            .map(|(day, _)| *day)
+            .collect()
     }
 
     /// Returns the nodes with copies that overlap `times_s`.
     pub(super) fn nodes(&self, times_s: &Range<u64>) -> BTreeSet<NodeId> {
-        self.days().into_iter().filter(|day| overlaps(*day, times_s)).map(|day| day.node).collect()
+        self.days()
+            .into_iter()
+            .filter(|day| overlaps(*day, times_s))
+            .map(|day| day.node)
+            .collect()
     }
 
     /// True if this day is missing and may fit. Days after tomorrow are rejected, because such
@@ -127,7 +151,10 @@ impl Copies {
     /// deleted.
     fn insert(&self, day: Day, bytes: u64) {
         let mut index = self.index.lock();
-        let stored = index.files.entry((day.number, day.node)).or_insert((day, bytes));
+        let stored = index
+            .files
+            .entry((day.number, day.node))
+            .or_insert((day, bytes));
         if stored.0.requests < day.requests {
             self.remove_file(std::mem::replace(stored, (day, bytes)).0);
         } else if stored.0.requests > day.requests {
@@ -138,7 +165,9 @@ impl Copies {
     /// Removes the days that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
         let mut index = self.index.lock();
-        index.first_number = index.first_number.max((now_s / DAY_S).saturating_sub(DAYS_MAX));
+        index.first_number = index
+            .first_number
+            .max((now_s / DAY_S).saturating_sub(DAYS_MAX));
         drop(index);
         self.remove_oldest();
     }
@@ -174,7 +203,10 @@ impl Copies {
             Ok(summary) => Some(summary.to_vec()),
             Err(error) => {
                 tracing::warn!(%error, file = name, "the daily statistics of another node are damaged");
-                self.index.lock().files.retain(|_, (stored, _)| *stored != day);
+                self.index
+                    .lock()
+                    .files
+                    .retain(|_, (stored, _)| *stored != day);
                 self.remove_file(day);
                 None
             }
@@ -189,7 +221,10 @@ impl Copies {
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
     ) {
-        let days = self.days().into_iter().filter(|day| day.node == node && overlaps(*day, times_s));
+        let days = self
+            .days()
+            .into_iter()
+            .filter(|day| day.node == node && overlaps(*day, times_s));
         let summaries = days.filter_map(|day| Summary::decode(&self.load(day)?, parts).ok());
         for summary in summaries {
             if summary.from_s < times_s.end && times_s.start < summary.to_s {
@@ -211,7 +246,11 @@ mod tests {
     const NOW_S: u64 = TODAY * DAY_S;
 
     fn day(days_ago: u64, requests: u64) -> Day {
-        Day { number: TODAY - days_ago, node: NodeId(2), requests }
+        Day {
+            number: TODAY - days_ago,
+            node: NodeId(2),
+            requests,
+        }
     }
 
     #[test]
@@ -220,7 +259,9 @@ mod tests {
         let open = || Copies::open(folder.path().to_owned(), 1 << 20);
         let copies = open();
         for requests in [5, 9, 7, 9] {
-            copies.store(day(0, requests), requests.to_string().as_bytes()).unwrap();
+            copies
+                .store(day(0, requests), requests.to_string().as_bytes())
+                .unwrap();
         }
         fs::write(folder.path().join(".tmp-half-written"), "x").unwrap();
         let copies = open();
@@ -237,7 +278,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let copies = Copies::open(folder.path().to_owned(), 3_500);
         copies.remove_expired(NOW_S);
-        assert!(copies.lacks(day(DAYS_MAX, 1), NOW_S) && !copies.lacks(day(DAYS_MAX + 1, 1), NOW_S));
+        assert!(
+            copies.lacks(day(DAYS_MAX, 1), NOW_S) && !copies.lacks(day(DAYS_MAX + 1, 1), NOW_S)
+        );
         (0..4).for_each(|days_ago| copies.store(day(days_ago, 1), &[0; 1_000]).unwrap());
         assert_eq!(copies.days(), [day(2, 1), day(1, 1), day(0, 1)]);
         assert!(!copies.lacks(day(3, 1), NOW_S) && !copies.lacks(day(4, 1), NOW_S));
@@ -250,10 +293,35 @@ mod tests {
     fn a_member_cannot_fill_the_disk_with_invented_days_and_nodes() {
         let folder = tempfile::tempdir().unwrap();
         let copies = Copies::open(folder.path().to_owned(), 1 << 20);
-        let is_wanted = |number| copies.lacks(Day { number, ..day(0, 1) }, NOW_S);
-        assert_eq!([TODAY + 1, TODAY + 2, u64::MAX].map(is_wanted), [true, false, false]);
-        (0..NODES_MAX as u64).for_each(|id| copies.insert(Day { node: NodeId(id), ..day(0, 1) }, 1));
-        assert!(!copies.lacks(Day { node: NodeId(999), ..day(0, 1) }, NOW_S));
+        let is_wanted = |number| {
+            copies.lacks(
+                Day {
+                    number,
+                    ..day(0, 1)
+                },
+                NOW_S,
+            )
+        };
+        assert_eq!(
+            [TODAY + 1, TODAY + 2, u64::MAX].map(is_wanted),
+            [true, false, false]
+        );
+        (0..NODES_MAX as u64).for_each(|id| {
+            copies.insert(
+                Day {
+                    node: NodeId(id),
+                    ..day(0, 1)
+                },
+                1,
+            )
+        });
+        assert!(!copies.lacks(
+            Day {
+                node: NodeId(999),
+                ..day(0, 1)
+            },
+            NOW_S
+        ));
         assert!(copies.lacks(day(0, 2), NOW_S) && copies.lacks(day(1, 1), NOW_S));
     }
 }

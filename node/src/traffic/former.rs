@@ -37,16 +37,28 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
 pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -> io::Result<()> {
     let (joined_s, last) = (node.joined_at_ms / 1_000, end_s / DAY_S);
     let newest = copies.days().into_iter().rfind(|day| day.node == id);
-    let first = newest.map_or(joined_s / DAY_S, |day| day.number).clamp(last.saturating_sub(DAYS_MAX), last);
+    let first = newest
+        .map_or(joined_s / DAY_S, |day| day.number)
+        .clamp(last.saturating_sub(DAYS_MAX), last);
     for number in first..=last {
-        let stored = newest.filter(|day| day.number == number).and_then(|day| copies.load(day));
+        let stored = newest
+            .filter(|day| day.number == number)
+            .and_then(|day| copies.load(day));
         let stored = stored.and_then(|encoded| Summary::decode(&encoded, Parts::ALL).ok());
         let from_s = number * DAY_S;
-        let mut summary = stored.unwrap_or_else(|| Counts::default().summary(from_s, from_s, DAY_PARTS));
+        let mut summary =
+            stored.unwrap_or_else(|| Counts::default().summary(from_s, from_s, DAY_PARTS));
         summary.to_s = summary.to_s.max((from_s + DAY_S).min(end_s + 1));
         summary.node_name.clone_from(&node.name);
         summary.has_gap = true;
-        copies.store(Day { number, node: id, requests: summary.requests() }, &summary.encode())?;
+        copies.store(
+            Day {
+                number,
+                node: id,
+                requests: summary.requests(),
+            },
+            &summary.encode(),
+        )?;
     }
     Ok(())
 }
@@ -69,20 +81,40 @@ mod tests {
         let (folder, node) = (tempfile::tempdir().unwrap(), NodeId(7));
         let copies = Copies::open(folder.path().to_owned(), 1 << 20);
         for number in [10, 11] {
-            copies.store(Day { number, node, requests: 1 }, &first_minute(number).encode()).unwrap();
+            copies
+                .store(
+                    Day {
+                        number,
+                        node,
+                        requests: 1,
+                    },
+                    &first_minute(number).encode(),
+                )
+                .unwrap();
         }
         record_gap(&copies, node, &Node::default(), 12 * DAY_S + 5).unwrap();
         let mut days = Vec::new();
-        copies.read(node, &(0..20 * DAY_S), Parts::ALL, &mut |day| days.push((day.requests(), day.has_gap)));
+        copies.read(node, &(0..20 * DAY_S), Parts::ALL, &mut |day| {
+            days.push((day.requests(), day.has_gap))
+        });
         assert_eq!(days, [(1, false), (1, true), (0, true)]);
     }
 
     #[test]
     fn the_last_minutes_of_a_removed_member_become_a_copy() {
         let (folder, number) = (tempfile::tempdir().unwrap(), clock::unix_s() / DAY_S - 3);
-        Traffic::for_tests(folder.path()).store.add_minute(&first_minute(number));
+        Traffic::for_tests(folder.path())
+            .store
+            .add_minute(&first_minute(number));
         copy_own_days(folder.path(), NodeId(7), "gw").unwrap();
         let days = Traffic::for_tests(folder.path()).copies.days();
-        assert_eq!(days, [Day { number, node: NodeId(7), requests: 1 }]);
+        assert_eq!(
+            days,
+            [Day {
+                number,
+                node: NodeId(7),
+                requests: 1
+            }]
+        );
     }
 }

@@ -57,13 +57,21 @@ pub(super) async fn respond(
     question: TrafficQuestion,
 ) -> Result<TrafficAnswer, String> {
     question.check()?;
-    traffic.run_blocking(move |traffic| traffic.answer(&question)).await.map_err(|error| error.to_string())
+    traffic
+        .run_blocking(move |traffic| traffic.answer(&question))
+        .await
+        .map_err(|error| error.to_string())
 }
 
 impl TrafficQuestion {
     /// Rejects a member's query if it is much larger than any that the admin API sends.
     fn check(&self) -> Result<(), &'static str> {
-        let is_small = |Steps { times_s, length_s, routes, .. }: &Steps| {
+        let is_small = |Steps {
+                            times_s,
+                            length_s,
+                            routes,
+                            ..
+                        }: &Steps| {
             // The 10 s and daily series need no step limit, because few of their steps are stored.
             let is_short = !(MINUTE_S..DAY_S).contains(length_s)
                 || times_s.end.saturating_sub(times_s.start) / length_s <= STEPS_MAX;
@@ -76,13 +84,20 @@ impl TrafficQuestion {
     }
 
     fn times(&self) -> impl Iterator<Item = &Range<u64>> {
-        self.sums.iter().map(|span| &span.times_s).chain(self.steps.iter().map(|steps| &steps.times_s))
+        self.sums
+            .iter()
+            .map(|span| &span.times_s)
+            .chain(self.steps.iter().map(|steps| &steps.times_s))
     }
 
     fn time_limit(&self) -> Duration {
-        let longest_s = self.times().map(|times_s| times_s.end.saturating_sub(times_s.start)).max();
+        let longest_s = self
+            .times()
+            .map(|times_s| times_s.end.saturating_sub(times_s.start))
+            .max();
         Duration::from_secs(
-            (1 + longest_s.unwrap_or_default() / RANGE_PER_TIMEOUT_SECOND_S).min(QUERY_TIMEOUT_MAX_S),
+            (1 + longest_s.unwrap_or_default() / RANGE_PER_TIMEOUT_SECOND_S)
+                .min(QUERY_TIMEOUT_MAX_S),
         )
     }
 }
@@ -110,8 +125,17 @@ pub(crate) struct StepFilter {
 impl StepFilter {
     /// Returns a query that needs only the parts of summaries for this filter.
     pub(crate) fn query(&self) -> Query {
-        let Self { route, consumer, upstream } = self.clone();
-        Query { route, consumer, upstream, ..Query::new(By::Node) }
+        let Self {
+            route,
+            consumer,
+            upstream,
+        } = self.clone();
+        Query {
+            route,
+            consumer,
+            upstream,
+            ..Query::new(By::Node)
+        }
     }
 }
 
@@ -127,13 +151,20 @@ pub(crate) struct Span {
 
 impl Span {
     pub(crate) fn new(times_s: Range<u64>, parts: Parts) -> Self {
-        Self { times_s, parts, has_overlapping_days: false }
+        Self {
+            times_s,
+            parts,
+            has_overlapping_days: false,
+        }
     }
 
     /// Includes partly overlapping days, for queries where overcounting is safer than
     /// undercounting.
     pub(crate) fn with_overlapping_days(self) -> Self {
-        Self { has_overlapping_days: true, ..self }
+        Self {
+            has_overlapping_days: true,
+            ..self
+        }
     }
 }
 
@@ -141,20 +172,31 @@ impl Steps {
     /// Returns the summary of each step with requests. `read` provides summaries with the given
     /// parts.
     fn add_up(&self, read: impl FnOnce(Parts, &mut dyn FnMut(&Summary))) -> Vec<Summary> {
-        let parts = Parts { routes: !self.routes.is_empty(), ..Parts::default() };
+        let parts = Parts {
+            routes: !self.routes.is_empty(),
+            ..Parts::default()
+        };
         let length_s = self.length_s.max(STEP_S);
         let mut steps = BTreeMap::<u64, Counts>::new();
         let query = self.filter.as_ref().map(StepFilter::query);
-        read(query.as_ref().map_or(parts, Query::parts), &mut |summary: &Summary| {
-            let counts = steps.entry(summary.from_s / length_s * length_s).or_default();
-            match &query {
-                Some(query) => query.add_total(summary, counts),
-                None if self.routes.is_empty() => counts.add(summary),
-                None => counts.add_routes(summary, |name| self.routes.iter().any(|route| route == name)),
-            }
-        });
-        let summary =
-            |(from_s, counts): (u64, Counts)| counts.summary(from_s, from_s.saturating_add(length_s), parts);
+        read(
+            query.as_ref().map_or(parts, Query::parts),
+            &mut |summary: &Summary| {
+                let counts = steps
+                    .entry(summary.from_s / length_s * length_s)
+                    .or_default();
+                match &query {
+                    Some(query) => query.add_total(summary, counts),
+                    None if self.routes.is_empty() => counts.add(summary),
+                    None => counts.add_routes(summary, |name| {
+                        self.routes.iter().any(|route| route == name)
+                    }),
+                }
+            },
+        );
+        let summary = |(from_s, counts): (u64, Counts)| {
+            counts.summary(from_s, from_s.saturating_add(length_s), parts)
+        };
         steps.into_iter().map(summary).collect()
     }
 }
@@ -174,17 +216,31 @@ impl Traffic {
         let sum = |asked: &Span| {
             let (counts, from_s) = self.sum(&asked.times_s, asked.parts);
             let from_s = from_s?;
-            Some(encode(counts.summary(from_s, asked.times_s.end.max(from_s), asked.parts)))
+            Some(encode(counts.summary(
+                from_s,
+                asked.times_s.end.max(from_s),
+                asked.parts,
+            )))
         };
         let steps = question.steps.iter().flat_map(|steps| {
             steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each))
         });
-        TrafficAnswer { sums: question.sums.iter().map(sum).collect(), steps: steps.map(encode).collect() }
+        TrafficAnswer {
+            sums: question.sums.iter().map(sum).collect(),
+            steps: steps.map(encode).collect(),
+        }
     }
 
     /// Decodes the members' answers, and uses the copies for all other nodes. Blocks on file I/O.
-    fn complete(&self, question: &TrafficQuestion, answers: Answers<TrafficAnswer>) -> Answers<Received> {
-        let Answers { answers, mut silent } = answers;
+    fn complete(
+        &self,
+        question: &TrafficQuestion,
+        answers: Answers<TrafficAnswer>,
+    ) -> Answers<Received> {
+        let Answers {
+            answers,
+            mut silent,
+        } = answers;
         let mut read = BTreeMap::new();
         for (id, answer) in answers {
             match receive(&answer) {
@@ -193,19 +249,33 @@ impl Traffic {
             }
         }
         silent.sort_unstable();
-        let mut absent: BTreeSet<NodeId> =
-            question.times().flat_map(|times_s| self.copies.nodes(times_s)).collect();
+        let mut absent: BTreeSet<NodeId> = question
+            .times()
+            .flat_map(|times_s| self.copies.nodes(times_s))
+            .collect();
         absent.retain(|id| !read.contains_key(id));
         let mut bytes = 0;
         for id in absent {
             let received = match bytes < UNPACKED_BYTES_MAX {
                 true => self.answer_for(id, question),
-                false => Received { is_partial: true, ..Received::default() },
+                false => Received {
+                    is_partial: true,
+                    ..Received::default()
+                },
             };
-            bytes += received.sums.iter().flatten().chain(&received.steps).map(Summary::bytes).sum::<usize>();
+            bytes += received
+                .sums
+                .iter()
+                .flatten()
+                .chain(&received.steps)
+                .map(Summary::bytes)
+                .sum::<usize>();
             read.insert(id, received);
         }
-        Answers { answers: read, silent }
+        Answers {
+            answers: read,
+            silent,
+        }
     }
 
     /// Answers a query for another node from the copies of its daily summaries. Blocks on file I/O.
@@ -213,24 +283,30 @@ impl Traffic {
         let mut received = Received::default();
         for asked in &question.sums {
             let (mut counts, mut first_s, mut is_partial) = (Counts::default(), None, false);
-            self.copies.read(node, &asked.times_s, asked.parts, &mut |day| {
-                let is_counted = asked.has_overlapping_days || is_within(day, &asked.times_s);
-                // A day without requests only marks a gap.
-                if is_counted && day.requests() > 0 {
-                    first_s.get_or_insert(day.from_s);
-                    counts.add(day);
-                }
-                is_partial |= !is_counted || asked.parts.sampled || day.has_gap;
-                if !day.node_name.is_empty() {
-                    received.name.clone_from(&day.node_name);
-                }
-            });
+            self.copies
+                .read(node, &asked.times_s, asked.parts, &mut |day| {
+                    let is_counted = asked.has_overlapping_days || is_within(day, &asked.times_s);
+                    // A day without requests only marks a gap.
+                    if is_counted && day.requests() > 0 {
+                        first_s.get_or_insert(day.from_s);
+                        counts.add(day);
+                    }
+                    is_partial |= !is_counted || asked.parts.sampled || day.has_gap;
+                    if !day.node_name.is_empty() {
+                        received.name.clone_from(&day.node_name);
+                    }
+                });
             received.is_partial |= is_partial && received.sums.is_empty();
             let sum = first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts));
             received.sums.push(sum);
         }
-        if let Some(steps) = question.steps.as_ref().filter(|steps| steps.length_s >= DAY_S) {
-            received.steps = steps.add_up(|parts, each| self.copies.read(node, &steps.times_s, parts, each));
+        if let Some(steps) = question
+            .steps
+            .as_ref()
+            .filter(|steps| steps.length_s >= DAY_S)
+        {
+            received.steps =
+                steps.add_up(|parts, each| self.copies.read(node, &steps.times_s, parts, each));
         }
         received
     }
@@ -263,15 +339,40 @@ pub(crate) async fn ask(
     silent: &[NodeId],
 ) -> Answers<Received> {
     let _turn = OPEN_QUESTIONS.acquire().await;
-    let answers = member.ask_except(&question, question.time_limit(), silent).await;
-    let all = answers.answers.keys().chain(&answers.silent).copied().collect();
-    let completed = traffic.run_blocking(move |traffic| traffic.complete(&question, answers)).await;
-    completed.unwrap_or_else(|_| Answers { answers: BTreeMap::new(), silent: all })
+    let answers = member
+        .ask_except(&question, question.time_limit(), silent)
+        .await;
+    let all = answers
+        .answers
+        .keys()
+        .chain(&answers.silent)
+        .copied()
+        .collect();
+    let completed = traffic
+        .run_blocking(move |traffic| traffic.complete(&question, answers))
+        .await;
+    completed.unwrap_or_else(|_| Answers {
+        answers: BTreeMap::new(),
+        silent: all,
+    })
 }
 
 /// Asks all members for the totals of one span.
-pub(crate) async fn ask_for(traffic: &Arc<Traffic>, member: &Member, span: Span) -> Answers<Received> {
-    ask(traffic, member, TrafficQuestion { sums: vec![span], steps: None }, &[]).await
+pub(crate) async fn ask_for(
+    traffic: &Arc<Traffic>,
+    member: &Member,
+    span: Span,
+) -> Answers<Received> {
+    ask(
+        traffic,
+        member,
+        TrafficQuestion {
+            sums: vec![span],
+            steps: None,
+        },
+        &[],
+    )
+    .await
 }
 
 /// Returns each node's totals for the span at `index` of the question.
@@ -279,7 +380,9 @@ pub(crate) fn summaries(
     answers: &BTreeMap<NodeId, Received>,
     index: usize,
 ) -> impl Iterator<Item = (NodeId, &Summary)> {
-    answers.iter().filter_map(move |(id, received)| Some((*id, received.sums.get(index)?.as_ref()?)))
+    answers
+        .iter()
+        .filter_map(move |(id, received)| Some((*id, received.sums.get(index)?.as_ref()?)))
 }
 
 /// Adds up the [`summaries`] of all nodes.
@@ -294,7 +397,10 @@ fn receive(answer: &TrafficAnswer) -> Option<Received> {
     let room = Cell::new(UNPACKED_BYTES_MAX);
     let decode = |text: &String| {
         let summary = Summary::decode(&STANDARD.decode(text).ok()?, Parts::ALL).ok()?;
-        room.set(room.get().checked_sub(size_of::<Summary>() + summary.bytes())?);
+        room.set(
+            room.get()
+                .checked_sub(size_of::<Summary>() + summary.bytes())?,
+        );
         Some(summary)
     };
     if answer.sums.len() > SUMS_MAX {
@@ -318,7 +424,10 @@ pub(crate) async fn installed_at(
     member: &Member,
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
-    let asked = Span::new(now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1, Parts::default());
+    let asked = Span::new(
+        now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1,
+        Parts::default(),
+    );
     let Answers { answers, silent } = ask_for(traffic, member, asked).await;
     (add_up(&answers, 0).totals().installs.clone(), silent)
 }
@@ -340,12 +449,32 @@ mod tests {
         counts.count(&Record::default());
         for number in first..first + 3 {
             let summary = counts.summary(number * DAY_S, (number + 1) * DAY_S, Parts::ALL);
-            traffic.copies.store(Day { number, node, requests: 1 }, &summary.encode()).unwrap();
+            traffic
+                .copies
+                .store(
+                    Day {
+                        number,
+                        node,
+                        requests: 1,
+                    },
+                    &summary.encode(),
+                )
+                .unwrap();
         }
-        let since = |start_s: u64| Span::new(first * DAY_S + start_s..clock::unix_s(), Parts::ROUTES);
+        let since =
+            |start_s: u64| Span::new(first * DAY_S + start_s..clock::unix_s(), Parts::ROUTES);
         let answer = |span: Span| {
-            let received = traffic.answer_for(node, &TrafficQuestion { sums: vec![span], steps: None });
-            (received.sums[0].as_ref().map(Summary::requests), received.is_partial)
+            let received = traffic.answer_for(
+                node,
+                &TrafficQuestion {
+                    sums: vec![span],
+                    steps: None,
+                },
+            );
+            (
+                received.sums[0].as_ref().map(Summary::requests),
+                received.is_partial,
+            )
         };
         assert_eq!(answer(since(0)), (Some(3), false));
         assert_eq!(answer(since(1)), (Some(2), true));
@@ -358,7 +487,10 @@ mod tests {
         let mut counts = Counts::default();
         (0..2_000).for_each(|number| counts.count_attempt(0, "u", &format!("{number:0500}"), None));
         let megabyte = STANDARD.encode(counts.summary(0, 60, Parts::ALL).encode());
-        let answer = |steps: usize| TrafficAnswer { sums: Vec::new(), steps: vec![megabyte.clone(); steps] };
+        let answer = |steps: usize| TrafficAnswer {
+            sums: Vec::new(),
+            steps: vec![megabyte.clone(); steps],
+        };
         assert!(megabyte.len() < 40_000, "{}", megabyte.len());
         assert!(receive(&answer(2)).is_some() && receive(&answer(400)).is_none());
     }
@@ -366,11 +498,23 @@ mod tests {
     #[test]
     fn members_cannot_ask_for_any_amount_of_work() {
         let is_allowed = |sums: usize, length_s: u64, end_s: u64| {
-            let steps = Some(Steps { times_s: 0..end_s, length_s, routes: Vec::new(), filter: None });
-            TrafficQuestion { sums: vec![Span::new(0..end_s, Parts::ALL); sums], steps }.check().is_ok()
+            let steps = Some(Steps {
+                times_s: 0..end_s,
+                length_s,
+                routes: Vec::new(),
+                filter: None,
+            });
+            TrafficQuestion {
+                sums: vec![Span::new(0..end_s, Parts::ALL); sums],
+                steps,
+            }
+            .check()
+            .is_ok()
         };
         assert!(
-            is_allowed(4, MINUTE_S, 6 * 3_600) && is_allowed(1, DAY_S, u64::MAX) && is_allowed(1, 0, 300)
+            is_allowed(4, MINUTE_S, 6 * 3_600)
+                && is_allowed(1, DAY_S, u64::MAX)
+                && is_allowed(1, 0, 300)
         );
         assert!(!is_allowed(300, DAY_S, DAY_S) && !is_allowed(1, MINUTE_S, 7 * DAY_S));
     }

@@ -68,10 +68,16 @@ impl Traffic {
         let mut days: BTreeMap<u64, u64> = self.store.days().into_iter().collect();
         // Yesterday has no summary until its last hour is closed.
         let yesterday = today.saturating_sub(1);
-        days.entry(yesterday).or_insert_with(|| self.requests_on(yesterday));
+        days.entry(yesterday)
+            .or_insert_with(|| self.requests_on(yesterday));
         days.insert(today, self.requests_on(today));
         let days = days.into_iter().filter(|(_, requests)| *requests > 0);
-        days.map(|(number, requests)| Day { number, node: me, requests }).collect()
+        days.map(|(number, requests)| Day {
+            number,
+            node: me,
+            requests,
+        })
+        .collect()
     }
 
     /// Returns the encoded summary of a day of this node, which has the id `me` and this name, or
@@ -86,7 +92,8 @@ impl Traffic {
     }
 
     fn requests_on(&self, number: u64) -> u64 {
-        self.own_day(number, Parts::default()).map_or(0, |day| day.requests())
+        self.own_day(number, Parts::default())
+            .map_or(0, |day| day.requests())
     }
 
     fn requests_today(&self) -> u64 {
@@ -102,7 +109,9 @@ impl Traffic {
     /// Stores a day that another node has sent.
     fn store_copy(&self, day: Day, encoded: &[u8]) -> io::Result<()> {
         // Recount, because today's summary may have grown since it was listed.
-        let requests = Summary::decode(encoded, Parts::ALL).map_err(io::Error::other)?.requests();
+        let requests = Summary::decode(encoded, Parts::ALL)
+            .map_err(io::Error::other)?
+            .requests();
         self.copies.store(Day { requests, ..day }, encoded)?;
         self.share_disk();
         Ok(())
@@ -122,18 +131,38 @@ impl Sharing<'_> {
         let cluster = self.member.consensus.cluster().borrow().clone();
         let is_member = cluster.nodes.contains_key(&self.member.identity.node_id)
             && !self.member.consensus.was_removed_itself();
-        if is_member { others(&cluster, but) } else { Vec::new() }
+        if is_member {
+            others(&cluster, but)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the encoded summary of a day that this node stores. Fails if the node is stopping.
     pub(super) async fn load(&self, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
-        let (me, cluster) = (self.member.identity.node_id, self.member.consensus.cluster().borrow().clone());
-        let name = cluster.nodes.get(&me).map(|node| node.name.clone()).unwrap_or_default();
-        self.traffic.run_blocking(move |traffic| traffic.load_day(me, &name, day)).await
+        let (me, cluster) = (
+            self.member.identity.node_id,
+            self.member.consensus.cluster().borrow().clone(),
+        );
+        let name = cluster
+            .nodes
+            .get(&me)
+            .map(|node| node.name.clone())
+            .unwrap_or_default();
+        self.traffic
+            .run_blocking(move |traffic| traffic.load_day(me, &name, day))
+            .await
     }
 
-    pub(super) async fn ask<Q: Question>(&self, id: NodeId, question: Q) -> anyhow::Result<Q::Answer> {
-        self.member.ask_one(id, &question, ANSWER_TIMEOUT).await.map_err(|error| anyhow!(error))
+    pub(super) async fn ask<Q: Question>(
+        &self,
+        id: NodeId,
+        question: Q,
+    ) -> anyhow::Result<Q::Answer> {
+        self.member
+            .ask_one(id, &question, ANSWER_TIMEOUT)
+            .await
+            .map_err(|error| anyhow!(error))
     }
 
     /// Fetches the days that a member has and this node lacks, the newest first.
@@ -148,7 +177,9 @@ impl Sharing<'_> {
                 && let Some(text) = self.ask(id, FetchDay(day)).await?
             {
                 let encoded = STANDARD.decode(text)?;
-                self.traffic.run_blocking(move |traffic| traffic.store_copy(day, &encoded)).await??;
+                self.traffic
+                    .run_blocking(move |traffic| traffic.store_copy(day, &encoded))
+                    .await??;
             }
         }
         Ok(())
@@ -157,7 +188,12 @@ impl Sharing<'_> {
     /// Makes all other members copy a member's daily summaries. Members that fail keep older
     /// copies.
     async fn hand_over(&self, from: NodeId) {
-        join_all(self.others(from).into_iter().map(|to| self.hand_over_to(from, to))).await;
+        join_all(
+            self.others(from)
+                .into_iter()
+                .map(|to| self.hand_over_to(from, to)),
+        )
+        .await;
     }
 
     async fn hand_over_to(&self, from: NodeId, to: NodeId) {
@@ -167,7 +203,9 @@ impl Sharing<'_> {
                 false => self.ask(to, CopyDays(from)).await,
             }
         };
-        let copied = tokio::time::timeout(HAND_OVER_TIMEOUT, copying).await.context("it takes too long");
+        let copied = tokio::time::timeout(HAND_OVER_TIMEOUT, copying)
+            .await
+            .context("it takes too long");
         if let Err(error) = copied.and_then(|copied| copied) {
             tracing::info!(%from, %to, %error, "a member has not copied the newest traffic statistics");
         }
@@ -185,21 +223,40 @@ impl Sharing<'_> {
             }
         }
         // The member keeps the sender alive, so only a change or the timeout ends this wait.
-        let _ = tokio::time::timeout(delay, cluster.wait_for(|cluster| others(cluster, me) != members)).await;
+        let _ = tokio::time::timeout(
+            delay,
+            cluster.wait_for(|cluster| others(cluster, me) != members),
+        )
+        .await;
     }
 }
 
 /// The handles of the responders.
 type Handles = (Arc<Traffic>, Membership);
 
-pub(super) async fn list_days((traffic, membership): Handles, _: ListDays) -> Result<Vec<Day>, String> {
+pub(super) async fn list_days(
+    (traffic, membership): Handles,
+    _: ListDays,
+) -> Result<Vec<Day>, String> {
     let member = &*membership.require()?;
     let me = member.identity.node_id;
-    let mut days =
-        traffic.run_blocking(move |traffic| traffic.own_days(me)).await.map_err(|error| error.to_string())?;
+    let mut days = traffic
+        .run_blocking(move |traffic| traffic.own_days(me))
+        .await
+        .map_err(|error| error.to_string())?;
     // Skip the copies of current members: they serve their own summaries, which are never older.
-    let members = Sharing { traffic: &traffic, member }.others(me);
-    days.extend(traffic.copies.days().into_iter().filter(|day| !members.contains(&day.node)));
+    let members = Sharing {
+        traffic: &traffic,
+        member,
+    }
+    .others(me);
+    days.extend(
+        traffic
+            .copies
+            .days()
+            .into_iter()
+            .filter(|day| !members.contains(&day.node)),
+    );
     Ok(days)
 }
 
@@ -208,7 +265,10 @@ pub(super) async fn fetch_day(
     FetchDay(day): FetchDay,
 ) -> Result<Option<String>, String> {
     let member = membership.require()?;
-    let sharing = Sharing { traffic: &traffic, member: &member };
+    let sharing = Sharing {
+        traffic: &traffic,
+        member: &member,
+    };
     let encoded = sharing.load(day).await.map_err(|error| error.to_string())?;
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }
@@ -218,13 +278,28 @@ pub(super) async fn copy_days(
     CopyDays(from): CopyDays,
 ) -> Result<(), String> {
     let member = membership.require()?;
-    let sharing = Sharing { traffic: &traffic, member: &member };
-    sharing.copy_from(from).await.map_err(|error| error.to_string())
+    let sharing = Sharing {
+        traffic: &traffic,
+        member: &member,
+    };
+    sharing
+        .copy_from(from)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Makes the other members copy all daily summaries of a member that is about to be removed.
-pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Member, leaving: NodeId) {
-    let is_member = member.consensus.cluster().borrow().nodes.contains_key(&leaving);
+pub(crate) async fn hand_over_before_removal(
+    traffic: &Arc<Traffic>,
+    member: &Member,
+    leaving: NodeId,
+) {
+    let is_member = member
+        .consensus
+        .cluster()
+        .borrow()
+        .nodes
+        .contains_key(&leaving);
     if is_member {
         Sharing { traffic, member }.hand_over(leaving).await;
     }
@@ -233,9 +308,14 @@ pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Me
 /// Lets the other members copy today's statistics of this node, which may never start again.
 pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Member) {
     // The disk may hang.
-    let counting = tokio::time::timeout(HAND_OVER_TIMEOUT, traffic.run_blocking(Traffic::requests_today));
+    let counting = tokio::time::timeout(
+        HAND_OVER_TIMEOUT,
+        traffic.run_blocking(Traffic::requests_today),
+    );
     if let Ok(Ok(1..)) = counting.await {
-        Sharing { traffic, member }.hand_over(member.identity.node_id).await;
+        Sharing { traffic, member }
+            .hand_over(member.identity.node_id)
+            .await;
     }
 }
 
@@ -243,6 +323,11 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Membe
 pub(crate) async fn keep_copies(traffic: Arc<Traffic>, member: Arc<Member>) {
     loop {
         tokio::time::sleep(SETTLE_DELAY).await;
-        Sharing { traffic: &traffic, member: &member }.run_round().await;
+        Sharing {
+            traffic: &traffic,
+            member: &member,
+        }
+        .run_round()
+        .await;
     }
 }

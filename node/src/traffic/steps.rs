@@ -25,7 +25,9 @@ struct Step {
 impl Step {
     fn summary(&self, parts: Parts) -> Option<Summary> {
         let decoded = Summary::decode(&self.encoded, parts);
-        decoded.inspect_err(|error| tracing::warn!(%error, "some traffic statistics can't be read")).ok()
+        decoded
+            .inspect_err(|error| tracing::warn!(%error, "some traffic statistics can't be read"))
+            .ok()
     }
 }
 
@@ -34,7 +36,11 @@ impl RecentSteps {
         if self.0.len() == STEPS_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(Step { times_s: step.from_s..step.to_s, encoded: step.encode(), is_stored: false });
+        self.0.push_back(Step {
+            times_s: step.from_s..step.to_s,
+            encoded: step.encode(),
+            is_stored: false,
+        });
     }
 
     /// When the oldest step begins.
@@ -47,7 +53,9 @@ impl RecentSteps {
         let (mut counts, mut times_s) = (Counts::default(), None::<Range<u64>>);
         for step in self.0.iter_mut().filter(|step| !step.is_stored) {
             step.is_stored = true;
-            step.summary(Parts::ALL).iter().for_each(|summary| counts.add(summary));
+            step.summary(Parts::ALL)
+                .iter()
+                .for_each(|summary| counts.add(summary));
             let from_s = times_s.map_or(step.times_s.start, |times_s| times_s.start);
             // The clock may have been set back.
             times_s = Some(from_s..step.times_s.end.max(from_s));
@@ -64,8 +72,15 @@ impl RecentSteps {
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
     ) {
-        let overlaps = |step: &&Step| step.times_s.start < times_s.end && times_s.start < step.times_s.end;
-        let steps = self.0.iter().filter(overlaps).filter(|step| with_stored || !step.is_stored);
-        steps.filter_map(|step| step.summary(parts)).for_each(|summary| each(&summary));
+        let overlaps =
+            |step: &&Step| step.times_s.start < times_s.end && times_s.start < step.times_s.end;
+        let steps = self
+            .0
+            .iter()
+            .filter(overlaps)
+            .filter(|step| with_stored || !step.is_stored);
+        steps
+            .filter_map(|step| step.summary(parts))
+            .for_each(|summary| each(&summary));
     }
 }

@@ -13,7 +13,10 @@ pub(super) const DAY_S: u64 = 24 * HOUR_S;
 pub(super) const DAYS_MAX: u64 = 400;
 /// The parts of a daily summary. It omits client addresses, which are personal data and are only
 /// retained in minute and hour summaries.
-pub(super) const DAY_PARTS: Parts = Parts { sampled: false, ..Parts::ALL };
+pub(super) const DAY_PARTS: Parts = Parts {
+    sampled: false,
+    ..Parts::ALL
+};
 /// How far out of order a summary may be, after the clock was set back a little.
 const OUT_OF_ORDER_MAX_S: u64 = 2 * MINUTE_S;
 
@@ -21,9 +24,21 @@ const OUT_OF_ORDER_MAX_S: u64 = 2 * MINUTE_S;
 /// are deleted first, then the oldest hours.
 const LENGTHS_S: [u64; 3] = [MINUTE_S, HOUR_S, DAY_S];
 const SERIES: [Series; 3] = [
-    Series { name: "minutes", keep_s: 7 * DAY_S, late_s: OUT_OF_ORDER_MAX_S },
-    Series { name: "hours", keep_s: 60 * DAY_S, late_s: OUT_OF_ORDER_MAX_S },
-    Series { name: "days", keep_s: DAYS_MAX * DAY_S, late_s: OUT_OF_ORDER_MAX_S },
+    Series {
+        name: "minutes",
+        keep_s: 7 * DAY_S,
+        late_s: OUT_OF_ORDER_MAX_S,
+    },
+    Series {
+        name: "hours",
+        keep_s: 60 * DAY_S,
+        late_s: OUT_OF_ORDER_MAX_S,
+    },
+    Series {
+        name: "days",
+        keep_s: DAYS_MAX * DAY_S,
+        late_s: OUT_OF_ORDER_MAX_S,
+    },
 ];
 const MINUTES: usize = 0;
 const DAYS: usize = 2;
@@ -40,13 +55,19 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn open(folder: &Path, bytes_max: u64) -> Self {
         if bytes_max == 0 {
-            return Self { archive: None, days: Mutex::default() };
+            return Self {
+                archive: None,
+                days: Mutex::default(),
+            };
         }
         let opened = Archive::open(Arc::new(SystemFiles), folder, &SERIES, bytes_max);
         let archive = opened.inspect_err(|error| {
             tracing::warn!(%error, "can't read the stored traffic statistics; new ones are not stored");
         });
-        Self { archive: archive.ok().map(Mutex::new), days: Mutex::default() }
+        Self {
+            archive: archive.ok().map(Mutex::new),
+            days: Mutex::default(),
+        }
     }
 
     fn archive(&self) -> Option<MutexGuard<'_, Archive>> {
@@ -59,7 +80,10 @@ impl Store {
 
     /// Sets the disk quota of the summaries.
     pub(super) fn set_bytes_max(&self, bytes_max: u64) {
-        if let Some(Err(error)) = self.archive().map(|mut archive| archive.set_bytes_max(bytes_max)) {
+        if let Some(Err(error)) = self
+            .archive()
+            .map(|mut archive| archive.set_bytes_max(bytes_max))
+        {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
     }
@@ -68,9 +92,14 @@ impl Store {
     pub(super) fn days(&self) -> Vec<(u64, u64)> {
         let read = || {
             let mut days = Vec::new();
-            self.read_series(DAYS, 0..u64::MAX, Parts::default(), &mut |time_s, summary| {
-                days.push((time_s / DAY_S, summary.requests()));
-            });
+            self.read_series(
+                DAYS,
+                0..u64::MAX,
+                Parts::default(),
+                &mut |time_s, summary| {
+                    days.push((time_s / DAY_S, summary.requests()));
+                },
+            );
             days
         };
         self.days.lock().get_or_insert_with(read).clone()
@@ -83,7 +112,10 @@ impl Store {
 
     /// Deletes the summaries that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
-        if let Some(Err(error)) = self.archive().map(|mut archive| archive.remove_expired(now_s)) {
+        if let Some(Err(error)) = self
+            .archive()
+            .map(|mut archive| archive.remove_expired(now_s))
+        {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
         *self.days.lock() = None;
@@ -114,13 +146,26 @@ impl Store {
     /// Adds up the shorter summaries of an hour or a day.
     fn close(&self, series: usize, times_s: Range<u64>) {
         let (mut counts, mut from_s) = (Counts::default(), None);
-        self.read_series(series - 1, times_s.clone(), Parts::ALL, &mut |_, summary| {
-            from_s.get_or_insert(summary.from_s);
-            counts.add(summary);
-        });
+        self.read_series(
+            series - 1,
+            times_s.clone(),
+            Parts::ALL,
+            &mut |_, summary| {
+                from_s.get_or_insert(summary.from_s);
+                counts.add(summary);
+            },
+        );
         let Some(from_s) = from_s else { return };
-        let parts = if series == DAYS { DAY_PARTS } else { Parts::ALL };
-        self.append(series, times_s.start, &counts.summary(from_s, times_s.end, parts));
+        let parts = if series == DAYS {
+            DAY_PARTS
+        } else {
+            Parts::ALL
+        };
+        self.append(
+            series,
+            times_s.start,
+            &counts.summary(from_s, times_s.end, parts),
+        );
         if series == DAYS {
             *self.days.lock() = None;
         }
@@ -134,7 +179,12 @@ impl Store {
 
     fn read_records(&self, series: usize, times_s: Range<u64>, each: &mut dyn FnMut(u64, &[u8])) {
         // The archive is not locked while its files are read.
-        let Some(selected) = self.archive().map(|archive| archive.select(series, times_s)) else { return };
+        let Some(selected) = self
+            .archive()
+            .map(|archive| archive.select(series, times_s))
+        else {
+            return;
+        };
         let errors = match selected {
             Ok(selected) => selected.read(each),
             Err(error) => vec![error],
@@ -152,10 +202,16 @@ impl Store {
         parts: Parts,
         each: &mut dyn FnMut(u64, &Summary),
     ) {
-        self.read_records(series, times_s, &mut |time_s, record| match Summary::decode(record, parts) {
-            Ok(summary) => each(time_s, &summary),
-            Err(error) => tracing::warn!(%error, "some stored traffic statistics can't be read"),
-        });
+        self.read_records(
+            series,
+            times_s,
+            &mut |time_s, record| match Summary::decode(record, parts) {
+                Ok(summary) => each(time_s, &summary),
+                Err(error) => {
+                    tracing::warn!(%error, "some stored traffic statistics can't be read")
+                }
+            },
+        );
     }
 
     /// Calls `each` with non-overlapping summaries that cover `times_s`, preferring the longest
@@ -167,7 +223,11 @@ impl Store {
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
     ) {
-        let length_max_s = if parts.sampled { length_max_s.min(HOUR_S) } else { length_max_s };
+        let length_max_s = if parts.sampled {
+            length_max_s.min(HOUR_S)
+        } else {
+            length_max_s
+        };
         let whole = times_s.start / MINUTE_S * MINUTE_S..times_s.end;
         let mut gaps = vec![whole];
         let is_allowed = |(_, length_s): &(usize, u64)| *length_s <= length_max_s;
@@ -175,8 +235,15 @@ impl Store {
             let mut next = Vec::new();
             for gap in gaps {
                 // Only whole hours and days. The last minute may be shorter.
-                let first_s = gap.start.checked_next_multiple_of(length_s).unwrap_or(u64::MAX);
-                let end_s = if series == MINUTES { gap.end } else { gap.end / length_s * length_s };
+                let first_s = gap
+                    .start
+                    .checked_next_multiple_of(length_s)
+                    .unwrap_or(u64::MAX);
+                let end_s = if series == MINUTES {
+                    gap.end
+                } else {
+                    gap.end / length_s * length_s
+                };
                 let mut rest = gap.start;
                 if first_s < end_s {
                     self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
@@ -211,10 +278,17 @@ mod tests {
     /// Stores every tenth of these minutes, with one request each.
     fn add(store: &Store, minutes: Range<u64>) {
         for minute in minutes.step_by(10) {
-            let (from_s, to_s) = (FIRST_S + minute * MINUTE_S, FIRST_S + (minute + 10) * MINUTE_S);
+            let (from_s, to_s) = (
+                FIRST_S + minute * MINUTE_S,
+                FIRST_S + (minute + 10) * MINUTE_S,
+            );
             let mut counts = Counts::default();
             let route = counts.route_id("orders");
-            counts.count(&Record { route, ended_ms: from_s * 1_000, ..Record::default() });
+            counts.count(&Record {
+                route,
+                ended_ms: from_s * 1_000,
+                ..Record::default()
+            });
             counts.sampled.addresses.add("10.0.0.7", 1);
             store.add_minute(&counts.summary(from_s, to_s, Parts::ALL));
             if to_s.is_multiple_of(HOUR_S) {
@@ -242,15 +316,27 @@ mod tests {
         add(&store, 0..days + 90);
         assert_eq!(requests(&store, 0..days), (days / 10, 3));
         // Two days, an hour, and half an hour on both sides.
-        assert_eq!(requests(&store, 24 * 60 - 30..days + 90), (2 * 24 * 6 + 12, 3 + 2 + 1 + 3));
+        assert_eq!(
+            requests(&store, 24 * 60 - 30..days + 90),
+            (2 * 24 * 6 + 12, 3 + 2 + 1 + 3)
+        );
         assert_eq!(requests(&store, 20..21), (1, 1));
         assert_eq!(requests(&store, days + 90..days + 100), (0, 0));
-        store.read(DAY_S, u64::MAX - 9..u64::MAX, Parts::ALL, &mut |_| panic!("this time has no numbers"));
+        store.read(DAY_S, u64::MAX - 9..u64::MAX, Parts::ALL, &mut |_| {
+            panic!("this time has no numbers")
+        });
         assert_eq!(store.days(), [(20_000, 144), (20_001, 144), (20_002, 144)]);
         // Only hours and minutes have addresses.
         let (mut hours, mut days) = (Counts::default(), Counts::default());
-        store.read(DAY_S, FIRST_S..FIRST_S + DAY_S, Parts::ALL, &mut |summary| hours.add(summary));
-        store.read_series(DAYS, 0..u64::MAX, Parts::ALL, &mut |_, summary| days.add(summary));
+        store.read(
+            DAY_S,
+            FIRST_S..FIRST_S + DAY_S,
+            Parts::ALL,
+            &mut |summary| hours.add(summary),
+        );
+        store.read_series(DAYS, 0..u64::MAX, Parts::ALL, &mut |_, summary| {
+            days.add(summary)
+        });
         assert_eq!(hours.sampled.addresses.top(1), (vec![("10.0.0.7", 144)], 0));
         assert_eq!(days.sampled.addresses.top(1), (vec![], 0));
     }

@@ -9,8 +9,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, CompiledPolicy, Declaration, Dependence, Exchange, Policy, PolicyType, Reason,
-    Refusal, Stage, Verdict, Violations,
+    BuildContext, BuildResult, CompiledPolicy, Declaration, Dependence, Exchange, Policy,
+    PolicyType, Reason, Refusal, Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
 };
@@ -81,26 +81,49 @@ impl PolicyType for AnyOf {
         for (at, member) in spec.policies.iter().enumerate() {
             match find(member, context) {
                 Ok(_) if spec.policies[..at].contains(member) => {
-                    violations.add(format!("policies[{at}]"), format!("{member} is in the list already"));
+                    violations.add(
+                        format!("policies[{at}]"),
+                        format!("{member} is in the list already"),
+                    );
                 }
                 Ok(policy) => policies.push(policy),
                 Err(problem) => violations.add(format!("policies[{at}]"), problem),
             }
         }
         violations.into_result()?;
-        let declared: Vec<&Declaration> = policies.iter().map(|policy| policy.declaration()).collect();
+        let declared: Vec<&Declaration> =
+            policies.iter().map(|policy| policy.declaration()).collect();
         let headers = |except: Option<usize>| -> Vec<HeaderName> {
-            let others = declared.iter().enumerate().filter(|(at, _)| Some(*at) != except);
-            others.flat_map(|(_, one)| one.identity_headers.clone()).collect()
+            let others = declared
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| Some(*at) != except);
+            others
+                .flat_map(|(_, one)| one.identity_headers.clone())
+                .collect()
         };
-        let credentials: Vec<CredentialSource> =
-            declared.iter().flat_map(|one| one.credentials.clone()).collect();
-        let members = policies.iter().zip(&declared).enumerate().map(|(at, (policy, own))| {
-            let sources = own.credentials.clone();
-            let other_sources =
-                credentials.iter().filter(|source| !sources.contains(source)).cloned().collect();
-            Member { policy: policy.clone(), sources, other_sources, other_headers: headers(Some(at)) }
-        });
+        let credentials: Vec<CredentialSource> = declared
+            .iter()
+            .flat_map(|one| one.credentials.clone())
+            .collect();
+        let members = policies
+            .iter()
+            .zip(&declared)
+            .enumerate()
+            .map(|(at, (policy, own))| {
+                let sources = own.credentials.clone();
+                let other_sources = credentials
+                    .iter()
+                    .filter(|source| !sources.contains(source))
+                    .cloned()
+                    .collect();
+                Member {
+                    policy: policy.clone(),
+                    sources,
+                    other_sources,
+                    other_headers: headers(Some(at)),
+                }
+            });
         let gives: Option<Vec<_>> = declared.iter().map(|one| one.gives.clone()).collect();
         Ok(Arc::new(AnyOf {
             members: members.collect(),
@@ -110,7 +133,9 @@ impl PolicyType for AnyOf {
                 requires_credential: spec.otherwise == Otherwise::Refuse,
                 hides_credential: declared.iter().all(|one| one.hides_credential),
                 identity_headers: headers(None),
-                is_complete: declared.iter().all(|one| one.is_complete && one.dependence == Dependence::None),
+                is_complete: declared
+                    .iter()
+                    .all(|one| one.is_complete && one.dependence == Dependence::None),
                 ..Declaration::default()
             },
             otherwise: spec.otherwise,
@@ -123,7 +148,10 @@ impl PolicyType for AnyOf {
 
     /// Any of the members may accept API keys.
     fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {
-        CredentialUse { accepts_api_keys: true, ..CredentialUse::default() }
+        CredentialUse {
+            accepts_api_keys: true,
+            ..CredentialUse::default()
+        }
     }
 }
 
@@ -132,14 +160,22 @@ impl PolicyType for AnyOf {
 /// # Errors
 /// The reason why the policy can't be a member.
 fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, String> {
-    let spec = context.config.and_then(|config| Some(&config.policies.get(name)?.spec));
+    let spec = context
+        .config
+        .and_then(|config| Some(&config.policies.get(name)?.spec));
     let spec = spec.ok_or_else(|| format!("there is no policy {name}"))?;
     let kind = &*spec.kind;
     if spec.is_shadow() {
-        return Err(format!("{name} has `shadow: true`, so any credential for it would open the route"));
+        return Err(format!(
+            "{name} has `shadow: true`, so any credential for it would open the route"
+        ));
     }
     // Nested lists could form a cycle, and can always be written as one list.
-    let policy = if kind == AnyOf::NAME { None } else { Some(context.policy(name)) };
+    let policy = if kind == AnyOf::NAME {
+        None
+    } else {
+        Some(context.policy(name))
+    };
     match policy {
         Some(None) => Err(format!("the policy {name} is not valid")),
         Some(Some(policy)) if policy.inner().authenticator().is_some() => Ok(policy),
@@ -156,7 +192,10 @@ fn authenticators(policy: &Arc<CompiledPolicy>) -> impl Iterator<Item = &dyn Aut
 
 impl Policy for AnyOf {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let Some(member) = self.select_member(exchange).or_else(|| self.login(exchange)) else {
+        let Some(member) = self
+            .select_member(exchange)
+            .or_else(|| self.login(exchange))
+        else {
             return self.decide_without_credential(exchange);
         };
         // Strip the headers and credentials that this member does not verify.
@@ -170,7 +209,10 @@ impl Policy for AnyOf {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
-        let Some(member) = self.select_member(exchange).or_else(|| self.login(exchange)) else {
+        let Some(member) = self
+            .select_member(exchange)
+            .or_else(|| self.login(exchange))
+        else {
             let sources = list(self.members.iter().flat_map(|member| &member.sources), "or");
             return Some(format!("the request has no credential in {sources}"));
         };
@@ -190,7 +232,11 @@ impl AnyOf {
             if first.is_some_and(|first| first <= at) {
                 break;
             }
-            for source in member.sources.iter().filter(|source| has_credential(source, exchange)) {
+            for source in member
+                .sources
+                .iter()
+                .filter(|source| has_credential(source, exchange))
+            {
                 let owner = self.owner(source, at, exchange);
                 first = Some(first.map_or(owner, |first| first.min(owner)));
             }
@@ -200,19 +246,29 @@ impl AnyOf {
 
     /// Returns the member that would send a request without credentials to a login, if any.
     fn login(&self, exchange: &Exchange<'_>) -> Option<&Member> {
-        let asks = |member: &&Member| authenticators(&member.policy).any(|one| one.asks_to_log_in(exchange));
-        self.members.iter().find(asks).filter(|_| self.otherwise == Otherwise::Refuse)
+        let asks = |member: &&Member| {
+            authenticators(&member.policy).any(|one| one.asks_to_log_in(exchange))
+        };
+        self.members
+            .iter()
+            .find(asks)
+            .filter(|_| self.otherwise == Otherwise::Refuse)
     }
 
     /// Returns the member that owns the credential in `source`. Falls back to `first`, the first
     /// member that reads this source, so that unrecognized credentials are refused.
     fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
-        let rivals = (first..self.members.len()).filter(|at| self.members[*at].sources.contains(source));
+        let rivals =
+            (first..self.members.len()).filter(|at| self.members[*at].sources.contains(source));
         if rivals.clone().nth(1).is_none() {
             return first;
         }
         let fit = |at: &usize| {
-            self.members[*at].policy.inner().authenticator().map_or(Fit::Foreign, |one| one.fit(exchange))
+            self.members[*at]
+                .policy
+                .inner()
+                .authenticator()
+                .map_or(Fit::Foreign, |one| one.fit(exchange))
         };
         // On a tie, the first member wins.
         rivals.rev().max_by_key(fit).unwrap_or(first)
@@ -224,13 +280,32 @@ impl AnyOf {
             return Ok(Verdict::Pass);
         }
         let mut challenges: Vec<HeaderValue> = Vec::new();
-        for challenge in self.members.iter().flat_map(|member| authenticators(&member.policy)) {
-            challenges.extend(challenge.challenge().filter(|challenge| !challenges.contains(challenge)));
+        for challenge in self
+            .members
+            .iter()
+            .flat_map(|member| authenticators(&member.policy))
+        {
+            challenges.extend(
+                challenge
+                    .challenge()
+                    .filter(|challenge| !challenges.contains(challenge)),
+            );
         }
         // A 401 needs a challenge (RFC 9110, section 15.5.2). There is none for certificates.
-        let code = if challenges.is_empty() { Code::Denied } else { Code::Unauthenticated };
-        let mut refusal = Refusal::new(code, reasons::CREDENTIAL_MISSING, "The request needs a credential.");
-        refusal.headers = challenges.into_iter().map(|value| (header::WWW_AUTHENTICATE, value)).collect();
+        let code = if challenges.is_empty() {
+            Code::Denied
+        } else {
+            Code::Unauthenticated
+        };
+        let mut refusal = Refusal::new(
+            code,
+            reasons::CREDENTIAL_MISSING,
+            "The request needs a credential.",
+        );
+        refusal.headers = challenges
+            .into_iter()
+            .map(|value| (header::WWW_AUTHENTICATE, value))
+            .collect();
         Err(refusal)
     }
 }

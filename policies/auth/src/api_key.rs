@@ -10,8 +10,8 @@ use model::{
     policy::CredentialUse,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review, Stage,
-    Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review,
+    Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -30,7 +30,8 @@ use crate::{
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
 
 /// What an API key says about the caller.
-pub(super) const FACTS: [CallerFact; 3] = [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key];
+pub(super) const FACTS: [CallerFact; 3] =
+    [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key];
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 
@@ -77,7 +78,11 @@ impl PolicyType for ApiKey {
         }
         let identity = shared.compile(context.name, &mut violations);
         let source = violations.require(source)?;
-        Ok(Arc::new(ApiKey { sources: [source], allow: spec.allow, identity }))
+        Ok(Arc::new(ApiKey {
+            sources: [source],
+            allow: spec.allow,
+            identity,
+        }))
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
@@ -103,7 +108,10 @@ impl Policy for ApiKey {
     }
 
     fn declare(&self) -> Declaration {
-        Declaration { gives: Some(FACTS.to_vec()), ..self.identity.declare(&self.sources) }
+        Declaration {
+            gives: Some(FACTS.to_vec()),
+            ..self.identity.declare(&self.sources)
+        }
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -112,14 +120,20 @@ impl Policy for ApiKey {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let reason = refused?;
-        credential_source::explain(&self.sources, exchange, "API key")
-            .or_else(|| explain(exchange, &credential_source::find(&self.sources, exchange).ok()?, reason))
+        credential_source::explain(&self.sources, exchange, "API key").or_else(|| {
+            explain(
+                exchange,
+                &credential_source::find(&self.sources, exchange).ok()?,
+                reason,
+            )
+        })
     }
 }
 
 impl Authenticator for ApiKey {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let is_key = |text: &str| text.starts_with(key::PREFIX) || exchange.directory.key(text).is_some();
+        let is_key =
+            |text: &str| text.starts_with(key::PREFIX) || exchange.directory.key(text).is_some();
         if credential_source::find(&self.sources, exchange).is_ok_and(|text| is_key(&text)) {
             Fit::Good
         } else {
@@ -140,38 +154,55 @@ pub(super) fn refusal(reason: Reason, text: &'static str, challenge: HeaderValue
         Reason::ConsumerDisabled | reasons::CONSUMER_NOT_ALLOWED | Reason::ConsumerDiffers => {
             identity::denied(reason)
         }
-        _ => {
-            Refusal::new(Code::Unauthenticated, reason, text).with_header(header::WWW_AUTHENTICATE, challenge)
-        }
+        _ => Refusal::new(Code::Unauthenticated, reason, text)
+            .with_header(header::WWW_AUTHENTICATE, challenge),
     }
 }
 
 impl ApiKey {
     /// Returns the consumer who owns the request's key, if the policy permits the consumer.
     fn caller<'a>(&self, exchange: &mut Exchange<'a>) -> Result<Caller<'a>, Reason> {
-        let credential =
-            credential_source::find(&self.sources, exchange).map_err(|problem| problem.with_key())?;
+        let credential = credential_source::find(&self.sources, exchange)
+            .map_err(|problem| problem.with_key())?;
         let key = find_key(exchange, &credential)?;
         check_allowed(owner(exchange, key)?, self.allow.as_ref())
     }
 }
 
 /// Returns the owner of an API key, if the policy has no `allow` or names the owner there.
-pub(super) fn check_allowed<'a>(caller: Caller<'a>, allow: Option<&Allow>) -> Result<Caller<'a>, Reason> {
-    let is_named =
-        |allow: &Allow| caller.consumer.as_ref().is_some_and(|name| allow.contains(name, &caller.groups));
-    if allow.is_none_or(is_named) { Ok(caller) } else { Err(reasons::CONSUMER_NOT_ALLOWED) }
+pub(super) fn check_allowed<'a>(
+    caller: Caller<'a>,
+    allow: Option<&Allow>,
+) -> Result<Caller<'a>, Reason> {
+    let is_named = |allow: &Allow| {
+        caller
+            .consumer
+            .as_ref()
+            .is_some_and(|name| allow.contains(name, &caller.groups))
+    };
+    if allow.is_none_or(is_named) {
+        Ok(caller)
+    } else {
+        Err(reasons::CONSUMER_NOT_ALLOWED)
+    }
 }
 
 /// Returns the API key with this credential.
-pub(super) fn find_key<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<&'a StoredKey, Reason> {
+pub(super) fn find_key<'a>(
+    exchange: &Exchange<'a>,
+    credential: &str,
+) -> Result<&'a StoredKey, Reason> {
     if !key::FOREIGN_BYTES.contains(&credential.len()) {
         return Err(reasons::KEY_MALFORMED);
     }
     // The checksum is only verified for unknown keys; a known key is well-formed.
     exchange.directory.key(credential).ok_or_else(|| {
         let has_form = key::is_well_formed(credential) || key::is_foreign(credential);
-        if has_form { reasons::KEY_UNKNOWN } else { reasons::KEY_MALFORMED }
+        if has_form {
+            reasons::KEY_UNKNOWN
+        } else {
+            reasons::KEY_MALFORMED
+        }
     })
 }
 
@@ -179,8 +210,14 @@ pub(super) fn find_key<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<
 ///
 /// # Errors
 /// If the key has expired, or its owner may not send requests.
-pub(super) fn owner<'a>(exchange: &mut Exchange<'a>, key: &StoredKey) -> Result<Caller<'a>, Reason> {
-    let (name, consumer) = exchange.directory.consumer(key.consumer.as_str()).ok_or(reasons::KEY_UNKNOWN)?;
+pub(super) fn owner<'a>(
+    exchange: &mut Exchange<'a>,
+    key: &StoredKey,
+) -> Result<Caller<'a>, Reason> {
+    let (name, consumer) = exchange
+        .directory
+        .consumer(key.consumer.as_str())
+        .ok_or(reasons::KEY_UNKNOWN)?;
     exchange.verified_consumer = Some(name);
     if key.is_expired(exchange.now_s()) {
         return Err(reasons::KEY_EXPIRED);
@@ -204,7 +241,10 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
     let (name, consumer) = (key.id(), key.consumer.as_str());
     Some(match (reason, key.expires_at_s()) {
         (reasons::KEY_EXPIRED, Some(at_s)) => {
-            format!("the API key `{name}` has expired {} ago", span(exchange.now_s().saturating_sub(at_s)))
+            format!(
+                "the API key `{name}` has expired {} ago",
+                span(exchange.now_s().saturating_sub(at_s))
+            )
         }
         (reasons::CONSUMER_NOT_ALLOWED, _) => {
             format!("`allow` names neither the consumer `{consumer}` nor one of its groups")

@@ -10,8 +10,8 @@ use expression::{Failure, Program, Scope};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, check::foreign_syntax, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
-    Refusal, Review, Stage, Verdict, Violations,
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType,
+    Reason, Refusal, Review, Stage, Verdict, Violations,
     caller::CallerFact,
     facts::body_scope,
     message::reading::{self, Ambiguous},
@@ -103,14 +103,23 @@ impl PolicyType for Authorize {
         let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
             let rules = rules.into_iter().enumerate();
             rules
-                .map(|(index, rule)| rule.compile(&format!("{field}[{index}]"), &scope, &mut violations))
+                .map(|(index, rule)| {
+                    rule.compile(&format!("{field}[{index}]"), &scope, &mut violations)
+                })
                 .collect()
         };
         let deny = compile(spec.deny, "deny");
         let allow = spec.allow.map(|rules| compile(rules, "allow"));
         violations.into_result()?;
-        let reads_method = deny.iter().chain(allow.iter().flatten()).any(Rule::reads_method);
-        Ok(Arc::new(Authorize { deny, allow, reads_method }))
+        let reads_method = deny
+            .iter()
+            .chain(allow.iter().flatten())
+            .any(Rule::reads_method);
+        Ok(Arc::new(Authorize {
+            deny,
+            allow,
+            reads_method,
+        }))
     }
 
     fn review(spec: &Spec, review: &mut Review) {
@@ -125,11 +134,20 @@ impl PolicyType for Authorize {
     /// Groups and consumers must exist: a mistyped name in `deny` would let everybody pass.
     fn references(spec: &Spec) -> Vec<Reference> {
         let mut references = Vec::new();
-        for (list, rules) in [("deny", &spec.deny[..]), ("allow", spec.allow.as_deref().unwrap_or_default())]
-        {
+        for (list, rules) in [
+            ("deny", &spec.deny[..]),
+            ("allow", spec.allow.as_deref().unwrap_or_default()),
+        ] {
             for (at, rule) in rules.iter().enumerate() {
-                let (groups, consumers) = (rule.groups.iter().flatten(), rule.consumers.iter().flatten());
-                references.extend(Reference::list(&format!("{list}[{at}].groups"), Kind::Group, groups));
+                let (groups, consumers) = (
+                    rule.groups.iter().flatten(),
+                    rule.consumers.iter().flatten(),
+                );
+                references.extend(Reference::list(
+                    &format!("{list}[{at}].groups"),
+                    Kind::Group,
+                    groups,
+                ));
                 references.extend(Reference::list(
                     &format!("{list}[{at}].consumers"),
                     Kind::Consumer,
@@ -144,14 +162,27 @@ impl PolicyType for Authorize {
 impl RuleSpec {
     /// Reports values that would match no request.
     fn review(&self, path: &str, review: &mut Review) {
-        review.refuse_unused_methods(&format!("{path}.methods"), self.methods.as_deref().unwrap_or_default());
-        if let Some(message) = self.when.as_deref().and_then(foreign_syntax::condition_warning) {
+        review.refuse_unused_methods(
+            &format!("{path}.methods"),
+            self.methods.as_deref().unwrap_or_default(),
+        );
+        if let Some(message) = self
+            .when
+            .as_deref()
+            .and_then(foreign_syntax::condition_warning)
+        {
             review.warn(format!("{path}.when"), message);
         }
 
         // Some providers issue such scopes, so they can't be refused.
-        for scope in self.scopes.iter().flatten().filter(|scope| scope.contains(['*', ' ', ','])) {
-            let message = format!("{scope:?} matches only a scope with exactly this name: list each scope");
+        for scope in self
+            .scopes
+            .iter()
+            .flatten()
+            .filter(|scope| scope.contains(['*', ' ', ',']))
+        {
+            let message =
+                format!("{scope:?} matches only a scope with exactly this name: list each scope");
             review.warn(format!("{path}.scopes"), message);
         }
     }
@@ -159,27 +190,54 @@ impl RuleSpec {
     fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
         if matches!(
             self,
-            Self { groups: None, consumers: None, methods: None, addresses: None, scopes: None, when: None }
+            Self {
+                groups: None,
+                consumers: None,
+                methods: None,
+                addresses: None,
+                scopes: None,
+                when: None
+            }
         ) {
-            violations.add(path.to_owned(), "matches every request: add a condition".to_owned());
+            violations.add(
+                path.to_owned(),
+                "matches every request: add a condition".to_owned(),
+            );
         }
-        let addresses = self
-            .addresses
-            .map(|texts| violations.parse_each(&format!("{path}.addresses"), &texts, str::parse::<Cidr>));
+        let addresses = self.addresses.map(|texts| {
+            violations.parse_each(&format!("{path}.addresses"), &texts, str::parse::<Cidr>)
+        });
         let parse_method = |text: &str| {
-            let method =
-                Method::from_bytes(text.as_bytes()).ok().filter(|_| text == text.to_ascii_uppercase());
+            let method = Method::from_bytes(text.as_bytes())
+                .ok()
+                .filter(|_| text == text.to_ascii_uppercase());
             method.ok_or_else(|| format!("{text:?} is not a method: write for example GET"))
         };
-        let methods =
-            self.methods.map(|texts| violations.parse_each(&format!("{path}.methods"), &texts, parse_method));
+        let methods = self
+            .methods
+            .map(|texts| violations.parse_each(&format!("{path}.methods"), &texts, parse_method));
         let when = self.when.and_then(|text| {
             let program = Program::compile(&text, scope);
-            program.map_err(|problems| violations.add_problems(&format!("{path}.when"), &problems)).ok()
+            program
+                .map_err(|problems| violations.add_problems(&format!("{path}.when"), &problems))
+                .ok()
         });
-        let scopes = self.scopes.unwrap_or_default().into_iter().map(Box::from).collect();
+        let scopes = self
+            .scopes
+            .unwrap_or_default()
+            .into_iter()
+            .map(Box::from)
+            .collect();
         let body = BodyUse::of(when.iter().flat_map(Program::names));
-        Rule { groups: self.groups, consumers: self.consumers, methods, addresses, scopes, when, body }
+        Rule {
+            groups: self.groups,
+            consumers: self.consumers,
+            methods,
+            addresses,
+            scopes,
+            when,
+            body,
+        }
     }
 }
 
@@ -214,7 +272,10 @@ impl Rule {
     fn needs(&self) -> impl Iterator<Item = CallerFact> {
         let consumer = self.consumers.as_ref().map(|_| CallerFact::Consumer);
         let groups = self.groups.as_ref().map(|_| CallerFact::Groups);
-        consumer.into_iter().chain(groups).chain(self.scopes.first().map(|_| CallerFact::Scopes))
+        consumer
+            .into_iter()
+            .chain(groups)
+            .chain(self.scopes.first().map(|_| CallerFact::Scopes))
     }
 
     fn reads_method(&self) -> bool {
@@ -226,34 +287,68 @@ impl Rule {
     /// the rule mentions HEAD explicitly.
     fn effective_method<'m>(&self, exchange: &Exchange<'_>, method: &'m str) -> &'m str {
         let names_head = || {
-            self.methods.as_ref().is_some_and(|methods| methods.contains(&Method::HEAD))
-                || self.when.as_ref().is_some_and(|when| when.text().contains("HEAD"))
+            self.methods
+                .as_ref()
+                .is_some_and(|methods| methods.contains(&Method::HEAD))
+                || self
+                    .when
+                    .as_ref()
+                    .is_some_and(|when| when.text().contains("HEAD"))
         };
-        if *exchange.method == Method::HEAD && method == "GET" && names_head() { "HEAD" } else { method }
+        if *exchange.method == Method::HEAD && method == "GET" && names_head() {
+            "HEAD"
+        } else {
+            method
+        }
     }
 
     /// Returns the first field except `scopes` that the request does not match with this method.
-    fn mismatch(&self, exchange: &Exchange<'_>, method: &str, doubt: IfUndecidable) -> Option<Mismatch> {
+    fn mismatch(
+        &self,
+        exchange: &Exchange<'_>,
+        method: &str,
+        doubt: IfUndecidable,
+    ) -> Option<Mismatch> {
         let method = self.effective_method(exchange, method);
-        let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
-        if self.methods.as_ref().is_some_and(|methods| !methods.iter().any(|one| one.as_str() == method)) {
+        let consumer = exchange
+            .caller
+            .as_ref()
+            .and_then(|caller| caller.consumer.as_ref());
+        if self
+            .methods
+            .as_ref()
+            .is_some_and(|methods| !methods.iter().any(|one| one.as_str() == method))
+        {
             return Some(Mismatch::Methods);
         }
         let is_member =
             |groups: &BTreeSet<Name>| exchange.groups().iter().any(|group| groups.contains(group));
-        if self.groups.as_ref().is_some_and(|groups| !is_member(groups)) {
+        if self
+            .groups
+            .as_ref()
+            .is_some_and(|groups| !is_member(groups))
+        {
             return Some(Mismatch::Groups);
         }
-        let is_named =
-            |consumers: &BTreeSet<Name>| consumer.is_some_and(|consumer| consumers.contains(consumer));
-        if self.consumers.as_ref().is_some_and(|consumers| !is_named(consumers)) {
+        let is_named = |consumers: &BTreeSet<Name>| {
+            consumer.is_some_and(|consumer| consumers.contains(consumer))
+        };
+        if self
+            .consumers
+            .as_ref()
+            .is_some_and(|consumers| !is_named(consumers))
+        {
             return Some(Mismatch::Consumers);
         }
         let is_within = |ranges: &[Cidr]| match exchange.client.exact() {
             Some(client) => ranges.iter().any(|range| range.contains(client)),
             None => doubt == IfUndecidable::Matches,
         };
-        if self.addresses.as_ref().is_some_and(|ranges| !is_within(ranges)) {
+        if self
+            .addresses
+            .as_ref()
+            .is_some_and(|ranges| !is_within(ranges))
+        {
             return Some(Mismatch::Addresses);
         }
         if !exchange.is_body_loaded(self.body) {
@@ -269,7 +364,10 @@ impl Rule {
 
     /// True if the caller's token has all scopes of the rule.
     fn matches_scopes(&self, exchange: &Exchange<'_>) -> bool {
-        let token = exchange.caller.as_ref().and_then(|caller| caller.token.as_ref());
+        let token = exchange
+            .caller
+            .as_ref()
+            .and_then(|caller| caller.token.as_ref());
         let known = token.map_or(&[][..], |token| &token.scopes);
         self.scopes.iter().all(|scope| known.contains(scope))
     }
@@ -277,7 +375,8 @@ impl Rule {
 
 impl Policy for Authorize {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let objection = self.find_for_methods(exchange, |method| self.check(exchange, method).err());
+        let objection =
+            self.find_for_methods(exchange, |method| self.check(exchange, method).err());
         match objection {
             Ok(None) => Ok(Verdict::Pass),
             Ok(Some(Objection::Denied(denial))) => Err(refuse(exchange, &denial)),
@@ -293,9 +392,16 @@ impl Policy for Authorize {
 
     fn declare(&self) -> Declaration {
         let rules = || self.deny.iter().chain(self.allow.iter().flatten());
-        let variables: Vec<_> =
-            rules().flat_map(|rule| &rule.when).flat_map(Program::names).cloned().collect();
-        let reads = |prefix: &str| variables.iter().any(|name| name.as_str().starts_with(prefix));
+        let variables: Vec<_> = rules()
+            .flat_map(|rule| &rule.when)
+            .flat_map(Program::names)
+            .cloned()
+            .collect();
+        let reads = |prefix: &str| {
+            variables
+                .iter()
+                .any(|name| name.as_str().starts_with(prefix))
+        };
         let field_names = if rules().any(|rule| rule.body != BodyUse::None) {
             FieldNames::Exact
         } else if reads("request.query") {
@@ -303,10 +409,18 @@ impl Policy for Authorize {
         } else {
             FieldNames::Unused
         };
-        let reads_content = field_names != FieldNames::Unused || self.reads_method || reads("request.path");
+        let reads_content =
+            field_names != FieldNames::Unused || self.reads_method || reads("request.path");
         let needs = rules().flat_map(Rule::needs).collect();
         let denies_by = self.deny.iter().flat_map(Rule::needs).collect();
-        Declaration { needs, denies_by, variables, reads_content, field_names, ..Declaration::complete() }
+        Declaration {
+            needs,
+            denies_by,
+            variables,
+            reads_content,
+            field_names,
+            ..Declaration::complete()
+        }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
@@ -336,26 +450,37 @@ impl Authorize {
         if methods.len() > METHODS_MAX {
             return Err(TooManyMethods);
         }
-        let named = methods.iter().flatten().filter_map(|method| str::from_utf8(method).ok());
+        let named = methods
+            .iter()
+            .flatten()
+            .filter_map(|method| str::from_utf8(method).ok());
         // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
-        Ok(named.chain((sent == "HEAD").then_some("GET")).find_map(find))
+        Ok(named
+            .chain((sent == "HEAD").then_some("GET"))
+            .find_map(find))
     }
 }
 
 /// Builds the refusal, and notes its cause for the record of the request. The client learns only which
 /// scopes its token lacks (RFC 6750, section 3.1).
 fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
-    exchange.hooks.notes.insert(RefusalCause(denial.to_string()));
+    exchange
+        .hooks
+        .notes
+        .insert(RefusalCause(denial.to_string()));
     let mut refusal = identity::denied(match denial {
         Denial::Deny(_, Some(Mismatch::Failed(_))) => reasons::RULE_FAILED,
         Denial::Scopes(..) => Reason::ScopeMissing,
         _ => Reason::RuleDenied,
     });
     if let Denial::Scopes(_, scopes) = denial {
-        let challenge = format!(r#"Bearer error="insufficient_scope", scope="{}""#, scopes.join(" "));
-        refusal
-            .headers
-            .extend(HeaderValue::try_from(challenge).map(|value| (header::WWW_AUTHENTICATE, value)));
+        let challenge = format!(
+            r#"Bearer error="insufficient_scope", scope="{}""#,
+            scopes.join(" ")
+        );
+        refusal.headers.extend(
+            HeaderValue::try_from(challenge).map(|value| (header::WWW_AUTHENTICATE, value)),
+        );
     }
     refusal
 }

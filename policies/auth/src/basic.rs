@@ -14,8 +14,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review, Stage,
-    Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review,
+    Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -33,7 +33,8 @@ use crate::{
 
 const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];
 /// A realm is required, but clients only show it.
-const CHALLENGE: HeaderValue = HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
+const CHALLENGE: HeaderValue =
+    HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
 
 /// Accepts only callers with a user name and a password: the users of this policy, or consumers with
 /// an API key as password.
@@ -77,10 +78,15 @@ impl PolicyType for Basic {
             (Some(allow), None) => allow.check(&mut violations),
             (None, _) => {}
         }
-        let users =
-            spec.users.map(|users| Arc::new(users.compile(&identity, context.config, &mut violations)));
+        let users = spec
+            .users
+            .map(|users| Arc::new(users.compile(&identity, context.config, &mut violations)));
         violations.into_result()?;
-        Ok(Arc::new(Basic { identity, users, allow: spec.allow }))
+        Ok(Arc::new(Basic {
+            identity,
+            users,
+            allow: spec.allow,
+        }))
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
@@ -88,13 +94,20 @@ impl PolicyType for Basic {
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
-        spec.users.iter().map(|users| Reference::new("users.secret", Kind::Secret, &users.secret)).collect()
+        spec.users
+            .iter()
+            .map(|users| Reference::new("users.secret", Kind::Secret, &users.secret))
+            .collect()
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         let accepts_api_keys = spec.users.is_none();
         let accepts_all_consumers = accepts_api_keys && spec.allow.is_none();
-        CredentialUse { accepts_api_keys, accepts_all_consumers, ..CredentialUse::default() }
+        CredentialUse {
+            accepts_api_keys,
+            accepts_all_consumers,
+            ..CredentialUse::default()
+        }
     }
 }
 
@@ -105,15 +118,24 @@ impl Policy for Basic {
         if let Some(users) = &self.users {
             return self.check_user(exchange, users, user, password);
         }
-        let caller = self.find_consumer(exchange, &user, &password).map_err(refusal)?;
+        let caller = self
+            .find_consumer(exchange, &user, &password)
+            .map_err(refusal)?;
         self.identity.admit(exchange, caller, &SOURCES);
         Ok(Verdict::Pass)
     }
 
     fn declare(&self) -> Declaration {
         let of_users = [CallerFact::Issuer, CallerFact::Subject, CallerFact::Claims];
-        let gives = if self.users.is_some() { of_users } else { api_key::FACTS };
-        Declaration { gives: Some(gives.to_vec()), ..self.identity.declare(&SOURCES) }
+        let gives = if self.users.is_some() {
+            of_users
+        } else {
+            api_key::FACTS
+        };
+        Declaration {
+            gives: Some(gives.to_vec()),
+            ..self.identity.declare(&SOURCES)
+        }
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -125,7 +147,11 @@ impl Policy for Basic {
         if reason == reasons::PASSWORD_WRONG {
             return Some("`users` has no such user, or the password is wrong".to_owned());
         }
-        let what = if self.users.is_some() { "user name and password" } else { "user name and API key" };
+        let what = if self.users.is_some() {
+            "user name and password"
+        } else {
+            "user name and API key"
+        };
         credential_source::explain(&SOURCES, exchange, what)
             .or_else(|| explain(exchange, reason).filter(|_| self.users.is_none()))
     }
@@ -133,7 +159,9 @@ impl Policy for Basic {
 
 impl Authenticator for Basic {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let Ok((user, password)) = find(exchange) else { return Fit::Foreign };
+        let Ok((user, password)) = find(exchange) else {
+            return Fit::Foreign;
+        };
         match &self.users {
             Some(users) if users.get(&user).is_some() => Fit::Good,
             None if exchange.directory.key(&password).is_some() => Fit::Good,
@@ -174,7 +202,8 @@ impl Basic {
         if let Some(is_right) = users.check_quickly(&user, &password, exchange.client.single()) {
             return decide(&self.identity, exchange, users, &user, is_right);
         }
-        let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single()) else {
+        let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single())
+        else {
             let text = "Too many passwords are being checked. Try again later.";
             return Err(identity::unavailable(Reason::OverBudget, text));
         };
@@ -194,14 +223,20 @@ fn decide(
     user: &str,
     is_right: bool,
 ) -> Result<Verdict, Refusal> {
-    let found = users.get(user).filter(|_| is_right).ok_or(reasons::PASSWORD_WRONG);
-    found.and_then(|caller| identity.accept(exchange, caller, &SOURCES)).map_err(refusal)?;
+    let found = users
+        .get(user)
+        .filter(|_| is_right)
+        .ok_or(reasons::PASSWORD_WRONG);
+    found
+        .and_then(|caller| identity.accept(exchange, caller, &SOURCES))
+        .map_err(refusal)?;
     Ok(Verdict::Pass)
 }
 
 /// Returns the user name and the password of a request.
 fn find(exchange: &Exchange<'_>) -> Result<(String, String), Reason> {
-    let encoded = credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
+    let encoded =
+        credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
     decode(&encoded).ok_or(reasons::KEY_MALFORMED)
 }
 
@@ -209,7 +244,8 @@ fn find(exchange: &Exchange<'_>) -> Result<(String, String), Reason> {
 fn decode(encoded: &str) -> Option<(String, String)> {
     let text = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
     // A password may contain colons, but a user name can't (RFC 7617, section 2).
-    text.split_once(':').map(|(user, password)| (user.to_owned(), password.to_owned()))
+    text.split_once(':')
+        .map(|(user, password)| (user.to_owned(), password.to_owned()))
 }
 
 /// Explains why a request's user name and key were refused.
@@ -221,10 +257,18 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
         return api_key::explain(exchange, &password, reason);
     }
     let key = exchange.directory.key(&password)?;
-    Some(format!("the API key belongs to the consumer `{}`, not to {}", key.consumer, quoted(&user)))
+    Some(format!(
+        "the API key belongs to the consumer `{}`, not to {}",
+        key.consumer,
+        quoted(&user)
+    ))
 }
 
 /// Returns the refusal for a reason. A wrong user name and a wrong password get the same response.
 fn refusal(reason: Reason) -> Refusal {
-    api_key::refusal(reason, "The request needs a valid user name and password.", CHALLENGE)
+    api_key::refusal(
+        reason,
+        "The request needs a valid user name and password.",
+        CHALLENGE,
+    )
 }

@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use http::HeaderValue;
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage, Verdict,
-    Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage,
+    Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::CallerFact,
     credential_source::CredentialSource,
@@ -89,9 +89,16 @@ impl PolicyType for ClientCertificatePolicy {
         let mut violations = Violations::default();
         if let Some(allow) = &mut spec.allow {
             check(allow, &mut violations);
-            allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
-            allow.subjects =
-                allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
+            allow.fingerprints = allow
+                .fingerprints
+                .iter()
+                .map(|text| text.to_ascii_lowercase())
+                .collect();
+            allow.subjects = allow
+                .subjects
+                .iter()
+                .filter_map(|text| distinguished_name::canonical(text))
+                .collect();
         }
         violations.into_result()?;
         Ok(Arc::new(ClientCertificatePolicy {
@@ -104,30 +111,47 @@ impl PolicyType for ClientCertificatePolicy {
 
 fn check(allow: &Allow, violations: &mut Violations) {
     if allow.subjects.is_empty() && allow.names.is_empty() && allow.fingerprints.is_empty() {
-        violations
-            .add("allow", "would refuse every request: name subjects, names or fingerprints".to_owned());
+        violations.add(
+            "allow",
+            "would refuse every request: name subjects, names or fingerprints".to_owned(),
+        );
     }
-    for text in allow.subjects.iter().filter(|text| distinguished_name::canonical(text).is_none()) {
+    for text in allow
+        .subjects
+        .iter()
+        .filter(|text| distinguished_name::canonical(text).is_none())
+    {
         let message = format!(
             "{text:?} is not a distinguished name such as CN=api,O=Acme (RFC 4514); a comma in a value is written \\,"
         );
         violations.add("allow.subjects", message);
     }
     for text in &allow.names {
-        if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty()) {
-            violations.add("allow.names", format!("{text:?} must begin with dns:, uri: or email:"));
+        if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty())
+        {
+            violations.add(
+                "allow.names",
+                format!("{text:?} must begin with dns:, uri: or email:"),
+            );
         }
     }
     for text in &allow.fingerprints {
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            violations.add("allow.fingerprints", format!("{text:?} is not 64 hexadecimal digits"));
+            violations.add(
+                "allow.fingerprints",
+                format!("{text:?} is not 64 hexadecimal digits"),
+            );
         }
     }
 }
 
 impl Allow {
     fn matches(&self, certificate: &ClientCertificate) -> bool {
-        let is_named = |name: &str| self.names.iter().any(|pattern| pattern_matches(pattern, name));
+        let is_named = |name: &str| {
+            self.names
+                .iter()
+                .any(|pattern| pattern_matches(pattern, name))
+        };
         self.fingerprints.contains(&certificate.info.fingerprint)
             || self.subjects.contains(&certificate.info.subject)
             || certificate.names.iter().any(|name| is_named(name))
@@ -136,10 +160,16 @@ impl Allow {
 
 fn pattern_matches(pattern: &str, name: &str) -> bool {
     if let Some(behind) = pattern.strip_prefix("dns:*.") {
-        let labels = name.strip_prefix("dns:").and_then(|host| host.split_once('.'));
-        return labels.is_some_and(|(first, rest)| !first.is_empty() && rest.eq_ignore_ascii_case(behind));
+        let labels = name
+            .strip_prefix("dns:")
+            .and_then(|host| host.split_once('.'));
+        return labels
+            .is_some_and(|(first, rest)| !first.is_empty() && rest.eq_ignore_ascii_case(behind));
     }
-    match pattern.strip_suffix('*').filter(|pattern| pattern.starts_with("uri:")) {
+    match pattern
+        .strip_suffix('*')
+        .filter(|pattern| pattern.starts_with("uri:"))
+    {
         Some(beginning) => name.starts_with(beginning),
         None if pattern.starts_with("dns:") => pattern.eq_ignore_ascii_case(name),
         None => pattern == name,
@@ -148,8 +178,12 @@ fn pattern_matches(pattern: &str, name: &str) -> bool {
 
 impl Policy for ClientCertificatePolicy {
     fn declare(&self) -> Declaration {
-        let gives =
-            Some(self.consumer.iter().flat_map(|_| [CallerFact::Consumer, CallerFact::Groups]).collect());
+        let gives = Some(
+            self.consumer
+                .iter()
+                .flat_map(|_| [CallerFact::Consumer, CallerFact::Groups])
+                .collect(),
+        );
         Declaration {
             gives,
             credentials: SOURCES.to_vec(),
@@ -163,24 +197,37 @@ impl Policy for ClientCertificatePolicy {
             let text = "The request needs a client certificate that is allowed for it.";
             Refusal::new(Code::Denied, reason, text)
         };
-        let certificate = exchange.certificate.ok_or_else(|| refuse(reasons::CERTIFICATE_MISSING))?;
+        let certificate = exchange
+            .certificate
+            .ok_or_else(|| refuse(reasons::CERTIFICATE_MISSING))?;
         if certificate.info.not_after_s <= exchange.now_s() {
             return Err(refuse(reasons::CERTIFICATE_EXPIRED));
         }
-        if self.allow.as_ref().is_some_and(|allow| !allow.matches(certificate)) {
+        if self
+            .allow
+            .as_ref()
+            .is_some_and(|allow| !allow.matches(certificate))
+        {
             return Err(refuse(reasons::CERTIFICATE_NOT_ALLOWED));
         }
         csrf::check(&SOURCES, exchange)?;
-        let Some(by) = self.consumer else { return Ok(Verdict::Pass) };
+        let Some(by) = self.consumer else {
+            return Ok(Verdict::Pass);
+        };
         let text = match by {
             ConsumerBy::CommonName => certificate.common_name.as_deref(),
-            ConsumerBy::DnsName => certificate.names.iter().find_map(|name| name.strip_prefix("dns:")),
+            ConsumerBy::DnsName => certificate
+                .names
+                .iter()
+                .find_map(|name| name.strip_prefix("dns:")),
             ConsumerBy::Fingerprint => Some(&*certificate.info.fingerprint),
         };
         let directory = exchange.directory;
         // Common names often contain upper-case letters.
         let found = text.and_then(|text| {
-            directory.consumer(text).or_else(|| directory.consumer(&text.to_ascii_lowercase()))
+            directory
+                .consumer(text)
+                .or_else(|| directory.consumer(&text.to_ascii_lowercase()))
         });
         let (name, consumer) = found.ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
         exchange.verified_consumer = Some(name);
@@ -197,8 +244,16 @@ impl Policy for ClientCertificatePolicy {
 
 impl Authenticator for ClientCertificatePolicy {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let is_allowed = |certificate| self.allow.as_ref().is_none_or(|allow| allow.matches(certificate));
-        if exchange.certificate.is_some_and(is_allowed) { Fit::Good } else { Fit::Foreign }
+        let is_allowed = |certificate| {
+            self.allow
+                .as_ref()
+                .is_none_or(|allow| allow.matches(certificate))
+        };
+        if exchange.certificate.is_some_and(is_allowed) {
+            Fit::Good
+        } else {
+            Fit::Foreign
+        }
     }
 
     fn challenge(&self) -> Option<HeaderValue> {
@@ -219,10 +274,17 @@ mod tests {
     /// A certificate with this common name and these two alternative names.
     fn new_certificate(common_name: &str, host: &str, uri: &str) -> &'static ClientCertificate {
         let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
-        params.subject_alt_names.push(rcgen::SanType::URI(uri.try_into().unwrap()));
-        params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
-        let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let read = ClientCertificate::from_der(&CertificateDer::from(made.der().to_vec()), true).unwrap();
+        params
+            .subject_alt_names
+            .push(rcgen::SanType::URI(uri.try_into().unwrap()));
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, common_name);
+        let made = params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap();
+        let read =
+            ClientCertificate::from_der(&CertificateDer::from(made.der().to_vec()), true).unwrap();
         // Leaked, because exchanges borrow the certificate.
         Box::leak(Box::new(read))
     }
@@ -233,21 +295,44 @@ mod tests {
         let fingerprint = &certificate.info.fingerprint;
         for (allow, passes) in [
             (String::new(), true),
-            (r#","allow":{"names":["dns:API.acme.example"]}"#.into(), true),
+            (
+                r#","allow":{"names":["dns:API.acme.example"]}"#.into(),
+                true,
+            ),
             (r#","allow":{"names":["dns:*.acme.example"]}"#.into(), true),
             (r#","allow":{"names":["dns:*.example"]}"#.into(), false),
             (r#","allow":{"names":["uri:spiffe://acme/*"]}"#.into(), true),
             (r#","allow":{"names":["uri:spiffe://acme"]}"#.into(), false),
-            (format!(r#","allow":{{"subjects":["{}"]}}"#, certificate.info.subject), true),
+            (
+                format!(
+                    r#","allow":{{"subjects":["{}"]}}"#,
+                    certificate.info.subject
+                ),
+                true,
+            ),
             (r#","allow":{"subjects":["CN=Other"]}"#.into(), false),
-            (format!(r#","allow":{{"fingerprints":["{}"]}}"#, fingerprint.to_uppercase()), true),
-            (format!(r#","allow":{{"fingerprints":["{}"]}}"#, "0".repeat(64)), false),
+            (
+                format!(
+                    r#","allow":{{"fingerprints":["{}"]}}"#,
+                    fingerprint.to_uppercase()
+                ),
+                true,
+            ),
+            (
+                format!(r#","allow":{{"fingerprints":["{}"]}}"#, "0".repeat(64)),
+                false,
+            ),
         ] {
-            let built = KIT.policy(&format!(r#"{{"type":"client-certificate"{allow}}}"#)).unwrap();
+            let built = KIT
+                .policy(&format!(r#"{{"type":"client-certificate"{allow}}}"#))
+                .unwrap();
             let ran = run(&built, |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{allow}");
             let none = run(&built, |_| ()).unwrap_err();
-            assert_eq!((none.code, none.reason), (Code::Denied, reasons::CERTIFICATE_MISSING));
+            assert_eq!(
+                (none.code, none.reason),
+                (Code::Denied, reasons::CERTIFICATE_MISSING)
+            );
         }
     }
 
@@ -255,14 +340,23 @@ mod tests {
     fn subjects_match_in_any_notation() {
         let certificate = new_certificate("Acme, Inc.", "a.example", "uri:a");
         let policy = |subject: &str| {
-            KIT.policy(&format!(r#"{{"type":"client-certificate","allow":{{"subjects":["{subject}"]}}}}"#))
+            KIT.policy(&format!(
+                r#"{{"type":"client-certificate","allow":{{"subjects":["{subject}"]}}}}"#
+            ))
         };
         for subject in [r"CN=Acme\\, Inc.", r"cn = Acme\\2C\\20Inc."] {
-            let ran = run(&policy(subject).unwrap(), |exchange| exchange.certificate = Some(certificate));
+            let ran = run(&policy(subject).unwrap(), |exchange| {
+                exchange.certificate = Some(certificate)
+            });
             assert!(ran.is_ok(), "{subject}");
         }
         let violations = policy("CN=Acme, Inc.").unwrap_err();
-        assert!(violations[0].message.contains("is not a distinguished name"), "{violations:?}");
+        assert!(
+            violations[0]
+                .message
+                .contains("is not a distinguished name"),
+            "{violations:?}"
+        );
     }
 
     #[test]
@@ -271,8 +365,12 @@ mod tests {
         let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
         let ran = run(&built, |exchange| {
             exchange.certificate = Some(certificate);
-            exchange.headers.insert("origin", HeaderValue::from_static("https://evil.example"));
-            exchange.headers.insert("sec-websocket-key", HeaderValue::from_static("a"));
+            exchange
+                .headers
+                .insert("origin", HeaderValue::from_static("https://evil.example"));
+            exchange
+                .headers
+                .insert("sec-websocket-key", HeaderValue::from_static("a"));
         });
         assert_eq!(ran.unwrap_err().reason, Reason::OriginDenied);
     }
@@ -299,7 +397,11 @@ mod tests {
             ]))
             .unwrap();
         let run = |by: &str| {
-            let built = KIT.policy(&format!(r#"{{"type":"client-certificate","consumer":"{by}"}}"#)).unwrap();
+            let built = KIT
+                .policy(&format!(
+                    r#"{{"type":"client-certificate","consumer":"{by}"}}"#
+                ))
+                .unwrap();
             let mut who = None;
             let ran = run_in(
                 &plan,
@@ -307,8 +409,12 @@ mod tests {
                 |exchange| exchange.certificate = Some(certificate),
                 |exchange| {
                     let caller = exchange.caller.as_ref();
-                    who = caller
-                        .map(|caller| (caller.consumer.as_ref().unwrap().to_string(), caller.groups.len()));
+                    who = caller.map(|caller| {
+                        (
+                            caller.consumer.as_ref().unwrap().to_string(),
+                            caller.groups.len(),
+                        )
+                    });
                 },
             );
             ran.map(|()| who).map_err(|refusal| refusal.reason)
@@ -321,13 +427,22 @@ mod tests {
     #[test]
     fn errors_name_their_field() {
         for (doc, path) in [
-            (r#"{"type":"client-certificate","allow":{}}"#, "policies.p.allow"),
-            (r#"{"type":"client-certificate","allow":{"names":["a.example"]}}"#, "policies.p.allow.names"),
+            (
+                r#"{"type":"client-certificate","allow":{}}"#,
+                "policies.p.allow",
+            ),
+            (
+                r#"{"type":"client-certificate","allow":{"names":["a.example"]}}"#,
+                "policies.p.allow.names",
+            ),
             (
                 r#"{"type":"client-certificate","allow":{"fingerprints":["ab"]}}"#,
                 "policies.p.allow.fingerprints",
             ),
-            (r#"{"type":"client-certificate","consumer":"me"}"#, "policies.p.consumer"),
+            (
+                r#"{"type":"client-certificate","consumer":"me"}"#,
+                "policies.p.consumer",
+            ),
         ] {
             assert_eq!(KIT.policy(doc).unwrap_err()[0].path, path, "{doc}");
         }

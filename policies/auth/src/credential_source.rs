@@ -11,7 +11,8 @@ use policy::{
     Exchange, Reason, Violations,
     caller::HiddenCredentials,
     credential_source::{
-        CredentialSource, Subprotocol, remove_cookie_lookalikes, remove_cookies, remove_header_lookalikes,
+        CredentialSource, Subprotocol, remove_cookie_lookalikes, remove_cookies,
+        remove_header_lookalikes,
     },
     message::{changes, matcher::parameters, query_edit, reading},
 };
@@ -71,7 +72,10 @@ pub(crate) enum SourceSpec {
 
 /// Where clients send the credential: one source, or a list.
 #[derive(Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "a source such as bearer or {cookie: NAME}, or a list of sources")]
+#[serde(
+    untagged,
+    expecting = "a source such as bearer or {cookie: NAME}, or a list of sources"
+)]
 #[schemars(inline)]
 pub(crate) enum SourcesSpec {
     One(SourceSpec),
@@ -86,9 +90,16 @@ impl Default for SourcesSpec {
 
 impl SourceSpec {
     /// Compiles the source. Errors are reported below this path.
-    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<CredentialSource> {
+    pub(crate) fn compile(
+        self,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<CredentialSource> {
         let is_cookie_name = |name: &str| {
-            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
+            !name.is_empty()
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
         };
         match self {
             Self::Bearer => Some(CredentialSource::Bearer),
@@ -104,9 +115,14 @@ impl SourceSpec {
                 violations.add(path, format!("write {instead} for a credential in {name}"));
                 None
             }
-            Self::Cookie(name) if is_cookie_name(&name) => Some(CredentialSource::Cookie(name.into())),
+            Self::Cookie(name) if is_cookie_name(&name) => {
+                Some(CredentialSource::Cookie(name.into()))
+            }
             Self::Cookie(name) => {
-                violations.add(format!("{path}.cookie"), format!("{name:?} is not the name of a cookie"));
+                violations.add(
+                    format!("{path}.cookie"),
+                    format!("{name:?} is not the name of a cookie"),
+                );
                 None
             }
             Self::Query(name) => Some(CredentialSource::Query(name.into())),
@@ -120,7 +136,11 @@ impl SourceSpec {
 
 impl SourcesSpec {
     /// Compiles the sources. Errors are reported below this path.
-    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Box<[CredentialSource]> {
+    pub(crate) fn compile(
+        self,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Box<[CredentialSource]> {
         let specs = match self {
             Self::One(spec) => return spec.compile(path, violations).into_iter().collect(),
             Self::Several(specs) => specs,
@@ -128,7 +148,9 @@ impl SourcesSpec {
         let mut sources = Vec::with_capacity(specs.len());
         for (at, spec) in specs.into_iter().enumerate() {
             let path = format!("{path}[{at}]");
-            let Some(source) = spec.compile(&path, violations) else { continue };
+            let Some(source) = spec.compile(&path, violations) else {
+                continue;
+            };
             if sources.contains(&source) {
                 violations.add(path, "is in the list already".to_owned());
             }
@@ -147,8 +169,12 @@ pub(crate) fn has_credential(source: &CredentialSource, exchange: &Exchange<'_>)
         CredentialSource::Cookie(name) => {
             cookie::pairs(exchange.headers).any(|pair| cookie_value(pair, name).is_some())
         }
-        CredentialSource::Query(name) => parameters(exchange.query.as_deref(), name).next().is_some(),
-        CredentialSource::Subprotocol(entry) => !subprotocol::credentials(entry, exchange.headers).is_empty(),
+        CredentialSource::Query(name) => {
+            parameters(exchange.query.as_deref(), name).next().is_some()
+        }
+        CredentialSource::Subprotocol(entry) => {
+            !subprotocol::credentials(entry, exchange.headers).is_empty()
+        }
         CredentialSource::Certificate => exchange.certificate.is_some(),
     }
 }
@@ -182,10 +208,15 @@ pub(crate) fn find<'e>(
                 authorization(exchange.headers, BASIC)?.map_or(Ok(()), |text| add(text.into()))?
             }
             CredentialSource::Header(name) => {
-                exchange.headers.get_all(name).iter().try_for_each(|value| add(value.as_bytes().into()))?;
+                exchange
+                    .headers
+                    .get_all(name)
+                    .iter()
+                    .try_for_each(|value| add(value.as_bytes().into()))?;
             }
             CredentialSource::Cookie(name) => {
-                let mut values = cookie::pairs(exchange.headers).filter_map(|pair| cookie_value(pair, name));
+                let mut values =
+                    cookie::pairs(exchange.headers).filter_map(|pair| cookie_value(pair, name));
                 values.try_for_each(|value| add(value.into()))?;
             }
             CredentialSource::Query(name) => {
@@ -212,7 +243,11 @@ pub(crate) fn find<'e>(
 
 /// Explains why the request has no usable credential, or returns `None` if it has one. `what` names
 /// the credential, such as "API key".
-pub(crate) fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, what: &str) -> Option<String> {
+pub(crate) fn explain(
+    sources: &[CredentialSource],
+    exchange: &Exchange<'_>,
+    what: &str,
+) -> Option<String> {
     let problem = find(sources, exchange).err()?;
     let at = list(sources, "or");
     let scheme = sources.iter().find_map(|source| match source {
@@ -221,8 +256,12 @@ pub(crate) fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, wha
         _ => None,
     });
     Some(match (problem, scheme) {
-        (NotFound::Missing, Some(scheme)) if exchange.headers.contains_key(header::AUTHORIZATION) => {
-            format!("the request has no {what}: its `Authorization` header does not begin with `{scheme}`")
+        (NotFound::Missing, Some(scheme))
+            if exchange.headers.contains_key(header::AUTHORIZATION) =>
+        {
+            format!(
+                "the request has no {what}: its `Authorization` header does not begin with `{scheme}`"
+            )
         }
         (NotFound::Missing, _) => format!("the request has no {what} in {at}"),
         (NotFound::Repeated, _) => format!("the request has more than one credential in {at}"),
@@ -243,19 +282,31 @@ fn strip_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
 }
 
 fn has_scheme(headers: &HeaderMap, scheme: &[u8]) -> bool {
-    headers.get_all(header::AUTHORIZATION).iter().any(|value| strip_scheme(value, scheme).is_some())
+    headers
+        .get_all(header::AUTHORIZATION)
+        .iter()
+        .any(|value| strip_scheme(value, scheme).is_some())
 }
 
 /// Returns the credential of this scheme in the `Authorization` header, which must not be repeated.
 fn authorization<'h>(headers: &'h HeaderMap, scheme: &[u8]) -> Result<Option<&'h [u8]>, NotFound> {
     let lines = headers.get_all(header::AUTHORIZATION);
     let found = lines.iter().find_map(|value| strip_scheme(value, scheme));
-    if found.is_some() && lines.iter().nth(1).is_some() { Err(NotFound::Repeated) } else { Ok(found) }
+    if found.is_some() && lines.iter().nth(1).is_some() {
+        Err(NotFound::Repeated)
+    } else {
+        Ok(found)
+    }
 }
 
 fn cookie_value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let value = cookie::value(pair, name)?;
-    Some(value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value))
+    Some(
+        value
+            .strip_prefix(b"\"")
+            .and_then(|value| value.strip_suffix(b"\""))
+            .unwrap_or(value),
+    )
 }
 
 /// Removes the credential from the forwarded request.
@@ -287,10 +338,14 @@ pub(crate) fn hide(
     exchange: &mut Exchange<'_>,
     hidden: &mut HiddenCredentials,
 ) {
-    for source in sources.iter().filter(|source| has_credential(source, exchange)) {
+    for source in sources
+        .iter()
+        .filter(|source| has_credential(source, exchange))
+    {
         match source {
             CredentialSource::Cookie(name) => {
-                let pair = cookie::pairs(exchange.headers).find(|pair| cookie_value(pair, name).is_some());
+                let pair =
+                    cookie::pairs(exchange.headers).find(|pair| cookie_value(pair, name).is_some());
                 if let Some(value) = pair.and_then(|pair| HeaderValue::from_bytes(pair).ok()) {
                     hidden.add_header(header::COOKIE, value);
                 }
@@ -327,9 +382,15 @@ pub(crate) fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>)
 pub(crate) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
         match source {
-            CredentialSource::Header(name) => remove_header_lookalikes(exchange, slice::from_ref(name)),
-            CredentialSource::Cookie(name) => remove_cookie_lookalikes(exchange.headers, &[&**name]),
-            CredentialSource::Query(name) => remove_parameters(exchange, name, |sent| sent != &**name),
+            CredentialSource::Header(name) => {
+                remove_header_lookalikes(exchange, slice::from_ref(name))
+            }
+            CredentialSource::Cookie(name) => {
+                remove_cookie_lookalikes(exchange.headers, &[&**name])
+            }
+            CredentialSource::Query(name) => {
+                remove_parameters(exchange, name, |sent| sent != &**name)
+            }
             CredentialSource::Bearer
             | CredentialSource::Basic
             | CredentialSource::Subprotocol(_)
@@ -340,9 +401,14 @@ pub(crate) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exc
 
 /// Removes those spellings of a parameter for which `is_removed` returns `true`.
 fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_removed: impl Fn(&str) -> bool) {
-    let Some(query) = exchange.query.as_deref() else { return };
+    let Some(query) = exchange.query.as_deref() else {
+        return;
+    };
     let is_removed = |sent: &str| Spelling::Parameter.matches(sent, name) && is_removed(sent);
-    if query.split(['&', ';']).any(|pair| is_removed(&query_edit::name(pair))) {
+    if query
+        .split(['&', ';'])
+        .any(|pair| is_removed(&query_edit::name(pair)))
+    {
         let left = query_edit::without(query, is_removed).join("&");
         exchange.query = (!left.is_empty()).then_some(Cow::Owned(left));
     }

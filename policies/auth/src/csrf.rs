@@ -5,7 +5,8 @@ use base::media_type;
 use http::{HeaderValue, Method, header};
 use model::Code;
 use policy::{
-    Exchange, Reason, Refusal, credential_source::CredentialSource, message::reading, notes::OriginAccess,
+    Exchange, Reason, Refusal, credential_source::CredentialSource, message::reading,
+    notes::OriginAccess,
 };
 
 use crate::credential_source::has_credential;
@@ -37,14 +38,28 @@ pub(crate) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Re
 fn can_change_state(exchange: &Exchange<'_>) -> bool {
     !exchange.method.is_safe()
         || exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY)
-        || reading::methods(exchange.method.as_str(), exchange.query.as_deref(), exchange.headers).len() > 1
+        || reading::methods(
+            exchange.method.as_str(),
+            exchange.query.as_deref(),
+            exchange.headers,
+        )
+        .len()
+            > 1
 }
 
 fn is_permitted(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
-    match exchange.hooks.notes.get::<OriginAccess>().copied().unwrap_or_default() {
+    match exchange
+        .hooks
+        .notes
+        .get::<OriginAccess>()
+        .copied()
+        .unwrap_or_default()
+    {
         OriginAccess::None => false,
         // The preflight has forbidden the browser to add credentials, so the page has set this header itself.
-        OriginAccess::WithoutCredentials => *source == CredentialSource::Basic && needs_preflight(exchange),
+        OriginAccess::WithoutCredentials => {
+            *source == CredentialSource::Basic && needs_preflight(exchange)
+        }
         OriginAccess::WithCredentials => true,
     }
 }
@@ -55,8 +70,13 @@ fn needs_preflight(exchange: &Exchange<'_>) -> bool {
         Method::GET | Method::HEAD => false,
         // Forms, pings and reports have other types, and need no preflight.
         Method::POST => {
-            let kind = exchange.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-            kind.is_some_and(|kind| media_type::essence(kind).eq_ignore_ascii_case(b"application/json"))
+            let kind = exchange
+                .headers
+                .get(header::CONTENT_TYPE)
+                .map(HeaderValue::as_bytes);
+            kind.is_some_and(|kind| {
+                media_type::essence(kind).eq_ignore_ascii_case(b"application/json")
+            })
         }
         _ => true,
     }

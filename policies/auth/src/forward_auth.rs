@@ -79,7 +79,11 @@ impl PolicyType for ForwardAuthPolicy {
         let compiled = spec.compile(&mut violations);
         let identity = shared.compile(context.name, &mut violations);
         let (service, decisions) = violations.require(compiled)?;
-        Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
+        Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth {
+            identity,
+            service,
+            decisions,
+        }))))
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
@@ -94,14 +98,25 @@ impl PolicyType for ForwardAuthPolicy {
 
 impl Policy for ForwardAuthPolicy {
     fn declare(&self) -> Declaration {
-        let Service { send, take, client_headers, .. } = &self.0.service;
-        let sent = send.clone().unwrap_or_else(|| vec![header::AUTHORIZATION, header::COOKIE]);
-        let (credentials, reads): (Vec<_>, _) = sent.into_iter().partition(headers::identifies_client);
+        let Service {
+            send,
+            take,
+            client_headers,
+            ..
+        } = &self.0.service;
+        let sent = send
+            .clone()
+            .unwrap_or_else(|| vec![header::AUTHORIZATION, header::COOKIE]);
+        let (credentials, reads): (Vec<_>, _) =
+            sent.into_iter().partition(headers::identifies_client);
         let mut declaration = self.0.identity.declare(&[]);
         declaration.identity_headers.extend(take.iter().cloned());
         Declaration {
             reads,
-            credentials: credentials.into_iter().map(CredentialSource::Header).collect(),
+            credentials: credentials
+                .into_iter()
+                .map(CredentialSource::Header)
+                .collect(),
             // The service decides which credentials it needs.
             requires_credential: false,
             delegates_authentication: true,
@@ -119,7 +134,10 @@ impl Policy for ForwardAuthPolicy {
         // Ambiguous requests skip the cache, whose key covers only the literal method and path.
         let decisions = policy.decisions.as_ref().filter(|_| readings.len() == 1);
         let digest = decisions.and_then(|decisions| decisions.digest(exchange));
-        if let Some(known) = decisions.zip(digest).and_then(|(decisions, digest)| decisions.get(&digest)) {
+        if let Some(known) = decisions
+            .zip(digest)
+            .and_then(|(decisions, digest)| decisions.get(&digest))
+        {
             return policy.accept(exchange, &known);
         }
         let mut calls = Vec::new();
@@ -128,12 +146,16 @@ impl Policy for ForwardAuthPolicy {
             let timeout = policy.service.timeout;
             if timeout > spec::timeout_default() {
                 // The upstream must not cancel a timeout that the user has raised.
-                request.extensions_mut().insert(RouteTimeout { request: Some(timeout), attempt: None });
+                request.extensions_mut().insert(RouteTimeout {
+                    request: Some(timeout),
+                    attempt: None,
+                });
             }
             calls.push(exchange.outbound.send(&policy.service.upstream, request));
         }
         Ok(Verdict::wait(async move {
-            let answered = tokio::time::timeout(policy.service.timeout, call_sequentially(calls)).await;
+            let answered =
+                tokio::time::timeout(policy.service.timeout, call_sequentially(calls)).await;
             let outcome = answered.unwrap_or(Err(Reason::ResponseTimeout));
             move |exchange: &mut Exchange<'_>| policy.decide(exchange, outcome, digest)
         }))
@@ -149,7 +171,10 @@ async fn call_sequentially(calls: Vec<impl Future<Output = Outcome>>) -> Outcome
         if !response.status().is_success() {
             return Ok(response);
         }
-        discard(std::mem::replace(response.body_mut(), ResponseBody::empty()));
+        discard(std::mem::replace(
+            response.body_mut(),
+            ResponseBody::empty(),
+        ));
         first.get_or_insert(response);
     }
     first.ok_or(Reason::AuthUnavailable)
@@ -160,7 +185,9 @@ fn discard(body: ResponseBody) {
     if !body.is_end_stream() {
         spawn(Operation::Background, async move {
             // A long or slow body closes the connection instead.
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect()).await;
+            let _ =
+                tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect())
+                    .await;
         });
     }
 }
@@ -177,8 +204,11 @@ impl ForwardAuth {
             Ok(response) if response.status().is_success() => {
                 let approval = Arc::new(self.read(&response));
                 let of_client = response.headers().iter();
-                let of_client = of_client.filter(|(name, _)| self.service.client_headers.contains(name));
-                let added: Vec<_> = of_client.map(|(name, value)| (name.clone(), value.clone())).collect();
+                let of_client =
+                    of_client.filter(|(name, _)| self.service.client_headers.contains(name));
+                let added: Vec<_> = of_client
+                    .map(|(name, value)| (name.clone(), value.clone()))
+                    .collect();
                 if !added.is_empty() {
                     added
                         .into_iter()
@@ -193,7 +223,8 @@ impl ForwardAuth {
                 Ok(Verdict::Deny(Reason::RuleDenied, Box::new(response)))
             }
             Ok(_) | Err(_) => {
-                let text = "It can't be checked now whether the request is allowed. Try again later.";
+                let text =
+                    "It can't be checked now whether the request is allowed. Try again later.";
                 Err(identity::unavailable(Reason::AuthUnavailable, text))
             }
         }
@@ -203,10 +234,15 @@ impl ForwardAuth {
     fn read(&self, response: &Response<ResponseBody>) -> Approval {
         let headers = response.headers();
         let values = |name: &HeaderName| {
-            headers.get_all(name).iter().map(|value| (name.clone(), value.clone())).collect::<Vec<_>>()
+            headers
+                .get_all(name)
+                .iter()
+                .map(|value| (name.clone(), value.clone()))
+                .collect::<Vec<_>>()
         };
         let claims = self.service.take.iter();
-        let claims = claims.filter_map(|name| Some((name.as_str(), facts::header(headers, name.as_str())?)));
+        let claims =
+            claims.filter_map(|name| Some((name.as_str(), facts::header(headers, name.as_str())?)));
         Approval {
             taken: self.service.take.iter().flat_map(values).collect(),
             identity: self.identity.read(Value::object(claims), ""),
@@ -218,7 +254,9 @@ impl ForwardAuth {
         for (name, value) in &approval.taken {
             exchange.headers.append_line(name.clone(), value.clone());
         }
-        self.identity.accept(exchange, &approval.identity, &[]).map_err(identity::denied)?;
+        self.identity
+            .accept(exchange, &approval.identity, &[])
+            .map_err(identity::denied)?;
         Ok(Verdict::Pass)
     }
 }

@@ -9,8 +9,17 @@ use crate::token::{
 /// True if the token has a valid signature of a key in this set, and its claims can be read.
 #[must_use]
 pub fn is_signed_token(keys: &[u8], token: &str) -> bool {
-    let Ok((keys, _)) = KeySet::read(keys) else { return false };
-    let Ok(mut token) = Token::read(token) else { return false };
-    let signature = keys.verify(token.algorithm, token.key_id.as_deref(), token.message, &token.signature);
+    let Ok((keys, _)) = KeySet::read(keys) else {
+        return false;
+    };
+    let Ok(mut token) = Token::read(token) else {
+        return false;
+    };
+    let signature = keys.verify(
+        token.algorithm,
+        token.key_id.as_deref(),
+        token.message,
+        &token.signature,
+    );
     signature == Signature::Valid && token.claims().is_ok()
 }

@@ -81,10 +81,16 @@ impl Identity {
         exchange: &Exchange<'_>,
         sources: &[CredentialSource],
     ) -> Result<(), Refusal> {
-        if self.confirmed_within.is_none_or(|time| exchange.lease.holds_for(time)) {
+        if self
+            .confirmed_within
+            .is_none_or(|time| exchange.lease.holds_for(time))
+        {
             return csrf::check(sources, exchange);
         }
-        Err(unavailable(Reason::Isolated, "Credentials can't be checked at the moment. Try again later."))
+        Err(unavailable(
+            Reason::Isolated,
+            "Credentials can't be checked at the moment. Try again later.",
+        ))
     }
 
     /// Accepts a request if the config permits this caller, and informs the target and later
@@ -134,8 +140,11 @@ impl Identity {
         mut caller: Caller<'a>,
         sources: &[CredentialSource],
     ) {
-        caller.has_checked_authorization |=
-            sources.iter().any(|source| source.header().is_some_and(|name| name == header::AUTHORIZATION));
+        caller.has_checked_authorization |= sources.iter().any(|source| {
+            source
+                .header()
+                .is_some_and(|name| name == header::AUTHORIZATION)
+        });
         exchange.remove_headers(&self.header_names);
         credential_source::remove_lookalikes(sources, exchange);
         if self.hides_credential {
@@ -157,7 +166,11 @@ pub(super) fn random_id() -> String {
 
 /// Returns the refusal for an authenticated caller that may not send the request.
 pub(super) fn denied(reason: Reason) -> Refusal {
-    Refusal::new(Code::Denied, reason, "This caller is not allowed to send this request.")
+    Refusal::new(
+        Code::Denied,
+        reason,
+        "This caller is not allowed to send this request.",
+    )
 }
 
 /// Returns the response for a request whose credential can't be checked now.

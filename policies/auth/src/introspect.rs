@@ -17,8 +17,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, ProviderOutage, Reason,
-    Refusal, Review, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, ProviderOutage,
+    Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
 };
@@ -65,7 +65,8 @@ pub(crate) struct IntrospectPolicy(Arc<Introspect>);
 
 impl PolicyType for IntrospectPolicy {
     const NAME: &'static str = "introspect";
-    const EXAMPLE: &'static str = r#"{issuer: "https://idp.example", client: {id: gateway, secret: idp}}"#;
+    const EXAMPLE: &'static str =
+        r#"{issuer: "https://idp.example", client: {id: gateway, secret: idp}}"#;
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 
@@ -73,7 +74,9 @@ impl PolicyType for IntrospectPolicy {
         let mut violations = Violations::default();
         let identity = shared.compile(context.name, &mut violations);
         let introspect = spec.compile(identity, context, &mut violations);
-        Ok(Arc::new(IntrospectPolicy(Arc::new(violations.require(introspect)?))))
+        Ok(Arc::new(IntrospectPolicy(Arc::new(
+            violations.require(introspect)?,
+        ))))
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
@@ -85,7 +88,10 @@ impl PolicyType for IntrospectPolicy {
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
-        CredentialUse { issuer: Some(spec.issuer.clone()), ..CredentialUse::default() }
+        CredentialUse {
+            issuer: Some(spec.issuer.clone()),
+            ..CredentialUse::default()
+        }
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
@@ -100,7 +106,9 @@ impl Policy for IntrospectPolicy {
             return self.0.decide(exchange);
         }
         let policy = self.0.clone();
-        let fetching = policy.provider.fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
+        let fetching = policy
+            .provider
+            .fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
         Ok(Verdict::wait(async move {
             fetching.await;
             move |exchange: &mut Exchange<'_>| policy.decide(exchange)
@@ -129,7 +137,9 @@ impl Policy for IntrospectPolicy {
 
 impl Authenticator for Introspect {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let Ok(token) = credential_source::find(&self.sources, exchange) else { return Fit::Foreign };
+        let Ok(token) = credential_source::find(&self.sources, exchange) else {
+            return Fit::Foreign;
+        };
         match token::issuer(&token) {
             // JWTs from the same issuer can be introspected too.
             Some(issuer) if issuer == *self.issuer => Fit::Related,
@@ -198,13 +208,18 @@ impl Introspect {
 
     /// Returns the URL of the introspection endpoint, or `None` if it is not known yet.
     fn endpoint(&self) -> Option<Box<str>> {
-        self.url.clone().or_else(|| self.provider.endpoints()?.introspection.clone())
+        self.url
+            .clone()
+            .or_else(|| self.provider.endpoints()?.introspection.clone())
     }
 
     /// Returns the introspection request for a token, or `None` if the endpoint is not known yet.
     fn introspection_request(&self, token: &str) -> Option<ProviderRequest> {
         let url = self.endpoint()?;
-        let form = format!("token={}&token_type_hint=access_token", percent::encode_component(token));
+        let form = format!(
+            "token={}&token_type_hint=access_token",
+            percent::encode_component(token)
+        );
         Some(self.provider.request(url, &self.credentials, form))
     }
 
@@ -226,10 +241,15 @@ impl Introspect {
     }
 
     /// Parses an introspection response (RFC 7662, section 2.2).
-    fn read(&self, response: &http::Response<bytes::Bytes>) -> Result<Arc<Answer>, ProviderFailure> {
+    fn read(
+        &self,
+        response: &http::Response<bytes::Bytes>,
+    ) -> Result<Arc<Answer>, ProviderFailure> {
         let claims = Value::from_json(response.body().to_vec()).ok();
         let claims = claims.filter(|_| response.status() == StatusCode::OK);
-        let is_active = claims.as_ref().and_then(|claims| claims.member("active")?.as_bool());
+        let is_active = claims
+            .as_ref()
+            .and_then(|claims| claims.member("active")?.as_bool());
         let (Some(claims), Some(is_active)) = (claims, is_active) else {
             return Err(match response.status() {
                 status if status.is_server_error() => ProviderFailure::Unreachable,
@@ -237,9 +257,17 @@ impl Introspect {
             });
         };
         let expires_s = claims.member("exp").and_then(|value| value.as_double());
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "saturates"
+        )]
         let expires_s = expires_s.map_or(u64::MAX, |seconds| seconds as u64);
-        let problem = if is_active { self.problem(&claims) } else { Some(reasons::TOKEN_INACTIVE) };
+        let problem = if is_active {
+            self.problem(&claims)
+        } else {
+            Some(reasons::TOKEN_INACTIVE)
+        };
         Ok(Arc::new(match problem {
             Some(reason) => Answer::Refused(reason),
             None => Answer::Accepted {
@@ -253,7 +281,10 @@ impl Introspect {
     /// Returns the reason to refuse an active token, if there is one.
     fn problem(&self, claims: &Value) -> Option<Reason> {
         let is = |value: &Value, accepted: &str| value.as_text().as_deref() == Some(accepted);
-        if claims.member("iss").is_some_and(|issuer| !is(&issuer, &self.issuer)) {
+        if claims
+            .member("iss")
+            .is_some_and(|issuer| !is(&issuer, &self.issuer))
+        {
             return Some(reasons::TOKEN_ISSUER);
         }
         if token::is_refresh_or_event(claims) {
@@ -272,10 +303,14 @@ impl Introspect {
     fn finish(&self, exchange: &mut Exchange<'_>, answer: &Answer) -> Result<Verdict, Refusal> {
         let outcome = match answer {
             Answer::Refused(reason) => Err(*reason),
-            Answer::Accepted { expires_s, .. } if token::is_expired(*expires_s, exchange.now_s()) => {
+            Answer::Accepted { expires_s, .. }
+                if token::is_expired(*expires_s, exchange.now_s()) =>
+            {
                 Err(reasons::TOKEN_EXPIRED)
             }
-            Answer::Accepted { identity, .. } => self.identity.accept(exchange, identity, &self.sources),
+            Answer::Accepted { identity, .. } => {
+                self.identity.accept(exchange, identity, &self.sources)
+            }
         };
         outcome.map(|()| Verdict::Pass).map_err(token::refusal)
     }
@@ -299,7 +334,9 @@ impl Introspect {
         }
         let token = credential_source::find(&self.sources, exchange).ok()?;
         Some(match reason {
-            reasons::TOKEN_INACTIVE => "the identity provider says that the token is not active".to_owned(),
+            reasons::TOKEN_INACTIVE => {
+                "the identity provider says that the token is not active".to_owned()
+            }
             reasons::TOKEN_UNSUPPORTED => "it is a refresh token, and no access token".to_owned(),
             reasons::TOKEN_ISSUER => {
                 format!("the token has another issuer than {}", quoted(&self.issuer))
@@ -316,17 +353,31 @@ impl Introspect {
                     }
                     None => self.provider.failures.fetch_error(),
                 };
-                let error = error.as_deref().unwrap_or("it has sent no valid answer in time");
+                let error = error
+                    .as_deref()
+                    .unwrap_or("it has sent no valid answer in time");
                 format!("the identity provider does not say whether the token is active: {error}")
             }
             _ => {
                 let known = self.answers.get(&token::digest(&token));
-                let (CacheLookup::Fresh(answer) | CacheLookup::Stale(answer)) = known else { return None };
-                let Answer::Accepted { identity, expires_s, .. } = &*answer else { return None };
+                let (CacheLookup::Fresh(answer) | CacheLookup::Stale(answer)) = known else {
+                    return None;
+                };
+                let Answer::Accepted {
+                    identity,
+                    expires_s,
+                    ..
+                } = &*answer
+                else {
+                    return None;
+                };
                 if reason != reasons::TOKEN_EXPIRED {
                     return self.identity.explain(exchange, identity, reason);
                 }
-                format!("the token has expired {} ago", span(exchange.now_s().saturating_sub(*expires_s)))
+                format!(
+                    "the token has expired {} ago",
+                    span(exchange.now_s().saturating_sub(*expires_s))
+                )
             }
         })
     }

@@ -19,8 +19,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
-    Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType,
+    ProviderOutage, Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::CallerFact,
     credential_source::CredentialSource,
@@ -32,7 +32,9 @@ use crate::{
     identity::{Identity, WithShared},
     provider::{Provider, Providers, Refresh},
     reasons,
-    token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem},
+    token::{
+        self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem,
+    },
 };
 
 /// The maximum number of times a request's token is rechecked after key set changes.
@@ -86,13 +88,23 @@ impl PolicyType for JwtPolicy {
         let providers = Providers::from_context(context);
         let mut violations = Violations::default();
         // The cluster issues tokens for consumers.
-        let shared = if spec.is_own_issuer() { shared.with_consumer("claims.sub") } else { shared };
+        let shared = if spec.is_own_issuer() {
+            shared.with_consumer("claims.sub")
+        } else {
+            shared
+        };
         let identity = shared.compile(context.name, &mut violations);
         let rules = spec.compile(&providers, context.config, &mut violations);
         let rules = violations.require(rules)?;
         let number = NEXT_NUMBER.fetch_add(1, Relaxed);
         let waits_for_keys = !context.is_shadow || context.is_trial();
-        Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers, waits_for_keys }))))
+        Ok(Arc::new(JwtPolicy(Arc::new(Jwt {
+            number,
+            rules,
+            identity,
+            providers,
+            waits_for_keys,
+        }))))
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
@@ -105,7 +117,10 @@ impl PolicyType for JwtPolicy {
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
-        CredentialUse { issuer: spec.other_issuer(), ..CredentialUse::default() }
+        CredentialUse {
+            issuer: spec.other_issuer(),
+            ..CredentialUse::default()
+        }
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
@@ -119,7 +134,9 @@ impl PolicyType for JwtPolicy {
 
 impl Policy for JwtPolicy {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        self.0.identity.check_request(exchange, &self.0.rules.sources)?;
+        self.0
+            .identity
+            .check_request(exchange, &self.0.rules.sources)?;
         self.0.decide(exchange, 1)
     }
 
@@ -134,7 +151,9 @@ impl Policy for JwtPolicy {
     }
 
     fn provider_outage(&self) -> Option<ProviderOutage> {
-        let Keys::Provider(provider) = &self.0.rules.keys else { return None };
+        let Keys::Provider(provider) = &self.0.rules.keys else {
+            return None;
+        };
         provider.fetch_outage()
     }
 
@@ -152,7 +171,9 @@ impl Policy for JwtPolicy {
 
 impl Authenticator for Jwt {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let Ok(text) = credential_source::find(&self.rules.sources, exchange) else { return Fit::Foreign };
+        let Ok(text) = credential_source::find(&self.rules.sources, exchange) else {
+            return Fit::Foreign;
+        };
         match Token::read(&text).and_then(|mut token| token.claims()) {
             Ok(claims) if !claims.is_from(&self.rules.expected) => Fit::Foreign,
             Ok(claims) if claims.is_for(&self.rules.expected) => Fit::Good,
@@ -166,14 +187,22 @@ impl Authenticator for Jwt {
 
     fn challenge(&self) -> Option<HeaderValue> {
         let challenge = HeaderValue::from_static("Bearer");
-        let extended = self.rules.metadata.as_deref().and_then(|with| resource::extend(&challenge, with));
+        let extended = self
+            .rules
+            .metadata
+            .as_deref()
+            .and_then(|with| resource::extend(&challenge, with));
         Some(extended.unwrap_or(challenge))
     }
 }
 
 impl Jwt {
     /// Decides about a request. `checks` counts the checks of its token, including this one.
-    fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>, checks: usize) -> Result<Verdict, Refusal> {
+    fn decide(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+        checks: usize,
+    ) -> Result<Verdict, Refusal> {
         let found = credential_source::find(&self.rules.sources, exchange)
             .map_err(|problem| Problem::Refused(problem.with_token()));
         let checked = found.and_then(|text| self.check(&text, exchange.now_s()));
@@ -190,13 +219,22 @@ impl Jwt {
                 // The token may use a new key that isn't fetched yet, so don't make the client
                 // discard it.
                 let is_newer = self.is_newer_than_keys(exchange, provider);
-                let too_soon = if is_newer { reasons::TOKEN_KEY_NEW } else { reasons::TOKEN_KEY_UNKNOWN };
+                let too_soon = if is_newer {
+                    reasons::TOKEN_KEY_NEW
+                } else {
+                    reasons::TOKEN_KEY_UNKNOWN
+                };
                 (provider, seen, too_soon, Reason::KeysUnavailable)
             }
             (Problem::WrongSignature(seen), Keys::Provider(provider))
                 if self.is_newer_than_keys(exchange, provider) =>
             {
-                (provider, Some(seen), reasons::TOKEN_SIGNATURE, reasons::TOKEN_SIGNATURE)
+                (
+                    provider,
+                    Some(seen),
+                    reasons::TOKEN_SIGNATURE,
+                    reasons::TOKEN_SIGNATURE,
+                )
             }
             (Problem::WrongSignature(_), _) => return Err(self.refusal(reasons::TOKEN_SIGNATURE)),
             (Problem::UnknownKey(_), _) => return Err(self.refusal(reasons::TOKEN_KEY_UNKNOWN)),
@@ -222,7 +260,8 @@ impl Jwt {
     /// True if the request's token claims to have been issued after the last key fetch.
     fn is_newer_than_keys(&self, exchange: &Exchange<'_>, provider: &Provider) -> bool {
         let text = credential_source::find(&self.rules.sources, exchange).ok();
-        let claims = text.and_then(|text| Token::read(&text).and_then(|mut token| token.claims()).ok());
+        let claims =
+            text.and_then(|text| Token::read(&text).and_then(|mut token| token.claims()).ok());
         let issued_s = claims.and_then(|claims| claims.time("iat").ok().flatten());
         issued_s.is_some_and(|issued_s| issued_s.saturating_add(LEEWAY_S) > provider.fetched_s())
     }
@@ -230,9 +269,16 @@ impl Jwt {
     /// Returns the refusal for a reason. It tells the client where to get a token.
     fn refusal(&self, reason: Reason) -> Refusal {
         let mut refusal = token::refusal(reason);
-        for (_, challenge) in refusal.headers.iter_mut().filter(|(name, _)| *name == header::WWW_AUTHENTICATE)
+        for (_, challenge) in refusal
+            .headers
+            .iter_mut()
+            .filter(|(name, _)| *name == header::WWW_AUTHENTICATE)
         {
-            let extended = self.rules.metadata.as_deref().and_then(|with| resource::extend(challenge, with));
+            let extended = self
+                .rules
+                .metadata
+                .as_deref()
+                .and_then(|with| resource::extend(challenge, with));
             *challenge = extended.unwrap_or_else(|| challenge.clone());
         }
         refusal
@@ -241,13 +287,16 @@ impl Jwt {
     /// Accepts a request with a valid token, if the caller may use it here.
     fn accept(&self, exchange: &mut Exchange<'_>, checked: &CheckedToken) -> Result<(), Reason> {
         let Some(name) = &checked.key else {
-            return self.identity.accept(exchange, &checked.identity, &self.rules.sources);
+            return self
+                .identity
+                .accept(exchange, &checked.identity, &self.rules.sources);
         };
         // A token of the cluster is only valid as long as the API key that it was issued for.
         if !has_valid_key(exchange, name) {
             return Err(reasons::TOKEN_REVOKED);
         }
-        self.identity.accept(exchange, &checked.identity, &self.rules.sources)?;
+        self.identity
+            .accept(exchange, &checked.identity, &self.rules.sources)?;
         if let Some(caller) = &mut exchange.caller {
             caller.key.get_or_insert_with(|| name.clone());
         }
@@ -257,5 +306,8 @@ impl Jwt {
 
 /// True if the config has this API key, and it has not expired.
 fn has_valid_key(exchange: &Exchange<'_>, id: &str) -> bool {
-    exchange.directory.key_named(id).is_some_and(|key| !key.is_expired(exchange.now_s()))
+    exchange
+        .directory
+        .key_named(id)
+        .is_some_and(|key| !key.is_expired(exchange.now_s()))
 }

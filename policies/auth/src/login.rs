@@ -38,8 +38,9 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
-    Reason, Refusal, ResponseBody, Review, Stage, StartContext, StateMap, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType,
+    ProviderOutage, Reason, Refusal, ResponseBody, Review, Stage, StartContext, StateMap, Verdict,
+    Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},
@@ -122,7 +123,8 @@ struct OpenSession {
 
 impl PolicyType for LoginPolicy {
     const NAME: &'static str = "login";
-    const EXAMPLE: &'static str = r#"{issuer: "https://idp.example", client: {id: shop, secret: idp}}"#;
+    const EXAMPLE: &'static str =
+        r#"{issuer: "https://idp.example", client: {id: shop, secret: idp}}"#;
     const STAGE: Stage = Stage::Authenticate;
     const PATHS: &'static [&'static str] = &["/.auth/"];
     const PRIVATE_COOKIES: &'static [&'static str] = &[cookies::PREFIX, cookies::SCOPED_PREFIX];
@@ -146,7 +148,11 @@ impl PolicyType for LoginPolicy {
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         let rotating_keys = Some(KeyAlgorithm::Session);
-        CredentialUse { issuer: Some(spec.issuer.clone()), rotating_keys, ..CredentialUse::default() }
+        CredentialUse {
+            issuer: Some(spec.issuer.clone()),
+            rotating_keys,
+            ..CredentialUse::default()
+        }
     }
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
@@ -157,17 +163,29 @@ impl PolicyType for LoginPolicy {
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         let policies = node.policies.clone();
-        node.registry.add(MetricType::COUNTER, LOGINS, &["policy", "outcome"], move || {
-            policies.with::<LoginCounts>().iter().flat_map(|(name, counts)| counts.metrics(name)).collect()
-        })?;
+        node.registry.add(
+            MetricType::COUNTER,
+            LOGINS,
+            &["policy", "outcome"],
+            move || {
+                policies
+                    .with::<LoginCounts>()
+                    .iter()
+                    .flat_map(|(name, counts)| counts.metrics(name))
+                    .collect()
+            },
+        )?;
         Providers::start(node)
     }
 
     fn connect(state: &StateMap, cluster: &Arc<dyn Cluster>, control: &mut ControlPlane) {
-        let Some(providers) = state.get::<Providers>() else { return };
-        control
-            .tasks
-            .push(Box::pin(logouts::store_until_shutdown(cluster.clone(), providers.receive_logouts())));
+        let Some(providers) = state.get::<Providers>() else {
+            return;
+        };
+        control.tasks.push(Box::pin(logouts::store_until_shutdown(
+            cluster.clone(),
+            providers.receive_logouts(),
+        )));
         refresh_owner::connect(&providers, cluster.clone(), control);
         control.sso = Some(Arc::new(AdminLogins::new(providers)));
     }
@@ -175,7 +193,10 @@ impl PolicyType for LoginPolicy {
     fn routes(name: &Name, _: &Self::Spec, _: &Config) -> Vec<PolicyRoute> {
         let path = |end: &str| format!("/.auth/{name}/{end}");
         vec![
-            PolicyRoute { is_limited: true, ..routes::answered_by(name, None, &[path("callback")]) },
+            PolicyRoute {
+                is_limited: true,
+                ..routes::answered_by(name, None, &[path("callback")])
+            },
             // Logouts are never rate-limited, because a refusal would keep a session alive.
             routes::answered_by(name, None, &[path("logout"), path("backchannel-logout")]),
         ]
@@ -185,7 +206,9 @@ impl PolicyType for LoginPolicy {
 impl Policy for LoginPolicy {
     fn provider_outage(&self) -> Option<ProviderOutage> {
         let provider = &self.0.provider;
-        let of_tokens = provider.endpoints().and_then(|all| provider.endpoint_outage(all.token.as_deref()?));
+        let of_tokens = provider
+            .endpoints()
+            .and_then(|all| provider.endpoint_outage(all.token.as_deref()?));
         of_tokens.or_else(|| provider.fetch_outage())
     }
 
@@ -209,7 +232,9 @@ impl Policy for LoginPolicy {
         }
         login.identity.check_request(exchange, &login.sources)?;
         match login.session(exchange) {
-            Ok(open) if open.session.needs_refresh(exchange.now_s()) => login.refresh(exchange, open),
+            Ok(open) if open.session.needs_refresh(exchange.now_s()) => {
+                login.refresh(exchange, open)
+            }
             Ok(open) => login.admit(exchange, open, false),
             Err(problem) => login.decide_without_session(exchange, problem),
         }
@@ -222,7 +247,10 @@ impl Policy for LoginPolicy {
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let problem = match self.0.session(exchange) {
             Ok(open) if refused.is_none() => {
-                return self.0.identity.explain_groups(exchange, &open.caller.claims);
+                return self
+                    .0
+                    .identity
+                    .explain_groups(exchange, &open.caller.claims);
             }
             Ok(open) => {
                 let found = self.0.identity.read_token(open.caller);
@@ -238,7 +266,9 @@ impl SessionProblem {
     fn sentence(self) -> &'static str {
         match self {
             Self::Missing => "the request has no session",
-            Self::Unreadable => "the session is damaged, for another host, or encrypted with an old key",
+            Self::Unreadable => {
+                "the session is damaged, for another host, or encrypted with an old key"
+            }
             Self::Ended => "the session has expired",
             Self::Revoked => "a revocation refuses the session: see `gwctl revocation list`",
         }
@@ -262,9 +292,16 @@ impl Authenticator for Login {
 impl Login {
     /// Reads the session of a request.
     fn session(&self, exchange: &Exchange<'_>) -> Result<OpenSession, SessionProblem> {
-        let sealed = self.cookies.session.read(exchange.headers).ok_or(SessionProblem::Missing)?;
+        let sealed = self
+            .cookies
+            .session
+            .read(exchange.headers)
+            .ok_or(SessionProblem::Missing)?;
         let site = Site::new(exchange).ok_or(SessionProblem::Unreadable)?;
-        let scope = self.cookies.session_scope(&site.host).ok_or(SessionProblem::Unreadable)?;
+        let scope = self
+            .cookies
+            .session_scope(&site.host)
+            .ok_or(SessionProblem::Unreadable)?;
         let text = self.sealer.open(Purpose::Session, scope, &sealed);
         let session = text.and_then(|text| serde_json::from_slice::<Session>(&text).ok());
         let session = session.ok_or(SessionProblem::Unreadable)?;
@@ -289,12 +326,24 @@ impl Login {
         open: OpenSession,
         has_changed: bool,
     ) -> Result<Verdict, Refusal> {
-        let OpenSession { mut session, caller } = open;
-        let found = self.identity.read_token(AccessToken { rotating_key: self.newest_key.clone(), ..caller });
-        self.identity.accept(exchange, &found, &[]).map_err(identity::denied)?;
-        let tokens = session.tokens.as_ref().filter(|_| self.rules.forwards_token);
+        let OpenSession {
+            mut session,
+            caller,
+        } = open;
+        let found = self.identity.read_token(AccessToken {
+            rotating_key: self.newest_key.clone(),
+            ..caller
+        });
+        self.identity
+            .accept(exchange, &found, &[])
+            .map_err(identity::denied)?;
+        let tokens = session
+            .tokens
+            .as_ref()
+            .filter(|_| self.rules.forwards_token);
         let token = tokens.and_then(|tokens| tokens.access.as_ref());
-        if let Some(mut value) = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
+        if let Some(mut value) =
+            token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
         {
             value.set_sensitive(true);
             exchange.headers.insert(header::AUTHORIZATION, value);
@@ -302,7 +351,9 @@ impl Login {
         if has_changed || session.needs_renewal(&self.rules, exchange.now_s()) {
             let cookies = self.store(exchange, &mut session, &return_url::requested(exchange))?;
             for cookie in cookies {
-                exchange.hooks.add_personal_header(header::SET_COOKIE, cookie);
+                exchange
+                    .hooks
+                    .add_personal_header(header::SET_COOKIE, cookie);
             }
         }
         Ok(Verdict::Pass)
@@ -315,15 +366,25 @@ impl Login {
         session: &mut Session,
         again: &str,
     ) -> Result<Vec<HeaderValue>, Refusal> {
-        let (now_s, site) = (exchange.now_s(), Site::new(exchange).ok_or_else(page::unavailable)?);
-        let scope = self.cookies.session_scope(&site.host).ok_or_else(page::outside_domain)?;
+        let (now_s, site) = (
+            exchange.now_s(),
+            Site::new(exchange).ok_or_else(page::unavailable)?,
+        );
+        let scope = self
+            .cookies
+            .session_scope(&site.host)
+            .ok_or_else(page::outside_domain)?;
         session.renewed_s = now_s;
         loop {
             let text = serde_json::to_vec(&session).map_err(|_| page::unavailable())?;
             let sealed = self.sealer.seal(Purpose::Session, scope, now_s, &text);
             let sealed = sealed.ok_or_else(page::unavailable)?;
             let left_s = session.left_s(&self.rules, now_s);
-            if let Some(cookies) = self.cookies.session.store(&sealed, left_s, exchange.headers) {
+            if let Some(cookies) = self
+                .cookies
+                .session
+                .store(&sealed, left_s, exchange.headers)
+            {
                 return Ok(cookies);
             }
             if !session.shorten() {
@@ -353,14 +414,20 @@ impl Login {
 
     /// Calls `next` with the endpoints of the provider. Waits if they are not known yet. `next` gets empty
     /// endpoints if the provider can't be reached.
-    fn with_endpoints<N>(self: &Arc<Self>, exchange: &mut Exchange<'_>, next: N) -> Result<Verdict, Refusal>
+    fn with_endpoints<N>(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+        next: N,
+    ) -> Result<Verdict, Refusal>
     where
         N: FnOnce(&Arc<Self>, &mut Exchange<'_>, &Endpoints) -> Result<Verdict, Refusal> + 'static,
     {
         if let Some(endpoints) = self.provider.endpoints() {
             return next(self, exchange, &endpoints);
         }
-        let fetching = self.provider.fetch_endpoints(exchange.client.single(), &self.providers.waiting);
+        let fetching = self
+            .provider
+            .fetch_endpoints(exchange.client.single(), &self.providers.waiting);
         let login = self.clone();
         Ok(Verdict::wait(async move {
             fetching.await;
@@ -385,11 +452,17 @@ impl Login {
 
 /// Answers a request with a redirect that also sets cookies.
 fn redirect(to: &str, cookies: impl IntoIterator<Item = HeaderValue>) -> Result<Verdict, Refusal> {
-    Ok(respond(page::redirect(to).ok_or_else(page::unavailable)?, cookies))
+    Ok(respond(
+        page::redirect(to).ok_or_else(page::unavailable)?,
+        cookies,
+    ))
 }
 
 /// Answers a request with a response that also sets cookies.
-fn respond(response: Response<ResponseBody>, cookies: impl IntoIterator<Item = HeaderValue>) -> Verdict {
+fn respond(
+    response: Response<ResponseBody>,
+    cookies: impl IntoIterator<Item = HeaderValue>,
+) -> Verdict {
     Verdict::Respond(with_cookies(response, cookies))
 }
 
@@ -398,7 +471,9 @@ fn with_cookies(
     cookies: impl IntoIterator<Item = HeaderValue>,
 ) -> Box<Response<ResponseBody>> {
     for cookie in cookies {
-        response.headers_mut().append_line(header::SET_COOKIE, cookie);
+        response
+            .headers_mut()
+            .append_line(header::SET_COOKIE, cookie);
     }
     Box::new(response)
 }

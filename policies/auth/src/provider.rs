@@ -72,7 +72,12 @@ pub(crate) struct KeySource {
 impl KeySource {
     /// Returns the source for a provider that is reached at its issuer, with the system's CAs.
     pub(crate) fn new(issuer: &str) -> Self {
-        Self { issuer: issuer.into(), url: None, ca: None, internal_url: None }
+        Self {
+            issuer: issuer.into(),
+            url: None,
+            ca: None,
+            internal_url: None,
+        }
     }
 
     /// Returns the URL to which the gateway sends a request for this URL of the provider.
@@ -191,7 +196,12 @@ pub(crate) enum Refresh<F> {
 impl Provider {
     fn new(source: KeySource) -> Self {
         // The first fetch begins at once.
-        let fetches = Fetches { is_running: true, finished: 0, has_failed: false, requested: None };
+        let fetches = Fetches {
+            is_running: true,
+            finished: 0,
+            has_failed: false,
+            requested: None,
+        };
         Self {
             source,
             keys: ArcSwapOption::empty(),
@@ -215,7 +225,12 @@ impl Provider {
     }
 
     /// Builds a retryable request with the gateway's client credentials.
-    pub(crate) fn request(&self, url: Box<str>, client: &Credentials, mut form: String) -> ProviderRequest {
+    pub(crate) fn request(
+        &self,
+        url: Box<str>,
+        client: &Credentials,
+        mut form: String,
+    ) -> ProviderRequest {
         let authorization = client.add_to(&mut form, self.endpoints().as_deref());
         self.request_with(url, authorization, form)
     }
@@ -228,7 +243,15 @@ impl Provider {
         form: String,
     ) -> ProviderRequest {
         let (source, failures) = (self.source.clone(), self.failures.clone());
-        ProviderRequest { source, url, authorization, form, is_repeatable: true, timeout: WAIT_MAX, failures }
+        ProviderRequest {
+            source,
+            url,
+            authorization,
+            form,
+            is_repeatable: true,
+            timeout: WAIT_MAX,
+            failures,
+        }
     }
 
     /// Asks for a new key set. `seen` is the version of the keys with which the token was checked.
@@ -243,12 +266,26 @@ impl Provider {
         if self.keys.load().as_ref().map(|keys| keys.version()) != seen {
             return Refresh::Changed;
         }
-        let interval = if seen.is_some() && !state.has_failed { INTERVAL_MIN.0 } else { INTERVAL_MIN.1 };
-        let may_start = |state: &Fetches| state.requested.is_none_or(|last| last.elapsed() >= interval);
+        let interval = if seen.is_some() && !state.has_failed {
+            INTERVAL_MIN.0
+        } else {
+            INTERVAL_MIN.1
+        };
+        let may_start = |state: &Fetches| {
+            state
+                .requested
+                .is_none_or(|last| last.elapsed() >= interval)
+        };
         if !state.is_running && !may_start(&state) {
-            return if state.has_failed { Refresh::Unavailable } else { Refresh::TooSoon };
+            return if state.has_failed {
+                Refresh::Unavailable
+            } else {
+                Refresh::TooSoon
+            };
         }
-        let Some(permit) = waiting.try_acquire(client, 1) else { return Refresh::Unavailable };
+        let Some(permit) = waiting.try_acquire(client, 1) else {
+            return Refresh::Unavailable;
+        };
         let is_new = self.fetches.send_if_modified(|state| {
             let is_new = !state.is_running && may_start(state);
             if is_new {
@@ -361,7 +398,11 @@ impl Providers {
             waiting: Budget::new(KEY_WAITERS_MAX.0, KEY_WAITERS_MAX.1),
             request_budget: Budget::new(ANSWER_WAITERS_MAX.0, ANSWER_WAITERS_MAX.1),
         };
-        let tasks = ProviderTasks { added: added_queue, requests: request_queue, own_tokens: token_queue };
+        let tasks = ProviderTasks {
+            added: added_queue,
+            requests: request_queue,
+            own_tokens: token_queue,
+        };
         (Arc::new(providers), tasks)
     }
 
@@ -386,7 +427,10 @@ impl Providers {
         async move {
             let _permit = permit.filter(|_| is_sent).ok_or(ProviderFailure::Busy)?;
             let answered = tokio::time::timeout(wait_max, receiver).await;
-            answered.ok().and_then(Result::ok).unwrap_or(Err(ProviderFailure::Unreachable))
+            answered
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or(Err(ProviderFailure::Unreachable))
         }
     }
 

@@ -8,14 +8,29 @@ use policy::PolicyRoute;
 use serde_json::Value;
 
 /// Creates a route that responds with 404. Without a host, it matches all hosts.
-pub(crate) fn not_found(host: Option<&str>, paths: impl IntoIterator<Item = PathMatch>) -> PolicyRoute {
+pub(crate) fn not_found(
+    host: Option<&str>,
+    paths: impl IntoIterator<Item = PathMatch>,
+) -> PolicyRoute {
     let route = Route {
         hosts: host.into_iter().map(str::to_owned).collect(),
-        matches: paths.into_iter().map(|path| Match { path: Some(path), ..Match::ANY }).collect(),
-        respond: Some(Box::new(Respond { status: 404, ..Respond::default() })),
+        matches: paths
+            .into_iter()
+            .map(|path| Match {
+                path: Some(path),
+                ..Match::ANY
+            })
+            .collect(),
+        respond: Some(Box::new(Respond {
+            status: 404,
+            ..Respond::default()
+        })),
         ..Route::default()
     };
-    PolicyRoute { route, is_limited: false }
+    PolicyRoute {
+        route,
+        is_limited: false,
+    }
 }
 
 /// Creates a route on which only this policy runs, so that it can answer the requests.
@@ -38,7 +53,13 @@ pub(crate) fn document(host: &str, paths: &[String], document: &Value) -> Policy
         ("access-control-allow-origin", "*"),
         ("access-control-allow-headers", "*, authorization"),
     ];
-    let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    own.route.respond = Some(Box::new(Respond { status: 200, headers, body: document.to_string() }));
+    let headers = headers
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    own.route.respond = Some(Box::new(Respond {
+        status: 200,
+        headers,
+        body: document.to_string(),
+    }));
     own
 }

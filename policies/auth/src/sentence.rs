@@ -20,8 +20,14 @@ pub(crate) fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) ->
         let left_out = texts.split_off(MAX.1 - 1).len();
         texts.push(format!("{left_out} more"));
     }
-    let Some(last) = texts.pop() else { return String::new() };
-    if texts.is_empty() { last } else { format!("{} {word} {last}", texts.join(", ")) }
+    let Some(last) = texts.pop() else {
+        return String::new();
+    };
+    if texts.is_empty() {
+        last
+    } else {
+        format!("{} {word} {last}", texts.join(", "))
+    }
 }
 
 /// Formats a duration in its largest unit.

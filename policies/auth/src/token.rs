@@ -83,7 +83,10 @@ impl<'t> Token<'t> {
     ///
     /// # Errors
     /// Why the token must be refused.
-    pub(crate) fn read_type(text: &'t str, is_accepted: impl Fn(&str) -> bool) -> Result<Self, Reason> {
+    pub(crate) fn read_type(
+        text: &'t str,
+        is_accepted: impl Fn(&str) -> bool,
+    ) -> Result<Self, Reason> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(reasons::TOKEN_MALFORMED);
         }
@@ -118,7 +121,9 @@ impl<'t> Token<'t> {
         if self.payload.trim_ascii_start().first() != Some(&b'{') {
             return Err(reasons::TOKEN_MALFORMED);
         }
-        Value::from_json(std::mem::take(&mut self.payload)).map(Claims).map_err(|_| reasons::TOKEN_MALFORMED)
+        Value::from_json(std::mem::take(&mut self.payload))
+            .map(Claims)
+            .map_err(|_| reasons::TOKEN_MALFORMED)
     }
 }
 
@@ -128,9 +133,13 @@ impl<'t> Token<'t> {
 pub(crate) fn is_refresh_or_event(claims: &Value) -> bool {
     let is_refresh = |value: Value| {
         let kinds = ["refresh", "refresh_token", "offline"];
-        value.as_text().is_some_and(|text| kinds.iter().any(|kind| text.eq_ignore_ascii_case(kind)))
+        value
+            .as_text()
+            .is_some_and(|text| kinds.iter().any(|kind| text.eq_ignore_ascii_case(kind)))
     };
-    let mut kinds = ["typ", "token_use", "token_type"].iter().filter_map(|name| claims.member(name));
+    let mut kinds = ["typ", "token_use", "token_type"]
+        .iter()
+        .filter_map(|name| claims.member(name));
     claims.member("events").is_some() || kinds.any(is_refresh)
 }
 
@@ -151,7 +160,10 @@ impl Claims {
         if is_expired(expires_s, now_s) {
             return Err(reasons::TOKEN_EXPIRED);
         }
-        if self.time("nbf")?.is_some_and(|from_s| from_s > now_s.saturating_add(LEEWAY_S)) {
+        if self
+            .time("nbf")?
+            .is_some_and(|from_s| from_s > now_s.saturating_add(LEEWAY_S))
+        {
             return Err(reasons::TOKEN_TOO_EARLY);
         }
         Ok(expires_s)
@@ -166,7 +178,9 @@ impl Claims {
     /// True if the token names an expected audience.
     pub(crate) fn is_for(&self, expected: &Expected) -> bool {
         let is_accepted = |value: &Value| {
-            value.as_text().is_some_and(|text| expected.audience.iter().any(|one| **one == *text))
+            value
+                .as_text()
+                .is_some_and(|text| expected.audience.iter().any(|one| **one == *text))
         };
         match self.0.member("aud") {
             None if !expected.requires_audience => true,
@@ -181,17 +195,35 @@ impl Claims {
 
     /// Returns a time in seconds since the Unix epoch, without its fraction (RFC 7519, section 2).
     pub(crate) fn time(&self, name: &str) -> Result<Option<u64>, Reason> {
-        let Some(value) = self.0.member(name) else { return Ok(None) };
-        let seconds = value.as_double().filter(|seconds| seconds.is_finite() && *seconds >= 0.0);
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
-        seconds.map(|seconds| Some(seconds as u64)).ok_or(reasons::TOKEN_MALFORMED)
+        let Some(value) = self.0.member(name) else {
+            return Ok(None);
+        };
+        let seconds = value
+            .as_double()
+            .filter(|seconds| seconds.is_finite() && *seconds >= 0.0);
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "saturates"
+        )]
+        seconds
+            .map(|seconds| Some(seconds as u64))
+            .ok_or(reasons::TOKEN_MALFORMED)
     }
 }
 
 /// Returns the issuer of a JSON Web Token, or `None` if the string is not a JWT.
 pub(crate) fn issuer(text: &str) -> Option<String> {
     let mut token = Token::read(text).ok()?;
-    Some(token.claims().ok()?.0.member("iss")?.as_text()?.into_owned())
+    Some(
+        token
+            .claims()
+            .ok()?
+            .0
+            .member("iss")?
+            .as_text()?
+            .into_owned(),
+    )
 }
 
 /// True if a string looks like a JWT, even a malformed one: it starts with a base64 JSON object.
@@ -216,10 +248,16 @@ pub(crate) fn is_expired(expires_s: u64, now_s: u64) -> bool {
 /// pass for access tokens.
 pub(crate) fn is_access_token(media_type: &str) -> bool {
     let lower = media_type.to_ascii_lowercase();
-    matches!(lower.strip_prefix("application/").unwrap_or(&lower), "jwt" | "at+jwt")
+    matches!(
+        lower.strip_prefix("application/").unwrap_or(&lower),
+        "jwt" | "at+jwt"
+    )
 }
 
 /// True if a string is a valid scope name (RFC 6749, section 3.3).
 pub(crate) fn is_scope(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
 }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Exchange, Policy, PolicyRoute, PolicyType, Reason,
-    Refusal, ResponseBody, Shadow, Stage, Verdict, helper,
+    BuildContext, BuildResult, Content, Declaration, Exchange, Policy, PolicyRoute, PolicyType,
+    Reason, Refusal, ResponseBody, Shadow, Stage, Verdict, helper,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -50,7 +50,10 @@ impl PolicyType for TokenIssuer {
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let name = context.name;
         let terms = spec.compile(name, context.config)?;
-        let keys = context.config.map(|config| keys::signing_keys(config, name)).unwrap_or_default();
+        let keys = context
+            .config
+            .map(|config| keys::signing_keys(config, name))
+            .unwrap_or_default();
         Ok(Arc::new(TokenIssuer {
             issuer: issuer(&spec.host, name).into(),
             audience: spec.audience.into_iter().map(Box::from).collect(),
@@ -73,7 +76,11 @@ impl PolicyType for TokenIssuer {
     /// The routes for tokens, for the public keys, and for the discovery documents (RFC 8414,
     /// section 3; OpenID Connect Discovery, section 4).
     fn routes(name: &Name, spec: &Spec, config: &Config) -> Vec<PolicyRoute> {
-        let (host, path, issuer) = (spec.host.as_str(), format!("/.auth/{name}"), issuer(&spec.host, name));
+        let (host, path, issuer) = (
+            spec.host.as_str(),
+            format!("/.auth/{name}"),
+            issuer(&spec.host, name),
+        );
         let discovery = json!({
             "issuer": issuer,
             "token_endpoint": format!("{issuer}/token"),
@@ -92,7 +99,11 @@ impl PolicyType for TokenIssuer {
                 is_limited: true,
                 ..routes::answered_by(name, Some(host), &[format!("{path}/token")])
             },
-            routes::document(host, &[format!("{path}/keys")], &keys::published(config, name)),
+            routes::document(
+                host,
+                &[format!("{path}/keys")],
+                &keys::published(config, name),
+            ),
             routes::document(host, &discovery_paths, &discovery),
             // Token requests with a mistyped path contain credentials, so they must not reach a
             // target.
@@ -108,7 +119,11 @@ fn issuer(host: &str, name: &Name) -> String {
 
 /// Returns the issuer of the tokens of a policy, or `None` if it is not a `token-issuer` policy.
 pub(super) fn find_issuer(config: &Config, name: &Name) -> Option<String> {
-    let policy = &config.policies.get(name).filter(|entry| entry.spec.kind == TokenIssuer::NAME)?.spec;
+    let policy = &config
+        .policies
+        .get(name)
+        .filter(|entry| entry.spec.kind == TokenIssuer::NAME)?
+        .spec;
     // Read only `host`: errors in other fields are reported for the issuer policy itself.
     Some(issuer(policy.body.get("host")?.as_str()?, name))
 }
@@ -149,13 +164,17 @@ impl Policy for TokenIssuer {
         if exchange.method != Method::POST {
             let mut response = refusal(TokenError::Request("Send a POST request."));
             *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-            response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
+            response
+                .headers_mut()
+                .insert(header::ALLOW, HeaderValue::from_static("POST"));
             return Ok(Verdict::respond(response));
         }
         let form = match exchange.body_content(FORM_BYTES_MAX) {
             Content::Unread => return Ok(Verdict::ReadBody(FORM_BYTES_MAX)),
             Content::TooLarge(_) => {
-                return Ok(Verdict::respond(refusal(TokenError::Request("The body has more than 8 KiB."))));
+                return Ok(Verdict::respond(refusal(TokenError::Request(
+                    "The body has more than 8 KiB.",
+                ))));
             }
             Content::Whole(form) => form,
         };
@@ -168,23 +187,47 @@ impl Policy for TokenIssuer {
 
 impl TokenIssuer {
     /// Checks the request, and issues a token.
-    fn issue(&self, exchange: &Exchange<'_>, form: &[u8]) -> Result<Result<Verdict, Refusal>, TokenError> {
-        let form = std::str::from_utf8(form).map_err(|_| TokenError::Request("The body is not a form."))?;
+    fn issue(
+        &self,
+        exchange: &Exchange<'_>,
+        form: &[u8],
+    ) -> Result<Result<Verdict, Refusal>, TokenError> {
+        let form = std::str::from_utf8(form)
+            .map_err(|_| TokenError::Request("The body is not a form."))?;
         let (consumer, key) = credentials::check(exchange, form, self.allow.as_ref())?;
         match &*credentials::field(form, "grant_type")? {
             "client_credentials" => {}
-            "" => return Err(TokenError::Request("The form needs grant_type=client_credentials.")),
+            "" => {
+                return Err(TokenError::Request(
+                    "The form needs grant_type=client_credentials.",
+                ));
+            }
             _ => return Err(TokenError::GrantType),
         }
-        let terms = self.terms(exchange.directory.consumer(consumer.as_str()).map(|(_, consumer)| consumer));
-        let scope = terms.scope(&credentials::field(form, "scope")?).ok_or(TokenError::Scope)?;
+        let terms = self.terms(
+            exchange
+                .directory
+                .consumer(consumer.as_str())
+                .map(|(_, consumer)| consumer),
+        );
+        let scope = terms
+            .scope(&credentials::field(form, "scope")?)
+            .ok_or(TokenError::Scope)?;
         let now_s = exchange.now_s();
         // Fall back to the first key, because the clock of the node that created it may be ahead.
-        let signer = self.keys.iter().rfind(|key| key.used_from_s <= now_s).or(self.keys.first());
+        let signer = self
+            .keys
+            .iter()
+            .rfind(|key| key.used_from_s <= now_s)
+            .or(self.keys.first());
         let Some(signer) = signer else {
             // The cluster creates the first key right after the policy.
             let text = "The issuer has no signing key yet. Try again in a moment.";
-            return Ok(Err(Refusal::new(Code::Unavailable, Reason::KeysUnavailable, text)));
+            return Ok(Err(Refusal::new(
+                Code::Unavailable,
+                Reason::KeysUnavailable,
+                text,
+            )));
         };
         let claims = Claims {
             iss: &self.issuer,
@@ -198,7 +241,10 @@ impl TokenIssuer {
             scope: &scope,
         };
         let message = signer.message(&claims);
-        let grant = Grant { lifetime_s: terms.lifetime_s, scope };
+        let grant = Grant {
+            lifetime_s: terms.lifetime_s,
+            scope,
+        };
         if !signer.is_slow() {
             return Ok(Ok(Verdict::respond(grant.response(signer.sign(&message)))));
         }
@@ -212,7 +258,8 @@ impl TokenIssuer {
     /// Returns the scopes and the token lifetime for this consumer.
     fn terms(&self, consumer: Option<&Consumer>) -> &Terms {
         let mut groups = consumer.into_iter().flat_map(|consumer| &consumer.groups);
-        let own = groups.find_map(|group| self.terms.by_group.iter().find(|(name, _)| name == group));
+        let own =
+            groups.find_map(|group| self.terms.by_group.iter().find(|(name, _)| name == group));
         own.map_or(&self.terms.default, |(_, terms)| terms)
     }
 }
@@ -227,9 +274,13 @@ impl Grant {
     /// Returns the response with the token (RFC 6749, section 5.1).
     fn response(&self, token: Option<String>) -> Response<ResponseBody> {
         let Some(token) = token else {
-            return respond(StatusCode::INTERNAL_SERVER_ERROR, &json!({"error": "server_error"}));
+            return respond(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                &json!({"error": "server_error"}),
+            );
         };
-        let mut grant = json!({"access_token": token, "token_type": "Bearer", "expires_in": self.lifetime_s});
+        let mut grant =
+            json!({"access_token": token, "token_type": "Bearer", "expires_in": self.lifetime_s});
         if !self.scope.is_empty() {
             grant["scope"] = self.scope.as_str().into();
         }
@@ -241,21 +292,26 @@ fn refusal(error: TokenError) -> Response<ResponseBody> {
     let (status, code, text) = match error {
         TokenError::Request(text) => (StatusCode::BAD_REQUEST, "invalid_request", text),
         TokenError::Client => {
-            let text = "Send the name of the consumer as client_id, and its API key as client_secret.";
+            let text =
+                "Send the name of the consumer as client_id, and its API key as client_secret.";
             (StatusCode::UNAUTHORIZED, "invalid_client", text)
         }
         TokenError::GrantType => {
             let text = "Only grant_type=client_credentials is supported.";
             (StatusCode::BAD_REQUEST, "unsupported_grant_type", text)
         }
-        TokenError::Scope => {
-            (StatusCode::BAD_REQUEST, "invalid_scope", "The client may not have all of these scopes.")
-        }
+        TokenError::Scope => (
+            StatusCode::BAD_REQUEST,
+            "invalid_scope",
+            "The client may not have all of these scopes.",
+        ),
     };
     let mut response = respond(status, &json!({"error": code, "error_description": text}));
     if error == TokenError::Client {
         let challenge = HeaderValue::from_static(r#"Basic realm="tokens""#);
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, challenge);
     }
     response
 }
@@ -264,7 +320,10 @@ fn respond(status: StatusCode, document: &serde_json::Value) -> Response<Respons
     let mut response = Response::new(ResponseBody::full(Bytes::from(document.to_string())));
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

@@ -10,8 +10,8 @@ use http::StatusCode;
 use model::{
     Code, Name, Purge,
     api::{
-        CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, PurgeResult,
-        StoredPage, StoredPages,
+        CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest,
+        PurgeResult, StoredPage, StoredPages,
     },
     credential::HIDDEN,
 };
@@ -35,7 +35,11 @@ const NAMES_MAX: usize = 1_000;
 const TAG_BYTES_MAX: usize = 1_024;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![Endpoint::new(usage), Endpoint::new(pages), Endpoint::new(purge)]
+    vec![
+        Endpoint::new(usage),
+        Endpoint::new(pages),
+        Endpoint::new(purge),
+    ]
 }
 
 /// Asks how a node uses its cache.
@@ -65,16 +69,26 @@ pub(crate) fn add_responders(
     cache: &Arc<NodeCache>,
     cluster: &Arc<dyn Cluster>,
 ) {
-    responders.add(cache, |cache, GetCacheUsage { policy }| async move { Ok(cache.usage(policy.as_ref())) });
-    let shared = (cache.clone(), cluster.clone());
-    responders.add(&shared, |(cache, cluster), GetCachedPages { url }| async move {
-        let lookup = move || cache.explain_url(url, &cluster.config(), |request| cluster.explain(request));
-        panics::spawn_blocking(lookup).await.map_err(|error| error.to_string())?
+    responders.add(cache, |cache, GetCacheUsage { policy }| async move {
+        Ok(cache.usage(policy.as_ref()))
     });
+    let shared = (cache.clone(), cluster.clone());
+    responders.add(
+        &shared,
+        |(cache, cluster), GetCachedPages { url }| async move {
+            let lookup = move || {
+                cache.explain_url(url, &cluster.config(), |request| cluster.explain(request))
+            };
+            panics::spawn_blocking(lookup)
+                .await
+                .map_err(|error| error.to_string())?
+        },
+    );
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
-    let purges = read(&call.body).map_err(|reason| invalid(format!("{reason}; nothing was purged")))?;
+    let purges =
+        read(&call.body).map_err(|reason| invalid(format!("{reason}; nothing was purged")))?;
     reach::check(&call.cluster.config(), &call.body)
         .map_err(|reason| Failure::new(Code::NotFound, format!("nothing was purged: {reason}")))?;
     call.caller.purge(purges).await
@@ -85,22 +99,36 @@ async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
 /// # Errors
 /// The error message for the client.
 fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
-    let PurgeRequest { tags, urls, prefixes, routes, soft } = request;
+    let PurgeRequest {
+        tags,
+        urls,
+        prefixes,
+        routes,
+        soft,
+    } = request;
     match tags.len() + urls.len() + prefixes.len() + routes.len() {
         0 => return Err("name at least one tag, url, prefix or route".to_owned()),
         1..=NAMES_MAX => {}
-        count => return Err(format!("{count} names are too many: the maximum is {NAMES_MAX}")),
+        count => {
+            return Err(format!(
+                "{count} names are too many: the maximum is {NAMES_MAX}"
+            ));
+        }
     }
     let mut marks = Vec::new();
     for tag in tags {
         if tag.is_empty() || tag.len() > TAG_BYTES_MAX || tag.contains([' ', ',']) {
-            return Err(format!("a tag has 1 to {TAG_BYTES_MAX} characters, and no space or comma: {tag:?}"));
+            return Err(format!(
+                "a tag has 1 to {TAG_BYTES_MAX} characters, and no space or comma: {tag:?}"
+            ));
         }
         marks.push(Mark::tag(tag));
     }
     for url in urls {
         if let Some(folder) = url.strip_suffix('*').filter(|folder| folder.ends_with('/')) {
-            return Err(format!("a URL has no wildcards: purge the prefix {folder} instead of {url}"));
+            return Err(format!(
+                "a URL has no wildcards: purge the prefix {folder} instead of {url}"
+            ));
         }
         marks.extend(PageAddress::parse(url)?.page());
     }
@@ -108,26 +136,47 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         marks.extend(PageAddress::parse(prefix)?.prefix_marks()?);
     }
     marks.extend(routes.iter().map(|route| Mark::route(route.as_str())));
-    Ok(marks.into_iter().map(|mark| Purge { mark: mark.0, is_soft: *soft }).collect())
+    Ok(marks
+        .into_iter()
+        .map(|mark| Purge {
+            mark: mark.0,
+            is_soft: *soft,
+        })
+        .collect())
 }
 
 async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
     let (policy, config) = (call.parameters.policy, call.cluster.config());
-    if let Some(name) = policy.as_ref().filter(|name| !config.policies.contains_key(*name)) {
-        return Err(Failure::new(Code::NotFound, format!("there is no policy {name}")));
+    if let Some(name) = policy
+        .as_ref()
+        .filter(|name| !config.policies.contains_key(*name))
+    {
+        return Err(Failure::new(
+            Code::NotFound,
+            format!("there is no policy {name}"),
+        ));
     }
     let Answers { answers, silent } = call.cluster.ask_all(&GetCacheUsage { policy }).await;
-    Ok(CacheReport { nodes: answers, silent })
+    Ok(CacheReport {
+        nodes: answers,
+        silent,
+    })
 }
 
 async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
     let url = call.parameters.url;
     PageAddress::parse(&url).map_err(invalid)?;
-    let Answers { mut answers, silent } = call.cluster.ask_all(&GetCachedPages { url }).await;
+    let Answers {
+        mut answers,
+        silent,
+    } = call.cluster.ask_all(&GetCachedPages { url }).await;
     if !call.caller.role().may_see_values() {
         answers.values_mut().for_each(|pages| hide_in_pages(pages));
     }
-    Ok(StoredPages { nodes: answers, silent })
+    Ok(StoredPages {
+        nodes: answers,
+        silent,
+    })
 }
 
 /// Redacts the queries of stored pages, and their tags, which targets often derive from queries.
@@ -136,7 +185,11 @@ fn hide_in_pages(pages: &mut [StoredPage]) {
         if let Some(mark) = page.url.find('?') {
             page.url.replace_range(mark + 1.., HIDDEN);
         }
-        for variant in page.variants.iter_mut().filter(|variant| !variant.tags.is_empty()) {
+        for variant in page
+            .variants
+            .iter_mut()
+            .filter(|variant| !variant.tags.is_empty())
+        {
             variant.tags = vec![HIDDEN.to_owned()];
         }
     }
@@ -145,7 +198,10 @@ fn hide_in_pages(pages: &mut [StoredPage]) {
 }
 
 fn invalid(detail: impl Into<String>) -> Failure {
-    Failure { status: StatusCode::BAD_REQUEST, ..Failure::new(Code::Invalid, detail) }
+    Failure {
+        status: StatusCode::BAD_REQUEST,
+        ..Failure::new(Code::Invalid, detail)
+    }
 }
 
 #[cfg(test)]
@@ -160,13 +216,35 @@ mod tests {
         };
         assert_eq!(read(&tags(&["a", "b"])).unwrap().len(), 2);
         assert!(read(&tags(&[])).unwrap_err().contains("at least one"));
-        assert!(read(&tags(&["a"; 1_001])).unwrap_err().contains("1001 names are too many"));
+        assert!(
+            read(&tags(&["a"; 1_001]))
+                .unwrap_err()
+                .contains("1001 names are too many")
+        );
         assert!(read(&tags(&["a b"])).unwrap_err().contains("no space"));
-        let request = PurgeRequest { urls: vec!["a.example/b/*".into()], ..tags(&[]) };
-        assert!(read(&request).unwrap_err().contains("purge the prefix a.example/b/ "));
-        let request = PurgeRequest { prefixes: vec!["a.example/b".into()], soft: true, ..tags(&["a"]) };
-        assert!(read(&request).unwrap_err().contains("must end with a slash"));
-        let request = PurgeRequest { prefixes: vec!["a.example/b/".into()], ..request };
+        let request = PurgeRequest {
+            urls: vec!["a.example/b/*".into()],
+            ..tags(&[])
+        };
+        assert!(
+            read(&request)
+                .unwrap_err()
+                .contains("purge the prefix a.example/b/ ")
+        );
+        let request = PurgeRequest {
+            prefixes: vec!["a.example/b".into()],
+            soft: true,
+            ..tags(&["a"])
+        };
+        assert!(
+            read(&request)
+                .unwrap_err()
+                .contains("must end with a slash")
+        );
+        let request = PurgeRequest {
+            prefixes: vec!["a.example/b/".into()],
+            ..request
+        };
         assert!(read(&request).unwrap().iter().all(|purge| purge.is_soft));
     }
 
@@ -182,6 +260,9 @@ mod tests {
             hide_in_pages(&mut pages);
             serde_json::to_string(&pages).unwrap()
         };
-        assert_eq!(shown([("a", "client"), ("m", "viewer")]), shown([("m", "viewer"), ("z", "client")]));
+        assert_eq!(
+            shown([("a", "client"), ("m", "viewer")]),
+            shown([("m", "viewer"), ("z", "client")])
+        );
     }
 }

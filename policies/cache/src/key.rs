@@ -71,7 +71,10 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     write(exchange.path.as_bytes(), &mut key);
     // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
-    write(exchange.query.as_deref().unwrap_or_default().as_bytes(), &mut key);
+    write(
+        exchange.query.as_deref().unwrap_or_default().as_bytes(),
+        &mut key,
+    );
     let is_keyed = |name: &str| is_original_url_header(name) || SHAPING_HEADERS.contains(&name);
     write_headers(headers, |name| is_keyed(name.as_str()), &mut key);
     write_forwarded(headers, &mut key);
@@ -110,9 +113,15 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
 /// declare, and those that they have changed without a declaration.
 pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
     let changes = exchange.hooks.notes.get::<PersonalChanges>();
-    let mut names = changes.map_or_else(SmallVec::new, |changes| SmallVec::from(&changes.headers[..]));
+    let mut names = changes.map_or_else(SmallVec::new, |changes| {
+        SmallVec::from(&changes.headers[..])
+    });
     exchange.remaining.for_each_declaration(&mut |policy| {
-        names.extend(policy.credential_headers().chain(policy.identity_headers.iter().cloned()));
+        names.extend(
+            policy
+                .credential_headers()
+                .chain(policy.identity_headers.iter().cloned()),
+        );
     });
     names
 }
@@ -137,10 +146,24 @@ pub(crate) fn write_identity(
     };
     write_headers(exchange.headers, identifies, key);
     let certificate = exchange.certificate.filter(|_| names_member);
-    write(certificate.map_or(&[], |certificate| certificate.info.fingerprint.as_bytes()), key);
+    write(
+        certificate.map_or(&[], |certificate| certificate.info.fingerprint.as_bytes()),
+        key,
+    );
     if let Some(caller) = exchange.caller.as_ref().filter(|_| reads_caller) {
-        for fact in [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key, CallerFact::Claims] {
-            write(&caller.fact(fact).map(|value| value.to_json()).unwrap_or_default(), key);
+        for fact in [
+            CallerFact::Consumer,
+            CallerFact::Groups,
+            CallerFact::Key,
+            CallerFact::Claims,
+        ] {
+            write(
+                &caller
+                    .fact(fact)
+                    .map(|value| value.to_json())
+                    .unwrap_or_default(),
+                key,
+            );
         }
         // A step can send them.
         caller.hidden.values().for_each(|value| write(value, key));
@@ -154,7 +177,10 @@ fn write_groups(groups: &[Name], key: &mut KeyBytes) -> Option<()> {
     names.sort_unstable();
     names.dedup();
     // One part per name, terminated by an empty part. Group names are never empty.
-    names.iter().chain([&""]).for_each(|name| write(name.as_bytes(), key));
+    names
+        .iter()
+        .chain([&""])
+        .for_each(|name| write(name.as_bytes(), key));
     (!names.is_empty()).then_some(())
 }
 
@@ -189,24 +215,40 @@ impl<'k> KeyUrl<'k> {
         // An HTTP/1.0 request can have no host.
         let (hosts, after) = rest.split_first_chunk::<2>()?;
         rest = after;
-        let host = if u16::from_le_bytes(*hosts) == 1 { part(&mut rest)? } else { "" };
+        let host = if u16::from_le_bytes(*hosts) == 1 {
+            part(&mut rest)?
+        } else {
+            ""
+        };
         let path = part(&mut rest)?;
         let has_query = byte(&mut rest)? == 1;
         let query = part(&mut rest)?;
-        Some(Self { route, is_https, host, path, query: has_query.then_some(query) })
+        Some(Self {
+            route,
+            is_https,
+            host,
+            path,
+            query: has_query.then_some(query),
+        })
     }
 }
 
 /// True for the headers in [`ORIGINAL_URL_HEADERS`], in every spelling.
 fn is_original_url_header(name: &str) -> bool {
-    name.starts_with(['x', 'f']) && ORIGINAL_URL_HEADERS.iter().any(|known| is_same_for_some(name, known))
+    name.starts_with(['x', 'f'])
+        && ORIGINAL_URL_HEADERS
+            .iter()
+            .any(|known| is_same_for_some(name, known))
 }
 
 /// Writes the names and lines of the headers that `is_wanted` accepts. Two spellings of a name get
 /// different keys, because only some targets treat them alike.
 fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, key: &mut KeyBytes) {
-    let mut names: SmallVec<[&str; 8]> =
-        headers.keys().filter(|name| is_wanted(name)).map(HeaderName::as_str).collect();
+    let mut names: SmallVec<[&str; 8]> = headers
+        .keys()
+        .filter(|name| is_wanted(name))
+        .map(HeaderName::as_str)
+        .collect();
     names.sort_unstable();
     for name in names {
         write(name.as_bytes(), key);
@@ -218,11 +260,21 @@ fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, k
 /// Writes `host` and `proto` of `Forwarded` (RFC 7239), but not the addresses of clients. Targets read the
 /// first or the last element, so the positions count too.
 fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
-    let lines = || headers.get_all(header::FORWARDED).iter().map(HeaderValue::as_bytes);
-    if lines().flat_map(|line| line.split(|byte| matches!(byte, b',' | b';'))).any(affects_url) {
+    let lines = || {
+        headers
+            .get_all(header::FORWARDED)
+            .iter()
+            .map(HeaderValue::as_bytes)
+    };
+    if lines()
+        .flat_map(|line| line.split(|byte| matches!(byte, b',' | b';')))
+        .any(affects_url)
+    {
         for line in lines() {
             for element in line.split(|byte| *byte == b',') {
-                let pairs = element.split(|byte| *byte == b';').filter(|pair| affects_url(pair));
+                let pairs = element
+                    .split(|byte| *byte == b';')
+                    .filter(|pair| affects_url(pair));
                 pairs.for_each(|pair| write(pair, key));
                 write(b",", key);
             }
@@ -235,8 +287,13 @@ fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
 /// True if a pair of `Forwarded` can change the host or scheme that a target reads. Some targets search
 /// for `host=` anywhere, and an open quote can hide the pairs after it.
 fn affects_url(pair: &[u8]) -> bool {
-    let has = |word: &[u8]| pair.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word));
-    let has_open_quote = pair.iter().fold(false, |is_open, byte| is_open != (*byte == b'"'));
+    let has = |word: &[u8]| {
+        pair.windows(word.len())
+            .any(|part| part.eq_ignore_ascii_case(word))
+    };
+    let has_open_quote = pair
+        .iter()
+        .fold(false, |is_open, byte| is_open != (*byte == b'"'));
     has(b"host") || has(b"proto") || has_open_quote || pair.contains(&b'\\')
 }
 

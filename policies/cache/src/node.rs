@@ -61,7 +61,10 @@ pub struct NodeCache {
 /// The default cache stores nothing.
 impl Default for NodeCache {
     fn default() -> Self {
-        let limits = Limits { cache_memory: 0, ..Limits::default() };
+        let limits = Limits {
+            cache_memory: 0,
+            ..Limits::default()
+        };
         Self::new(&limits, InstalledPolicies::new(|_| ()))
     }
 }
@@ -117,12 +120,22 @@ impl NodeCache {
 
     /// Remembers why a response can't be stored, unless other responses for its URL are still in use.
     /// `is_for_all` is true if the reason does not depend on the request.
-    pub(crate) fn record_unstorable(&self, key: &[u8], reason: Unstorable, is_for_all: bool, now_ms: u64) {
+    pub(crate) fn record_unstorable(
+        &self,
+        key: &[u8],
+        reason: Unstorable,
+        is_for_all: bool,
+        now_ms: u64,
+    ) {
         let is_kept = |page: &Page| match *page {
-            Page::Variants(ref variants) => {
-                variants.iter().any(|entry| entry.purged(&self.purges) != Purged::Hard)
-            }
-            Page::Unstorable { reason: known, until_ms, is_for_all: was_for_all } => {
+            Page::Variants(ref variants) => variants
+                .iter()
+                .any(|entry| entry.purged(&self.purges) != Purged::Hard),
+            Page::Unstorable {
+                reason: known,
+                until_ms,
+                is_for_all: was_for_all,
+            } => {
                 let is_same = (known, was_for_all) == (reason, is_for_all);
                 (was_for_all && !is_for_all && now_ms < until_ms)
                     || (is_same && now_ms + UNSTORABLE_TTL_MS / 2 < until_ms)
@@ -132,8 +145,14 @@ impl NodeCache {
         if !self.is_on() || self.store.get(key).is_some_and(|page| is_kept(&page)) {
             return;
         }
-        let new = Page::Unstorable { reason, until_ms: now_ms + UNSTORABLE_TTL_MS, is_for_all };
-        self.store.update(key, |page| Some(page.filter(|page| is_kept(page)).cloned().unwrap_or(new)));
+        let new = Page::Unstorable {
+            reason,
+            until_ms: now_ms + UNSTORABLE_TTL_MS,
+            is_for_all,
+        };
+        self.store.update(key, |page| {
+            Some(page.filter(|page| is_kept(page)).cloned().unwrap_or(new))
+        });
     }
 
     fn start_maintenance(self: &Arc<Self>) -> Option<Sender<()>> {
@@ -150,15 +169,23 @@ impl NodeCache {
                 }
             }
         };
-        let thread = std::thread::Builder::new().name("gateway-cache".into()).spawn(run);
-        thread.map_err(|error| tracing::error!(%error, "can't start the thread of the cache")).ok()?;
+        let thread = std::thread::Builder::new()
+            .name("gateway-cache".into())
+            .spawn(run);
+        thread
+            .map_err(|error| tracing::error!(%error, "can't start the thread of the cache"))
+            .ok()?;
         Some(end)
     }
 
     /// Removes all purged entries.
     fn remove_purged(&self) {
         for (key, page) in self.store.pages() {
-            for entry in page.variants().iter().filter(|entry| entry.purged(&self.purges) == Purged::Hard) {
+            for entry in page
+                .variants()
+                .iter()
+                .filter(|entry| entry.purged(&self.purges) == Purged::Hard)
+            {
                 self.remove(&key, entry);
             }
         }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cache_engine::status::CACHE_STATUS;
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal, Review,
-    Shadow, Stage, StartContext, StateMap, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal,
+    Review, Shadow, Stage, StartContext, StateMap, Verdict, Violations,
     admin::Endpoint,
     caller::CallerFact,
     cluster::{Cluster, ControlPlane},
@@ -40,7 +40,13 @@ impl PolicyType for CachePolicy {
         violations.into_result()?;
         let version = changed_body::version(&context.fields_json());
         let (counts, node) = (context.stats.extension(), context.state());
-        let cache = Cache { name: context.name.clone(), version, settings, counts, node };
+        let cache = Cache {
+            name: context.name.clone(),
+            version,
+            settings,
+            counts,
+            node,
+        };
         Ok(Arc::new(CachePolicy(Arc::new(cache))))
     }
 
@@ -81,7 +87,11 @@ impl Policy for CachePolicy {
             needs,
             reads: varies_by.clone(),
             varies_by,
-            response_headers: settings.has_status_header.then_some(CACHE_STATUS).into_iter().collect(),
+            response_headers: settings
+                .has_status_header
+                .then_some(CACHE_STATUS)
+                .into_iter()
+                .collect(),
             dependence: settings.dependence(),
             ..Declaration::complete()
         }

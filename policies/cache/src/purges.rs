@@ -66,10 +66,18 @@ impl Mark {
     pub(crate) fn of_response(route: &str, host: &str, path: &str, tags: &[String]) -> Box<[Self]> {
         let page = Self::url(host, path);
         let path = path::equivalent(path);
-        let slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').take(SEGMENTS_MAX);
+        let slashes = path
+            .bytes()
+            .enumerate()
+            .filter(|(_, byte)| *byte == b'/')
+            .take(SEGMENTS_MAX);
         let prefixes = slashes.map(|(at, _)| Self::new(b'p', &[host, &path[..=at]]));
         let tags = tags.iter().map(|tag| Self::tag(tag));
-        [Self::route(route), page].into_iter().chain(prefixes).chain(tags).collect()
+        [Self::route(route), page]
+            .into_iter()
+            .chain(prefixes)
+            .chain(tags)
+            .collect()
     }
 }
 
@@ -119,7 +127,10 @@ impl Purges {
             && let Some((oldest, mark)) = known.order.pop_front()
         {
             known.floor = oldest;
-            if known.by_mark.get(&mark).is_some_and(|numbers| numbers.iter().all(|number| *number <= oldest))
+            if known
+                .by_mark
+                .get(&mark)
+                .is_some_and(|numbers| numbers.iter().all(|number| *number <= oldest))
             {
                 known.by_mark.remove(&mark);
             }
@@ -131,7 +142,10 @@ impl Purges {
     pub(crate) fn purge_all(&self) {
         let mut known = self.known.write();
         let number = self.newest.load(SeqCst) + 1;
-        *known = PurgeIndex { floor: number, ..PurgeIndex::default() };
+        *known = PurgeIndex {
+            floor: number,
+            ..PurgeIndex::default()
+        };
         self.newest.store(number, SeqCst);
     }
 

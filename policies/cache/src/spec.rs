@@ -43,7 +43,11 @@ impl Settings {
     /// Returns what stored responses may depend on, besides the URL.
     pub(crate) fn dependence(&self) -> Dependence {
         let is_caller = |owner: &Owner| !matches!(owner, Owner::Header(_));
-        if self.owners.iter().any(is_caller) { Dependence::Caller } else { Dependence::None }
+        if self.owners.iter().any(is_caller) {
+            Dependence::Caller
+        } else {
+            Dependence::None
+        }
     }
 }
 
@@ -128,7 +132,11 @@ enum StoredFor {
 
 /// For how long stale responses are used.
 #[derive(Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default, expecting = "for example {while_revalidate: 1m, if_error: 1h}")]
+#[serde(
+    deny_unknown_fields,
+    default,
+    expecting = "for example {while_revalidate: 1m, if_error: 1h}"
+)]
 #[schemars(inline)]
 struct Stale {
     /// While a new response is fetched.
@@ -200,14 +208,27 @@ impl Spec {
     pub(crate) fn review(&self, review: &mut Review) {
         self.query.review(review);
         review.refuse_wildcards("tags", &self.tags);
-        if self.by.0.iter().any(|owner| matches!(owner, StoredFor::Header(name) if name.contains('*'))) {
+        if self
+            .by
+            .0
+            .iter()
+            .any(|owner| matches!(owner, StoredFor::Header(name) if name.contains('*')))
+        {
             review.refuse("by", "`*` is not a wildcard here: list each header");
         }
         if self.overrides && self.heuristic > 0.0 {
-            review.refuse("heuristic", "has no effect, because `override` uses only `ttl`: remove it");
+            review.refuse(
+                "heuristic",
+                "has no effect, because `override` uses only `ttl`: remove it",
+            );
         }
-        if self.on_partition == OnPartition::Serve && self.partition_after != partition_after_default() {
-            review.refuse("partition_after", "has no effect: set `on_partition: revalidate`, or remove it");
+        if self.on_partition == OnPartition::Serve
+            && self.partition_after != partition_after_default()
+        {
+            review.refuse(
+                "partition_after",
+                "has no effect: set `on_partition: revalidate`, or remove it",
+            );
         }
     }
 
@@ -217,7 +238,13 @@ impl Spec {
             let message = "needs ttl: without it, no response would be stored";
             violations.add("override", message.to_owned());
         }
-        if !self.query.ignore.is_empty() && self.query.only.as_ref().is_some_and(|only| !only.is_empty()) {
+        if !self.query.ignore.is_empty()
+            && self
+                .query
+                .only
+                .as_ref()
+                .is_some_and(|only| !only.is_empty())
+        {
             let message = "excludes only: name the parameters that count, or the others";
             violations.add("query.ignore", message.to_owned());
         }
@@ -238,7 +265,9 @@ impl Spec {
         });
         let owners: Vec<Owner> = owners.collect();
         let tags = self.tags.iter().enumerate();
-        let tags: Vec<HeaderName> = tags.filter_map(|(at, text)| name(text, format!("tags[{at}]"))).collect();
+        let tags: Vec<HeaderName> = tags
+            .filter_map(|(at, text)| name(text, format!("tags[{at}]")))
+            .collect();
         let rules = Rules {
             ttl,
             overrides: self.overrides,
@@ -263,7 +292,8 @@ impl Spec {
             tags,
             bytes_max: self.max,
             honors_clients: self.client_directives == ClientDirectives::Honor,
-            confirmed_within: (self.on_partition == OnPartition::Revalidate).then_some(self.partition_after),
+            confirmed_within: (self.on_partition == OnPartition::Revalidate)
+                .then_some(self.partition_after),
             has_status_header: self.headers,
         }
     }
@@ -286,22 +316,35 @@ mod tests {
             (r#""override": true"#, "override"),
             (r#""heuristic": 1.5"#, "heuristic"),
             (r#""max": "2GiB""#, "max"),
-            (r#""query": {"ignore": ["a"], "only": ["b"]}"#, "query.ignore"),
+            (
+                r#""query": {"ignore": ["a"], "only": ["b"]}"#,
+                "query.ignore",
+            ),
             (r#""by": {"header": "a b"}"#, "by"),
             (r#""tags": ["ok", "not ok"]"#, "tags[1]"),
             (r#""stale": {"if_error": "366d"}"#, "stale.if_error"),
             (r#""partition_after": "4s""#, "partition_after"),
         ] {
-            let found = KIT.policy(&format!(r#"{{"type": "cache", {fields}}}"#)).unwrap_err();
-            let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
+            let found = KIT
+                .policy(&format!(r#"{{"type": "cache", {fields}}}"#))
+                .unwrap_err();
+            let paths: Vec<&str> = found
+                .iter()
+                .map(|violation| violation.path.as_str())
+                .collect();
             assert_eq!(paths, [format!("policies.p.{path}")], "{fields}");
         }
     }
 
     #[test]
     fn a_copy_can_be_for_one_or_more_things() {
-        for by in [r#""consumer""#, r#"["subject", {"header": "x-tenant"}]"#, "[]"] {
-            KIT.policy(&format!(r#"{{"type": "cache", "by": {by}}}"#)).unwrap();
+        for by in [
+            r#""consumer""#,
+            r#"["subject", {"header": "x-tenant"}]"#,
+            "[]",
+        ] {
+            KIT.policy(&format!(r#"{{"type": "cache", "by": {by}}}"#))
+                .unwrap();
         }
         assert!(KIT.policy(r#"{"type": "cache", "by": "color"}"#).is_err());
     }

@@ -85,7 +85,9 @@ impl Store {
         let parts = (bytes_max / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX);
         let mut options = OptionsBuilder::new();
         // The crate would round the shard count up to a power of two, so round it down.
-        options.shards(1 << parts.ilog2()).weight_capacity(bytes_max as u64);
+        options
+            .shards(1 << parts.ilog2())
+            .weight_capacity(bytes_max as u64);
         let options = options.build().expect("the capacity is set");
         Self {
             pages: Cache::with_options(options, StoredBytes, RandomState::new(), TakeEvicted),
@@ -112,7 +114,8 @@ impl Store {
             Some(page) => {
                 let bytes = (key.len() + page.bytes()) as u64;
                 let page = PageRef(Arc::new(Slot { page, bytes }));
-                self.pages.insert_with_lifecycle(key.into(), page, &mut evicted);
+                self.pages
+                    .insert_with_lifecycle(key.into(), page, &mut evicted);
             }
             None => drop(current.is_some().then(|| self.pages.remove(key))),
         }
@@ -150,7 +153,11 @@ mod tests {
     use super::*;
 
     fn page() -> Option<Page> {
-        Some(Page::Unstorable { reason: Unstorable::NoStore, until_ms: 0, is_for_all: true })
+        Some(Page::Unstorable {
+            reason: Unstorable::NoStore,
+            until_ms: 0,
+            is_for_all: true,
+        })
     }
 
     #[test]
@@ -188,7 +195,11 @@ mod tests {
                                 Some(Page::Unstorable { until_ms, .. }) => until_ms + 1,
                                 _ => 1,
                             };
-                            Some(Page::Unstorable { reason: Unstorable::NoStore, until_ms, is_for_all: true })
+                            Some(Page::Unstorable {
+                                reason: Unstorable::NoStore,
+                                until_ms,
+                                is_for_all: true,
+                            })
                         });
                     }
                 });

@@ -63,9 +63,15 @@ impl DuplexStream {
     /// Prepares a stream to an upstream with `protocol: http2`. `head` is as for [`Outbound::send`].
     pub(crate) fn new(outbound: &dyn Outbound, upstream: &Name, head: Request<()>) -> Self {
         let outbox = Rc::<RefCell<Outbox>>::default();
-        let body = OutboxBody { outbox: outbox.clone(), source: RequestBody::Empty };
+        let body = OutboxBody {
+            outbox: outbox.clone(),
+            source: RequestBody::Empty,
+        };
         let request = head.map(|()| RequestBody::Changed(Box::new(body)));
-        Self { outbox, receiving: Receiving::Head(outbound.send_duplex(upstream, request)) }
+        Self {
+            outbox,
+            receiving: Receiving::Head(outbound.send_duplex(upstream, request)),
+        }
     }
 
     /// Queues a chunk of the request body. The caller must limit how much it queues.
@@ -85,7 +91,10 @@ impl DuplexStream {
             }
             Receiving::Body(body) => {
                 let frame = ready!(Pin::new(body).poll_frame(cx)).transpose();
-                match frame.map_err(|_| Reason::ResponseIncomplete)?.map(Frame::into_data) {
+                match frame
+                    .map_err(|_| Reason::ResponseIncomplete)?
+                    .map(Frame::into_data)
+                {
                     Some(Ok(data)) => Received::Data(data),
                     Some(Err(frame)) => Received::End(frame.into_trailers().unwrap_or_default()),
                     None => Received::End(HeaderMap::new()),
@@ -102,9 +111,13 @@ impl DuplexStream {
     /// Ends the request body, and discards the rest of the response in the background.
     pub(crate) fn finish(mut self) {
         self.update(|outbox| outbox.is_finished = true);
-        if let Receiving::Body(mut body) = std::mem::replace(&mut self.receiving, Receiving::Ended) {
+        if let Receiving::Body(mut body) = std::mem::replace(&mut self.receiving, Receiving::Ended)
+        {
             let draining = async move {
-                while let Some(Ok(_)) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
+                while let Some(Ok(_)) =
+                    std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
+                {
+                }
             };
             spawn(Operation::Background, async move {
                 // If the time runs out, the stream is cancelled.

@@ -29,8 +29,13 @@ fn read(stream: &[u8], chunk_bytes: usize, answers: &mut Vec<HeaderMap>) -> Resu
         conversation.headers(direction, std::iter::empty(), false);
         conversation.body(direction, Bytes::new(), true);
     }
-    let (mut decoder, budget) =
-        (Decoder::new(1 << 20), Budget { memory: Memory::new(1 << 20), client: None });
+    let (mut decoder, budget) = (
+        Decoder::new(1 << 20),
+        Budget {
+            memory: Memory::new(1 << 20),
+            client: None,
+        },
+    );
     for chunk in stream.chunks(chunk_bytes) {
         decoder.push(Bytes::copy_from_slice(chunk));
         while let Some(message) = decoder.next_message(&budget)? {
@@ -38,7 +43,9 @@ fn read(stream: &[u8], chunk_bytes: usize, answers: &mut Vec<HeaderMap>) -> Resu
                 answers.push(immediate.into_response(None).into_parts().0.headers);
                 return Ok(());
             }
-            for changes in directions.into_iter().filter_map(|direction| conversation.take_answer(direction))
+            for changes in directions
+                .into_iter()
+                .filter_map(|direction| conversation.take_answer(direction))
             {
                 let mut headers = HeaderMap::new();
                 changes.apply_to_headers(&mut headers);

@@ -63,7 +63,9 @@ impl BodyFilter for PartFilter {
             let part = self.unsent.split_to(length);
             self.has_sent_end = self.is_complete && self.unsent.is_empty();
             self.unanswered_bytes += length + MESSAGE_OVERHEAD_BYTES;
-            let permit = self.session.send_body(self.direction, part.clone(), self.has_sent_end);
+            let permit = self
+                .session
+                .send_body(self.direction, part.clone(), self.has_sent_end);
             self.unanswered.push_back((part, permit));
         }
         if self.unanswered.is_empty() {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use model::{Kind, policy::Reference};
-use policy::{BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict};
+use policy::{
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict,
+};
 
 use crate::{
     request,
@@ -37,6 +39,10 @@ impl Policy for ExtProc {
     fn declare(&self) -> Declaration {
         let http2_upstreams = vec![self.0.upstream.clone()];
         // A processor may change anything, so the chain compares each request.
-        Declaration { http2_upstreams, marks_personal_responses: true, ..Declaration::default() }
+        Declaration {
+            http2_upstreams,
+            marks_personal_responses: true,
+            ..Declaration::default()
+        }
     }
 }

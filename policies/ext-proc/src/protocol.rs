@@ -12,7 +12,8 @@ use prost::Message;
 use self::{
     changes::{Changes, Immediate},
     messages::{
-        HttpBody, HttpHeaders, ProcessingMode, ProcessingRequest, ProcessingResponse, ProtocolConfiguration,
+        HttpBody, HttpHeaders, ProcessingMode, ProcessingRequest, ProcessingResponse,
+        ProtocolConfiguration,
     },
 };
 use crate::spec::Mode;
@@ -58,7 +59,12 @@ pub(crate) struct Conversation {
 
 impl Conversation {
     pub(crate) fn new(modes: [Mode; 2]) -> Self {
-        Self { modes, has_begun: false, unanswered: Default::default(), answers: Default::default() }
+        Self {
+            modes,
+            has_begun: false,
+            unanswered: Default::default(),
+            answers: Default::default(),
+        }
     }
 
     /// Returns the mode, which the processor may have overridden.
@@ -79,25 +85,48 @@ impl Conversation {
         end_of_stream: bool,
     ) -> Bytes {
         let headers = Some(messages::encode_header_map(lines));
-        let headers = Some(HttpHeaders { headers, end_of_stream });
+        let headers = Some(HttpHeaders {
+            headers,
+            end_of_stream,
+        });
         let message = match direction {
-            Direction::Request => ProcessingRequest { request_headers: headers, ..Default::default() },
-            Direction::Response => ProcessingRequest { response_headers: headers, ..Default::default() },
+            Direction::Request => ProcessingRequest {
+                request_headers: headers,
+                ..Default::default()
+            },
+            Direction::Response => ProcessingRequest {
+                response_headers: headers,
+                ..Default::default()
+            },
         };
         self.frame(direction, Phase::Headers, message)
     }
 
     /// Returns the framed message for a body, or for a part of it.
     pub(crate) fn body(&mut self, direction: Direction, body: Bytes, end_of_stream: bool) -> Bytes {
-        let body = Some(HttpBody { body, end_of_stream });
+        let body = Some(HttpBody {
+            body,
+            end_of_stream,
+        });
         let message = match direction {
-            Direction::Request => ProcessingRequest { request_body: body, ..Default::default() },
-            Direction::Response => ProcessingRequest { response_body: body, ..Default::default() },
+            Direction::Request => ProcessingRequest {
+                request_body: body,
+                ..Default::default()
+            },
+            Direction::Response => ProcessingRequest {
+                response_body: body,
+                ..Default::default()
+            },
         };
         self.frame(direction, Phase::Body, message)
     }
 
-    fn frame(&mut self, direction: Direction, phase: Phase, mut message: ProcessingRequest) -> Bytes {
+    fn frame(
+        &mut self,
+        direction: Direction,
+        phase: Phase,
+        mut message: ProcessingRequest,
+    ) -> Bytes {
         self.unanswered[direction as usize].push_back(phase);
         if !std::mem::replace(&mut self.has_begun, true) {
             let [request_body_mode, response_body_mode] = self.modes.map(|mode| match mode {
@@ -105,15 +134,18 @@ impl Conversation {
                 Mode::Streamed => messages::BODY_STREAMED,
                 Mode::Buffered => messages::BODY_BUFFERED,
             });
-            message.protocol_config = Some(ProtocolConfiguration { request_body_mode, response_body_mode });
+            message.protocol_config = Some(ProtocolConfiguration {
+                request_body_mode,
+                response_body_mode,
+            });
         }
         framing::encode(&message)
     }
 
     /// Reads a message of the processor. Returns the response if the processor answers the client itself.
     pub(crate) fn receive(&mut self, message: Bytes) -> Result<Option<Immediate>, Fault> {
-        let message =
-            ProcessingResponse::decode(message).map_err(|_| Fault::Processor("the answer is not valid"))?;
+        let message = ProcessingResponse::decode(message)
+            .map_err(|_| Fault::Processor("the answer is not valid"))?;
         if message.override_message_timeout.is_some() {
             // The protocol says that all other fields of such a message are ignored.
             return Ok(None);
@@ -123,12 +155,17 @@ impl Conversation {
         }
         let answers = [
             (Direction::Request, Phase::Headers, message.request_headers),
-            (Direction::Response, Phase::Headers, message.response_headers),
+            (
+                Direction::Response,
+                Phase::Headers,
+                message.response_headers,
+            ),
             (Direction::Request, Phase::Body, message.request_body),
             (Direction::Response, Phase::Body, message.response_body),
         ];
-        let answer =
-            answers.into_iter().find_map(|(direction, phase, answer)| Some((direction, phase, answer?)));
+        let answer = answers
+            .into_iter()
+            .find_map(|(direction, phase, answer)| Some((direction, phase, answer?)));
         let (direction, phase, answer) = answer.ok_or(WRONG_ANSWER)?;
         if self.unanswered[direction as usize].pop_front() != Some(phase) {
             return Err(WRONG_ANSWER);
@@ -157,7 +194,10 @@ impl Conversation {
         if [new.request_trailer_mode, new.response_trailer_mode].contains(&messages::HEADERS_SEND) {
             return Err(UNSUPPORTED_MODE);
         }
-        let (request, response) = (with_body(new.request_body_mode)?, with_body(new.response_body_mode)?);
+        let (request, response) = (
+            with_body(new.request_body_mode)?,
+            with_body(new.response_body_mode)?,
+        );
         if direction == Direction::Response {
             self.set_mode(direction, response);
             return Ok(());

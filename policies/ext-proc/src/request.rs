@@ -39,11 +39,22 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
 
 fn send_headers(session: &Session, exchange: &Exchange<'_>) {
     let path = exchange.new_path.as_deref().unwrap_or(exchange.path);
-    let target = exchange.query.as_deref().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    let target = exchange
+        .query
+        .as_deref()
+        .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let scheme = exchange.arrival.scheme(exchange.headers).as_str();
     let address = exchange.client.exact().map(|address| address.to_string());
     let own = [
-        (":authority", Some(exchange.headers.get(header::HOST).map_or(&[][..], HeaderValue::as_bytes))),
+        (
+            ":authority",
+            Some(
+                exchange
+                    .headers
+                    .get(header::HOST)
+                    .map_or(&[][..], HeaderValue::as_bytes),
+            ),
+        ),
         (":path", Some(target.as_bytes())),
         (":method", Some(exchange.method.as_str().as_bytes())),
         (":scheme", Some(scheme.as_bytes())),
@@ -51,16 +62,26 @@ fn send_headers(session: &Session, exchange: &Exchange<'_>) {
         ("x-forwarded-proto", Some(scheme.as_bytes())),
         ("x-request-id", Some(exchange.id.as_bytes())),
     ];
-    let others = exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-    let others = others.filter(|(name, _)| *name != "host" && own.iter().all(|(known, _)| known != name));
-    let lines = own.into_iter().filter_map(|(name, value)| Some((name, value?))).chain(others);
+    let others = exchange
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let others =
+        others.filter(|(name, _)| *name != "host" && own.iter().all(|(known, _)| known != name));
+    let lines = own
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+        .chain(others);
     session.send_headers(Direction::Request, lines, exchange.body.is_none());
 }
 
 fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Changes) -> Decision {
     let length = exchange.content_length();
-    let mode =
-        if changes.is_final { Mode::None } else { session.choose_body_mode(Direction::Request, length) };
+    let mode = if changes.is_final {
+        Mode::None
+    } else {
+        session.choose_body_mode(Direction::Request, length)
+    };
     let new_body = changes.body.take();
     change_head(exchange, changes);
     if let Some(body) = new_body {
@@ -71,9 +92,9 @@ fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Cha
         });
     }
     match (mode, exchange.body.as_mut()) {
-        (Mode::Buffered, Some(_)) => {
-            with_body(session, exchange, |session, _, body| Ok(send_body(session, body)))
-        }
+        (Mode::Buffered, Some(_)) => with_body(session, exchange, |session, _, body| {
+            Ok(send_body(session, body))
+        }),
         (Mode::Streamed, Some(body)) => {
             body.filter(PartFilter::new(session.clone(), Direction::Request));
             exchange.headers.remove(header::CONTENT_LENGTH);
@@ -91,9 +112,9 @@ where
     let bytes_max = session.processor.bytes_max;
     match exchange.body_content(bytes_max) {
         Content::Whole(body) => next(session, exchange, body),
-        Content::Unread => {
-            Ok(Verdict::read_body(bytes_max, move |exchange| with_body(session, exchange, next)))
-        }
+        Content::Unread => Ok(Verdict::read_body(bytes_max, move |exchange| {
+            with_body(session, exchange, next)
+        })),
         Content::TooLarge(_) => Err(Refusal::body_too_large(bytes_max as u64)),
     }
 }
@@ -129,16 +150,22 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
         return;
     }
     let mut protected = Vec::new();
-    exchange.remaining.for_each_declaration(&mut |declaration: &Declaration| {
-        protected.extend_from_slice(&declaration.identity_headers)
-    });
+    exchange
+        .remaining
+        .for_each_declaration(&mut |declaration: &Declaration| {
+            protected.extend_from_slice(&declaration.identity_headers)
+        });
     let is_allowed = |name: &HeaderName| {
         !is_reserved(name.as_str()) && !protected.iter().any(|own| is_same_for_some(name, own))
     };
     changes.removed.retain(is_allowed);
     changes.set.retain(|line| is_allowed(&line.name));
     // The client may have sent these headers in another spelling, or as trailers.
-    let replaced = changes.set.iter().filter(|line| !line.is_appended).map(|line| &line.name);
+    let replaced = changes
+        .set
+        .iter()
+        .filter(|line| !line.is_appended)
+        .map(|line| &line.name);
     let names: Vec<HeaderName> = replaced.chain(&changes.removed).cloned().collect();
     exchange.remove_headers(&names);
     changes.apply_to_headers(exchange.headers);
@@ -147,12 +174,16 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
 fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal> {
     let length = body.len();
     match exchange.body.as_mut() {
-        Some(upload) => upload.replace(body).map_err(|_| Refusal::no_memory("for the request's body"))?,
+        Some(upload) => upload
+            .replace(body)
+            .map_err(|_| Refusal::no_memory("for the request's body"))?,
         None if body.is_empty() => return Ok(()),
         None => *exchange.body = Some(Upload::from_bytes(body)),
     }
     exchange.headers.remove(header::TRAILER);
-    exchange.headers.insert(header::CONTENT_LENGTH, length.into());
+    exchange
+        .headers
+        .insert(header::CONTENT_LENGTH, length.into());
     Ok(())
 }
 
@@ -181,9 +212,15 @@ fn end(session: &Session, stop: Stop) -> Decision {
             Ok(Verdict::respond(session.response(*immediate)))
         }
         Stop::Respond(immediate) => {
-            let reason =
-                if immediate.status.is_server_error() { PROCESSOR_FAILED } else { Reason::RuleDenied };
-            Ok(Verdict::Deny(reason, Box::new(session.response(*immediate))))
+            let reason = if immediate.status.is_server_error() {
+                PROCESSOR_FAILED
+            } else {
+                Reason::RuleDenied
+            };
+            Ok(Verdict::Deny(
+                reason,
+                Box::new(session.response(*immediate)),
+            ))
         }
     }
 }

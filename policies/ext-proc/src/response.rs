@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Code;
 use policy::{
-    BodyError, BodyFilter, ErrorResponse, Exchange, Missing, Reason, Refusal, ResponseBody, ResponseFacts,
-    ResponseHook,
+    BodyError, BodyFilter, ErrorResponse, Exchange, Missing, Reason, Refusal, ResponseBody,
+    ResponseFacts, ResponseHook,
     message::changed_body::{DIGEST_HEADERS, make_private, remove_byte_range},
 };
 
@@ -39,7 +39,10 @@ struct ProcessResponse {
 
 pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     let is_head = *exchange.method == Method::HEAD;
-    if matches!(session.mode(Direction::Response), Mode::Buffered | Mode::Streamed) {
+    if matches!(
+        session.mode(Direction::Response),
+        Mode::Buffered | Mode::Streamed
+    ) {
         // A client must not hide the body from the processor. A later cache would serve a range too.
         exchange.headers.remove(header::ACCEPT_ENCODING);
         remove_byte_range(exchange.headers);
@@ -48,7 +51,13 @@ pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     // Hooks run in reverse order.
     for phase in [Phase::Body, Phase::Headers] {
         let session = session.clone();
-        exchange.hooks.on_response(ProcessResponse { session, phase, is_head, changes: None, stop: None });
+        exchange.hooks.on_response(ProcessResponse {
+            session,
+            phase,
+            is_head,
+            changes: None,
+            stop: None,
+        });
     }
 }
 
@@ -59,15 +68,22 @@ impl ProcessResponse {
 
     fn send_headers(&self, response: &Response<ResponseBody>) {
         let status = response.status();
-        let others = response.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let others = response
+            .headers()
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_bytes()));
         let lines = std::iter::once((":status", status.as_str().as_bytes())).chain(others);
-        self.session.send_headers(Direction::Response, lines, !self.has_body(response));
+        self.session
+            .send_headers(Direction::Response, lines, !self.has_body(response));
     }
 
     fn apply(&self, mut changes: Changes, response: &mut Response<ResponseBody>) {
         // Before the body is known, so that HEAD and 304 get the ETag of GET.
         if self.phase == Phase::Headers && (self.needs_whole_body(None) || changes.body.is_some()) {
-            self.session.processor.version.mark_unchanged(response.headers_mut());
+            self.session
+                .processor
+                .version
+                .mark_unchanged(response.headers_mut());
         }
         let is_personal = is_personal(&changes, self.session.mode(Direction::Response));
         // The response that opens a tunnel keeps its status.
@@ -75,11 +91,16 @@ impl ProcessResponse {
             if let Some(status) = changes.status {
                 set_status(response, status);
             }
-            if let Some(body) = changes.body.take().filter(|_| allows_body(response.status())) {
+            if let Some(body) = changes
+                .body
+                .take()
+                .filter(|_| allows_body(response.status()))
+            {
                 replace_body(response, body);
             }
         }
-        let is_body_next = self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
+        let is_body_next =
+            self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
         if self.is_head && !changes.is_final && self.needs_whole_body(None) {
             // The processor may change the body of GET, so its length is unknown.
             forget_old_body(response.headers_mut());
@@ -89,11 +110,16 @@ impl ProcessResponse {
         if is_personal {
             make_private(response);
         }
-        match self.session.choose_body_mode(Direction::Response, response.body().size_hint().exact()) {
+        match self
+            .session
+            .choose_body_mode(Direction::Response, response.body().size_hint().exact())
+        {
             Mode::Buffered if is_body_next => {}
             Mode::Streamed if is_body_next => {
                 forget_old_body(response.headers_mut());
-                response.body_mut().filter(PartFilter::new(self.session.clone(), Direction::Response));
+                response
+                    .body_mut()
+                    .filter(PartFilter::new(self.session.clone(), Direction::Response));
             }
             _ => self.session.finish(Direction::Response),
         }
@@ -109,7 +135,10 @@ impl ResponseHook for ProcessResponse {
 
     /// Otherwise a client could fetch a body in ranges that the processor does not recognize.
     fn needs_whole_body(&self, _: Option<&HeaderMap>) -> bool {
-        matches!(self.session.mode(Direction::Response), Mode::Buffered | Mode::Streamed)
+        matches!(
+            self.session.mode(Direction::Response),
+            Mode::Buffered | Mode::Streamed
+        )
     }
 
     fn prepare<'h>(
@@ -123,7 +152,10 @@ impl ResponseHook for ProcessResponse {
                     Ok(body) => self.session.send_body(Direction::Response, body, true),
                     Err(_)
                         if self.session.processor.is_shadow
-                            && matches!(response.body().content(), Ok(_) | Err(Missing::Larger)) =>
+                            && matches!(
+                                response.body().content(),
+                                Ok(_) | Err(Missing::Larger)
+                            ) =>
                     {
                         self.session.processor.stats.refuse(true);
                         self.session.finish(Direction::Response);
@@ -152,10 +184,17 @@ impl ResponseHook for ProcessResponse {
     }
 
     fn failure(&self) -> Option<ErrorResponse> {
-        self.stop.clone().filter(|stop| matches!(stop, Stop::Refuse(_))).map(Stop::into_error)
+        self.stop
+            .clone()
+            .filter(|stop| matches!(stop, Stop::Refuse(_)))
+            .map(Stop::into_error)
     }
 
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        facts: &ResponseFacts<'_>,
+    ) {
         if let Some(Stop::Respond(immediate)) = self.stop.take() {
             *response = self.session.response(*immediate);
             facts.has_recovered.set(true);
@@ -179,10 +218,14 @@ fn is_personal(changes: &Changes, mode: Mode) -> bool {
 fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<Bytes, Stop> {
     let (reason, text) = match response.body().content() {
         Ok(body) if body.len() <= bytes_max => return Ok(body.clone()),
-        Ok(_) | Err(Missing::Larger) => {
-            (Reason::InvalidResponse, "The response is too large to be processed.")
-        }
-        Err(Missing::Broken) => (Reason::ResponseIncomplete, "The response of the upstream is incomplete."),
+        Ok(_) | Err(Missing::Larger) => (
+            Reason::InvalidResponse,
+            "The response is too large to be processed.",
+        ),
+        Err(Missing::Broken) => (
+            Reason::ResponseIncomplete,
+            "The response of the upstream is incomplete.",
+        ),
         Err(Missing::NoMemory) => return Err(Stop::unavailable(Reason::Overloaded)),
     };
     Err(Stop::Refuse(Box::new(
@@ -204,14 +247,19 @@ fn replace_body(response: &mut Response<ResponseBody>, body: Bytes) {
         response.body_mut().filter(Replacement(Some(body)));
     } else {
         response.headers_mut().remove(header::TRAILER);
-        response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
+        response
+            .headers_mut()
+            .insert(header::CONTENT_LENGTH, body.len().into());
         response.body_mut().replace(body);
     }
 }
 
 /// Removes the headers that are wrong after a change of the body.
 fn forget_old_body(headers: &mut HeaderMap) {
-    for name in DIGEST_HEADERS.into_iter().chain([header::CONTENT_LENGTH, header::LAST_MODIFIED]) {
+    for name in DIGEST_HEADERS
+        .into_iter()
+        .chain([header::CONTENT_LENGTH, header::LAST_MODIFIED])
+    {
         headers.remove(name);
     }
 }

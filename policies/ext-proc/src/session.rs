@@ -13,7 +13,9 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use model::Code;
-use policy::{DIAGNOSTIC, ErrorResponse, Exchange, Permit, Reason, Refusal, ResponseBody, message::grpc};
+use policy::{
+    DIAGNOSTIC, ErrorResponse, Exchange, Permit, Reason, Refusal, ResponseBody, message::grpc,
+};
 use tokio::time::Sleep;
 
 use crate::{
@@ -54,7 +56,13 @@ impl Stop {
     pub(crate) fn into_error(self) -> ErrorResponse {
         match self {
             Self::Refuse(refusal) => {
-                let Refusal { code, reason, detail, form, .. } = *refusal;
+                let Refusal {
+                    code,
+                    reason,
+                    detail,
+                    form,
+                    ..
+                } = *refusal;
                 ErrorResponse::refusal(code, reason, detail, form)
             }
             Self::Respond(_) => ErrorResponse::refusal(Code::Denied, Reason::RuleDenied, "", None),
@@ -99,7 +107,10 @@ impl Wake for Wakers {
 
 impl fmt::Debug for Session {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Session").field(&self.processor.name).finish()
+        formatter
+            .debug_tuple("Session")
+            .field(&self.processor.name)
+            .finish()
     }
 }
 
@@ -109,14 +120,25 @@ impl Session {
         let mut head = Request::new(());
         *head.method_mut() = Method::POST;
         *head.uri_mut() = Uri::from_static(METHOD_PATH);
-        head.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        head.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+        head.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
+        head.headers_mut()
+            .insert(header::TE, HeaderValue::from_static("trailers"));
         let state = State {
             conversation: Conversation::new(processor.modes),
             decoder: Decoder::new(processor.bytes_max + ANSWER_EXTRA_BYTES),
-            budget: Budget { memory: exchange.memory.clone(), client: exchange.client.single() },
+            budget: Budget {
+                memory: exchange.memory.clone(),
+                client: exchange.client.single(),
+            },
             call: grpc::Call::from_request(exchange.method, exchange.headers),
-            stream: Some(DuplexStream::new(exchange.outbound, &processor.upstream, head)),
+            stream: Some(DuplexStream::new(
+                exchange.outbound,
+                &processor.upstream,
+                head,
+            )),
             stop: None,
             is_stop_taken: false,
             has_passed: false,
@@ -124,22 +146,34 @@ impl Session {
             timers: [None, None],
             wakers: Arc::default(),
         };
-        Self { processor: processor.clone(), state: Rc::new(RefCell::new(state)) }
+        Self {
+            processor: processor.clone(),
+            state: Rc::new(RefCell::new(state)),
+        }
     }
 
     /// Returns what the processor still gets in this direction.
     pub(crate) fn mode(&self, direction: Direction) -> Mode {
         let state = self.state.borrow();
         let is_over = state.stream.is_none() || state.is_finished[direction as usize];
-        if is_over { Mode::None } else { state.conversation.mode(direction) }
+        if is_over {
+            Mode::None
+        } else {
+            state.conversation.mode(direction)
+        }
     }
 
     /// Returns the mode for a body of this length. A `streamed` body that fits into one part is buffered, so
     /// that the answer can still change the headers. Envoy does this with a body that has arrived completely.
     pub(crate) fn choose_body_mode(&self, direction: Direction, length: Option<u64>) -> Mode {
         let bytes_max = PART_BYTES_MAX.min(self.processor.bytes_max) as u64;
-        if self.mode(direction) == Mode::Streamed && length.is_some_and(|length| length <= bytes_max) {
-            self.state.borrow_mut().conversation.set_mode(direction, Mode::Buffered);
+        if self.mode(direction) == Mode::Streamed
+            && length.is_some_and(|length| length <= bytes_max)
+        {
+            self.state
+                .borrow_mut()
+                .conversation
+                .set_mode(direction, Mode::Buffered);
         }
         self.mode(direction)
     }
@@ -157,7 +191,12 @@ impl Session {
     }
 
     /// Sends a body or a part of it. The caller holds the permit until it has the answer.
-    pub(crate) fn send_body(&self, direction: Direction, body: Bytes, is_last: bool) -> Option<Permit> {
+    pub(crate) fn send_body(
+        &self,
+        direction: Direction,
+        body: Bytes,
+        is_last: bool,
+    ) -> Option<Permit> {
         let state = &mut *self.state.borrow_mut();
         let stream = state.stream.as_ref()?;
         match state.budget.charge(body.len() + MESSAGE_OVERHEAD_BYTES) {
@@ -203,8 +242,16 @@ impl Session {
                 Poll::Ready(Err(fault)) => state.fail(&self.processor, fault),
                 Poll::Pending => {
                     let start = || Box::pin(tokio::time::sleep(self.processor.timeout));
-                    ready!(state.timers[index].get_or_insert_with(start).as_mut().poll(cx));
-                    state.fail(&self.processor, Fault::Processor("no answer before the timeout"));
+                    ready!(
+                        state.timers[index]
+                            .get_or_insert_with(start)
+                            .as_mut()
+                            .poll(cx)
+                    );
+                    state.fail(
+                        &self.processor,
+                        Fault::Processor("no answer before the timeout"),
+                    );
                 }
             }
         }
@@ -254,7 +301,9 @@ impl State {
             }
             return Poll::Ready(Ok(()));
         }
-        let Some(stream) = &mut self.stream else { return Poll::Ready(Ok(())) };
+        let Some(stream) = &mut self.stream else {
+            return Poll::Ready(Ok(()));
+        };
         let waker = Waker::from(self.wakers.clone());
         let received = ready!(stream.poll_receive(&mut Context::from_waker(&waker)));
         match received.map_err(|reason| Fault::Processor(reason.as_str()))? {
@@ -262,7 +311,9 @@ impl State {
                 self.end(&headers)?
             }
             Received::Head(StatusCode::OK, _) => {}
-            Received::Head(..) => return Poll::Ready(Err(Fault::Processor("the HTTP status is not 200"))),
+            Received::Head(..) => {
+                return Poll::Ready(Err(Fault::Processor("the HTTP status is not 200")));
+            }
             Received::Data(chunk) => self.decoder.push(chunk),
             Received::End(trailers) => self.end(&trailers)?,
         }
@@ -271,7 +322,9 @@ impl State {
 
     /// Handles the end of the processor's response. After the status OK, the exchange continues.
     fn end(&mut self, trailers: &HeaderMap) -> Result<(), Fault> {
-        if self.decoder.is_in_message() || trailers.get(GRPC_STATUS).is_none_or(|status| status != "0") {
+        if self.decoder.is_in_message()
+            || trailers.get(GRPC_STATUS).is_none_or(|status| status != "0")
+        {
             return Err(Fault::Processor("the stream has ended with an error"));
         }
         self.close();

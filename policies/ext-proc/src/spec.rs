@@ -88,15 +88,40 @@ pub(crate) struct Processor {
 impl Spec {
     /// Compiles the config.
     pub(crate) fn compile(self, context: BuildContext<'_>) -> Result<Processor, Vec<Violation>> {
-        let Self { upstream, request, response, timeout, max, on_failure } = self;
+        let Self {
+            upstream,
+            request,
+            response,
+            timeout,
+            max,
+            on_failure,
+        } = self;
         let bytes_max = usize::try_from(max).unwrap_or(usize::MAX);
         let modes = [request, response];
         if modes == [Mode::None; 2] {
-            let message = "can't be `none` if `request` is `none`, because the processor would get nothing";
-            return Err(vec![Violation { path: "response".to_owned(), message: message.to_owned() }]);
+            let message =
+                "can't be `none` if `request` is `none`, because the processor would get nothing";
+            return Err(vec![Violation {
+                path: "response".to_owned(),
+                message: message.to_owned(),
+            }]);
         }
-        let (name, stats, is_shadow) = (context.name.clone(), context.stats.clone(), context.is_shadow);
+        let (name, stats, is_shadow) = (
+            context.name.clone(),
+            context.stats.clone(),
+            context.is_shadow,
+        );
         let version = ChangeVersion::new(&context.fields_json());
-        Ok(Processor { name, stats, is_shadow, upstream, modes, timeout, bytes_max, on_failure, version })
+        Ok(Processor {
+            name,
+            stats,
+            is_shadow,
+            upstream,
+            modes,
+            timeout,
+            bytes_max,
+            on_failure,
+            version,
+        })
     }
 }

@@ -15,8 +15,9 @@ use std::{mem, sync::Arc};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody,
-    ResponseFacts, ResponseHook, Review, Shadow, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Refusal,
+    ResponseBody, ResponseFacts, ResponseHook, Review, Shadow, Stage, StartContext, Verdict,
+    Violations,
     message::{
         changed_body::{DIGEST_HEADERS, counts_bytes, has_whole_body, map_tags},
         encoded::Form,
@@ -90,8 +91,10 @@ impl PolicyType for Compress {
         let mut violations = Violations::default();
         for (index, encoding) in spec.encodings.iter().enumerate() {
             if spec.encodings[..index].contains(encoding) {
-                violations
-                    .add(format!("encodings[{index}]"), format!("{} is in the list twice", encoding.name()));
+                violations.add(
+                    format!("encodings[{index}]"),
+                    format!("{} is in the list twice", encoding.name()),
+                );
             }
         }
         let types = match &spec.types {
@@ -99,8 +102,19 @@ impl PolicyType for Compress {
             None => Types::default_types(),
         };
         violations.into_result()?;
-        let Spec { encodings, levels, min_size, .. } = spec;
-        let settings = Arc::new(Settings { encodings, levels, types, min_size, budgets: context.state() });
+        let Spec {
+            encodings,
+            levels,
+            min_size,
+            ..
+        } = spec;
+        let settings = Arc::new(Settings {
+            encodings,
+            levels,
+            types,
+            min_size,
+            budgets: context.state(),
+        });
         Ok(Arc::new(Compress { settings }))
     }
 
@@ -109,16 +123,25 @@ impl PolicyType for Compress {
             let has_level = spec.levels.get(encoding) != Levels::default().get(encoding);
             if has_level && !spec.encodings.contains(&encoding) {
                 let name = encoding.name();
-                review.refuse(format!("levels.{name}"), format!("has no effect: add {name} to `encodings`"));
+                review.refuse(
+                    format!("levels.{name}"),
+                    format!("has no effect: add {name} to `encodings`"),
+                );
             }
         }
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         let budgets = Budgets::new(node.limits.compression_bytes_max, node.workers);
-        let counts: Vec<_> = budgets.0.iter().map(|memory| memory.counts.clone()).collect();
+        let counts: Vec<_> = budgets
+            .0
+            .iter()
+            .map(|memory| memory.counts.clone())
+            .collect();
         node.state.insert(Arc::new(budgets));
-        Ok(node.registry.add_families(move || metrics::families(&counts))?)
+        Ok(node
+            .registry
+            .add_families(move || metrics::families(&counts))?)
     }
 }
 
@@ -173,7 +196,10 @@ impl ResponseHook for CompressResponse {
         if response.status() == StatusCode::NOT_MODIFIED {
             let headers = response.headers_mut();
             // A 304 has the `Vary` of the 200 (RFC 9110, section 15.4.5), but often lacks its type.
-            if headers.get(header::CONTENT_TYPE).is_none_or(|kind| self.settings.types.matches(kind)) {
+            if headers
+                .get(header::CONTENT_TYPE)
+                .is_none_or(|kind| self.settings.types.matches(kind))
+            {
                 vary::add(headers, &header::ACCEPT_ENCODING);
             }
             if self.has_compressed_copy {
@@ -187,9 +213,11 @@ impl ResponseHook for CompressResponse {
         vary::add(response.headers_mut(), &header::ACCEPT_ENCODING);
         let encoding = match self.settings.budgets.0.get(facts.worker) {
             // HEAD gets the headers of GET (RFC 9110, section 9.3.2).
-            _ if self.is_head => {
-                self.accepted.first().copied().inspect(|_| *response.body_mut() = ResponseBody::omitted())
-            }
+            _ if self.is_head => self
+                .accepted
+                .first()
+                .copied()
+                .inspect(|_| *response.body_mut() = ResponseBody::omitted()),
             Some(encoders) if !response.body().is_end_stream() => {
                 self.compress(response.body_mut(), encoders)
             }
@@ -197,11 +225,16 @@ impl ResponseHook for CompressResponse {
         };
         let Some(encoding) = encoding else { return };
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(encoding.name()));
+        headers.insert(
+            header::CONTENT_ENCODING,
+            HeaderValue::from_static(encoding.name()),
+        );
         headers.remove(header::CONTENT_LENGTH);
         // Ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
-        DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+        DIGEST_HEADERS
+            .iter()
+            .for_each(|name| drop(headers.remove(name)));
         weaken_etag(headers);
     }
 }
@@ -212,12 +245,17 @@ impl CompressResponse {
     fn compress(&self, body: &mut ResponseBody, encoders: &Arc<Memory>) -> Option<Encoding> {
         let (levels, kept) = (&self.settings.levels, body.encoded());
         for encoding in self.accepted.iter().copied() {
-            let form = Form { encoding: encoding.name(), level: levels.get(encoding) };
+            let form = Form {
+                encoding: encoding.name(),
+                level: levels.get(encoding),
+            };
             if let Some(found) = kept.as_ref().and_then(|kept| kept.find(form)) {
                 *body = found;
                 return Some(encoding);
             }
-            let Some(reservation) = encoders.take(encoding.memory_bytes(levels)) else { continue };
+            let Some(reservation) = encoders.take(encoding.memory_bytes(levels)) else {
+                continue;
+            };
             let encoder = encoding.encoder(levels, body.size_hint().exact()).ok()?;
             body.wrap(|body| CompressedBody::new(body, encoding, encoder, reservation));
             if let Some(kept) = kept {
@@ -235,8 +273,13 @@ impl CompressResponse {
 /// Makes a strong ETag weak, because the compressed response has other bytes with the same meaning
 /// (RFC 9110, section 8.8.1). The new ETag differs from those that the target itself makes weak.
 fn weaken_etag(headers: &mut HeaderMap) {
-    let tag = headers.get(header::ETAG).map(HeaderValue::as_bytes).filter(|tag| tag.starts_with(b"\""));
-    let Some(start) = tag.map(|tag| tag.strip_suffix(b"\"").unwrap_or(tag)) else { return };
+    let tag = headers
+        .get(header::ETAG)
+        .map(HeaderValue::as_bytes)
+        .filter(|tag| tag.starts_with(b"\""));
+    let Some(start) = tag.map(|tag| tag.strip_suffix(b"\"").unwrap_or(tag)) else {
+        return;
+    };
     let weak = [b"W/", start, ETAG_END.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
         Ok(weak) => drop(headers.insert(header::ETAG, weak)),
@@ -252,7 +295,9 @@ impl Settings {
         has_whole_body(&Method::GET, response)
             && !headers.contains_key(header::CONTENT_ENCODING)
             && !headers.get(header::CONTENT_RANGE).is_some_and(counts_bytes)
-            && headers.get(header::CONTENT_TYPE).is_some_and(|kind| self.types.matches(kind))
+            && headers
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|kind| self.types.matches(kind))
             && length(response, is_head).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)
     }
@@ -262,14 +307,21 @@ impl Settings {
 fn length(response: &Response<ResponseBody>, is_head: bool) -> Option<u64> {
     match response.headers().get(header::CONTENT_LENGTH) {
         Some(length) => length.to_str().ok()?.parse().ok(),
-        None => response.body().size_hint().exact().filter(|length| !is_head || *length > 0),
+        None => response
+            .body()
+            .size_hint()
+            .exact()
+            .filter(|length| !is_head || *length > 0),
     }
 }
 
 /// True if the response must not be changed (RFC 9111, section 5.2.2.6).
 fn forbids_transformation(headers: &HeaderMap) -> bool {
     headers.get_all(header::CACHE_CONTROL).iter().any(|value| {
-        let mut directives = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+        let mut directives = value
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .map(<[u8]>::trim_ascii);
         directives.any(|directive| directive.eq_ignore_ascii_case(b"no-transform"))
     })
 }

@@ -11,8 +11,8 @@ use std::{sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, ResponseBody,
-    ResponseFacts, ResponseHook, Review, Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal,
+    ResponseBody, ResponseFacts, ResponseHook, Review, Stage, Verdict, Violations,
     message::{
         X_REQUEST_ID,
         grpc::{GRPC_MESSAGE, GRPC_STATUS},
@@ -156,19 +156,35 @@ impl PolicyType for Cors {
         }
         let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
         let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
-        let mut names = |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
-            for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
-                violations.add(format!("{field}[{index}]"), format!("{text:?} is not a {what}"));
-            }
-            HeaderValue::try_from(names.join(", ")).ok().filter(|value| !value.is_empty())
-        };
-        let methods = names("methods", spec.methods.as_deref().unwrap_or_default(), "method", &is_method);
-        let headers =
-            names("headers", spec.headers.as_deref().unwrap_or_default(), "header name", &is_header);
+        let mut names =
+            |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
+                for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
+                    violations.add(
+                        format!("{field}[{index}]"),
+                        format!("{text:?} is not a {what}"),
+                    );
+                }
+                HeaderValue::try_from(names.join(", "))
+                    .ok()
+                    .filter(|value| !value.is_empty())
+            };
+        let methods = names(
+            "methods",
+            spec.methods.as_deref().unwrap_or_default(),
+            "method",
+            &is_method,
+        );
+        let headers = names(
+            "headers",
+            spec.headers.as_deref().unwrap_or_default(),
+            "header name",
+            &is_header,
+        );
         let expose = names("expose", &spec.expose, "header name", &is_header);
         let any = |names: &[String]| spec.credentials && names.iter().any(|name| name == "*");
         if any(&spec.expose) {
-            let message = "\"*\" has no effect with credentials: list the headers that pages may read";
+            let message =
+                "\"*\" has no effect with credentials: list the headers that pages may read";
             violations.add("expose", message.to_owned());
         }
         violations.into_result()?;
@@ -191,7 +207,10 @@ impl PolicyType for Cors {
             credentials: spec.credentials,
             max_age: HeaderValue::from(spec.max_age.as_secs()),
         };
-        Ok(Arc::new(Cors { foreign: spec.foreign, settings: Arc::new(settings) }))
+        Ok(Arc::new(Cors {
+            foreign: spec.foreign,
+            settings: Arc::new(settings),
+        }))
     }
 
     fn review(spec: &Spec, review: &mut Review) {
@@ -201,10 +220,15 @@ impl PolicyType for Cors {
             review.warn("headers", message);
         }
 
-        let allows_all =
-            spec.origins.iter().any(|origin| matches!(origin, OriginSpec::Text(text) if text == "*"));
+        let allows_all = spec
+            .origins
+            .iter()
+            .any(|origin| matches!(origin, OriginSpec::Text(text) if text == "*"));
         if allows_all && spec.foreign == Foreign::Refuse {
-            review.refuse("foreign", "has no effect, because `*` allows all origins: list the origins");
+            review.refuse(
+                "foreign",
+                "has no effect, because `*` allows all origins: list the origins",
+            );
         }
 
         if let Some(methods) = &spec.methods
@@ -217,7 +241,10 @@ impl PolicyType for Cors {
         let headers = spec.headers.as_deref().unwrap_or_default();
         for (field, names) in [("headers", headers), ("expose", spec.expose.as_slice())] {
             if let Some(name) = names.iter().find(|name| name.contains('*') && *name != "*") {
-                review.warn(field, format!("browsers don't read {name} as a wildcard: list each name"));
+                review.warn(
+                    field,
+                    format!("browsers don't read {name} as a wildcard: list each name"),
+                );
             }
         }
     }
@@ -235,29 +262,42 @@ impl Allowed {
 
 impl Policy for Cors {
     fn declare(&self) -> Declaration {
-        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::complete() }
+        Declaration {
+            response_headers: CORS_HEADERS.to_vec(),
+            ..Declaration::complete()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let origin = exchange.headers.get(header::ORIGIN);
-        let allowed = origin.filter(|origin| self.settings.origins.contains(origin)).cloned();
+        let allowed = origin
+            .filter(|origin| self.settings.origins.contains(origin))
+            .cloned();
         let is_unlisted = origin.is_some() && allowed.is_none();
         if allowed.is_some() {
-            exchange.hooks.notes.insert(match self.settings.credentials {
-                true => OriginAccess::WithCredentials,
-                false => OriginAccess::WithoutCredentials,
-            });
+            exchange
+                .hooks
+                .notes
+                .insert(match self.settings.credentials {
+                    true => OriginAccess::WithCredentials,
+                    false => OriginAccess::WithoutCredentials,
+                });
         }
         let asks = origin.is_some() && *exchange.method == Method::OPTIONS;
         let preflight = asks.then(|| Preflight::read(exchange)).flatten();
         let is_preflight = preflight.is_some();
         let mut written = Vec::new();
         if allowed.is_some() && !is_preflight {
-            exchange
-                .remaining
-                .for_each_declaration(&mut |policy| written.extend_from_slice(&policy.response_headers));
+            exchange.remaining.for_each_declaration(&mut |policy| {
+                written.extend_from_slice(&policy.response_headers)
+            });
         }
-        let hook = AddCorsHeaders { settings: self.settings.clone(), origin: allowed, preflight, written };
+        let hook = AddCorsHeaders {
+            settings: self.settings.clone(),
+            origin: allowed,
+            preflight,
+            written,
+        };
         exchange.hooks.on_response(hook);
         if self.foreign == Foreign::Refuse && is_unlisted && exchange.is_cross_origin() {
             let text = "Requests from this origin are not allowed.";
@@ -287,10 +327,16 @@ impl Preflight {
         let method = request.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.clone();
         let headers = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
         let mut read = Vec::new();
-        exchange.remaining.for_each_declaration(&mut |policy| read.extend(policy.read_headers()));
+        exchange
+            .remaining
+            .for_each_declaration(&mut |policy| read.extend(policy.read_headers()));
         // Pages can't set these headers.
         read.retain(|name| name != header::COOKIE && !name.as_str().starts_with("sec-"));
-        Some(Self { method, headers, read })
+        Some(Self {
+            method,
+            headers,
+            read,
+        })
     }
 }
 
@@ -311,7 +357,12 @@ impl ResponseHook for AddCorsHeaders {
         for name in CORS_HEADERS {
             headers.remove(name);
         }
-        let Self { settings, origin, preflight, mut written } = *self;
+        let Self {
+            settings,
+            origin,
+            preflight,
+            mut written,
+        } = *self;
         if settings.origins.any {
             // The same for all clients, so that caches can serve everyone (Fetch standard, section
             // 3.2.6).
@@ -333,7 +384,11 @@ impl ResponseHook for AddCorsHeaders {
             None if settings.expose.as_ref().is_some_and(|names| names == "*") => {}
             None => {
                 written.retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
-                written.extend(GATEWAY_HEADERS.into_iter().filter(|name| headers.contains_key(name)));
+                written.extend(
+                    GATEWAY_HEADERS
+                        .into_iter()
+                        .filter(|name| headers.contains_key(name)),
+                );
                 extend_list(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &written);
             }
         }
@@ -363,7 +418,9 @@ impl CorsSettings {
                 Allowed::Listed(names) => drop(response.insert(name, names.clone())),
                 Allowed::Requested => {
                     vary::add(response, &depends_on);
-                    if let Some(requested) = requested.filter(|requested| is_list_of_tokens(requested)) {
+                    if let Some(requested) =
+                        requested.filter(|requested| is_list_of_tokens(requested))
+                    {
                         response.insert(name, requested.clone());
                     }
                 }
@@ -371,7 +428,11 @@ impl CorsSettings {
         }
         if !matches!(self.headers, Allowed::Requested) {
             // `*` does not include `Authorization` (Fetch standard, section 3.2.3).
-            extend_list(response, header::ACCESS_CONTROL_ALLOW_HEADERS, &preflight.read);
+            extend_list(
+                response,
+                header::ACCESS_CONTROL_ALLOW_HEADERS,
+                &preflight.read,
+            );
         }
         response.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
     }
@@ -380,9 +441,15 @@ impl CorsSettings {
 /// Adds names to a response header that lists header names.
 fn extend_list(response: &mut HeaderMap, list: HeaderName, more: &[HeaderName]) {
     let allowed = response.get(&list).and_then(|value| value.to_str().ok());
-    let mut names: Vec<&str> = allowed.into_iter().flat_map(|names| names.split(", ")).collect();
+    let mut names: Vec<&str> = allowed
+        .into_iter()
+        .flat_map(|names| names.split(", "))
+        .collect();
     for name in more {
-        if !names.iter().any(|known| known.eq_ignore_ascii_case(name.as_str())) {
+        if !names
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name.as_str()))
+        {
             names.push(name.as_str());
         }
     }
@@ -395,7 +462,10 @@ fn extend_list(response: &mut HeaderMap, list: HeaderName, more: &[HeaderName]) 
 
 /// True if the value is a list of header names that every parser reads in the same way.
 fn is_list_of_tokens(value: &HeaderValue) -> bool {
-    let mut tokens = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+    let mut tokens = value
+        .as_bytes()
+        .split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii);
     tokens.all(|token| HeaderName::from_bytes(token).is_ok())
 }
 

@@ -84,20 +84,30 @@ impl PolicyType for ErrorPages {
 
     fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let mut pages = Pages { of: spec.of, by_status: BTreeMap::new(), by_class: [None, None] };
+        let mut pages = Pages {
+            of: spec.of,
+            by_status: BTreeMap::new(),
+            by_class: [None, None],
+        };
         for (of, page) in spec.pages {
             let path = format!("pages.{of}");
             let page = page.compile(&path, &mut violations);
             match (&of[..], of.parse::<u16>()) {
                 ("4xx", _) => pages.by_class[0] = page,
                 ("5xx", _) => pages.by_class[1] = page,
-                (_, Ok(status @ 400..600)) => drop(page.map(|page| pages.by_status.insert(status, page))),
-                _ => violations
-                    .add(path, "is not an error status: write for example 404, 4xx or 5xx".to_owned()),
+                (_, Ok(status @ 400..600)) => {
+                    drop(page.map(|page| pages.by_status.insert(status, page)))
+                }
+                _ => violations.add(
+                    path,
+                    "is not an error status: write for example 404, 4xx or 5xx".to_owned(),
+                ),
             }
         }
         violations.into_result()?;
-        Ok(Arc::new(ErrorPages { pages: Arc::new(pages) }))
+        Ok(Arc::new(ErrorPages {
+            pages: Arc::new(pages),
+        }))
     }
 }
 
@@ -107,8 +117,16 @@ impl Policy for ErrorPages {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let accept = exchange.headers.get_all(header::ACCEPT).iter().cloned().collect();
-        exchange.hooks.on_response(ReplaceError { pages: self.pages.clone(), accept });
+        let accept = exchange
+            .headers
+            .get_all(header::ACCEPT)
+            .iter()
+            .cloned()
+            .collect();
+        exchange.hooks.on_response(ReplaceError {
+            pages: self.pages.clone(),
+            accept,
+        });
         Ok(Verdict::Pass)
     }
 }
@@ -120,7 +138,9 @@ impl Pages {
             500..600 => 1,
             _ => return None,
         };
-        self.by_status.get(&status.as_u16()).or(self.by_class[class].as_ref())
+        self.by_status
+            .get(&status.as_u16())
+            .or(self.by_class[class].as_ref())
     }
 }
 
@@ -133,20 +153,29 @@ struct ReplaceError {
 
 impl ResponseHook for ReplaceError {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        let Some(page) = self.pages.find(response.status()) else { return };
-        if facts.problem.is_none() && (self.pages.of == Of::Gateway || has_configured_body(response)) {
+        let Some(page) = self.pages.find(response.status()) else {
+            return;
+        };
+        if facts.problem.is_none()
+            && (self.pages.of == Of::Gateway || has_configured_body(response))
+        {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT);
         // The gateway's own problem document counts as a JSON page.
-        let have = |format| page.has(format) || (format == page::Format::Json && facts.problem.is_some());
-        let Some(format) = accept::choose(&self.accept, have) else { return };
+        let have =
+            |format| page.has(format) || (format == page::Format::Json && facts.problem.is_some());
+        let Some(format) = accept::choose(&self.accept, have) else {
+            return;
+        };
         let facts = PlaceholderValues {
             status: response.status(),
             code: facts.problem.unwrap_or(UPSTREAM_CODE),
             request_id: facts.id.to_str().unwrap_or_default(),
         };
-        let Some(text) = page.text(format, &facts) else { return };
+        let Some(text) = page.text(format, &facts) else {
+            return;
+        };
         replace(response, format, text);
     }
 }
@@ -158,7 +187,10 @@ fn has_configured_body(response: &Response<ResponseBody>) -> bool {
 
 fn replace(response: &mut Response<ResponseBody>, format: page::Format, text: String) {
     let headers: &mut HeaderMap = response.headers_mut();
-    BODY_HEADERS.iter().chain(&DIGEST_HEADERS).for_each(|name| drop(headers.remove(name)));
+    BODY_HEADERS
+        .iter()
+        .chain(&DIGEST_HEADERS)
+        .for_each(|name| drop(headers.remove(name)));
     headers.insert(header::CONTENT_TYPE, format.content_type());
     *response.body_mut() = ResponseBody::full(Bytes::from(text));
 }

@@ -152,13 +152,24 @@ impl PolicyType for FaultInjection {
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         panic::trigger_while_compiling(context.name, context.purpose == Purpose::Check);
         let mut violations = Violations::default();
-        let Conditions { methods, headers, query } = spec.conditions;
-        let when = Match { methods, headers, query, ..Match::ANY };
+        let Conditions {
+            methods,
+            headers,
+            query,
+        } = spec.conditions;
+        let when = Match {
+            methods,
+            headers,
+            query,
+            ..Match::ANY
+        };
         let when = CompiledMatch::compile(&when, None, false, "match", &mut violations);
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
             violations.add("", "needs delay, abort or panic".to_owned());
         }
-        let abort = spec.abort.and_then(|abort| abort.compile("abort", &mut violations));
+        let abort = spec
+            .abort
+            .and_then(|abort| abort.compile("abort", &mut violations));
         Ok(Arc::new(FaultInjection {
             when: violations.require(when)?,
             delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
@@ -175,10 +186,15 @@ impl PolicyType for FaultInjection {
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         let delays = Arc::<Delays>::default();
         node.state.insert(delays.clone());
-        let metric = ("phalanx_fault_delays_total", "Requests that a `fault` policy has delayed.");
+        let metric = (
+            "phalanx_fault_delays_total",
+            "Requests that a `fault` policy has delayed.",
+        );
         Ok(node
             .registry
-            .add(MetricType::COUNTER, metric, &[], move || vec![counter(&[], delays.0.load(Relaxed))])?)
+            .add(MetricType::COUNTER, metric, &[], move || {
+                vec![counter(&[], delays.0.load(Relaxed))]
+            })?)
     }
 }
 
@@ -189,8 +205,10 @@ impl AbortSpec {
             (None, Some(name)) => match (1..).zip(GRPC_CODES).find(|(_, known)| *known == name) {
                 Some((code, _)) => Abort::Grpc(code),
                 None => {
-                    let message =
-                        format!("{name:?} is not a gRPC status: use one of {}", GRPC_CODES.join(", "));
+                    let message = format!(
+                        "{name:?} is not a gRPC status: use one of {}",
+                        GRPC_CODES.join(", ")
+                    );
                     violations.add(format!("{path}.grpc"), message);
                     return None;
                 }
@@ -213,7 +231,10 @@ fn is_selected(percent: f64) -> bool {
 
 impl Policy for FaultInjection {
     fn declare(&self) -> Declaration {
-        Declaration { is_transparent: true, ..Declaration::complete() }
+        Declaration {
+            is_transparent: true,
+            ..Declaration::complete()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
@@ -225,14 +246,25 @@ impl Policy for FaultInjection {
             headers: exchange.headers,
             arrival: exchange.arrival,
         };
-        if !self.when.matches_other_conditions(&head, &Reading::default()) {
+        if !self
+            .when
+            .matches_other_conditions(&head, &Reading::default())
+        {
             exchange.exempt_decision();
             return Ok(Verdict::Pass);
         }
-        if let Some(panic) = self.panic.as_ref().filter(|panic| is_selected(panic.percent)) {
+        if let Some(panic) = self
+            .panic
+            .as_ref()
+            .filter(|panic| is_selected(panic.percent))
+        {
             return Ok(panic.trigger(exchange));
         }
-        let abort = self.abort.as_ref().filter(|(percent, _)| is_selected(*percent)).map(|(_, abort)| *abort);
+        let abort = self
+            .abort
+            .as_ref()
+            .filter(|(percent, _)| is_selected(*percent))
+            .map(|(_, abort)| *abort);
         let end = move || abort.map_or(Ok(Verdict::Pass), Abort::response);
         match self.delay {
             Some((percent, duration)) if is_selected(percent) => {
@@ -251,8 +283,11 @@ impl Abort {
     fn response(self) -> Result<Verdict, Refusal> {
         match self {
             Self::Http(status) => {
-                let mut refusal =
-                    Refusal::new(Code::from_http_status(status.as_u16()), reasons::FAULT, MESSAGE);
+                let mut refusal = Refusal::new(
+                    Code::from_http_status(status.as_u16()),
+                    reasons::FAULT,
+                    MESSAGE,
+                );
                 let form = refusal.form.insert(Box::default());
                 form.status = Some(status);
                 form.title = Some("Injected fault");
@@ -282,8 +317,10 @@ mod tests {
     #[test]
     fn the_percentage_decides_how_many_requests_fail() {
         let with = |percent: &str| {
-            KIT.policy(&format!(r#"{{"type": "fault", "abort": {{"percent": {percent}, "status": 503}}}}"#))
-                .unwrap()
+            KIT.policy(&format!(
+                r#"{{"type": "fault", "abort": {{"percent": {percent}, "status": 503}}}}"#
+            ))
+            .unwrap()
         };
         for _ in 0..100 {
             let refusal = run(&with("100"), |_| ()).unwrap_err();
@@ -296,7 +333,10 @@ mod tests {
         let half = with("50.0");
         let stopped = (0..1_000).filter(|_| run(&half, |_| ()).is_err()).count();
         assert!((350..650).contains(&stopped), "{stopped}");
-        assert_eq!(half.stats().sums(), [1_000 - stopped as u64, stopped as u64, 0]);
+        assert_eq!(
+            half.stats().sums(),
+            [1_000 - stopped as u64, stopped as u64, 0]
+        );
     }
 
     #[test]
@@ -306,7 +346,9 @@ mod tests {
         let fault = KIT.policy(doc).unwrap();
         for (value, is_delayed) in [("yes", true), ("no", false)] {
             let prepare = |exchange: &mut Exchange<'_>| {
-                exchange.headers.insert("x-chaos", HeaderValue::from_static(value));
+                exchange
+                    .headers
+                    .insert("x-chaos", HeaderValue::from_static(value));
             };
             assert_eq!(waits(&fault, prepare), is_delayed);
         }
@@ -327,8 +369,14 @@ mod tests {
         for (doc, paths) in [
             (r#"{"type": "fault"}"#, &["policies.p"][..]),
             (r#"{"type": "fault", "abort": {}}"#, &["policies.p.abort"]),
-            (r#"{"type": "fault", "abort": {"status": 200}}"#, &["policies.p.abort.status"]),
-            (r#"{"type": "fault", "abort": {"grpc": "ok"}}"#, &["policies.p.abort.grpc"]),
+            (
+                r#"{"type": "fault", "abort": {"status": 200}}"#,
+                &["policies.p.abort.status"],
+            ),
+            (
+                r#"{"type": "fault", "abort": {"grpc": "ok"}}"#,
+                &["policies.p.abort.grpc"],
+            ),
             (
                 r#"{"type": "fault", "match": {"methods": ["A B"]}, "delay": {"duration": "1s"}}"#,
                 &["policies.p.match.methods[0]"],
@@ -338,8 +386,12 @@ mod tests {
                 &["policies.p.delay.duration", "policies.p.delay.percent"],
             ),
         ] {
-            let found: Vec<String> =
-                KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
+            let found: Vec<String> = KIT
+                .policy(doc)
+                .unwrap_err()
+                .into_iter()
+                .map(|violation| violation.path)
+                .collect();
             assert_eq!(found, paths, "{doc}");
         }
     }

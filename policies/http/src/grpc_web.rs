@@ -69,8 +69,16 @@ impl<'t> ContentType<'t> {
             let ends = rest.is_empty() || rest.starts_with(['+', ';', ' ']);
             (beginning.eq_ignore_ascii_case(prefix) && ends).then_some(rest)
         };
-        let text = after(TEXT).map(|rest| Self { is_text: true, rest });
-        text.or_else(|| after(WEB).map(|rest| Self { is_text: false, rest }))
+        let text = after(TEXT).map(|rest| Self {
+            is_text: true,
+            rest,
+        });
+        text.or_else(|| {
+            after(WEB).map(|rest| Self {
+                is_text: false,
+                rest,
+            })
+        })
     }
 }
 
@@ -92,26 +100,40 @@ impl Policy for GrpcWeb {
             }
         }
         // gRPC servers require this header.
-        exchange.headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        exchange
+            .headers
+            .insert(header::TE, HeaderValue::from_static("trailers"));
         let encodings = exchange.headers.get(GRPC_ACCEPT_ENCODING).cloned();
         exchange.hooks.on_response(ToGrpcWeb { is_text, encodings });
         Ok(Verdict::Pass)
     }
 
     fn declare(&self) -> Declaration {
-        let response_headers =
-            vec![GRPC_STATUS, grpc::GRPC_MESSAGE, HeaderName::from_static("grpc-status-details-bin")];
+        let response_headers = vec![
+            GRPC_STATUS,
+            grpc::GRPC_MESSAGE,
+            HeaderName::from_static("grpc-status-details-bin"),
+        ];
         let reads = REQUEST_HEADERS.to_vec();
-        Declaration { reads, response_headers, needs_http2: true, ..Declaration::complete() }
+        Declaration {
+            reads,
+            response_headers,
+            needs_http2: true,
+            ..Declaration::complete()
+        }
     }
 }
 
 /// True if the client's `Accept` asks for Base64, false if it asks for binary data, `None` if it
 /// lists no gRPC-Web type.
 fn accepts_text(headers: &HeaderMap) -> Option<bool> {
-    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let mut kinds =
-        accepted.flat_map(|value| value.split(',')).filter_map(|kind| ContentType::parse(kind.trim()));
+    let accepted = headers
+        .get_all(header::ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut kinds = accepted
+        .flat_map(|value| value.split(','))
+        .filter_map(|kind| ContentType::parse(kind.trim()));
     kinds.next().map(|kind| kind.is_text)
 }
 
@@ -126,21 +148,33 @@ struct ToGrpcWeb {
 impl ToGrpcWeb {
     /// True if the client can read the compressed messages of a response with these headers.
     fn reads_compressed(&self, headers: &HeaderMap) -> bool {
-        self.encodings.as_ref().zip(headers.get(GRPC_ENCODING)).is_some_and(|(accepted, used)| {
-            accepted.as_bytes().split(|byte| *byte == b',').any(|name| name.trim_ascii() == used.as_bytes())
-        })
+        self.encodings
+            .as_ref()
+            .zip(headers.get(GRPC_ENCODING))
+            .is_some_and(|(accepted, used)| {
+                accepted
+                    .as_bytes()
+                    .split(|byte| *byte == b',')
+                    .any(|name| name.trim_ascii() == used.as_bytes())
+            })
     }
 }
 
 impl ResponseHook for ToGrpcWeb {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+        let kind = response
+            .headers()
+            .get(header::CONTENT_TYPE)
+            .and_then(|kind| kind.to_str().ok());
         // Gateway errors and non-gRPC responses stay unchanged.
-        let Some(rest) = kind.and_then(|kind| kind.strip_prefix(GRPC)) else { return };
+        let Some(rest) = kind.and_then(|kind| kind.strip_prefix(GRPC)) else {
+            return;
+        };
         if !(rest.is_empty() || rest.starts_with(['+', ';'])) {
             return;
         }
-        let kind = HeaderValue::try_from(format!("{}{rest}", if self.is_text { TEXT } else { WEB }));
+        let kind =
+            HeaderValue::try_from(format!("{}{rest}", if self.is_text { TEXT } else { WEB }));
         let headers = response.headers_mut();
         if let Ok(kind) = kind {
             headers.insert(header::CONTENT_TYPE, kind);
@@ -151,7 +185,9 @@ impl ResponseHook for ToGrpcWeb {
                 grpc::decompress(response, MESSAGE_BYTES_MAX, facts.memory);
             }
             response.headers_mut().remove(header::CONTENT_LENGTH);
-            response.body_mut().wrap(|body| GrpcWebBody::new(grpc::WithStatus::new(body), self.is_text));
+            response
+                .body_mut()
+                .wrap(|body| GrpcWebBody::new(grpc::WithStatus::new(body), self.is_text));
         }
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use base::cidr::Cidr;
 use model::Code;
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review, Stage,
-    Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review,
+    Stage, Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -48,19 +48,32 @@ impl PolicyType for Ip {
         let allow = violations.parse_each("allow", &allow, str::parse::<Cidr>);
         let deny = violations.parse_each("deny", &spec.deny, str::parse::<Cidr>);
         violations.into_result()?;
-        Ok(Arc::new(Ip { allow: allow.into(), deny: deny.into() }))
+        Ok(Arc::new(Ip {
+            allow: allow.into(),
+            deny: deny.into(),
+        }))
     }
 
     fn review(spec: &Spec, review: &mut Review) {
         let Some(allow) = &spec.allow else { return };
         if allow.is_empty() {
-            review.refuse("allow", "an empty list would allow all addresses: add one, or remove the field");
+            review.refuse(
+                "allow",
+                "an empty list would allow all addresses: add one, or remove the field",
+            );
             return;
         }
 
         // Denying an allowed range, or a part of it, is a normal way to block a client.
-        let deny: Vec<Cidr> = spec.deny.iter().filter_map(|range| range.parse().ok()).collect();
-        let allow: Vec<Cidr> = allow.iter().filter_map(|range| range.parse().ok()).collect();
+        let deny: Vec<Cidr> = spec
+            .deny
+            .iter()
+            .filter_map(|range| range.parse().ok())
+            .collect();
+        let allow: Vec<Cidr> = allow
+            .iter()
+            .filter_map(|range| range.parse().ok())
+            .collect();
         for allowed in &allow {
             if let Some(denied) = deny.iter().find(|denied| denied.is_wider_than(allowed)) {
                 let message = format!(
@@ -81,7 +94,11 @@ impl Policy for Ip {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(client) = exchange.client.exact() else {
             let text = "Access denied: the client's address could not be determined.";
-            return Err(Refusal::new(Code::Denied, reasons::ADDRESS_UNREADABLE, text));
+            return Err(Refusal::new(
+                Code::Denied,
+                reasons::ADDRESS_UNREADABLE,
+                text,
+            ));
         };
         let within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
         if within(&self.deny) || !self.allow.is_empty() && !within(&self.allow) {
@@ -111,10 +128,14 @@ mod tests {
 
     #[test]
     fn deny_takes_precedence_over_allow() {
-        let built = KIT.policy(r#"{"type":"ip","allow":["127.0.0.0/8"],"deny":["127.0.0.2"]}"#).unwrap();
+        let built = KIT
+            .policy(r#"{"type":"ip","allow":["127.0.0.0/8"],"deny":["127.0.0.2"]}"#)
+            .unwrap();
         let from = |address: &str| {
-            run(&built, |exchange| exchange.client = address.parse::<IpAddr>().unwrap().into())
-                .map_err(|refusal| refusal.code)
+            run(&built, |exchange| {
+                exchange.client = address.parse::<IpAddr>().unwrap().into()
+            })
+            .map_err(|refusal| refusal.code)
         };
         assert_eq!(from("127.0.0.1"), Ok(()));
         assert_eq!(from("::ffff:127.0.0.1"), Ok(()));
@@ -125,9 +146,14 @@ mod tests {
 
     #[test]
     fn an_invalid_range_is_reported_with_its_position() {
-        let bad = KIT.policy(r#"{"type":"ip","allow":["::/0","x"],"deny":["1.2.3.4/33"]}"#).unwrap_err();
+        let bad = KIT
+            .policy(r#"{"type":"ip","allow":["::/0","x"],"deny":["1.2.3.4/33"]}"#)
+            .unwrap_err();
         let paths: Vec<&str> = bad.iter().map(|violation| &*violation.path).collect();
         assert_eq!(paths, ["policies.p.allow[1]", "policies.p.deny[0]"]);
-        assert_eq!(KIT.policy(r#"{"type":"ip"}"#).unwrap_err()[0].path, "policies.p");
+        assert_eq!(
+            KIT.policy(r#"{"type":"ip"}"#).unwrap_err()[0].path,
+            "policies.p"
+        );
     }
 }

@@ -53,32 +53,54 @@ impl PolicyType for RequestId {
     type Spec = Spec;
 
     fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
-        let Spec { header, accept, response } = spec;
+        let Spec {
+            header,
+            accept,
+            response,
+        } = spec;
         let mut violations = Violations::default();
         let header = changes::header_name(&header, "header".to_owned(), &mut violations);
         let is_default = header.as_ref() == Some(&X_REQUEST_ID);
         if accept && is_default {
-            let message = "needs another header: X-Request-Id is only accepted from trusted proxies";
+            let message =
+                "needs another header: X-Request-Id is only accepted from trusted proxies";
             violations.add("accept", message.to_owned());
         }
         if !response && is_default {
             let message = "the policy would do nothing: targets always get X-Request-Id";
             violations.add("response", message.to_owned());
         }
-        Ok(Arc::new(RequestId { header: violations.require(header)?, accept, response }))
+        Ok(Arc::new(RequestId {
+            header: violations.require(header)?,
+            accept,
+            response,
+        }))
     }
 }
 
 impl Policy for RequestId {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let accepted = self.accept.then(|| exchange.headers.get(&self.header)).flatten();
-        let accepted = accepted.filter(|accepted| forwarded::is_id(accepted)).cloned();
+        let accepted = self
+            .accept
+            .then(|| exchange.headers.get(&self.header))
+            .flatten();
+        let accepted = accepted
+            .filter(|accepted| forwarded::is_id(accepted))
+            .cloned();
         if let Some(accepted) = &accepted {
-            exchange.hooks.notes.get_or_insert_default::<AcceptedIds>().0.push(accepted.clone());
+            exchange
+                .hooks
+                .notes
+                .get_or_insert_default::<AcceptedIds>()
+                .0
+                .push(accepted.clone());
         }
         let id = accepted.unwrap_or_else(|| exchange.id.clone());
         if self.response {
-            exchange.hooks.on_response(AddRequestId { header: self.header.clone(), id: id.clone() });
+            exchange.hooks.on_response(AddRequestId {
+                header: self.header.clone(),
+                id: id.clone(),
+            });
         }
         exchange.remove_headers(slice::from_ref(&self.header));
         exchange.headers.insert(self.header.clone(), id);
@@ -121,13 +143,19 @@ mod tests {
         let policy = KIT.policy(doc).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             if let Some(id) = sends {
-                exchange.headers.insert(header, HeaderValue::from_static(id));
+                exchange
+                    .headers
+                    .insert(header, HeaderValue::from_static(id));
             }
         };
-        let text = |value: Option<&HeaderValue>| value.map(|value| value.to_str().unwrap().to_owned());
+        let text =
+            |value: Option<&HeaderValue>| value.map(|value| value.to_str().unwrap().to_owned());
         let mut target = None;
         let plan = KIT.plan().install(&config(&[])).unwrap();
-        run_in(&plan, &policy, prepare, |exchange| target = text(exchange.headers.get(header))).unwrap();
+        run_in(&plan, &policy, prepare, |exchange| {
+            target = text(exchange.headers.get(header))
+        })
+        .unwrap();
         let response = respond(&policy, prepare, Response::new(ResponseBody::empty()));
         [target, text(response.headers().get(header))]
     }
@@ -138,7 +166,10 @@ mod tests {
 
     #[test]
     fn the_client_and_the_target_get_the_same_id() {
-        assert_eq!(ids(r#"{"type": "request-id"}"#, "x-request-id", None), both("id"));
+        assert_eq!(
+            ids(r#"{"type": "request-id"}"#, "x-request-id", None),
+            both("id")
+        );
         let own = r#"{"type": "request-id", "header": "X-Correlation-Id"}"#;
         assert_eq!(ids(own, "x-correlation-id", None), both("id"));
         assert_eq!(ids(own, "x-correlation-id", Some("mine")), both("id"));
@@ -149,7 +180,10 @@ mod tests {
     #[test]
     fn a_valid_id_of_the_client_is_accepted_if_configured() {
         let open = r#"{"type": "request-id", "header": "x-correlation-id", "accept": true}"#;
-        assert_eq!(ids(open, "x-correlation-id", Some("mine-7")), both("mine-7"));
+        assert_eq!(
+            ids(open, "x-correlation-id", Some("mine-7")),
+            both("mine-7")
+        );
         assert_eq!(ids(open, "x-correlation-id", Some("")), both("id"));
         assert_eq!(ids(open, "x-correlation-id", Some("two words")), both("id"));
         assert_eq!(ids(open, "x-correlation-id", None), both("id"));
@@ -158,10 +192,22 @@ mod tests {
     #[test]
     fn errors_name_their_field() {
         for (doc, path) in [
-            (r#"{"type": "request-id", "header": "a b"}"#, "policies.p.header"),
-            (r#"{"type": "request-id", "header": "connection"}"#, "policies.p.header"),
-            (r#"{"type": "request-id", "accept": true}"#, "policies.p.accept"),
-            (r#"{"type": "request-id", "response": false}"#, "policies.p.response"),
+            (
+                r#"{"type": "request-id", "header": "a b"}"#,
+                "policies.p.header",
+            ),
+            (
+                r#"{"type": "request-id", "header": "connection"}"#,
+                "policies.p.header",
+            ),
+            (
+                r#"{"type": "request-id", "accept": true}"#,
+                "policies.p.accept",
+            ),
+            (
+                r#"{"type": "request-id", "response": false}"#,
+                "policies.p.response",
+            ),
         ] {
             assert_eq!(KIT.policy(doc).unwrap_err()[0].path, path, "{doc}");
         }

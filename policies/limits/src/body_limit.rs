@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review, Stage, Verdict,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review, Stage,
+    Verdict,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -32,29 +33,42 @@ impl PolicyType for BodyLimit {
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(BodyLimit { bytes_max: spec.max, is_shadow: context.is_shadow }))
+        Ok(Arc::new(BodyLimit {
+            bytes_max: spec.max,
+            is_shadow: context.is_shadow,
+        }))
     }
 
     fn review(spec: &Spec, review: &mut Review) {
         // In nginx and Traefik, 0 turns the limit off.
         if spec.max == 0 {
-            review.warn("max", "0 refuses every request with a body: for no limit, remove the policy");
+            review.warn(
+                "max",
+                "0 refuses every request with a body: for no limit, remove the policy",
+            );
         }
     }
 }
 
 impl Policy for BodyLimit {
     fn declare(&self) -> Declaration {
-        Declaration { body_bytes_max: Some(self.bytes_max), ..Declaration::complete() }
+        Declaration {
+            body_bytes_max: Some(self.bytes_max),
+            ..Declaration::complete()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        if exchange.content_length().is_some_and(|length| length > self.bytes_max) {
+        if exchange
+            .content_length()
+            .is_some_and(|length| length > self.bytes_max)
+        {
             return Err(Refusal::body_too_large(self.bytes_max));
         }
         // A body of unknown length is counted while it is forwarded, and is aborted at the limit.
         if let Some(body) = exchange.body.as_ref().filter(|_| !self.is_shadow) {
-            body.limit(self.bytes_max).map_err(Refusal::body_too_large)?;
+            body.limit(self.bytes_max)
+                .map_err(Refusal::body_too_large)?;
         }
         Ok(Verdict::Pass)
     }
@@ -69,15 +83,22 @@ mod tests {
 
     #[test]
     fn what_says_that_it_is_larger_is_refused_at_once() {
-        let limit = KIT.policy(r#"{"type": "body-limit", "max": "1KiB"}"#).unwrap();
+        let limit = KIT
+            .policy(r#"{"type": "body-limit", "max": "1KiB"}"#)
+            .unwrap();
         let of = |length: &'static str| {
             run(&limit, |exchange| {
-                exchange.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static(length));
+                exchange
+                    .headers
+                    .insert(header::CONTENT_LENGTH, HeaderValue::from_static(length));
             })
         };
         assert_eq!(of("1024"), Ok(()));
         let refusal = of("1025").unwrap_err();
-        assert_eq!(refusal.form.unwrap().status, Some(StatusCode::PAYLOAD_TOO_LARGE));
+        assert_eq!(
+            refusal.form.unwrap().status,
+            Some(StatusCode::PAYLOAD_TOO_LARGE)
+        );
         assert_eq!(refusal.detail, "The request body may have at most 1KiB.");
         assert!(of("18446744073709551615").is_err());
         assert_eq!(limit.stats().sums(), [1, 2, 0]);
@@ -85,15 +106,25 @@ mod tests {
 
     #[test]
     fn a_misspelled_shadow_gets_a_hint() {
-        let violations = KIT.policy(r#"{"type": "body-limit", "max": "1KiB", "shadwo": true}"#).unwrap_err();
-        assert_eq!(violations[0].message, "there is no such field: did you mean shadow?");
+        let violations = KIT
+            .policy(r#"{"type": "body-limit", "max": "1KiB", "shadwo": true}"#)
+            .unwrap_err();
+        assert_eq!(
+            violations[0].message,
+            "there is no such field: did you mean shadow?"
+        );
     }
 
     #[test]
     fn the_limit_must_be_a_size() {
-        assert_eq!(KIT.policy(r#"{"type": "body-limit"}"#).unwrap_err()[0].path, "policies.p");
         assert_eq!(
-            KIT.policy(r#"{"type": "body-limit", "max": "1MB"}"#).unwrap_err()[0].path,
+            KIT.policy(r#"{"type": "body-limit"}"#).unwrap_err()[0].path,
+            "policies.p"
+        );
+        assert_eq!(
+            KIT.policy(r#"{"type": "body-limit", "max": "1MB"}"#)
+                .unwrap_err()[0]
+                .path,
             "policies.p.max"
         );
     }

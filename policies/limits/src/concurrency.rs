@@ -9,8 +9,8 @@ use http::{HeaderValue, header};
 use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Span};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
-    Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
+    Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -32,8 +32,10 @@ const LIMIT_MAX: u32 = Rule::LIMIT_MAX - 1;
 /// will end.
 const RETRY_AFTER_S: u64 = 1;
 /// The problem types of refusals, with their titles (draft-ietf-httpapi-ratelimit-headers-11).
-const QUOTA_EXCEEDED: (&str, &str) =
-    ("https://iana.org/assignments/http-problem-types#quota-exceeded", "Too many requests at once");
+const QUOTA_EXCEEDED: (&str, &str) = (
+    "https://iana.org/assignments/http-problem-types#quota-exceeded",
+    "Too many requests at once",
+);
 const REDUCED_CAPACITY: (&str, &str) = (
     "https://iana.org/assignments/http-problem-types#temporary-reduced-capacity",
     "There is more to do than can be done now",
@@ -146,14 +148,24 @@ impl Spec {
     fn build_fixed(self, limit: u32, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let by = partition::compile(self.by.unwrap_or_default(), "by", &mut violations);
-        let scope = self.scope.unwrap_or_default().compile(self.on_partition, &mut violations);
-        let rule = Rule::new(limit, Span::InFlight(scope), PolicyId::from_name(context.name.as_str()));
+        let scope = self
+            .scope
+            .unwrap_or_default()
+            .compile(self.on_partition, &mut violations);
+        let rule = Rule::new(
+            limit,
+            Span::InFlight(scope),
+            PolicyId::from_name(context.name.as_str()),
+        );
         let refused = self.refusal.compile("refusal", &mut violations);
         let (rule, refused) = violations.require(rule.zip(refused))?;
 
         let fixed = Fixed {
             policy: context.name.clone(),
-            name: Arc::new(LimitName { policy: context.name.to_string(), limit: None }),
+            name: Arc::new(LimitName {
+                policy: context.name.to_string(),
+                limit: None,
+            }),
             group: group_with_own_counters(&by, context.group),
             by,
             rule,
@@ -172,7 +184,8 @@ impl Spec {
         ];
         for (field, is_set) in fields {
             if is_set {
-                let message = "needs a fixed limit: adaptive limits are found by each node for each route";
+                let message =
+                    "needs a fixed limit: adaptive limits are found by each node for each route";
                 violations.add(field, message.to_owned());
             }
         }
@@ -180,7 +193,11 @@ impl Spec {
         let bounds = adaptive.compile("adaptive", &mut violations);
         let refused = self.refusal.compile("refusal", &mut violations);
         let refused = violations.require(refused)?;
-        Ok(Arc::new(AdaptiveLimit { bounds, limits: context.stats.extension(), refused }))
+        Ok(Arc::new(AdaptiveLimit {
+            bounds,
+            limits: context.stats.extension(),
+            refused,
+        }))
     }
 }
 
@@ -189,7 +206,11 @@ impl AdaptiveSpec {
         if self.max < self.min {
             violations.add(format!("{path}.max"), "must be at least min".to_owned());
         }
-        Bounds { min: self.min, max: self.max, tolerance: self.tolerance }
+        Bounds {
+            min: self.min,
+            max: self.max,
+            tolerance: self.tolerance,
+        }
     }
 }
 
@@ -206,9 +227,19 @@ impl Policy for FixedLimit {
         }
 
         let partition = Partition::new(&fixed.policy, fixed.group.as_ref(), &fixed.by, exchange);
-        let key = partition.map_err(|ambiguous| ambiguous.refusal())?.key(IN_FLIGHT);
-        let request = Request { key, rule: fixed.rule, cost: 1 };
-        match hold(exchange.rates.limiter(), request, crate::decision_time(exchange)) {
+        let key = partition
+            .map_err(|ambiguous| ambiguous.refusal())?
+            .key(IN_FLIGHT);
+        let request = Request {
+            key,
+            rule: fixed.rule,
+            cost: 1,
+        };
+        match hold(
+            exchange.rates.limiter(),
+            request,
+            crate::decision_time(exchange),
+        ) {
             Reserving::Decided(reserved) => fixed.decide(key, reserved, exchange),
             Reserving::Waiting(future) => {
                 let fixed = fixed.clone();
@@ -223,10 +254,21 @@ impl Policy for FixedLimit {
 
 impl Fixed {
     /// Holds the permit until the exchange ends, or refuses the request if it has none.
-    fn decide(&self, key: Key, reserved: Reserved, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    fn decide(
+        &self,
+        key: Key,
+        reserved: Reserved,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
         if reserved.decision.needs_name {
             let by = partition::describe(&self.by, exchange).into();
-            exchange.rates.limiter().set_name(key, KeyName { limit: self.name.clone(), by });
+            exchange.rates.limiter().set_name(
+                key,
+                KeyName {
+                    limit: self.name.clone(),
+                    by,
+                },
+            );
         }
         if let Some(permit) = reserved.reservation {
             exchange.hooks.hold(permit);
@@ -236,7 +278,8 @@ impl Fixed {
         let mut refusal = Refusal::new(Code::Exhausted, reasons::TOO_MANY_IN_FLIGHT, "");
         let form = refusal.form.insert(Box::default());
         form.problem = Some(QUOTA_EXCEEDED);
-        form.members.insert("violated-policies".into(), serde_json::json!([self.policy]));
+        form.members
+            .insert("violated-policies".into(), serde_json::json!([self.policy]));
         Err(self.refused.customize(with_retry_after(refusal)))
     }
 }
@@ -259,7 +302,13 @@ impl Policy for AdaptiveLimit {
 }
 
 fn declare(by: &[Property]) -> Declaration {
-    partition::declare(by, Declaration { is_transparent: true, ..Declaration::complete() })
+    partition::declare(
+        by,
+        Declaration {
+            is_transparent: true,
+            ..Declaration::complete()
+        },
+    )
 }
 
 fn with_retry_after(refusal: Refusal) -> Refusal {

@@ -12,9 +12,17 @@ pub fn read_usage(body: &[u8], is_stream: bool, chunk_bytes: usize) -> Option<Ve
     for path in ["usage", "message.usage", "usageMetadata"] {
         sources.add(path).ok()?;
     }
-    let (memory, format) = (Memory::new(usize::MAX), if is_stream { Format::Events } else { Format::Json });
+    let (memory, format) = (
+        Memory::new(usize::MAX),
+        if is_stream {
+            Format::Events
+        } else {
+            Format::Json
+        },
+    );
     let mut reader = UsageReader::new(sources.into(), format, memory.reserve(None), memory);
-    body.chunks(chunk_bytes).for_each(|chunk| reader.read(chunk));
+    body.chunks(chunk_bytes)
+        .for_each(|chunk| reader.read(chunk));
     let usage = reader.finish();
     (!usage.is_partial).then(|| usage.to_value().to_json())
 }

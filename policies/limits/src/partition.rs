@@ -113,10 +113,16 @@ pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[P
             Word::Group => Property::Group,
             Word::Key => Property::Key,
             Word::Route => Property::Route,
-            Word::Address => Property::Network { v4: v4_default(), v6: v6_default() },
+            Word::Address => Property::Network {
+                v4: v4_default(),
+                v6: v6_default(),
+            },
             Word::Network { v4, v6 } => Property::Network { v4, v6 },
             Word::Expression(text) => match Program::compile(&text, body_scope()) {
-                Ok(program) => Property::Expression(Computed { text: text.into(), program }),
+                Ok(program) => Property::Expression(Computed {
+                    text: text.into(),
+                    program,
+                }),
                 Err(problems) => {
                     violations.add_problems(path, &problems);
                     continue;
@@ -153,14 +159,22 @@ impl Property {
     /// # Errors
     /// If targets can read several values. A client could get a new counter for each request.
     fn value<'e>(&'e self, exchange: &'e Exchange<'_>) -> Result<Value<'e>, Ambiguous> {
-        let name = |what, name: Option<&'e Name>| Some(Value::Text(what, name?.as_str().as_bytes()));
+        let name =
+            |what, name: Option<&'e Name>| Some(Value::Text(what, name?.as_str().as_bytes()));
         let found = match self {
-            Self::Consumer => {
-                name("consumer", exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()))
-            }
+            Self::Consumer => name(
+                "consumer",
+                exchange
+                    .caller
+                    .as_ref()
+                    .and_then(|caller| caller.consumer.as_ref()),
+            ),
             Self::Group => name("group", exchange.groups().first()),
             Self::Key => {
-                let id = exchange.caller.as_ref().and_then(|caller| caller.key.as_deref());
+                let id = exchange
+                    .caller
+                    .as_ref()
+                    .and_then(|caller| caller.key.as_deref());
                 id.map(|id| Value::Text("key", id.as_bytes()))
             }
             Self::Route => name("route", Some(exchange.route)),
@@ -176,12 +190,17 @@ impl Property {
                 // Only the last word counts, because a scheme such as `Bearer` has many spellings.
                 let hidden = || {
                     let line = exchange.caller.as_ref()?.hidden.header(name.as_str())?;
-                    line.rsplit(u8::is_ascii_whitespace).next().map(Cow::Borrowed)
+                    line.rsplit(u8::is_ascii_whitespace)
+                        .next()
+                        .map(Cow::Borrowed)
                 };
-                value.or_else(hidden).map(|value| Value::Header(name, value))
+                value
+                    .or_else(hidden)
+                    .map(|value| Value::Header(name, value))
             }
             Self::Expression(Computed { text, program }) => {
-                let value = exchange.measure(program, |value| value.to_text().map(Cow::into_owned))?;
+                let value =
+                    exchange.measure(program, |value| value.to_text().map(Cow::into_owned))?;
                 value.map(|value| Value::Computed(text, value))
             }
             Self::Network { v4, v6 } => Some(network(exchange.client.nearest(), *v4, *v6)),
@@ -197,7 +216,8 @@ fn network(address: IpAddr, v4: u8, v6: u8) -> Value<'static> {
             Value::Network(IpAddr::V4(bits.into()), v4)
         }
         IpAddr::V6(address) => {
-            let bits = u128::from(address) & u128::MAX.checked_shl(128 - u32::from(v6)).unwrap_or(0);
+            let bits =
+                u128::from(address) & u128::MAX.checked_shl(128 - u32::from(v6)).unwrap_or(0);
             Value::Network(IpAddr::V6(bits.into()), v6)
         }
     }
@@ -244,14 +264,24 @@ impl Partition {
                 Value::Text(_, bytes) => text(1, bytes),
                 Value::Header(_, value) => text(2, &value),
                 Value::Computed(_, value) => text(6, value.as_bytes()),
-                Value::Network(IpAddr::V4(address), bits) => text(NETWORK | bits, &address.octets()),
-                Value::Network(IpAddr::V6(address), bits) => {
-                    text(if bits == 128 { SINGLE_ADDRESS } else { NETWORK | bits }, &address.octets())
+                Value::Network(IpAddr::V4(address), bits) => {
+                    text(NETWORK | bits, &address.octets())
                 }
+                Value::Network(IpAddr::V6(address), bits) => text(
+                    if bits == 128 {
+                        SINGLE_ADDRESS
+                    } else {
+                        NETWORK | bits
+                    },
+                    &address.octets(),
+                ),
             }
         }
         let digest = SipHasher13::new_with_keys(one, other).hash(&bytes);
-        Ok(Self { counter: digest.h1, label: digest.h2 })
+        Ok(Self {
+            counter: digest.h1,
+            label: digest.h2,
+        })
     }
 
     /// Returns the key of the counter for a kind of limit: the length of its window in
@@ -281,7 +311,9 @@ impl Partition {
 /// has its own counter, this returns `None`: the count then stays valid when a consumer moves to
 /// another group. Otherwise one counter would have two limits.
 pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> Option<Name> {
-    let has_own_counters = by.iter().any(|part| matches!(part, Property::Consumer | Property::Key));
+    let has_own_counters = by
+        .iter()
+        .any(|part| matches!(part, Property::Consumer | Property::Key));
     group.filter(|_| !has_own_counters).cloned()
 }
 
@@ -293,25 +325,34 @@ pub(super) fn declare(by: &[Property], mut declaration: Declaration) -> Declarat
             Property::Group => declaration.needs.push(CallerFact::Groups),
             Property::Key => declaration.needs.push(CallerFact::Key),
             Property::Header(name) => declaration.reads.push(name.clone()),
-            Property::Expression(computed) => {
-                declaration.variables.extend_from_slice(computed.program.names())
-            }
+            Property::Expression(computed) => declaration
+                .variables
+                .extend_from_slice(computed.program.names()),
             Property::Network { .. } | Property::Route => {}
         }
     }
     // With a counter for each address, an unauthenticated client can use up only its own limit.
-    let is_early_limit = by.iter().any(|property| matches!(property, Property::Network { .. }))
+    let is_early_limit = by
+        .iter()
+        .any(|property| matches!(property, Property::Network { .. }))
         && declaration.needs.is_empty()
         && declaration.reads.is_empty()
         && !declaration.variables.iter().any(needs_authentication);
-    Declaration { is_early_limit, refunds_earlier_limits: true, ..declaration }
+    Declaration {
+        is_early_limit,
+        refunds_earlier_limits: true,
+        ..declaration
+    }
 }
 
 /// True if a variable must be read after authentication, which identifies the caller, and sets and
 /// removes headers. Unauthenticated clients must not make the gateway read bodies either.
 fn needs_authentication(name: &expression::Name) -> bool {
     name.root() == "caller"
-        || matches!(name.as_str(), "request.headers" | "request.cookies" | "body" | "raw_body")
+        || matches!(
+            name.as_str(),
+            "request.headers" | "request.cookies" | "body" | "raw_body"
+        )
 }
 
 /// Returns the form in which the properties need the request body.
@@ -325,14 +366,21 @@ pub(super) fn body_use(by: &[Property]) -> BodyUse {
 
 /// Returns a human-readable description, for example `consumer acme, route orders`.
 pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
-    let values = by.iter().filter_map(|property| property.value(exchange).ok());
+    let values = by
+        .iter()
+        .filter_map(|property| property.value(exchange).ok());
     let is_hidden = |value: &[u8]| {
-        let mut hidden = exchange.caller.iter().flat_map(|caller| caller.hidden.values());
+        let mut hidden = exchange
+            .caller
+            .iter()
+            .flat_map(|caller| caller.hidden.values());
         let has = |whole: &[u8], part: &[u8]| whole.windows(part.len().max(1)).any(|at| at == part);
         hidden.any(|credential| has(credential, value) || has(value, credential))
     };
     let words = values.map(|value| match value {
-        Value::Text(what, bytes) => format!("{what} {}", std::str::from_utf8(bytes).unwrap_or_default()),
+        Value::Text(what, bytes) => {
+            format!("{what} {}", std::str::from_utf8(bytes).unwrap_or_default())
+        }
         Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
             format!("address {address}")
         }
@@ -342,8 +390,12 @@ pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
         {
             format!("{name} (hidden)")
         }
-        Value::Header(name, value) => format!("{name} {}", quote_value(&String::from_utf8_lossy(&value))),
-        Value::Computed(expression, value) if is_hidden(value.as_bytes()) => format!("{expression} (hidden)"),
+        Value::Header(name, value) => {
+            format!("{name} {}", quote_value(&String::from_utf8_lossy(&value)))
+        }
+        Value::Computed(expression, value) if is_hidden(value.as_bytes()) => {
+            format!("{expression} (hidden)")
+        }
         Value::Computed(expression, value) => format!("{expression} {}", quote_value(&value)),
     });
     words.collect::<Vec<_>>().join(", ")
@@ -353,7 +405,9 @@ pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
 /// another property.
 fn quote_value(value: &str) -> String {
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
-    let is_word = shown.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte));
+    let is_word = shown
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte));
     if is_word { shown } else { format!("{shown:?}") }
 }
 
@@ -372,7 +426,10 @@ mod tests {
         let by = [
             Property::Header(HeaderName::from_static("x-team")),
             Property::Route,
-            Property::Expression(Computed { text: text.into(), program }),
+            Property::Expression(Computed {
+                text: text.into(),
+                program,
+            }),
         ];
         for (value, words) in [
             ("red", "x-team red, route all"),
@@ -381,7 +438,9 @@ mod tests {
         ] {
             let passes = KIT.policy(r#"{"type":"body-limit","max":"1KiB"}"#).unwrap();
             let ran = run(&passes, |exchange| {
-                exchange.headers.insert("x-team", HeaderValue::from_static(value));
+                exchange
+                    .headers
+                    .insert("x-team", HeaderValue::from_static(value));
                 let described = describe(&by, exchange);
                 assert_eq!(described.split_once(", request.headers").unwrap().0, words);
             });

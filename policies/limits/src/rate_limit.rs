@@ -21,7 +21,8 @@ use http::HeaderValue;
 use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Timestamp};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review, Stage,
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review,
+    Stage,
 };
 
 use self::{
@@ -78,12 +79,23 @@ impl Limit {
         // After a change of the unit, counting starts again. No kind of counter has this bit.
         let unit = u32::from(self.counts_tokens) << 30;
         match &self.span {
-            Span::Window(rule) => Request { key: partition.key(window_ms(*rule) | unit), rule: *rule, cost },
+            Span::Window(rule) => Request {
+                key: partition.key(window_ms(*rule) | unit),
+                rule: *rule,
+                cost,
+            },
             Span::Calendar(calendar) => {
                 let rule = calendar.at(now.as_micros()).rule;
                 let counter = partition.key(calendar.kind() | unit);
-                let key = period_key(counter.get(), rule.period().map_or(0, |period| period.number));
-                Request { key: Key::new(key).unwrap_or(Key::MIN), rule, cost }
+                let key = period_key(
+                    counter.get(),
+                    rule.period().map_or(0, |period| period.number),
+                );
+                Request {
+                    key: Key::new(key).unwrap_or(Key::MIN),
+                    rule,
+                    cost,
+                }
             }
         }
     }
@@ -100,9 +112,9 @@ impl Limit {
     /// in length, so they have none.
     fn window_s(&self) -> Option<u32> {
         match &self.span {
-            Span::Window(rule) => {
-                Some(window_ms(*rule)).filter(|ms| ms.is_multiple_of(1_000)).map(|ms| ms / 1_000)
-            }
+            Span::Window(rule) => Some(window_ms(*rule))
+                .filter(|ms| ms.is_multiple_of(1_000))
+                .map(|ms| ms / 1_000),
             Span::Calendar(_) => None,
         }
     }
@@ -136,7 +148,8 @@ impl PolicyType for RateLimit {
     const NAME: &'static str = "rate-limit";
     const EXAMPLE: &'static str = "{by: consumer, limit: {requests: 100, per: 1s}}";
     const STAGE: Stage = Stage::Limit;
-    const OVERRIDABLE: &'static [&'static str] = &["limit", "limits", "cost", "shadow", "refusal", "headers"];
+    const OVERRIDABLE: &'static [&'static str] =
+        &["limit", "limits", "cost", "shadow", "refusal", "headers"];
     type Spec = Spec<Rate>;
 
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
@@ -169,7 +182,10 @@ impl PolicyType for QuotaType {
 
 impl RateLimit {
     fn declare(&self) -> Declaration {
-        let names = self.policy_header.iter().flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
+        let names = self
+            .policy_header
+            .iter()
+            .flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
         let declaration = partition::declare(&self.by, self.cost.declare());
         Declaration {
             response_headers: names.collect(),
@@ -182,15 +198,22 @@ impl RateLimit {
 
     fn into_policy(self) -> Arc<dyn Policy> {
         match self.cost {
-            Cost::Body(_) | Cost::Tokens => Arc::new(ReservingLimit { policy: Arc::new(self) }),
-            _ => Arc::new(ChargingLimit { policy: Arc::new(self) }),
+            Cost::Body(_) | Cost::Tokens => Arc::new(ReservingLimit {
+                policy: Arc::new(self),
+            }),
+            _ => Arc::new(ChargingLimit {
+                policy: Arc::new(self),
+            }),
         }
     }
 
     /// Returns the partition of a request, and the cost to charge now.
     fn measure(&self, exchange: &Exchange<'_>) -> Result<(Partition, u32), Refusal> {
         let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange);
-        Ok((partition.map_err(|ambiguous| ambiguous.refusal())?, self.cost.of_request(exchange)?))
+        Ok((
+            partition.map_err(|ambiguous| ambiguous.refusal())?,
+            self.cost.of_request(exchange)?,
+        ))
     }
 
     fn limit_header(&self) -> fields::LimitHeader {
@@ -198,9 +221,17 @@ impl RateLimit {
     }
 
     /// Describes the limits in the response to an admitted request.
-    fn admit(&self, partition: &Partition, limit_header: fields::LimitHeader, exchange: &mut Exchange<'_>) {
+    fn admit(
+        &self,
+        partition: &Partition,
+        limit_header: fields::LimitHeader,
+        exchange: &mut Exchange<'_>,
+    ) {
         if let Some(now) = limit_header.value() {
-            let policy = self.policy_header.as_ref().and_then(|policy| policy.value(partition));
+            let policy = self
+                .policy_header
+                .as_ref()
+                .and_then(|policy| policy.value(partition));
             if let Some(policy) = policy {
                 exchange.hooks.add_header(fields::RATELIMIT_POLICY, policy);
             }
@@ -219,17 +250,24 @@ impl RateLimit {
         let limit = &self.limits[at];
         let after_s = fields::whole_seconds(retry_after);
         let mut refusal = Refusal::new(Code::Exhausted, reasons::RATE_LIMITED, detail);
-        refusal.headers.push((http::header::RETRY_AFTER, HeaderValue::from(after_s)));
+        refusal
+            .headers
+            .push((http::header::RETRY_AFTER, HeaderValue::from(after_s)));
         if let Some(policy) = &self.policy_header {
             let fields = [
                 (fields::RATELIMIT_POLICY, policy.value(partition)),
                 (fields::RATELIMIT, fields::exhausted(limit, after_s)),
             ];
-            refusal.headers.extend(fields.into_iter().filter_map(|(name, value)| Some((name, value?))));
+            refusal.headers.extend(
+                fields
+                    .into_iter()
+                    .filter_map(|(name, value)| Some((name, value?))),
+            );
         }
         let form = refusal.form.insert(Box::default());
         form.problem = Some(fields::QUOTA_EXCEEDED);
-        form.members.insert("violated-policies".into(), serde_json::json!([limit.label]));
+        form.members
+            .insert("violated-policies".into(), serde_json::json!([limit.label]));
         self.refused.customize(refusal)
     }
 
@@ -237,7 +275,13 @@ impl RateLimit {
     fn name_key(&self, limit: &Limit, key: Key, decision: &Decision, exchange: &Exchange<'_>) {
         if decision.needs_name {
             let by = partition::describe(&self.by, exchange).into();
-            exchange.rates.limiter().set_name(key, KeyName { limit: limit.name.clone(), by });
+            exchange.rates.limiter().set_name(
+                key,
+                KeyName {
+                    limit: limit.name.clone(),
+                    by,
+                },
+            );
         }
     }
 }

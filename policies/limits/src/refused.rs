@@ -64,16 +64,23 @@ impl RefusalSpec {
     /// Compiles the config. Errors are reported at this path.
     pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<CustomRefusal> {
         let before = violations.len();
-        let mut error =
-            |field: &str, message: &str| violations.add(format!("{path}.{field}"), message.to_owned());
-        let status = self.status.and_then(|status| StatusCode::from_u16(status).ok());
+        let mut error = |field: &str, message: &str| {
+            violations.add(format!("{path}.{field}"), message.to_owned())
+        };
+        let status = self
+            .status
+            .and_then(|status| StatusCode::from_u16(status).ok());
         if self.body.is_some() && !self.detail.is_empty() {
-            error("detail", "has no effect, because body replaces the problem document");
+            error(
+                "detail",
+                "has no effect, because body replaces the problem document",
+            );
         }
         if self.content_type.is_some() && self.body.is_none() {
             error("content_type", "needs a body");
         }
-        let kind = HeaderValue::from_str(self.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE));
+        let kind =
+            HeaderValue::from_str(self.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE));
         if kind.is_err() {
             error("content_type", "is not a valid header value");
         }
@@ -83,12 +90,23 @@ impl RefusalSpec {
             let place = format!("{path}.headers.{name}");
             match changes::header(name, value, place.clone(), violations) {
                 Some((name, _)) if [header::CONTENT_TYPE, header::RETRY_AFTER].contains(&name) => {
-                    violations.add(place, "can't be changed, because the policy sets it".to_owned());
+                    violations.add(
+                        place,
+                        "can't be changed, because the policy sets it".to_owned(),
+                    );
                 }
                 one => headers.extend(one),
             }
         }
-        let form = Form { status, body, ..Form::default() };
-        (violations.len() == before).then(|| CustomRefusal { detail: self.detail.into(), form, headers })
+        let form = Form {
+            status,
+            body,
+            ..Form::default()
+        };
+        (violations.len() == before).then(|| CustomRefusal {
+            detail: self.detail.into(),
+            form,
+            headers,
+        })
     }
 }

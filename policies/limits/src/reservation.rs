@@ -29,8 +29,14 @@ pub(crate) struct Reserved {
 impl Reserved {
     fn new(limiter: &Arc<Limiter>, decision: Decision) -> Self {
         let receipt = decision.admission.map(|admission| admission.receipt);
-        let reservation = receipt.is_some().then(|| Reservation { limiter: limiter.clone(), receipt });
-        Self { decision, reservation }
+        let reservation = receipt.is_some().then(|| Reservation {
+            limiter: limiter.clone(),
+            receipt,
+        });
+        Self {
+            decision,
+            reservation,
+        }
     }
 
     /// Returns the decision. The caller must then settle or refund its receipt.
@@ -96,12 +102,16 @@ impl Waiter for WaitingExchange {
 
 /// Holds a permit or a provisional cost: see [`Limiter::hold`].
 pub(crate) fn hold(limiter: &Arc<Limiter>, request: Request, now: Timestamp) -> Reserving {
-    begin(limiter, request, |waiter| limiter.hold(request, now, waiter))
+    begin(limiter, request, |waiter| {
+        limiter.hold(request, now, waiter)
+    })
 }
 
 /// Reserves a cost that can be a large part of the limit: see [`Limiter::reserve`].
 pub(crate) fn reserve(limiter: &Arc<Limiter>, request: Request, now: Timestamp) -> Reserving {
-    begin(limiter, request, |waiter| limiter.reserve(request, now, waiter))
+    begin(limiter, request, |waiter| {
+        limiter.reserve(request, now, waiter)
+    })
 }
 
 /// `ask` passes the request to the limiter, with the function that creates its waiter.
@@ -114,7 +124,10 @@ fn begin(
     let mut waiter = || -> Box<dyn Waiter> {
         let (sender, decided) = oneshot::channel();
         receiver = Some(decided);
-        Box::new(WaitingExchange { limiter: limiter.clone(), sender })
+        Box::new(WaitingExchange {
+            limiter: limiter.clone(),
+            sender,
+        })
     };
     if let Some(decision) = ask(&mut waiter) {
         return Reserving::Decided(Reserved::new(limiter, decision));

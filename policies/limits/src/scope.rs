@@ -66,7 +66,9 @@ impl JsonSchema for QuotaOnPartition {
 
 /// Reads the field `on_partition`. A stored policy can have the removed value `share`, which now
 /// means `local`. An alias of serde would offer that value in error messages.
-pub(super) fn read_on_partition<'de, D: Deserializer<'de>>(from: D) -> Result<Option<OnPartition>, D::Error> {
+pub(super) fn read_on_partition<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<OnPartition>, D::Error> {
     let value = serde_json::Value::deserialize(from)?;
     if value == "share" {
         return Ok(Some(OnPartition::Local));
@@ -76,12 +78,17 @@ pub(super) fn read_on_partition<'de, D: Deserializer<'de>>(from: D) -> Result<Op
 
 impl Counting {
     /// Compiles the scope.
-    pub(super) fn compile(self, on_partition: Option<OnPartition>, violations: &mut Violations) -> Scope {
+    pub(super) fn compile(
+        self,
+        on_partition: Option<OnPartition>,
+        violations: &mut Violations,
+    ) -> Scope {
         if self == Self::Cluster {
             return Scope::Cluster;
         }
         if on_partition.is_some() {
-            let message = "needs scope: cluster. Nodes that count separately do not depend on each other";
+            let message =
+                "needs scope: cluster. Nodes that count separately do not depend on each other";
             violations.add("on_partition", message.to_owned());
         }
         Scope::Node
@@ -107,8 +114,14 @@ mod tests {
 
     #[test]
     fn a_stored_share_is_read_as_local_and_no_error_offers_it() {
-        assert_eq!(read_on_partition(json!("share")).unwrap(), Some(OnPartition::Local));
-        assert_eq!(read_on_partition(json!("deny")).unwrap(), Some(OnPartition::Deny));
+        assert_eq!(
+            read_on_partition(json!("share")).unwrap(),
+            Some(OnPartition::Local)
+        );
+        assert_eq!(
+            read_on_partition(json!("deny")).unwrap(),
+            Some(OnPartition::Deny)
+        );
         let error = read_on_partition(json!("other")).unwrap_err().to_string();
         assert!(!error.contains("share"), "{error}");
     }

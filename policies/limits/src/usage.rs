@@ -44,12 +44,18 @@ impl Sources {
         let steps = expression::parse_path(path).map_err(|problem| problem.to_string())?;
         let names = steps.into_iter().map(|step| match step {
             Step::Member(name) => Ok(name),
-            Step::Each => Err("can't contain []: name one object, such as message.usage".to_owned()),
+            Step::Each => {
+                Err("can't contain []: name one object, such as message.usage".to_owned())
+            }
         });
         let names = names.collect::<Result<Vec<_>, _>>()?;
         let mut needle = Vec::new();
         expression::write_json_text(names.last().map_or("", |name| &**name), &mut needle);
-        if self.finders.iter().all(|finder| finder.needle() != needle.as_slice()) {
+        if self
+            .finders
+            .iter()
+            .all(|finder| finder.needle() != needle.as_slice())
+        {
             self.finders.push(Finder::new(&needle).into_owned());
         }
         self.paths.push(names);
@@ -59,7 +65,9 @@ impl Sources {
     /// Returns the position of the first name whose value may be an object.
     fn find(&self, text: &[u8]) -> Option<usize> {
         let found = self.finders.iter().filter_map(|finder| {
-            finder.find_iter(text).find(|at| may_precede_object(&text[at + finder.needle().len()..]))
+            finder
+                .find_iter(text)
+                .find(|at| may_precede_object(&text[at + finder.needle().len()..]))
         });
         found.min()
     }
@@ -112,7 +120,10 @@ pub(crate) struct Usage {
 impl Usage {
     /// Returns the usage of a body that can't be read.
     pub(crate) fn unknown() -> Self {
-        Self { is_partial: true, ..Self::default() }
+        Self {
+            is_partial: true,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -126,14 +137,18 @@ impl Usage {
 
     /// Returns a member that is a whole number of at least 0.
     pub(crate) fn count(&self, name: &str) -> Option<u32> {
-        let number = Value::from_json(self.members.get(name)?.clone()).ok()?.as_int()?;
+        let number = Value::from_json(self.members.get(name)?.clone())
+            .ok()?
+            .as_int()?;
         (number >= 0).then(|| u32::try_from(number).unwrap_or(u32::MAX))
     }
 
     /// Returns the value of `usage` in expressions.
     pub(crate) fn to_value(&self) -> Value {
         let members = self.members.iter();
-        Value::object(members.filter_map(|(name, json)| Some((name, Value::from_json(json.clone()).ok()?))))
+        Value::object(
+            members.filter_map(|(name, json)| Some((name, Value::from_json(json.clone()).ok()?))),
+        )
     }
 
     /// Merges the objects of a document. Returns `false` if the document is not JSON.
@@ -142,10 +157,16 @@ impl Usage {
             self.is_partial = true;
             return true;
         };
-        let Ok(document) = Value::from_json(json) else { return false };
+        let Ok(document) = Value::from_json(json) else {
+            return false;
+        };
         for path in &sources.paths {
-            let object = path.iter().try_fold(document.clone(), |value, name| value.member(name));
-            let Some(members) = object.as_ref().and_then(Value::iter_members) else { continue };
+            let object = path
+                .iter()
+                .try_fold(document.clone(), |value, name| value.member(name));
+            let Some(members) = object.as_ref().and_then(Value::iter_members) else {
+                continue;
+            };
             for (name, value) in members.filter(|(_, value)| !value.is_null()) {
                 let name = name.to_text().unwrap_or_default().into_owned();
                 // Some servers send 0 for the counts that an earlier event had.
@@ -166,7 +187,10 @@ impl Usage {
 
     /// Sets a member. Returns `false` if the usage would become too large.
     fn insert(&mut self, name: String, json: Vec<u8>) -> bool {
-        let replaced = self.members.get(&name).map_or(0, |old| name.len() + old.len());
+        let replaced = self
+            .members
+            .get(&name)
+            .map_or(0, |old| name.len() + old.len());
         let bytes = self.bytes - replaced + name.len() + json.len();
         if bytes > USAGE_BYTES_MAX {
             return false;
@@ -192,8 +216,20 @@ pub(crate) struct UsageReader {
 
 impl UsageReader {
     /// Creates a reader. Its copy is charged to `permit`, and parsing to `memory`.
-    pub(crate) fn new(sources: Arc<Sources>, format: Format, permit: Permit, memory: Arc<Memory>) -> Self {
-        Self { sources, format, pending: Vec::new(), permit, memory, usage: Usage::default() }
+    pub(crate) fn new(
+        sources: Arc<Sources>,
+        format: Format,
+        permit: Permit,
+        memory: Arc<Memory>,
+    ) -> Self {
+        Self {
+            sources,
+            format,
+            pending: Vec::new(),
+            permit,
+            memory,
+            usage: Usage::default(),
+        }
     }
 
     /// Reads the next chunk. It may end anywhere.
@@ -226,7 +262,9 @@ impl UsageReader {
             Format::Json if self.sources.find(&self.pending).is_some() => {
                 let json = Bytes::from(std::mem::take(&mut self.pending));
                 let start = if json.starts_with(BOM) { BOM.len() } else { 0 };
-                let is_json = self.usage.merge(json.slice(start..), &self.sources, &self.memory);
+                let is_json = self
+                    .usage
+                    .merge(json.slice(start..), &self.sources, &self.memory);
                 self.usage.is_partial |= !is_json;
             }
             Format::Json => {}
@@ -259,17 +297,26 @@ impl UsageReader {
     /// Reads a sequence of whole events.
     fn read_events(&mut self, mut text: &[u8]) {
         let trimmed = text.trim_ascii_end();
-        let last_event = if trimmed.is_empty() { self.usage.last_event } else { events::last_event(trimmed) };
+        let last_event = if trimmed.is_empty() {
+            self.usage.last_event
+        } else {
+            events::last_event(trimmed)
+        };
         while !self.usage.is_partial
             && let Some(at) = self.sources.find(text)
         {
             let end = events::first_end(b'"', &text[at..]).map_or(text.len(), |end| at + end);
             let event = &text[events::last_end(&text[..at])..end];
             // Events need not be JSON.
-            self.usage.merge(events::data(event).into(), &self.sources, &self.memory);
+            self.usage
+                .merge(events::data(event).into(), &self.sources, &self.memory);
             text = &text[end..];
         }
-        self.usage.last_event = if self.usage.is_partial { LastEvent::Other } else { last_event };
+        self.usage.last_event = if self.usage.is_partial {
+            LastEvent::Other
+        } else {
+            last_event
+        };
     }
 }
 

@@ -55,7 +55,9 @@ impl Format {
     pub(crate) fn signed_headers(self) -> Vec<HeaderName> {
         match self {
             Self::Github | Self::Stripe => Vec::new(),
-            Self::StandardWebhooks => [WEBHOOK_ID, WEBHOOK_TIMESTAMP].map(HeaderName::from_static).into(),
+            Self::StandardWebhooks => [WEBHOOK_ID, WEBHOOK_TIMESTAMP]
+                .map(HeaderName::from_static)
+                .into(),
         }
     }
 
@@ -67,7 +69,9 @@ impl Format {
             Self::Github | Self::Stripe => secret.as_bytes().to_vec(),
             Self::StandardWebhooks => {
                 let encoded = secret.strip_prefix("whsec_").unwrap_or(secret);
-                BASE64_NOPAD.decode(encoded.trim_end_matches('=').as_bytes()).ok()?
+                BASE64_NOPAD
+                    .decode(encoded.trim_end_matches('=').as_bytes())
+                    .ok()?
             }
         };
         (!bytes.is_empty()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
@@ -79,7 +83,11 @@ impl Format {
             Self::Github => {
                 let hex = single_value(headers, GITHUB_SIGNATURE)?.strip_prefix("sha256=");
                 let tags = decode_tags(hex.into_iter(), &HEXLOWER_PERMISSIVE)?;
-                Ok(Signatures { timestamp: None, prefix: String::new(), tags })
+                Ok(Signatures {
+                    timestamp: None,
+                    prefix: String::new(),
+                    tags,
+                })
             }
             Self::Stripe => {
                 let items = single_value(headers, STRIPE_SIGNATURE)?.split(',');
@@ -87,21 +95,33 @@ impl Format {
                 let (Some(time), None) = (times.next(), times.next()) else {
                     return Err(reasons::MALFORMED);
                 };
-                let tags =
-                    decode_tags(items.filter_map(|item| item.strip_prefix("v1=")), &HEXLOWER_PERMISSIVE)?;
-                Ok(Signatures { timestamp: Some(parse_time(time)?), prefix: format!("{time}."), tags })
+                let tags = decode_tags(
+                    items.filter_map(|item| item.strip_prefix("v1=")),
+                    &HEXLOWER_PERMISSIVE,
+                )?;
+                Ok(Signatures {
+                    timestamp: Some(parse_time(time)?),
+                    prefix: format!("{time}."),
+                    tags,
+                })
             }
             Self::StandardWebhooks => {
                 let items = single_value(headers, WEBHOOK_SIGNATURE)?.split(' ');
-                let (id, time) =
-                    (single_value(headers, WEBHOOK_ID)?, single_value(headers, WEBHOOK_TIMESTAMP)?);
+                let (id, time) = (
+                    single_value(headers, WEBHOOK_ID)?,
+                    single_value(headers, WEBHOOK_TIMESTAMP)?,
+                );
                 // With a dot in the id, the same signed bytes could be split into another id, time
                 // and body.
                 if id.is_empty() || id.contains('.') {
                     return Err(reasons::MALFORMED);
                 }
                 let tags = decode_tags(items.filter_map(|item| item.strip_prefix("v1,")), &BASE64)?;
-                Ok(Signatures { timestamp: Some(parse_time(time)?), prefix: format!("{id}.{time}."), tags })
+                Ok(Signatures {
+                    timestamp: Some(parse_time(time)?),
+                    prefix: format!("{id}.{time}."),
+                    tags,
+                })
             }
         }
     }
@@ -116,7 +136,9 @@ impl Signatures {
             context.update(self.prefix.as_bytes());
             context.update(body);
             let expected = context.sign();
-            self.tags.iter().any(|tag| constant_time::verify_slices_are_equal(expected.as_ref(), tag).is_ok())
+            self.tags
+                .iter()
+                .any(|tag| constant_time::verify_slices_are_equal(expected.as_ref(), tag).is_ok())
         })
     }
 }
@@ -134,7 +156,10 @@ fn single_value<'h>(headers: &'h HeaderMap, name: &str) -> Result<&'h str, Reaso
 /// Parses seconds since the Unix epoch. Only digits are allowed.
 fn parse_time(text: &str) -> Result<u64, Reason> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| is_digits).ok_or(reasons::MALFORMED)
+    text.parse()
+        .ok()
+        .filter(|_| is_digits)
+        .ok_or(reasons::MALFORMED)
 }
 
 /// Decodes the signatures, and skips any value that can't be an HMAC-SHA256. At least one must remain.
@@ -148,6 +173,12 @@ fn decode_tags<'t>(
     }
     let length = encoding.encode_len(aws_lc_rs::digest::SHA256_OUTPUT_LEN);
     let fitting = texts.into_iter().filter(|text| text.len() == length);
-    let tags: Vec<Vec<u8>> = fitting.filter_map(|text| encoding.decode(text.as_bytes()).ok()).collect();
-    if tags.is_empty() { Err(reasons::MALFORMED) } else { Ok(tags) }
+    let tags: Vec<Vec<u8>> = fitting
+        .filter_map(|text| encoding.decode(text.as_bytes()).ok())
+        .collect();
+    if tags.is_empty() {
+        Err(reasons::MALFORMED)
+    } else {
+        Ok(tags)
+    }
 }

@@ -10,8 +10,8 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::hmac;
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Exchange, Policy, PolicyType, Reason, Refusal,
-    Stage, Verdict, Violations, credential_source::CredentialSource, helper,
+    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Exchange, Policy, PolicyType, Reason,
+    Refusal, Stage, Verdict, Violations, credential_source::CredentialSource, helper,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -60,11 +60,18 @@ impl PolicyType for Signature {
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let Spec { format, secrets, tolerance } = spec;
+        let Spec {
+            format,
+            secrets,
+            tolerance,
+        } = spec;
         let mut violations = Violations::default();
         let mut error = |field: &str, message: String| violations.add(field, message);
         if format == Format::Github && tolerance.is_some() {
-            error("tolerance", "has no effect, because GitHub signs no timestamp: remove it".to_owned());
+            error(
+                "tolerance",
+                "has no effect, because GitHub signs no timestamp: remove it".to_owned(),
+            );
         }
         let mut keys = Vec::new();
         for (at, secret) in secrets.iter().enumerate() {
@@ -74,7 +81,11 @@ impl PolicyType for Signature {
             }
         }
         violations.into_result()?;
-        Ok(Arc::new(Self { format, keys: keys.into(), tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE) }))
+        Ok(Arc::new(Self {
+            format,
+            keys: keys.into(),
+            tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE),
+        }))
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
@@ -85,7 +96,9 @@ impl PolicyType for Signature {
 /// Returns the key in a stored secret. An error never contains a part of the secret.
 fn load_key(format: Format, name: &Name, context: BuildContext<'_>) -> Result<hmac::Key, String> {
     let Some(secret) = context.config.and_then(|config| config.secrets.get(name)) else {
-        return Err(format!("there is no secret {name}: store it with `gwctl secret set {name}`"));
+        return Err(format!(
+            "there is no secret {name}: store it with `gwctl secret set {name}`"
+        ));
     };
     format.key(&secret.spec.value.0).ok_or_else(|| match format {
         Format::Github | Format::Stripe => format!("the secret {name} is empty"),
@@ -111,7 +124,11 @@ impl Policy for Signature {
             let is_valid = helper::run(move || signatures.is_valid(&keys, &body)).await;
             move |_: &mut Exchange<'_>| match is_valid {
                 Some(is_valid) => decide(is_valid),
-                None => Err(Refusal::new(Code::Unavailable, Reason::Internal, "The node is stopping.")),
+                None => Err(Refusal::new(
+                    Code::Unavailable,
+                    Reason::Internal,
+                    "The node is stopping.",
+                )),
             }
         }))
     }
@@ -132,19 +149,29 @@ impl Signature {
     fn read_signatures(&self, exchange: &Exchange<'_>) -> Result<Signatures, Reason> {
         let signatures = self.format.parse(exchange.headers)?;
         match signatures.timestamp {
-            Some(time) if time.abs_diff(exchange.now_s()) > self.tolerance.as_secs() => Err(reasons::EXPIRED),
+            Some(time) if time.abs_diff(exchange.now_s()) > self.tolerance.as_secs() => {
+                Err(reasons::EXPIRED)
+            }
             _ => Ok(signatures),
         }
     }
 }
 
 fn decide(is_valid: bool) -> Result<Verdict, Refusal> {
-    if is_valid { Ok(Verdict::Pass) } else { Err(refusal(reasons::WRONG)) }
+    if is_valid {
+        Ok(Verdict::Pass)
+    } else {
+        Err(refusal(reasons::WRONG))
+    }
 }
 
 /// Clients see only the code, and not the reason.
 fn refusal(reason: Reason) -> Refusal {
-    Refusal::new(Code::Unauthenticated, reason, "The request has no valid signature.")
+    Refusal::new(
+        Code::Unauthenticated,
+        reason,
+        "The request has no valid signature.",
+    )
 }
 
 #[cfg(test)]

@@ -24,9 +24,21 @@ type Headers = Vec<(&'static str, String)>;
 
 fn compile(mut fields: Value) -> CompileResult {
     let config = testkit::config(&[
-        (Kind::Secret, "github", r#"{"value": "It's a Secret to Everybody"}"#),
-        (Kind::Secret, "hook", r#"{"value": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"}"#),
-        (Kind::Secret, "bare", r#"{"value": "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"}"#),
+        (
+            Kind::Secret,
+            "github",
+            r#"{"value": "It's a Secret to Everybody"}"#,
+        ),
+        (
+            Kind::Secret,
+            "hook",
+            r#"{"value": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"}"#,
+        ),
+        (
+            Kind::Secret,
+            "bare",
+            r#"{"value": "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"}"#,
+        ),
         (Kind::Secret, "other", r#"{"value": "whsec_b3RoZXI="}"#),
         (Kind::Secret, "empty", r#"{"value": "whsec_"}"#),
     ]);
@@ -42,7 +54,10 @@ fn build(format: &str, secrets: &[&str]) -> Arc<CompiledPolicy> {
 fn send_at(now_s: u64, policy: &CompiledPolicy, headers: &Headers, body: &str) -> &'static str {
     let result = testkit::run(policy, |exchange| {
         for (name, value) in headers {
-            exchange.headers.try_append(*name, value.parse().unwrap()).unwrap();
+            exchange
+                .headers
+                .try_append(*name, value.parse().unwrap())
+                .unwrap();
         }
         exchange.now_us = now_s * 1_000_000;
         *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
@@ -64,7 +79,11 @@ fn stripe(time: &str, signatures: &str) -> Headers {
 
 fn standard(id: &str, signatures: &str) -> Headers {
     let time = ("webhook-timestamp", TIME.to_string());
-    vec![("webhook-id", id.to_owned()), time, ("webhook-signature", signatures.to_owned())]
+    vec![
+        ("webhook-id", id.to_owned()),
+        time,
+        ("webhook-signature", signatures.to_owned()),
+    ]
 }
 
 #[test]
@@ -72,32 +91,77 @@ fn a_signature_is_valid_only_for_its_body_and_its_secret() {
     for (format, secret, headers, body) in [
         ("github", "github", github(GITHUB), GITHUB_BODY),
         ("stripe", "hook", stripe("1700000000", STRIPE), BODY),
-        ("standard-webhooks", "hook", standard("msg_1", STANDARD), BODY),
+        (
+            "standard-webhooks",
+            "hook",
+            standard("msg_1", STANDARD),
+            BODY,
+        ),
     ] {
         let policy = build(format, &["other", secret]);
         assert_eq!(send(&policy, &headers, body), "ok", "{format}");
-        assert_eq!(send(&policy, &headers, &format!("{body} ")), "signature_wrong", "{format}");
-        assert_eq!(send(&build(format, &["other"]), &headers, body), "signature_wrong", "{format}");
+        assert_eq!(
+            send(&policy, &headers, &format!("{body} ")),
+            "signature_wrong",
+            "{format}"
+        );
+        assert_eq!(
+            send(&build(format, &["other"]), &headers, body),
+            "signature_wrong",
+            "{format}"
+        );
         for at in 0..headers.len() {
             let (mut missing, mut repeated) = (headers.clone(), headers.clone());
             repeated.push(missing.remove(at));
-            assert_eq!(send(&policy, &missing, body), "signature_missing", "{missing:?}");
-            assert_eq!(send(&policy, &repeated, body), "signature_malformed", "{repeated:?}");
+            assert_eq!(
+                send(&policy, &missing, body),
+                "signature_missing",
+                "{missing:?}"
+            );
+            assert_eq!(
+                send(&policy, &repeated, body),
+                "signature_malformed",
+                "{repeated:?}"
+            );
         }
     }
 }
 
 #[test]
 fn only_stripe_uses_the_prefix_of_a_secret_as_a_part_of_the_key() {
-    assert_eq!(send(&build("stripe", &["bare"]), &stripe("1700000000", STRIPE), BODY), "signature_wrong");
-    assert_eq!(send(&build("standard-webhooks", &["bare"]), &standard("msg_1", STANDARD), BODY), "ok");
+    assert_eq!(
+        send(
+            &build("stripe", &["bare"]),
+            &stripe("1700000000", STRIPE),
+            BODY
+        ),
+        "signature_wrong"
+    );
+    assert_eq!(
+        send(
+            &build("standard-webhooks", &["bare"]),
+            &standard("msg_1", STANDARD),
+            BODY
+        ),
+        "ok"
+    );
 }
 
 #[test]
 fn shortened_signatures_and_other_algorithms_are_refused() {
     let policy = build("github", &["github"]);
-    for value in ["", "sha256=", &GITHUB[..39], &GITHUB[7..], &GITHUB.replace("sha256", "sha1")] {
-        assert_eq!(send(&policy, &github(value), GITHUB_BODY), "signature_malformed", "{value}");
+    for value in [
+        "",
+        "sha256=",
+        &GITHUB[..39],
+        &GITHUB[7..],
+        &GITHUB.replace("sha256", "sha1"),
+    ] {
+        assert_eq!(
+            send(&policy, &github(value), GITHUB_BODY),
+            "signature_malformed",
+            "{value}"
+        );
     }
 }
 
@@ -107,25 +171,44 @@ fn one_valid_signature_of_version_1_in_a_short_list_is_enough() {
     let check = |signatures: &str| send(&policy, &stripe("1700000000", signatures), BODY);
     let wrong = format!("v1={},", "0".repeat(64));
     assert_eq!(check(&format!("v0=1,v1=x,{wrong}{STRIPE},future")), "ok");
-    assert_eq!(check(&format!("{wrong}{}", STRIPE.replace("v1", "v0"))), "signature_wrong");
+    assert_eq!(
+        check(&format!("{wrong}{}", STRIPE.replace("v1", "v0"))),
+        "signature_wrong"
+    );
     assert_eq!(check(&(wrong.repeat(SIGNATURES_MAX - 1) + STRIPE)), "ok");
-    assert_eq!(check(&(wrong.repeat(SIGNATURES_MAX) + STRIPE)), "signature_malformed");
+    assert_eq!(
+        check(&(wrong.repeat(SIGNATURES_MAX) + STRIPE)),
+        "signature_malformed"
+    );
 
     let policy = build("standard-webhooks", &["hook"]);
     let check = |signatures: &str| send(&policy, &standard("msg_1", signatures), BODY);
-    assert_eq!(check(&format!("v1a,AAAA {STANDARD_LARGE} {STANDARD}")), "ok");
-    assert_eq!(check(&STANDARD.replace("v1,", "v1a,")), "signature_malformed");
+    assert_eq!(
+        check(&format!("v1a,AAAA {STANDARD_LARGE} {STANDARD}")),
+        "ok"
+    );
+    assert_eq!(
+        check(&STANDARD.replace("v1,", "v1a,")),
+        "signature_malformed"
+    );
 }
 
 #[test]
 fn the_timestamp_must_be_within_the_tolerance_in_both_directions() {
     let (policy, headers) = (build("stripe", &["hook"]), stripe("1700000000", STRIPE));
-    let results =
-        [TIME - 301, TIME - 300, TIME + 300, TIME + 301].map(|now| send_at(now, &policy, &headers, BODY));
-    assert_eq!(results, ["signature_expired", "ok", "ok", "signature_expired"]);
+    let results = [TIME - 301, TIME - 300, TIME + 300, TIME + 301]
+        .map(|now| send_at(now, &policy, &headers, BODY));
+    assert_eq!(
+        results,
+        ["signature_expired", "ok", "ok", "signature_expired"]
+    );
     let strict =
-        compile(json!({"format": "standard-webhooks", "secrets": ["hook"], "tolerance": "1s"})).unwrap();
-    assert_eq!(send_at(TIME + 2, &strict, &standard("msg_1", STANDARD), BODY), "signature_expired");
+        compile(json!({"format": "standard-webhooks", "secrets": ["hook"], "tolerance": "1s"}))
+            .unwrap();
+    assert_eq!(
+        send_at(TIME + 2, &strict, &standard("msg_1", STANDARD), BODY),
+        "signature_expired"
+    );
 }
 
 #[test]
@@ -134,21 +217,42 @@ fn the_timestamp_and_the_id_are_signed_and_unambiguous() {
     let check = |time: &str| send(&policy, &stripe(time, STRIPE), BODY);
     assert_eq!(check("1700000001"), "signature_wrong");
     assert_eq!(check("18446744073709551615"), "signature_expired");
-    for time in ["", "-1", "+1700000000", "1700000000.0", "18446744073709551616", "1700000000,t=1700000000"] {
+    for time in [
+        "",
+        "-1",
+        "+1700000000",
+        "1700000000.0",
+        "18446744073709551616",
+        "1700000000,t=1700000000",
+    ] {
         assert_eq!(check(time), "signature_malformed", "{time}");
     }
     let policy = build("standard-webhooks", &["hook"]);
-    assert_eq!(send(&policy, &standard("msg_2", STANDARD), BODY), "signature_wrong");
-    assert_eq!(send(&policy, &standard("msg.1", STANDARD), BODY), "signature_malformed");
+    assert_eq!(
+        send(&policy, &standard("msg_2", STANDARD), BODY),
+        "signature_wrong"
+    );
+    assert_eq!(
+        send(&policy, &standard("msg.1", STANDARD), BODY),
+        "signature_malformed"
+    );
 }
 
 #[test]
 fn a_large_body_is_verified_on_a_helper_thread() {
     let (policy, body) = (build("standard-webhooks", &["hook"]), "a".repeat(100_000));
-    assert_eq!(send(&policy, &standard("msg_1", STANDARD_LARGE), &body), "ok");
-    assert_eq!(send(&policy, &standard("msg_1", STANDARD), &body), "signature_wrong");
+    assert_eq!(
+        send(&policy, &standard("msg_1", STANDARD_LARGE), &body),
+        "ok"
+    );
+    assert_eq!(
+        send(&policy, &standard("msg_1", STANDARD), &body),
+        "signature_wrong"
+    );
     assert!(testkit::waits(&build("github", &["github"]), |exchange| {
-        exchange.headers.insert("x-hub-signature-256", GITHUB.parse().unwrap());
+        exchange
+            .headers
+            .insert("x-hub-signature-256", GITHUB.parse().unwrap());
         *exchange.body = Some(Upload::from_bytes(body.into()));
     }));
 }
@@ -156,13 +260,20 @@ fn a_large_body_is_verified_on_a_helper_thread() {
 #[test]
 fn the_headers_are_checked_before_the_size_of_the_body() {
     let (policy, body) = (build("stripe", &["hook"]), "a".repeat(2 << 20));
-    assert_eq!(send(&policy, &stripe("1", STRIPE), &body), "signature_expired");
-    assert_eq!(send(&policy, &stripe("1700000000", STRIPE), &body), "body_too_large");
+    assert_eq!(
+        send(&policy, &stripe("1", STRIPE), &body),
+        "signature_expired"
+    );
+    assert_eq!(
+        send(&policy, &stripe("1700000000", STRIPE), &body),
+        "body_too_large"
+    );
 }
 
 #[test]
 fn shadow_mode_only_counts_refusals() {
-    let policy = compile(json!({"format": "github", "secrets": ["github"], "shadow": true})).unwrap();
+    let policy =
+        compile(json!({"format": "github", "secrets": ["github"], "shadow": true})).unwrap();
     assert_eq!(send(&policy, &github(GITHUB), GITHUB_BODY), "ok");
     assert_eq!(send(&policy, &github(GITHUB), "forged"), "ok");
     assert_eq!(send(&policy, &Vec::new(), GITHUB_BODY), "ok");
@@ -175,12 +286,30 @@ fn shadow_mode_only_counts_refusals() {
 fn errors_in_the_config_name_their_field_and_show_no_secret() {
     for (fields, field) in [
         (json!({"format": "github", "secrets": []}), "secrets"),
-        (json!({"format": "github", "secrets": vec!["hook"; SECRETS_MAX + 1]}), "secrets"),
-        (json!({"format": "github", "secrets": ["hook", "unknown"]}), "secrets[1]"),
-        (json!({"format": "github", "secrets": ["hook"], "tolerance": "5m"}), "tolerance"),
-        (json!({"format": "stripe", "secrets": ["hook"], "tolerance": "999ms"}), "tolerance"),
-        (json!({"format": "standard-webhooks", "secrets": ["github"]}), "secrets[0]"),
-        (json!({"format": "standard-webhooks", "secrets": ["empty"]}), "secrets[0]"),
+        (
+            json!({"format": "github", "secrets": vec!["hook"; SECRETS_MAX + 1]}),
+            "secrets",
+        ),
+        (
+            json!({"format": "github", "secrets": ["hook", "unknown"]}),
+            "secrets[1]",
+        ),
+        (
+            json!({"format": "github", "secrets": ["hook"], "tolerance": "5m"}),
+            "tolerance",
+        ),
+        (
+            json!({"format": "stripe", "secrets": ["hook"], "tolerance": "999ms"}),
+            "tolerance",
+        ),
+        (
+            json!({"format": "standard-webhooks", "secrets": ["github"]}),
+            "secrets[0]",
+        ),
+        (
+            json!({"format": "standard-webhooks", "secrets": ["empty"]}),
+            "secrets[0]",
+        ),
     ] {
         let error = compile(fields).unwrap_err().remove(0);
         assert_eq!(error.path, format!("policies.p.{field}"));

@@ -23,7 +23,9 @@ fn register_all() -> Catalog {
         policies_http::register,
         policies_transform::register,
     ];
-    families.into_iter().fold(Catalog::default(), |catalog, register| register(catalog))
+    families
+        .into_iter()
+        .fold(Catalog::default(), |catalog, register| register(catalog))
 }
 
 #[cfg(test)]
@@ -49,7 +51,11 @@ mod tests {
     fn types_run_by_stage_and_then_in_the_order_in_which_they_were_added() {
         let catalog = standard().with::<Added>();
         assert_eq!(
-            catalog.iter().map(|one| one.name).collect::<Vec<_>>().join(" "),
+            catalog
+                .iter()
+                .map(|one| one.name)
+                .collect::<Vec<_>>()
+                .join(" "),
             "cors request-id grpc-web compress error-pages ip client-certificate api-key basic \
              jwt introspect login any-of forward-auth signature \
              authorize body-limit rate-limit quota added ext-proc cache waf \
@@ -61,36 +67,77 @@ mod tests {
     fn types_declare_the_objects_that_their_policies_name() {
         let references = |policy: &str| -> Option<Vec<String>> {
             let references = standard().references(&serde_json::from_str(policy).unwrap())?;
-            Some(references.iter().map(|one| format!("{}: {} {}", one.field, one.kind, one.name)).collect())
+            Some(
+                references
+                    .iter()
+                    .map(|one| format!("{}: {} {}", one.field, one.kind, one.name))
+                    .collect(),
+            )
         };
         let client = r#""issuer":"https://a","client":{"id":"i","secret":"s"}"#;
         for (kind, fields, expected) in [
-            ("forward-auth", r#""upstream":"u""#, &["upstream: upstream u"][..]),
-            ("any-of", r#""policies":["a","b"]"#, &["policies[0]: policy a", "policies[1]: policy b"]),
-            ("jwt", r#""issuer":{"policy":"p"},"audience":["a"]"#, &["issuer.policy: policy p"]),
-            ("jwt", r#""issuer":"i","audience":["a"],"keys":{"secret":"s"}"#, &["keys.secret: secret s"]),
+            (
+                "forward-auth",
+                r#""upstream":"u""#,
+                &["upstream: upstream u"][..],
+            ),
+            (
+                "any-of",
+                r#""policies":["a","b"]"#,
+                &["policies[0]: policy a", "policies[1]: policy b"],
+            ),
+            (
+                "jwt",
+                r#""issuer":{"policy":"p"},"audience":["a"]"#,
+                &["issuer.policy: policy p"],
+            ),
+            (
+                "jwt",
+                r#""issuer":"i","audience":["a"],"keys":{"secret":"s"}"#,
+                &["keys.secret: secret s"],
+            ),
             ("introspect", client, &["client.secret: secret s"]),
             ("login", client, &["client.secret: secret s"]),
-            ("signature", r#""format":"github","secrets":["s"]"#, &["secrets[0]: secret s"]),
+            (
+                "signature",
+                r#""format":"github","secrets":["s"]"#,
+                &["secrets[0]: secret s"],
+            ),
             ("transcode", r#""schema":"s""#, &["schema: schema s"]),
             ("validate", r#""schema":"s""#, &["schema: schema s"]),
-            ("waf", r#""rules":"r","shadow":false"#, &["rules: rule_set r"]),
+            (
+                "waf",
+                r#""rules":"r","shadow":false"#,
+                &["rules: rule_set r"],
+            ),
             ("basic", r#""hide":true"#, &[]),
             (
                 "authorize",
                 r#""deny":[{"groups":["g"]}],"allow":[{},{"consumers":["c"]}]"#,
-                &["deny[0].groups[0]: group g", "allow[1].consumers[0]: consumer c"],
+                &[
+                    "deny[0].groups[0]: group g",
+                    "allow[1].consumers[0]: consumer c",
+                ],
             ),
         ] {
-            assert_eq!(references(&format!(r#"{{"type":"{kind}",{fields}}}"#)).unwrap(), expected, "{kind}");
+            assert_eq!(
+                references(&format!(r#"{{"type":"{kind}",{fields}}}"#)).unwrap(),
+                expected,
+                "{kind}"
+            );
         }
-        assert_eq!(references(r#"{"type":"jwt","issuer":"https://a","keys":{"secret":7}}"#), None);
+        assert_eq!(
+            references(r#"{"type":"jwt","issuer":"https://a","keys":{"secret":7}}"#),
+            None
+        );
     }
 
     #[test]
     fn the_example_of_each_type_has_valid_fields() {
         let schema = model::schema::document(&standard().schemas());
-        let snippets = schema["$defs"]["Policy"]["defaultSnippets"].as_array().unwrap();
+        let snippets = schema["$defs"]["Policy"]["defaultSnippets"]
+            .as_array()
+            .unwrap();
         assert_eq!(snippets.len(), standard().iter().count());
         for snippet in snippets {
             let policy = serde_json::from_str(&snippet["body"].to_string()).unwrap();
@@ -102,7 +149,10 @@ mod tests {
     fn every_reason_has_a_meaning_and_a_next_step() {
         standard();
         for help in policy::Reason::all().map(policy::Reason::help) {
-            assert!(help.meaning.ends_with('.') && help.next.ends_with('.'), "{help:?}");
+            assert!(
+                help.meaning.ends_with('.') && help.next.ends_with('.'),
+                "{help:?}"
+            );
         }
     }
 
@@ -110,17 +160,30 @@ mod tests {
     fn each_reason_is_the_fault_that_its_code_suggests_or_a_known_exception() {
         standard();
         let of_client = ["over_budget", "token_key_new"];
-        let unreachable = ["isolated", "partitioned", "no_target", "connect_refused", "connect_timeout"];
+        let unreachable = [
+            "isolated",
+            "partitioned",
+            "no_target",
+            "connect_refused",
+            "connect_timeout",
+        ];
         for reason in policy::Reason::all() {
             let expected = match reason.code() {
                 _ if of_client.contains(&reason.as_str()) => "Client",
                 _ if unreachable.contains(&reason.as_str()) => "Unreachable",
-                "unavailable" | "bad_gateway" | "timeout" | "internal" | "overflow" | "fault" => "Server",
+                "unavailable" | "bad_gateway" | "timeout" | "internal" | "overflow" | "fault" => {
+                    "Server"
+                }
                 "transform_failed" | "soap_fault" | "grpc_error" | "step_failed" => "Server",
                 "response_incomplete" => "Server",
                 _ => "Client",
             };
-            assert_eq!(format!("{:?}", reason.fault()), expected, "{}", reason.as_str());
+            assert_eq!(
+                format!("{:?}", reason.fault()),
+                expected,
+                "{}",
+                reason.as_str()
+            );
         }
     }
 

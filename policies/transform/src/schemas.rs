@@ -22,7 +22,9 @@ pub(crate) fn load<T>(
 ) -> Option<T> {
     let set = &context.config?.schemas.get(name)?.spec;
     let mut report = |problem: String| violations.add("schema", problem);
-    let files = unpack(set).map_err(|problem| report(format!("{name} {problem}"))).ok()?;
+    let files = unpack(set)
+        .map_err(|problem| report(format!("{name} {problem}")))
+        .ok()?;
     let report_all = |problems: Vec<String>| {
         for problem in problems {
             report(format!("{name}: {problem}"));
@@ -40,15 +42,21 @@ pub(crate) fn check(
     violations: &mut Violations,
     compile: impl FnOnce(&Files) -> Result<Vec<String>, Vec<String>>,
 ) {
-    let Some(set) = config.schemas.get(name).filter(|_| kind == Kind::Schema) else { return };
+    let Some(set) = config.schemas.get(name).filter(|_| kind == Kind::Schema) else {
+        return;
+    };
     // The gateway reports a damaged set.
     let Ok(files) = unpack(&set.spec) else { return };
     let path = format!("schemas.{name}");
     match compile(&files) {
-        Err(problems) => problems.into_iter().for_each(|problem| violations.add(path.clone(), problem)),
+        Err(problems) => problems
+            .into_iter()
+            .for_each(|problem| violations.add(path.clone(), problem)),
         Ok(unsupported) if unsupported.is_empty() || set.spec.skip_unsupported => {}
         Ok(unsupported) => {
-            unsupported.into_iter().for_each(|problem| violations.add(format!("{path}.operations"), problem));
+            unsupported
+                .into_iter()
+                .for_each(|problem| violations.add(format!("{path}.operations"), problem));
             violations.add(path, ADVICE.to_owned());
         }
     }

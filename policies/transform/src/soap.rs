@@ -70,25 +70,43 @@ pub(crate) struct Soap;
 
 impl PolicyType for Soap {
     const NAME: &'static str = "soap";
-    const EXAMPLE: &'static str = r#"{action: "urn:orders/GetOrder", request: {xml: {root: GetOrder}}}"#;
+    const EXAMPLE: &'static str =
+        r#"{action: "urn:orders/GetOrder", request: {xml: {root: GetOrder}}}"#;
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;
 
     fn references(spec: &Spec) -> Vec<Reference> {
-        spec.request.iter().flat_map(RequestSpec::references).collect()
+        spec.request
+            .iter()
+            .flat_map(RequestSpec::references)
+            .collect()
     }
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let Spec { version, action, namespaces, request, response } = spec;
-        let wrong = |field: &str, message: String| vec![Violation { path: field.to_owned(), message }];
+        let Spec {
+            version,
+            action,
+            namespaces,
+            request,
+            response,
+        } = spec;
+        let wrong = |field: &str, message: String| {
+            vec![Violation {
+                path: field.to_owned(),
+                message,
+            }]
+        };
         let version = match version {
             VersionSpec::Text(VersionName::V1_1) | VersionSpec::Number(1.1) => SoapVersion::V1_1,
             VersionSpec::Text(VersionName::V1_2) | VersionSpec::Number(1.2) => SoapVersion::V1_2,
-            VersionSpec::Number(_) => return Err(wrong("version", "must be 1.1 or 1.2".to_owned())),
+            VersionSpec::Number(_) => {
+                return Err(wrong("version", "must be 1.1 or 1.2".to_owned()));
+            }
         };
-        let head = SoapRequest::new(version, &action).map_err(|problem| wrong("action", problem.message))?;
+        let head = SoapRequest::new(version, &action)
+            .map_err(|problem| wrong("action", problem.message))?;
         let (mut request, mut response) = (request.or_else(empty), response.or_else(empty));
         if let Some(request) = &mut request {
             request.wrap(version, &namespaces);
@@ -103,7 +121,10 @@ impl PolicyType for Soap {
         if let Some(request) = &spec.request {
             request.review(review);
             if request.converts_to_json_or_form() {
-                review.refuse("request.to", "has no effect, because SOAP envelopes are XML: remove it");
+                review.refuse(
+                    "request.to",
+                    "has no effect, because SOAP envelopes are XML: remove it",
+                );
             }
         }
         if let Some(response) = &spec.response {

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Exchange, Operations, Policy, PolicyType, Reason,
-    Refusal, Review, Stage, Upload, Verdict, Violations,
+    BuildContext, BuildResult, Content, Declaration, Exchange, Operations, Policy, PolicyType,
+    Reason, Refusal, Review, Stage, Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
         decoding::{BodyEncoding, DecodeError},
@@ -22,7 +22,9 @@ use policy::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, Style, UnknownNames};
+use transcode::{
+    Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, Style, UnknownNames,
+};
 
 use self::{
     addresses::Addresses,
@@ -121,9 +123,15 @@ impl PolicyType for Transcode {
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if !spec.base.is_empty() && (!spec.base.starts_with('/') || spec.base.ends_with('/')) {
-            violations.add("base", "must begin with a slash, and not end with one".to_owned());
+            violations.add(
+                "base",
+                "must begin with a slash, and not end with one".to_owned(),
+            );
         }
-        let style = Style { has_defaults: spec.defaults, has_proto_names: spec.proto_names };
+        let style = Style {
+            has_defaults: spec.defaults,
+            has_proto_names: spec.proto_names,
+        };
         let compiled = schemas::load(&spec.schema, context, &mut violations, |files, _| {
             Schema::compile(&sources(files))
         });
@@ -146,7 +154,10 @@ impl PolicyType for Transcode {
 
     fn review(spec: &Spec, review: &mut Review) {
         if spec.base.contains('*') {
-            review.refuse("base", "`*` is not a wildcard here: write only the prefix, such as /v1");
+            review.refuse(
+                "base",
+                "`*` is not a wildcard here: write only the prefix, such as /v1",
+            );
         }
     }
 
@@ -168,7 +179,9 @@ impl PolicyType for Transcode {
 /// Returns the `.proto` files with their names. A folder may have other files too, such as `buf.yaml`.
 fn sources(files: &Files) -> Vec<(&str, &str)> {
     let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
-    protos.map(|(name, source)| (name.as_str(), source.as_str())).collect()
+    protos
+        .map(|(name, source)| (name.as_str(), source.as_str()))
+        .collect()
 }
 
 /// The messages for the gRPC service, or `None` if the conversion exceeds its work budget.
@@ -198,7 +211,10 @@ impl Policy for Transcode {
             }
         }
         // Clone the policy, because the conversion may outlive the Plan.
-        let (policy, converting) = (self.clone(), helper::run_for(move |waiter| convert(Some(waiter))));
+        let (policy, converting) = (
+            self.clone(),
+            helper::run_for(move |waiter| convert(Some(waiter))),
+        );
         Ok(Verdict::wait(async move {
             let converted = converting.await.unwrap_or_else(|| {
                 let text = "The gateway could not convert the request. Try again later.";
@@ -209,7 +225,10 @@ impl Policy for Transcode {
     }
 
     fn declare(&self) -> Declaration {
-        Declaration { needs_http2: true, ..Declaration::complete() }
+        Declaration {
+            needs_http2: true,
+            ..Declaration::complete()
+        }
     }
 
     fn operations(&self) -> Option<&dyn Operations> {
@@ -220,10 +239,16 @@ impl Policy for Transcode {
 impl Transcode {
     /// Finds the gRPC method for a request.
     fn find(&self, method: &Method, path: &str) -> Result<Call, Refusal> {
-        let path =
-            path.strip_prefix(&*self.base).filter(|path| path.starts_with('/')).ok_or_else(unknown_method)?;
+        let path = path
+            .strip_prefix(&*self.base)
+            .filter(|path| path.starts_with('/'))
+            .ok_or_else(unknown_method)?;
         // The server omits the body of a response to HEAD.
-        let method = if *method == Method::HEAD { &Method::GET } else { method };
+        let method = if *method == Method::HEAD {
+            &Method::GET
+        } else {
+            method
+        };
         match self.schema.find(method.as_str(), path) {
             Match::Call(call) => Ok(call),
             Match::None => Err(unknown_method()),
@@ -231,7 +256,9 @@ impl Transcode {
                 let text = "This path has other methods: see the header Allow.";
                 let allow = HeaderValue::try_from(others.join(", "));
                 let mut refusal = Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text);
-                refusal.headers.extend(allow.map(|allow| (header::ALLOW, allow)));
+                refusal
+                    .headers
+                    .extend(allow.map(|allow| (header::ALLOW, allow)));
                 Err(refusal.with_status(StatusCode::METHOD_NOT_ALLOWED))
             }
         }
@@ -248,7 +275,10 @@ impl Transcode {
         // In the message, a secret would reach mirrors and expressions.
         let query = exchange.query.as_deref().unwrap_or_default();
         let query = exchange.hooks.secrets.visible_query(query).into_owned();
-        let content_type = exchange.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+        let content_type = exchange
+            .headers
+            .get(header::CONTENT_TYPE)
+            .and_then(|kind| kind.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
         let (options, bytes_max) = (self.options, self.bytes_max);
         let limits = Limits::for_request(bytes_max, exchange.memory);
@@ -290,7 +320,9 @@ impl Transcode {
         };
         let reply = call.reply(format, self.style, self.bytes_max);
         exchange.hooks.on_response(ToJson::new(self, &call, reply));
-        exchange.hooks.on_response(Decompress { bytes_max: self.bytes_max });
+        exchange.hooks.on_response(Decompress {
+            bytes_max: self.bytes_max,
+        });
         exchange.new_method = Some(Method::POST);
         exchange.new_path = Some(call.path().to_owned());
         exchange.query = None;
@@ -300,9 +332,14 @@ impl Transcode {
         // The gateway sends no compressed messages, and asks for none.
         exchange.headers.remove(GRPC_ENCODING);
         exchange.headers.remove(GRPC_ACCEPT_ENCODING);
-        exchange.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        exchange.headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
         // gRPC servers require this header.
-        exchange.headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        exchange
+            .headers
+            .insert(header::TE, HeaderValue::from_static("trailers"));
         match exchange.body {
             Some(upload) => upload
                 .replace(messages.into())
@@ -314,7 +351,11 @@ impl Transcode {
 }
 
 fn unknown_method() -> Refusal {
-    Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, "The service has no method at this path.")
+    Refusal::new(
+        Code::NotFound,
+        reasons::OPERATION_UNKNOWN,
+        "The service has no method at this path.",
+    )
 }
 
 /// The refusal of a request that can't be converted.
@@ -323,9 +364,14 @@ fn refusal(error: &InvalidRequest, bytes_max: usize) -> Refusal {
         InvalidRequest::Exceeded(Exceeded::Meter) => Refusal::no_memory("to convert the request"),
         InvalidRequest::Exceeded(Exceeded::Size | Exceeded::Work) => {
             let detail = format!("{error} Send fewer values.");
-            Refusal { detail: detail.into(), ..Refusal::body_too_large(bytes_max as u64) }
+            Refusal {
+                detail: detail.into(),
+                ..Refusal::body_too_large(bytes_max as u64)
+            }
         }
-        InvalidRequest::Exceeded(Exceeded::Depth) | InvalidRequest::Content(_) => invalid(error.to_string()),
+        InvalidRequest::Exceeded(Exceeded::Depth) | InvalidRequest::Content(_) => {
+            invalid(error.to_string())
+        }
     }
 }
 

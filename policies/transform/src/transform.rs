@@ -14,8 +14,8 @@ use expression::COST_ON_HELPER;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, FieldNames, Policy,
-    PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
+    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, FieldNames,
+    Policy, PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
     message::new_body::{ChangeVersion, correct_request},
@@ -69,7 +69,10 @@ impl PolicyType for Transform {
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
-        spec.request.iter().flat_map(RequestSpec::references).collect()
+        spec.request
+            .iter()
+            .flat_map(RequestSpec::references)
+            .collect()
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
@@ -78,12 +81,19 @@ impl PolicyType for Transform {
 }
 
 /// Compiles a policy that transforms messages. With `soap`, requests become envelopes.
-pub(super) fn compile(spec: Spec, soap: Option<SoapRequest>, context: BuildContext<'_>) -> BuildResult {
+pub(super) fn compile(
+    spec: Spec,
+    soap: Option<SoapRequest>,
+    context: BuildContext<'_>,
+) -> BuildResult {
     let mut violations = Violations::default();
     if spec.request.is_none() && spec.response.is_none() {
         violations.add("", "needs request, response or both".to_owned());
     }
-    let secrets = context.config.map(|config| config.secrets.clone()).unwrap_or_default();
+    let secrets = context
+        .config
+        .map(|config| config.secrets.clone())
+        .unwrap_or_default();
     let request = spec.request.map(|request| {
         Mapping::compile(
             request.into(),
@@ -96,7 +106,14 @@ pub(super) fn compile(spec: Spec, soap: Option<SoapRequest>, context: BuildConte
     });
     let response = spec.response.map(|response| {
         let scope = facts::request_scope().clone().response();
-        Mapping::compile(response, &scope, None, "response", context.stats, &mut violations)
+        Mapping::compile(
+            response,
+            &scope,
+            None,
+            "response",
+            context.stats,
+            &mut violations,
+        )
     });
     violations.into_result()?;
     let description = context.fields_json();
@@ -141,15 +158,25 @@ impl Policy for Transform {
                 return self.finish(exchange, Err(MappingError::Larger(mapping.bytes_max)));
             }
         };
-        let input = InputBody::new(exchange.headers, format, mapping.formats.choose(exchange.headers), body);
+        let input = InputBody::new(
+            exchange.headers,
+            format,
+            mapping.formats.choose(exchange.headers),
+            body,
+        );
         if !input.is_long() {
             let facts = MessageFacts::head(exchange.view());
-            let outcome = helper::try_here(COST_ON_HELPER, |cost_max| mapping.run(&input, facts, cost_max));
+            let outcome = helper::try_here(COST_ON_HELPER, |cost_max| {
+                mapping.run(&input, facts, cost_max)
+            });
             if let Some(outcome) = outcome {
                 return self.finish(exchange, outcome);
             }
         }
-        let (mapping, copy) = (mapping.clone(), RequestCopy::new(&exchange.view(), mapping.facts));
+        let (mapping, copy) = (
+            mapping.clone(),
+            RequestCopy::new(&exchange.view(), mapping.facts),
+        );
         let memory = exchange.memory.clone();
         let running = helper::run_for(move |waiter| {
             mapping.run_on_helper(&input, MessageFacts::head(copy.view()), memory, waiter)
@@ -172,9 +199,18 @@ impl Policy for Transform {
                 .cloned()
                 .collect(),
             reads_content: self.request.is_some(),
-            field_names: self.request.as_ref().map_or(FieldNames::Unused, |mapping| mapping.field_names),
-            variables: mappings.clone().flat_map(|mapping| mapping.variables.clone()).collect(),
-            dependence: mappings.map(|mapping| mapping.dependence).max().unwrap_or_default(),
+            field_names: self
+                .request
+                .as_ref()
+                .map_or(FieldNames::Unused, |mapping| mapping.field_names),
+            variables: mappings
+                .clone()
+                .flat_map(|mapping| mapping.variables.clone())
+                .collect(),
+            dependence: mappings
+                .map(|mapping| mapping.dependence)
+                .max()
+                .unwrap_or_default(),
             ..Declaration::complete()
         }
     }
@@ -201,17 +237,27 @@ impl Transform {
 
     fn apply(&self, exchange: &mut Exchange<'_>, changes: Changes) -> Result<Verdict, Refusal> {
         self.prepare_response(exchange);
-        let Changes { body, format, headers, query, .. } = changes;
+        let Changes {
+            body,
+            format,
+            headers,
+            query,
+            ..
+        } = changes;
         if let Some(body) = body {
             correct_request(exchange.headers, body.len());
             if let Some(format) = format {
-                exchange.headers.insert(header::CONTENT_TYPE, format.content_type());
+                exchange
+                    .headers
+                    .insert(header::CONTENT_TYPE, format.content_type());
             }
             if let Some(soap) = self.soap.as_ref().filter(|_| format == Some(Format::Soap)) {
                 soap.prepare(exchange);
             }
             match exchange.body {
-                Some(upload) => upload.replace(body.into()).map_err(|_| refusal(MappingError::NoMemory))?,
+                Some(upload) => upload
+                    .replace(body.into())
+                    .map_err(|_| refusal(MappingError::NoMemory))?,
                 None => *exchange.body = Some(Upload::from_bytes(body.into())),
             }
         }
@@ -239,7 +285,9 @@ impl Transform {
 
     /// Registers the response hook.
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
-        let Some(mapping) = &self.response else { return };
+        let Some(mapping) = &self.response else {
+            return;
+        };
         let request = RequestCopy::new(&exchange.view(), mapping.facts);
         let to = mapping.formats.choose(exchange.headers);
         let version = mapping.reads_body.then_some(self.version(to));
@@ -254,23 +302,33 @@ impl Transform {
             // HEAD must get the status and the headers of GET (RFC 9110, section 9.3.2). The server omits the body.
             exchange.new_method.get_or_insert(Method::GET);
         }
-        let method = exchange.new_method.as_ref().unwrap_or(exchange.method).clone();
-        exchange.hooks.on_response(TransformResponse::new(self, mapping, request, method, version, to));
+        let method = exchange
+            .new_method
+            .as_ref()
+            .unwrap_or(exchange.method)
+            .clone();
+        exchange.hooks.on_response(TransformResponse::new(
+            self, mapping, request, method, version, to,
+        ));
     }
 }
 
 /// The refusal of a request whose body can't be mapped.
 fn refusal(error: MappingError) -> Refusal {
-    let invalid = |text: &str| Refusal::new(Code::Invalid, Reason::TransformFailed, text.to_owned());
+    let invalid =
+        |text: &str| Refusal::new(Code::Invalid, Reason::TransformFailed, text.to_owned());
     match error {
         MappingError::Larger(bytes_max) => Refusal::body_too_large(bytes_max as u64),
         MappingError::Ambiguous(why) => why.refusal(),
         MappingError::NoMemory => Refusal::no_memory("to transform the request"),
-        MappingError::Type => Refusal { reason: Reason::TransformFailed, ..Refusal::not_json() },
+        MappingError::Type => Refusal {
+            reason: Reason::TransformFailed,
+            ..Refusal::not_json()
+        },
         MappingError::Incomplete => invalid("The body is incomplete."),
-        MappingError::Encoding => {
-            invalid("The body can't be decoded: its Content-Encoding or charset is wrong or not supported.")
-        }
+        MappingError::Encoding => invalid(
+            "The body can't be decoded: its Content-Encoding or charset is wrong or not supported.",
+        ),
         MappingError::Json(error) => invalid(&format!("The body is not valid JSON: {error}.")),
         MappingError::Xml(error) => invalid(&format!("The body is not valid XML: {error}.")),
         MappingError::SoapFault(_) => invalid("The body is a fault."),
@@ -281,8 +339,7 @@ fn refusal(error: MappingError) -> Refusal {
             invalid("The request lacks a value that is needed, or has a wrong one.")
         }
         MappingError::TooMuchWork | MappingError::LargeResult => {
-            let text =
-                "This body needs more time or memory than `max` of the policy allows. Send a smaller one.";
+            let text = "This body needs more time or memory than `max` of the policy allows. Send a smaller one.";
             invalid(text).with_status(StatusCode::PAYLOAD_TOO_LARGE)
         }
     }

@@ -10,8 +10,8 @@ use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType, Refusal,
-    Review, Stage, Verdict, Violations, credential_source,
+    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType,
+    Refusal, Review, Stage, Verdict, Violations, credential_source,
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,
@@ -76,7 +76,10 @@ impl PolicyType for Validate {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let options = Options { base: spec.base, has_responses: spec.responses };
+        let options = Options {
+            base: spec.base,
+            has_responses: spec.responses,
+        };
         let compiled = schemas::load(&spec.schema, context, &mut violations, |files, set| {
             let contract = compile_files(files, &options).map_err(|problem| vec![problem])?;
             // Problems of responses are new here: storing a description checks only its requests.
@@ -99,7 +102,10 @@ impl PolicyType for Validate {
 
     fn review(spec: &Spec, review: &mut Review) {
         if spec.base.as_ref().is_some_and(|base| base.contains('*')) {
-            review.refuse("base", "`*` is not a wildcard here: write only the prefix, such as /v1");
+            review.refuse(
+                "base",
+                "`*` is not a wildcard here: write only the prefix, such as /v1",
+            );
         }
     }
 
@@ -109,13 +115,15 @@ impl PolicyType for Validate {
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
         let is_document = |file: &String| {
-            file.rsplit_once('.').is_none_or(|(_, ending)| matches!(ending, "json" | "yaml" | "yml"))
+            file.rsplit_once('.')
+                .is_none_or(|(_, ending)| matches!(ending, "json" | "yaml" | "yml"))
         };
         schemas::check(kind, name, config, violations, |files| {
             if !files.keys().all(is_document) {
                 return Ok(Vec::new());
             }
-            let contract = compile_files(files, &Options::default()).map_err(|problem| vec![problem])?;
+            let contract =
+                compile_files(files, &Options::default()).map_err(|problem| vec![problem])?;
             Ok(contract.unsupported().to_vec())
         });
     }
@@ -123,7 +131,10 @@ impl PolicyType for Validate {
 
 fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {
     let [document] = files.values().collect::<Vec<_>>()[..] else {
-        return Err(format!("has {} files: store one OpenAPI document or JSON Schema", files.len()));
+        return Err(format!(
+            "has {} files: store one OpenAPI document or JSON Schema",
+            files.len()
+        ));
     };
     Contract::compile(document.as_bytes(), options)
 }
@@ -134,12 +145,15 @@ impl Policy for Validate {
             return self.finish(exchange, None, Err(unknown_operation()));
         };
         if operation.is_left_out() {
-            let text =
-                "This operation is left out of the description of this API, because it can't be checked.";
+            let text = "This operation is left out of the description of this API, because it can't be checked.";
             return self.finish(
                 exchange,
                 None,
-                Err(Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text)),
+                Err(Refusal::new(
+                    Code::NotFound,
+                    reasons::OPERATION_UNKNOWN,
+                    text,
+                )),
             );
         }
         if let Err(ambiguous) = self.check_readings(exchange, &operation) {
@@ -148,13 +162,23 @@ impl Policy for Validate {
         if !self.is_shadow {
             remove_lookalikes(exchange, &operation);
         }
-        let query = exchange.received.map_or(exchange.query.as_deref(), |received| received.query.as_deref());
+        let query = exchange
+            .received
+            .map_or(exchange.query.as_deref(), |received| {
+                received.query.as_deref()
+            });
         let headers = headers_as_sent(exchange, &operation);
-        let check = |budget: &Budget<'_>| reject_if_violated(&operation.check_head(query, &headers, budget));
+        let check = |budget: &Budget<'_>| {
+            reject_if_violated(&operation.check_head(query, &headers, budget))
+        };
         if let Some(outcome) = budget::try_here(exchange.memory, check) {
             return self.after_head(exchange, operation, outcome);
         }
-        let (checked, query, headers) = (operation.clone(), query.map(str::to_owned), headers.into_owned());
+        let (checked, query, headers) = (
+            operation.clone(),
+            query.map(str::to_owned),
+            headers.into_owned(),
+        );
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
             reject_if_violated(&checked.check_head(query.as_deref(), &headers, budget))
         });
@@ -167,7 +191,11 @@ impl Policy for Validate {
     }
 
     fn declare(&self) -> Declaration {
-        let reads = self.contract.header_names().into_iter().filter_map(|name| name.parse().ok());
+        let reads = self
+            .contract
+            .header_names()
+            .into_iter()
+            .filter_map(|name| name.parse().ok());
         // In shadow mode, a header with an underscore stays as it would be without the policy.
         Declaration {
             reads: reads.filter(|_| !self.is_shadow).collect(),
@@ -181,7 +209,10 @@ impl Policy for Validate {
 /// Removes the headers, trailers and cookies that a target can confuse with parameters of the operation.
 /// A refusal would lock out browsers, which also send the cookies of other applications.
 fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
-    let headers: Vec<HeaderName> = operation.header_names().filter_map(|name| name.parse().ok()).collect();
+    let headers: Vec<HeaderName> = operation
+        .header_names()
+        .filter_map(|name| name.parse().ok())
+        .collect();
     credential_source::remove_header_lookalikes(exchange, &headers);
     let cookies: Vec<&str> = operation.cookie_names().collect();
     credential_source::remove_cookie_lookalikes(exchange.headers, &cookies);
@@ -191,13 +222,20 @@ fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
 /// count, even if the gateway has removed or replaced them. A header that only the gateway sets counts too.
 fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow<'e, HeaderMap> {
     let mut headers = Cow::Borrowed(&*exchange.headers);
-    let Some(received) = exchange.received else { return headers };
+    let Some(received) = exchange.received else {
+        return headers;
+    };
     let cookies: Vec<&str> = operation.cookie_names().collect();
-    let names = operation.header_names().chain((!cookies.is_empty()).then_some("cookie"));
+    let names = operation
+        .header_names()
+        .chain((!cookies.is_empty()).then_some("cookie"));
     for name in names.filter_map(|name| name.parse::<HeaderName>().ok()) {
         let sent = received.headers.get_all(&name);
         if sent.iter().next().is_some() && sent != headers.get_all(&name) {
-            headers::replace(headers.to_mut(), sent.iter().map(|value| (name.clone(), value.clone())));
+            headers::replace(
+                headers.to_mut(),
+                sent.iter().map(|value| (name.clone(), value.clone())),
+            );
             credential_source::remove_cookie_lookalikes(headers.to_mut(), &cookies);
         }
     }
@@ -207,12 +245,18 @@ fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow
 impl Validate {
     /// Checks that no target can mistake the request for another operation. A method override must
     /// not lead to an unknown operation either.
-    fn check_readings(&self, exchange: &Exchange<'_>, operation: &Operation) -> Result<(), Ambiguous> {
+    fn check_readings(
+        &self,
+        exchange: &Exchange<'_>,
+        operation: &Operation,
+    ) -> Result<(), Ambiguous> {
         let (sent, query) = (exchange.method.as_str(), exchange.query.as_deref());
         let mut reading = Reading::default();
         loop {
-            let (method, path) =
-                (reading.method(sent, query, exchange.headers), reading.path(exchange.path, &[]));
+            let (method, path) = (
+                reading.method(sent, query, exchange.headers),
+                reading.path(exchange.path, &[]),
+            );
             if method != sent || path != exchange.path {
                 let other = self.contract.find(&method, &path);
                 if other.map_or(method != sent, |other| !other.is_same(operation)) {
@@ -241,7 +285,11 @@ impl Validate {
         self.check_body(exchange, operation)
     }
 
-    fn check_body(&self, exchange: &mut Exchange<'_>, operation: Operation) -> Result<Verdict, Refusal> {
+    fn check_body(
+        &self,
+        exchange: &mut Exchange<'_>,
+        operation: Operation,
+    ) -> Result<Verdict, Refusal> {
         let body = match exchange.body_content(self.bytes_max) {
             Content::Unread => {
                 let policy = self.clone();
@@ -255,16 +303,24 @@ impl Validate {
             }
             Content::Whole(body) => body,
         };
-        let is_clear =
-            if operation.is_always_json() { reading::is_json_only } else { reading::has_one_format };
+        let is_clear = if operation.is_always_json() {
+            reading::is_json_only
+        } else {
+            reading::has_one_format
+        };
         let is_read_alike = body.is_empty() || is_clear(exchange.headers, &body);
         let encoding = BodyEncoding::from_headers(exchange.headers);
-        let (content_type, bytes_max) = (content_type(exchange.headers).map(str::to_owned), self.bytes_max);
+        let (content_type, bytes_max) = (
+            content_type(exchange.headers).map(str::to_owned),
+            self.bytes_max,
+        );
         let (checked, is_long) = (operation.clone(), encoding.is_long(body.len()));
         let check = move |budget: &Budget<'_>| match decode(&encoding, &body, bytes_max, budget) {
             // A violation comes first, because it names the allowed types.
-            Ok(body) => reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget))
-                .and_then(|()| is_read_alike.then_some(()).ok_or_else(Refusal::not_json)),
+            Ok(body) => {
+                reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget))
+                    .and_then(|()| is_read_alike.then_some(()).ok_or_else(Refusal::not_json))
+            }
             Err(DecodeError::Larger) => Err(Refusal::body_too_large(bytes_max as u64)),
             Err(DecodeError::Invalid) => Err(Refusal::new(
                 Code::Invalid,
@@ -273,9 +329,16 @@ impl Validate {
             )),
         };
         if !is_long && let Some(outcome) = budget::try_here(exchange.memory, &check) {
-            return self.finish(exchange, Some(operation), outcome.unwrap_or_else(overloaded));
+            return self.finish(
+                exchange,
+                Some(operation),
+                outcome.unwrap_or_else(overloaded),
+            );
         }
-        let (policy, checking) = (self.clone(), budget::run_on_helper(exchange.memory.clone(), check));
+        let (policy, checking) = (
+            self.clone(),
+            budget::run_on_helper(exchange.memory.clone(), check),
+        );
         Ok(Verdict::wait(async move {
             let outcome = checking.await.unwrap_or_else(overloaded);
             move |exchange: &mut Exchange<'_>| policy.finish(exchange, Some(operation), outcome)
@@ -291,7 +354,9 @@ impl Validate {
     ) -> Result<Verdict, Refusal> {
         let is_passing = outcome.is_ok() || self.is_shadow;
         if let Some(operation) = operation.filter(|_| self.checks_responses && is_passing) {
-            exchange.hooks.on_response(CheckResponse::new(self, operation, exchange.method));
+            exchange
+                .hooks
+                .on_response(CheckResponse::new(self, operation, exchange.method));
         }
         outcome.map(|()| Verdict::Pass)
     }
@@ -305,7 +370,11 @@ fn overloaded(_: Overloaded) -> Result<(), Refusal> {
 }
 
 fn reject_if_violated(violations: &[contract::Violation]) -> Result<(), Refusal> {
-    if violations.is_empty() { Ok(()) } else { Err(refusal(violations)) }
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err(refusal(violations))
+    }
 }
 
 /// Decompresses a body, and charges the additional bytes to the budget.
@@ -316,7 +385,10 @@ fn decode(
     budget: &Budget<'_>,
 ) -> Result<Bytes, DecodeError> {
     let decoded = encoding.decode(body.clone(), bytes_max)?;
-    budget.reserve(decoded.len().saturating_sub(body.len())).then_some(decoded).ok_or(DecodeError::Larger)
+    budget
+        .reserve(decoded.len().saturating_sub(body.len()))
+        .then_some(decoded)
+        .ok_or(DecodeError::Larger)
 }
 
 fn content_type(headers: &HeaderMap) -> Option<&str> {
@@ -330,10 +402,19 @@ fn unknown_operation() -> Refusal {
 
 /// The refusal of a request that violates the API description. It lists locations, but no values.
 fn refusal(violations: &[contract::Violation]) -> Refusal {
-    let errors = violations.iter().map(|one| json!({"location": one.location, "expected": one.expected}));
-    let detail = violations.first().map(|first| format!("{first}.")).unwrap_or_default();
+    let errors = violations
+        .iter()
+        .map(|one| json!({"location": one.location, "expected": one.expected}));
+    let detail = violations
+        .first()
+        .map(|first| format!("{first}."))
+        .unwrap_or_default();
     let mut refusal = Refusal::new(Code::Invalid, reasons::CONTRACT_BROKEN, detail);
-    refusal.form.get_or_insert_default().members.insert("errors".to_owned(), errors.collect());
+    refusal
+        .form
+        .get_or_insert_default()
+        .members
+        .insert("errors".to_owned(), errors.collect());
     refusal.with_status(StatusCode::BAD_REQUEST)
 }
 

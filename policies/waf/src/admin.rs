@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     Code, Name,
     api::{
-        AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding, SuggestedException,
-        SuggestedExceptions,
+        AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding,
+        SuggestedException, SuggestedExceptions,
     },
     credential::HIDDEN,
 };
@@ -45,14 +45,23 @@ impl Question for SuggestExceptions {
 }
 
 pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) {
-    responders.add(log, |log, GetAttacks { request_id }| async move { Ok(log.explain(&request_id)) });
-    responders.add(log, |log, SuggestExceptions { policy }| async move { Ok(log.suggest(policy.as_ref())) });
+    responders.add(log, |log, GetAttacks { request_id }| async move {
+        Ok(log.explain(&request_id))
+    });
+    responders.add(log, |log, SuggestExceptions { policy }| async move {
+        Ok(log.suggest(policy.as_ref()))
+    });
 }
 
 async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     let request_id = call.parameters.id.clone();
-    let question = GetAttacks { request_id: request_id.clone() };
-    let Answers { mut answers, silent } = call.cluster.ask_all(&question).await;
+    let question = GetAttacks {
+        request_id: request_id.clone(),
+    };
+    let Answers {
+        mut answers,
+        silent,
+    } = call.cluster.ask_all(&question).await;
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
         let mut detail = format!(
@@ -66,17 +75,26 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
         return Err(Failure::new(Code::NotFound, detail));
     }
     if !call.caller.role().may_see_values() {
-        let findings = answers.values_mut().flatten().flat_map(|report| &mut report.findings);
+        let findings = answers
+            .values_mut()
+            .flatten()
+            .flat_map(|report| &mut report.findings);
         findings.for_each(hide_in_finding);
     }
-    Ok(AttackReports { nodes: answers, silent })
+    Ok(AttackReports {
+        nodes: answers,
+        silent,
+    })
 }
 
 async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions, Failure> {
     let policy = call.parameters.policy.clone();
     if let Some(name) = &policy {
         let config = call.cluster.config();
-        let firewalls = config.policies.iter().filter(|(_, policy)| policy.spec.kind == "waf");
+        let firewalls = config
+            .policies
+            .iter()
+            .filter(|(_, policy)| policy.spec.kind == "waf");
         let names: Vec<&str> = firewalls.map(|(name, _)| name.as_str()).collect();
         if !names.contains(&name.as_str()) {
             let advice = if names.is_empty() {
@@ -91,18 +109,30 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
         }
     }
     let question = SuggestExceptions { policy };
-    let Answers { mut answers, silent } = call.cluster.ask_all(&question).await;
+    let Answers {
+        mut answers,
+        silent,
+    } = call.cluster.ask_all(&question).await;
     if !call.caller.role().may_see_values() {
-        answers.values_mut().flatten().for_each(|one| hide_in_target(&mut one.target));
+        answers
+            .values_mut()
+            .flatten()
+            .for_each(|one| hide_in_target(&mut one.target));
     }
-    Ok(SuggestedExceptions { items: merge_suggestions(answers.into_values().flatten()), silent })
+    Ok(SuggestedExceptions {
+        items: merge_suggestions(answers.into_values().flatten()),
+        silent,
+    })
 }
 
 /// Redacts the matched value of a finding.
 fn hide_in_finding(finding: &mut ReportedFinding) {
     hide_in_target(&mut finding.target);
     let message = finding.has_macros.then_some(&mut finding.message);
-    for text in [&mut finding.value, &mut finding.matched].into_iter().chain(message) {
+    for text in [&mut finding.value, &mut finding.matched]
+        .into_iter()
+        .chain(message)
+    {
         if !text.is_empty() {
             HIDDEN.clone_into(text);
         }
@@ -112,15 +142,21 @@ fn hide_in_finding(finding: &mut ReportedFinding) {
 /// Redacts the name in a target such as `ARGS:comment`, if the name is itself the inspected value
 /// or doesn't look like a field name.
 fn hide_in_target(target: &mut String) {
-    let Some((variable, name)) = target.split_once(':') else { return };
-    let is_usual = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.[]".contains(&byte));
+    let Some((variable, name)) = target.split_once(':') else {
+        return;
+    };
+    let is_usual = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_-.[]".contains(&byte));
     if variable.ends_with("_NAMES") || !(is_usual || variable == "XML") {
         *target = format!("{variable}:{HIDDEN}");
     }
 }
 
 /// Adds up the suggestions of several nodes, sorted by their number of requests.
-fn merge_suggestions(suggested: impl IntoIterator<Item = SuggestedException>) -> Vec<SuggestedException> {
+fn merge_suggestions(
+    suggested: impl IntoIterator<Item = SuggestedException>,
+) -> Vec<SuggestedException> {
     let mut by_target = BTreeMap::<(Name, String), SuggestedException>::new();
     for one in suggested {
         match by_target.get_mut(&(one.policy.clone(), one.target.clone())) {
@@ -150,9 +186,17 @@ mod tests {
             descriptions: [(rule, "x".to_owned())].into(),
             requests,
         };
-        let merged = merge_suggestions([suggestion("a", 1, 3), suggestion("b", 1, 4), suggestion("a", 2, 2)]);
+        let merged = merge_suggestions([
+            suggestion("a", 1, 3),
+            suggestion("b", 1, 4),
+            suggestion("a", 2, 2),
+        ]);
         let descriptions = [(1, "x".to_owned()), (2, "x".to_owned())].into();
-        let both = SuggestedException { rules: [1, 2].into(), descriptions, ..suggestion("a", 1, 5) };
+        let both = SuggestedException {
+            rules: [1, 2].into(),
+            descriptions,
+            ..suggestion("a", 1, 5)
+        };
         assert_eq!(merged, [both, suggestion("b", 1, 4)]);
     }
 

@@ -43,7 +43,10 @@ impl Policy for Waf {
     }
 
     fn declare(&self) -> Declaration {
-        Declaration { reads_content: true, ..Declaration::complete() }
+        Declaration {
+            reads_content: true,
+            ..Declaration::complete()
+        }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
@@ -53,9 +56,16 @@ impl Policy for Waf {
             while !inspection.advance(self, Turn::first()) {}
         };
         run(&mut inspection, Part::Head);
-        let body = exchange.raw_body().filter(|body| !body.is_empty() && inspection.obstacle.is_none());
+        let body = exchange
+            .raw_body()
+            .filter(|body| !body.is_empty() && inspection.obstacle.is_none());
         let part = match body {
-            Some(body) => inspection.body_part(self, exchange.headers, (body, true), exchange.memory.clone()),
+            Some(body) => inspection.body_part(
+                self,
+                exchange.headers,
+                (body, true),
+                exchange.memory.clone(),
+            ),
             None => Part::Rest,
         };
         run(&mut inspection, part);
@@ -118,7 +128,8 @@ impl Waf {
     ) -> Result<Verdict, Refusal> {
         // Skip the body of a refused request, but still run the remaining rules on its head, so
         // that the explanation has all findings.
-        let is_refused = !self.is_shadow && (inspection.obstacle.is_some() || inspection.is_denied(self));
+        let is_refused =
+            !self.is_shadow && (inspection.obstacle.is_some() || inspection.is_denied(self));
         if is_refused || exchange.body.is_none() {
             return self.inspect(exchange, inspection, Part::Rest, Self::finish);
         }
@@ -145,10 +156,18 @@ impl Waf {
         need: BodyNeed,
     ) -> Result<Verdict, Refusal> {
         let is_whole = matches!(exchange.body_content(usize::MAX), Content::Whole(_));
-        let bytes = exchange.body.as_ref().map(|body| body.beginning().clone()).unwrap_or_default();
+        let bytes = exchange
+            .body
+            .as_ref()
+            .map(|body| body.beginning().clone())
+            .unwrap_or_default();
         let Some(bytes_max) = need.limit_after(&bytes).filter(|_| !is_whole) else {
-            let part =
-                inspection.body_part(self, exchange.headers, (bytes, is_whole), exchange.memory.clone());
+            let part = inspection.body_part(
+                self,
+                exchange.headers,
+                (bytes, is_whole),
+                exchange.memory.clone(),
+            );
             return self.inspect(exchange, inspection, part, Self::finish);
         };
         if self.is_shadow && stream::is_stream(exchange.content_length(), self.bytes_max) {
@@ -157,25 +176,40 @@ impl Waf {
             return Ok(Verdict::Pass);
         }
         let policy = self.clone();
-        Ok(Verdict::read_body(bytes_max, move |exchange| policy.read_body(exchange, inspection, need)))
+        Ok(Verdict::read_body(bytes_max, move |exchange| {
+            policy.read_body(exchange, inspection, need)
+        }))
     }
 
     /// Lets the body flow, and inspects a copy of it. The decision is counted afterwards.
-    fn inspect_later(&self, exchange: &mut Exchange<'_>, mut inspection: Inspection, need: BodyNeed) {
+    fn inspect_later(
+        &self,
+        exchange: &mut Exchange<'_>,
+        mut inspection: Inspection,
+        need: BodyNeed,
+    ) {
         exchange.exempt_decision();
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
-        let (policy, record) = (Arc::new(self.clone()), self.record(exchange, WafOutcome::Passed, 0));
+        let (policy, record) = (
+            Arc::new(self.clone()),
+            self.record(exchange, WafOutcome::Passed, 0),
+        );
         let (headers, memory) = (exchange.headers.clone(), exchange.memory.clone());
         let reserved = memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
         let copy = StreamCopy::new(need, reserved, move |bytes, is_whole| async move {
             let part = inspection.body_part(&policy, &headers, (bytes, is_whole), memory);
-            let Some((inspection, took)) = inspection.complete(policy.clone(), Some(part)).await else {
+            let Some((inspection, took)) = inspection.complete(policy.clone(), Some(part)).await
+            else {
                 return policy.attacks.count_uninspected();
             };
             policy.attacks.add_time(took);
             let (score, findings) = inspection.findings();
-            let record = |outcome| log::Inspection { outcome, score, ..record };
+            let record = |outcome| log::Inspection {
+                outcome,
+                score,
+                ..record
+            };
             match policy.conclude(&inspection, findings, record) {
                 Some(_) => policy.stats.refuse(policy.is_shadow),
                 None => policy.stats.admit(),
@@ -188,10 +222,16 @@ impl Waf {
     }
 
     /// Decides about a request, and records the findings.
-    fn finish(&self, exchange: &mut Exchange<'_>, inspection: Inspection) -> Result<Verdict, Refusal> {
+    fn finish(
+        &self,
+        exchange: &mut Exchange<'_>,
+        inspection: Inspection,
+    ) -> Result<Verdict, Refusal> {
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
-        let refusal = self.conclude(&inspection, findings, |outcome| self.record(exchange, outcome, score));
+        let refusal = self.conclude(&inspection, findings, |outcome| {
+            self.record(exchange, outcome, score)
+        });
         if refusal.is_none() || self.is_shadow {
             self.prepare_response(exchange);
         }
@@ -228,7 +268,9 @@ impl Waf {
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
         if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
             response::ask_for_readable_text(exchange.headers);
-            exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
+            exchange
+                .hooks
+                .on_response(InspectResponse::new(self, program, exchange));
         }
     }
 
@@ -279,7 +321,9 @@ fn refusal(obstacle: Obstacle) -> Refusal {
 fn add_log_fields(exchange: &mut Exchange<'_>, score: u32, findings: &[ReportedFinding]) {
     let fields = &mut exchange.hooks.log_fields;
     if let Some(first) = findings.first()
-        && fields.number(SCORE).is_none_or(|earlier| earlier < u64::from(score))
+        && fields
+            .number(SCORE)
+            .is_none_or(|earlier| earlier < u64::from(score))
     {
         fields.set_number(RULE, first.rule.into());
         fields.set_number(SCORE, score.into());
@@ -298,10 +342,17 @@ fn copy_head(exchange: &Exchange<'_>) -> Request {
         protocol: "HTTP/1.1",
         client_address: &client_address,
     };
-    let headers = exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let headers = exchange
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()));
     // The gateway has removed `Transfer-Encoding`, but rules expect it.
-    let is_chunked = exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);
-    Request::copy_head(head, headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))))
+    let is_chunked =
+        exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);
+    Request::copy_head(
+        head,
+        headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))),
+    )
 }
 
 #[cfg(test)]

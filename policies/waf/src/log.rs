@@ -67,13 +67,18 @@ pub(super) struct Inspection {
 impl AttackLog {
     /// Records the findings of an inspection.
     pub(super) fn add(&self, inspection: Inspection, findings: Vec<ReportedFinding>) {
-        let slots = self.slots.get_or_init(|| (0..FINDINGS_MAX).map(|_| ArcSwapOption::empty()).collect());
+        let slots = self
+            .slots
+            .get_or_init(|| (0..FINDINGS_MAX).map(|_| ArcSwapOption::empty()).collect());
         let inspection = Arc::new(inspection);
         for mut finding in findings {
             self.by_rule.add(finding.rule);
             hide_secrets(&mut finding);
             let slot = self.next.fetch_add(1, Relaxed) % FINDINGS_MAX;
-            slots[slot].store(Some(Arc::new(Entry { inspection: inspection.clone(), finding })));
+            slots[slot].store(Some(Arc::new(Entry {
+                inspection: inspection.clone(),
+                finding,
+            })));
         }
     }
 
@@ -90,7 +95,9 @@ impl AttackLog {
     /// Adds the time of an inspection.
     pub(super) fn add_time(&self, time: Duration) {
         let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.times[stripes::thread_number() % STRIPES].0.fetch_add(time, Relaxed);
+        self.times[stripes::thread_number() % STRIPES]
+            .0
+            .fetch_add(time, Relaxed);
     }
 
     /// Returns the findings from the oldest to the newest.
@@ -102,10 +109,18 @@ impl AttackLog {
     /// Returns what each policy has found in the request with this id.
     pub fn explain(&self, request_id: &str) -> Vec<AttackReport> {
         let mut reports: Vec<AttackReport> = Vec::new();
-        for entry in self.entries().filter(|entry| entry.inspection.id == request_id) {
-            let Entry { inspection, finding } = &*entry;
-            let at =
-                reports.iter().position(|report| report.policy == inspection.policy).unwrap_or_else(|| {
+        for entry in self
+            .entries()
+            .filter(|entry| entry.inspection.id == request_id)
+        {
+            let Entry {
+                inspection,
+                finding,
+            } = &*entry;
+            let at = reports
+                .iter()
+                .position(|report| report.policy == inspection.policy)
+                .unwrap_or_else(|| {
                     reports.push(inspection.report(request_id));
                     reports.len() - 1
                 });
@@ -117,7 +132,10 @@ impl AttackLog {
 
 /// Redacts values whose name indicates a credential, or that contain such a name, as in `?token=x`.
 fn hide_secrets(finding: &mut ReportedFinding) {
-    let is_secret = finding.target.split_once(':').is_some_and(|(_, name)| credential::is_credential(name));
+    let is_secret = finding
+        .target
+        .split_once(':')
+        .is_some_and(|(_, name)| credential::is_credential(name));
     // Messages can quote the value.
     if is_secret && !finding.matched.is_empty() && finding.message.contains(&finding.matched) {
         finding.message = HIDDEN.to_owned();
@@ -147,9 +165,14 @@ impl Inspection {
     }
 }
 
-const FINDINGS: (&str, &str) =
-    ("phalanx_waf_findings_total", "Findings of `waf` policies, also in requests that were not refused.");
-const SECONDS: (&str, &str) = ("phalanx_waf_seconds_total", "The time for inspecting requests.");
+const FINDINGS: (&str, &str) = (
+    "phalanx_waf_findings_total",
+    "Findings of `waf` policies, also in requests that were not refused.",
+);
+const SECONDS: (&str, &str) = (
+    "phalanx_waf_seconds_total",
+    "The time for inspecting requests.",
+);
 const SEARCHES: (&str, &str) = (
     "phalanx_waf_regex_searches_total",
     "Searches by regular expressions of rule sets. If they grow faster than the \
@@ -163,13 +186,19 @@ const UNINSPECTED: (&str, &str) = (
 
 impl AttackLog {
     /// Registers the metrics of all `waf` policies.
-    pub(super) fn register_metrics(self: &Arc<Self>, registry: &Registry) -> Result<(), prometheus::Error> {
+    pub(super) fn register_metrics(
+        self: &Arc<Self>,
+        registry: &Registry,
+    ) -> Result<(), prometheus::Error> {
         let add = |metric, labels: &[&str], read: fn(&Self) -> Vec<Metric>| {
             let log = self.clone();
             registry.add(MetricType::COUNTER, metric, labels, move || read(&log))
         };
         add(FINDINGS, &["rule"], |log| {
-            log.by_rule.all().map(|(rule, count)| counter(&[("rule", &rule.to_string())], count)).collect()
+            log.by_rule
+                .all()
+                .map(|(rule, count)| counter(&[("rule", &rule.to_string())], count))
+                .collect()
         })?;
         add(SECONDS, &[], |log| {
             let nanoseconds: u64 = log.times.iter().map(|time| time.0.load(Relaxed)).sum();
@@ -178,7 +207,11 @@ impl AttackLog {
             seconds.set_counter(total);
             vec![seconds]
         })?;
-        add(SEARCHES, &[], |log| vec![counter(&[], log.searches.load(Relaxed))])?;
-        add(UNINSPECTED, &[], |log| vec![counter(&[], log.uninspected.load(Relaxed))])
+        add(SEARCHES, &[], |log| {
+            vec![counter(&[], log.searches.load(Relaxed))]
+        })?;
+        add(UNINSPECTED, &[], |log| {
+            vec![counter(&[], log.uninspected.load(Relaxed))]
+        })
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, Shadow, Stage, StartContext, StateMap,
-    Violations,
+    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, Shadow, Stage, StartContext,
+    StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -38,11 +38,17 @@ impl PolicyType for Waf {
         let engine = match &spec.rules {
             None => Engine::BuiltIn,
             Some(rules) => {
-                let set = context.config.and_then(|config| config.rule_sets.get(rules));
+                let set = context
+                    .config
+                    .and_then(|config| config.rule_sets.get(rules));
                 // A missing rule set is reported elsewhere.
-                let Some(set) = set else { return Err(Vec::new()) };
-                let usage =
-                    RuleSetOptions { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
+                let Some(set) = set else {
+                    return Err(Vec::new());
+                };
+                let usage = RuleSetOptions {
+                    paranoia: spec.paranoia.unwrap_or(1),
+                    has_responses: spec.responses,
+                };
                 Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
                     problems.iter().for_each(|problem| {
                         violations.add("rules", format!("{rules}: {problem}"));
@@ -68,7 +74,11 @@ impl PolicyType for Waf {
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
         let set = config.rule_sets.get(name).filter(|_| kind == Kind::RuleSet);
-        for problem in set.and_then(|entry| programs::check(&entry.spec).err()).into_iter().flatten() {
+        for problem in set
+            .and_then(|entry| programs::check(&entry.spec).err())
+            .into_iter()
+            .flatten()
+        {
             violations.add(format!("rule_sets.{name}"), problem);
         }
     }
@@ -88,6 +98,9 @@ impl PolicyType for Waf {
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
-        spec.rules.iter().map(|rules| Reference::new("rules", Kind::RuleSet, rules)).collect()
+        spec.rules
+            .iter()
+            .map(|rules| Reference::new("rules", Kind::RuleSet, rules))
+            .collect()
     }
 }

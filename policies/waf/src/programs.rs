@@ -34,34 +34,63 @@ struct CachedProgram {
 static PROGRAMS: Mutex<Vec<CachedProgram>> = Mutex::new(Vec::new());
 
 /// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
-pub(super) fn program(set: &Arc<FileSet>, usage: RuleSetOptions) -> Result<Arc<Program>, Vec<String>> {
+pub(super) fn program(
+    set: &Arc<FileSet>,
+    usage: RuleSetOptions,
+) -> Result<Arc<Program>, Vec<String>> {
     // The lock is held while compiling, so that the same program is not compiled twice.
     let mut programs = PROGRAMS.lock();
     programs.retain(|known| known.program.strong_count() > 0);
-    let mut same = programs.iter().filter(|known| known.usage == usage && known.set.packed == set.packed);
+    let mut same = programs
+        .iter()
+        .filter(|known| known.usage == usage && known.set.packed == set.packed);
     if let Some(program) = same.find_map(|known| known.program.upgrade()) {
         return Ok(program);
     }
     let program = Arc::new(compile(set, usage)?);
-    programs.push(CachedProgram { set: set.clone(), usage, program: Arc::downgrade(&program) });
+    programs.push(CachedProgram {
+        set: set.clone(),
+        usage,
+        program: Arc::downgrade(&program),
+    });
     Ok(program)
 }
 
 /// Compiles all rules of a set, and returns its error messages.
 pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
-    compile(set, RuleSetOptions { paranoia: PARANOIA_MAX, has_responses: true }).map(drop)
+    compile(
+        set,
+        RuleSetOptions {
+            paranoia: PARANOIA_MAX,
+            has_responses: true,
+        },
+    )
+    .map(drop)
 }
 
 fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>> {
     let unpacked = unpack(set).map_err(|problem| vec![problem])?;
     let mut files = Files::default();
-    unpacked.into_iter().for_each(|(name, text)| files.insert(name, text));
-    let last_phase = if usage.has_responses { Phase::ResponseBody } else { Phase::Body };
-    let settings = Settings { last_phase, ..Settings::new(usage.paranoia) };
+    unpacked
+        .into_iter()
+        .for_each(|(name, text)| files.insert(name, text));
+    let last_phase = if usage.has_responses {
+        Phase::ResponseBody
+    } else {
+        Phase::Body
+    };
+    let settings = Settings {
+        last_phase,
+        ..Settings::new(usage.paranoia)
+    };
     let compiled = RuleSet::parse(&files).and_then(|rules| Program::compile(&rules, &settings));
     compiled.map_err(|problems| {
         let more = problems.len().saturating_sub(PROBLEMS_MAX);
-        let mut texts: Vec<String> = problems.iter().take(PROBLEMS_MAX).map(Problem::to_string).collect();
+        let mut texts: Vec<String> = problems
+            .iter()
+            .take(PROBLEMS_MAX)
+            .map(Problem::to_string)
+            .collect();
         texts.extend((more > 0).then(|| format!("{more} more errors")));
         texts
     })
@@ -73,11 +102,15 @@ thread_local! {
 }
 
 /// Calls `compute` with this thread's scratch memory for the program.
-pub(super) fn with_scratch<T>(program: &Arc<Program>, compute: impl FnOnce(&mut Scratch) -> T) -> T {
+pub(super) fn with_scratch<T>(
+    program: &Arc<Program>,
+    compute: impl FnOnce(&mut Scratch) -> T,
+) -> T {
     SCRATCHES.with_borrow_mut(|scratches| {
         scratches.retain(|(known, _)| known.strong_count() > 0);
-        let is_same =
-            |(known, _): &(Weak<Program>, Scratch)| std::ptr::eq(known.as_ptr(), Arc::as_ptr(program));
+        let is_same = |(known, _): &(Weak<Program>, Scratch)| {
+            std::ptr::eq(known.as_ptr(), Arc::as_ptr(program))
+        };
         // Remove the scratch while in use, so that a panic can't leave corrupt state in the list.
         let (known, mut scratch) = match scratches.iter().position(is_same) {
             Some(at) => scratches.swap_remove(at),

@@ -71,7 +71,9 @@ impl ExceptionSpec {
     /// have others.
     fn compile(&self, has_rule_set: bool) -> Result<Exception, String> {
         let exception = match (&self.rules, &self.tag) {
-            (Some(rules), None) if !rules.is_empty() => Exception::for_rules(rules, self.target.as_deref()),
+            (Some(rules), None) if !rules.is_empty() => {
+                Exception::for_rules(rules, self.target.as_deref())
+            }
             (None, Some(tag)) => Exception::for_tag(tag, self.target.as_deref()),
             _ => return Err("needs either rules or a tag".to_owned()),
         };
@@ -111,9 +113,13 @@ impl Spec {
     /// Checks the fields, and returns the exceptions.
     pub(super) fn check(&self, violations: &mut Violations) -> Exceptions {
         if self.rules.is_none() {
-            let needing = [("paranoia", self.paranoia.is_some()), ("responses", self.responses)];
+            let needing = [
+                ("paranoia", self.paranoia.is_some()),
+                ("responses", self.responses),
+            ];
             for (field, _) in needing.into_iter().filter(|(_, is_set)| *is_set) {
-                let message = "needs `rules`: the name of a rule set, such as the OWASP Core Rule Set";
+                let message =
+                    "needs `rules`: the name of a rule set, such as the OWASP Core Rule Set";
                 violations.add(field, message.to_owned());
             }
         }

@@ -36,12 +36,20 @@ impl Consensus {
         let (edit, prechecked) = (&edit, &OnceCell::new());
         let attempt = |leader: Option<NodeId>, left| async move {
             let Some(leader) = leader else {
-                return self.proposer().change(edit.clone(), Conditions::default(), left).await;
+                return self
+                    .proposer()
+                    .change(edit.clone(), Conditions::default(), left)
+                    .await;
             };
             self.check_leader(leader, |admission| edit.feature_level(admission))?;
             let config = self.config().borrow().clone();
-            let is_valid = *prechecked.get_or_try_init(|| self.proposer().precheck(config, edit)).await?;
-            match self.unless_replaced(leader, self.forward_to(leader, left)?.change(edit.clone())).await {
+            let is_valid = *prechecked
+                .get_or_try_init(|| self.proposer().precheck(config, edit))
+                .await?;
+            match self
+                .unless_replaced(leader, self.forward_to(leader, left)?.change(edit.clone()))
+                .await
+            {
                 // Don't retry: against a newer config, the leader's check may have got further than
                 // the local one, and crashed the leader.
                 Err(ForwardError::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
@@ -62,7 +70,8 @@ impl Consensus {
         idempotency_key: Option<String>,
         timeout: Duration,
     ) -> Result<ClusterOutcome, Error> {
-        self.act(change, author, None, idempotency_key, timeout).await
+        self.act(change, author, None, idempotency_key, timeout)
+            .await
     }
 
     /// Like [`Consensus::cluster_change`], but records the admin's request in the history.
@@ -81,10 +90,19 @@ impl Consensus {
         };
         let attempt = |leader: Option<NodeId>, left| async move {
             let Some(leader) = leader else {
-                return self.commit_cluster_change(None, request.clone(), left).await;
+                return self
+                    .commit_cluster_change(None, request.clone(), left)
+                    .await;
             };
-            self.check_leader(leader, |admission| admission.feature_level(&request.command))?;
-            self.unless_replaced(leader, self.forward_to(leader, left)?.cluster_change(request.clone())).await
+            self.check_leader(leader, |admission| {
+                admission.feature_level(&request.command)
+            })?;
+            self.unless_replaced(
+                leader,
+                self.forward_to(leader, left)?
+                    .cluster_change(request.clone()),
+            )
+            .await
         };
         match self.call_leader(timeout, attempt).await? {
             Response::Cluster(outcome) => Ok(outcome),
@@ -113,13 +131,25 @@ impl Consensus {
             _ => None,
         };
         let started = Instant::now();
-        let response =
-            self.proposer().request(request, Conditions { caller, attendance: None }, timeout).await?;
-        if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) = (joining, &response) {
+        let response = self
+            .proposer()
+            .request(
+                request,
+                Conditions {
+                    caller,
+                    attendance: None,
+                },
+                timeout,
+            )
+            .await?;
+        if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) =
+            (joining, &response)
+        {
             self.inner.levels.set(*node, level);
         }
         if let (Some(node), Response::Cluster(ClusterOutcome::Done)) = (stopped, &response) {
-            self.wait_for_handover(node, timeout.saturating_sub(started.elapsed())).await?;
+            self.wait_for_handover(node, timeout.saturating_sub(started.elapsed()))
+                .await?;
         }
         Ok(response)
     }
@@ -129,15 +159,25 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if no majority answers in time.
-    pub async fn report_usage(&self, report: Vec<QuotaUsage>, timeout: Duration) -> Result<(), Error> {
+    pub async fn report_usage(
+        &self,
+        report: Vec<QuotaUsage>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let report = &report;
         let attempt = |leader: Option<NodeId>, left| async move {
             match leader {
                 None => {
-                    self.proposer().request(usage_request(report.clone()), Conditions::default(), left).await
+                    self.proposer()
+                        .request(usage_request(report.clone()), Conditions::default(), left)
+                        .await
                 }
                 Some(leader) => {
-                    self.unless_replaced(leader, self.forward_to(leader, left)?.report_usage(report)).await
+                    self.unless_replaced(
+                        leader,
+                        self.forward_to(leader, left)?.report_usage(report),
+                    )
+                    .await
                 }
             }
         };
@@ -158,9 +198,13 @@ impl Consensus {
         let needed = needed(self.proposer().admission());
         let checked = self.inner.levels.check(&needed, &self.cluster().borrow());
         // An unknown level arrives with the next member probe. The caller retries.
-        checked.map_err(
-            |error| if level.is_some() { ForwardError::Failed(error) } else { ForwardError::NotReady },
-        )
+        checked.map_err(|error| {
+            if level.is_some() {
+                ForwardError::Failed(error)
+            } else {
+                ForwardError::NotReady
+            }
+        })
     }
 
     /// Returns once everything that was committed before the call is applied here (ReadIndex:
@@ -182,16 +226,30 @@ impl Consensus {
                 match leader {
                     None => self.read_index(left, is_background).await,
                     Some(leader) => {
-                        self.unless_replaced(leader, self.forward_to(leader, left)?.read_index(is_background))
-                            .await
+                        self.unless_replaced(
+                            leader,
+                            self.forward_to(leader, left)?.read_index(is_background),
+                        )
+                        .await
                     }
                 }
             })
             .await
             // A read changes nothing, so a lost answer doesn't leave an unknown outcome.
-            .map_err(|error| if matches!(error, Error::TimedOut(_)) { Error::NoQuorum } else { error })?;
+            .map_err(|error| {
+                if matches!(error, Error::TimedOut(_)) {
+                    Error::NoQuorum
+                } else {
+                    error
+                }
+            })?;
         let mut applied = self.inner.state_machine.applied();
-        let reached = pin!(async { applied.wait_for(|applied| *applied >= Some(index)).await.is_ok() });
+        let reached = pin!(async {
+            applied
+                .wait_for(|applied| *applied >= Some(index))
+                .await
+                .is_ok()
+        });
         match while_progressing(timeout, || self.inner.inbox.received(), reached).await {
             Some(true) => {
                 self.inner.directory.confirm_state();
@@ -210,7 +268,8 @@ impl Consensus {
     ) -> Result<u64, ForwardError> {
         // With an age of zero, only heartbeats that are sent after this call count.
         let option = LinearizerOption::new(Some(Duration::ZERO), !is_background);
-        let read_index = tokio::time::timeout(timeout, self.inner.raft.get_read_log_id(option)).await;
+        let read_index =
+            tokio::time::timeout(timeout, self.inner.raft.get_read_log_id(option)).await;
         match read_index {
             Ok(Ok((id, _))) => Ok(id.index()),
             // This node is no longer the leader, or got no majority in time. A read can always be

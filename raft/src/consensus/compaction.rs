@@ -66,7 +66,8 @@ impl Sizes {
     /// True if the log has grown enough, or the state has lost half of its size. The threshold
     /// rises with the snapshot, so that snapshots write at most twice as much as the log.
     fn is_snapshot_due(self, settings: &Settings) -> bool {
-        let exceeds = |bytes: u64, whole: u64| bytes >= settings.snapshot_after_bytes.max(whole / 2);
+        let exceeds =
+            |bytes: u64, whole: u64| bytes >= settings.snapshot_after_bytes.max(whole / 2);
         let shrunk_by = self.state_peak.saturating_sub(self.state);
         self.new_entries > 0
             && (exceeds(self.new_entries, self.snapshot) || exceeds(shrunk_by, self.state_peak))
@@ -77,7 +78,8 @@ impl Sizes {
 pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
     let mut applied = inner.state_machine.applied();
-    let (mut snapshot, mut requested_purge) = (inner.raft.metrics().borrow_watched().snapshot, None);
+    let (mut snapshot, mut requested_purge) =
+        (inner.raft.metrics().borrow_watched().snapshot, None);
     let (mut state, mut state_peak) = (0, inner.snapshots.bytes());
     loop {
         let applied_index = *applied.borrow_and_update();
@@ -96,7 +98,11 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             let snapshot_end = end(newest.map(|id| id.index));
             let excess = |bytes_max| journal.last_excess(snapshot_end, bytes_max);
             let new_entries = journal.entry_bytes(snapshot_end, end(applied_index));
-            (new_entries, excess(kept_bytes), end(excess(kept_bytes.max(snapshot_bytes))))
+            (
+                new_entries,
+                excess(kept_bytes),
+                end(excess(kept_bytes.max(snapshot_bytes))),
+            )
         });
         let (new_entries, excess, first_sent) = reading.await.ok()?;
         if let Some(upto) = excess.filter(|_| excess > requested_purge) {
@@ -105,11 +111,19 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
         }
         // Only after the request for the purge, without which openraft would try the same entries.
         cutoff.0.fetch_max(first_sent, Ordering::Relaxed);
-        let sizes = Sizes { snapshot: snapshot_bytes, new_entries, state, state_peak };
+        let sizes = Sizes {
+            snapshot: snapshot_bytes,
+            new_entries,
+            state,
+            state_peak,
+        };
         if sizes.is_snapshot_due(&inner.settings) {
             inner.raft.trigger().snapshot().await.ok()?;
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
-            drop(wait.metrics(move |metrics| metrics.snapshot != newest, "a new snapshot").await);
+            drop(
+                wait.metrics(move |metrics| metrics.snapshot != newest, "a new snapshot")
+                    .await,
+            );
         } else {
             applied.changed().await.ok()?;
         }
@@ -122,7 +136,10 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_due_when_the_log_has_grown_or_the_state_has_shrunk() {
-        let settings = Settings { snapshot_after_bytes: 30, ..Settings::default() };
+        let settings = Settings {
+            snapshot_after_bytes: 30,
+            ..Settings::default()
+        };
         for (snapshot, new_entries, state_peak, state, is_due) in [
             (0, 29, 0, 29, false),
             (0, 30, 0, 30, true),
@@ -135,7 +152,12 @@ mod tests {
             // The snapshot is up to date.
             (1_000, 0, 1_000, 0, false),
         ] {
-            let sizes = Sizes { snapshot, new_entries, state, state_peak };
+            let sizes = Sizes {
+                snapshot,
+                new_entries,
+                state,
+                state_peak,
+            };
             assert_eq!(sizes.is_snapshot_due(&settings), is_due, "{sizes:?}");
         }
     }

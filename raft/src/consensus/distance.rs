@@ -31,7 +31,9 @@ impl Consensus {
     }
 
     pub(super) fn set_longest_round_trip(&self, round_trip: Duration) {
-        self.inner.round_trip_ms.store(millis(round_trip.min(ROUND_TRIP_MAX)), Ordering::Relaxed);
+        self.inner
+            .round_trip_ms
+            .store(millis(round_trip.min(ROUND_TRIP_MAX)), Ordering::Relaxed);
     }
 
     /// Returns how many bytes of large changes and snapshots this process has sent and received. A
@@ -44,10 +46,19 @@ impl Consensus {
     /// Returns `None` if the member does not answer in time.
     pub async fn ping(&self, node: NodeId) -> Option<Ping> {
         if node == self.identity().node_id {
-            return Some(Ping { round_trip: Duration::ZERO, transfer: self.inner.inbox.in_progress() });
+            return Some(Ping {
+                round_trip: Duration::ZERO,
+                transfer: self.inner.inbox.in_progress(),
+            });
         }
         let (sent, limit) = (Instant::now(), PING_TIMEOUT + self.distance_allowance());
-        let reply = timeout(limit, self.probe(node, ProbeDetail::None, None)).await.ok()?.ok()?;
-        Some(Ping { round_trip: sent.elapsed(), transfer: Report::from(reply.health?).transfer })
+        let reply = timeout(limit, self.probe(node, ProbeDetail::None, None))
+            .await
+            .ok()?
+            .ok()?;
+        Some(Ping {
+            round_trip: sent.elapsed(),
+            transfer: Report::from(reply.health?).transfer,
+        })
     }
 }

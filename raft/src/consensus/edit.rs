@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Revision, Violation, check::NeedsAdmin, event::Action,
-    feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Revision, Violation, check::NeedsAdmin,
+    event::Action, feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
 };
 
 use crate::state::types::Command;
@@ -39,7 +39,12 @@ pub trait Admission: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if an operation needs the role admin.
-    fn authorize_operator(&self, _before: &Config, _after: &Config, _ops: &[Op]) -> Result<(), NeedsAdmin> {
+    fn authorize_operator(
+        &self,
+        _before: &Config,
+        _after: &Config,
+        _ops: &[Op],
+    ) -> Result<(), NeedsAdmin> {
         Ok(())
     }
 
@@ -80,7 +85,10 @@ pub struct Edit {
 impl Edit {
     /// Returns the feature level needed to read the log entry of this edit.
     pub(crate) fn feature_level(&self, admission: &dyn Admission) -> FeatureLevel {
-        admission.feature_level(&Command::Change(Change { ops: self.ops.clone(), ..Change::default() }))
+        admission.feature_level(&Command::Change(Change {
+            ops: self.ops.clone(),
+            ..Change::default()
+        }))
     }
 
     /// Returns the registry whose controller makes this edit.
@@ -149,15 +157,30 @@ mod tests {
 
     #[test]
     fn stricter_checks_do_not_block_an_undo() {
-        let passes = |edit: Edit| edit.check(&OnlyUndo, &Config::default(), &Change::default()).is_ok();
-        assert!(passes(Edit { reverts_unconfirmed: Some(Revision(2)), ..Edit::default() }));
+        let passes = |edit: Edit| {
+            edit.check(&OnlyUndo, &Config::default(), &Change::default())
+                .is_ok()
+        };
+        assert!(passes(Edit {
+            reverts_unconfirmed: Some(Revision(2)),
+            ..Edit::default()
+        }));
         assert!(!passes(Edit::default()));
 
-        for (request, expected) in
-            [("POST /v1/revert", true), ("POST /v1/rollback", true), ("POST /v1/apply", false)]
-        {
+        for (request, expected) in [
+            ("POST /v1/revert", true),
+            ("POST /v1/rollback", true),
+            ("POST /v1/apply", false),
+        ] {
             let action = Some(Action::of_cluster(request, String::new()));
-            assert_eq!(passes(Edit { action, ..Edit::default() }), expected, "{request}");
+            assert_eq!(
+                passes(Edit {
+                    action,
+                    ..Edit::default()
+                }),
+                expected,
+                "{request}"
+            );
         }
     }
 }

@@ -50,16 +50,29 @@ pub(super) struct Contact {
 
 impl Contact {
     /// Returns the contact for a message that arrives `at` a time, after the `previous` one.
-    pub(super) fn after(previous: Option<Self>, vote: Vote, at: Instant, settings: &Settings) -> Self {
+    pub(super) fn after(
+        previous: Option<Self>,
+        vote: Vote,
+        at: Instant,
+        settings: &Settings,
+    ) -> Self {
         let previous = previous.filter(|previous| previous.vote == vote);
         // A leader that is back after a silence is judged again.
         let is_failing = previous.is_some_and(|previous| previous.is_failing && !previous.is_lost);
         let lateness = previous.map(|previous| {
             let gap = at.saturating_duration_since(previous.at);
             let remembered = previous.lateness.saturating_sub(gap / LATENESS_DECAY);
-            gap.saturating_sub(settings.heartbeat).max(remembered).min(settings.election_min)
+            gap.saturating_sub(settings.heartbeat)
+                .max(remembered)
+                .min(settings.election_min)
         });
-        Self { vote, at, lateness: lateness.unwrap_or_default(), is_lost: false, is_failing }
+        Self {
+            vote,
+            at,
+            lateness: lateness.unwrap_or_default(),
+            is_lost: false,
+            is_failing,
+        }
     }
 
     fn leader(&self) -> NodeId {
@@ -79,8 +92,11 @@ impl Contact {
 
 /// Watches the leader, and replaces it once it is lost.
 pub(super) async fn watch_leader(consensus: Consensus) {
-    futures::future::join(Box::pin(watch_heartbeats(&consensus)), Box::pin(progress::watch(&consensus)))
-        .await;
+    futures::future::join(
+        Box::pin(watch_heartbeats(&consensus)),
+        Box::pin(progress::watch(&consensus)),
+    )
+    .await;
 }
 
 async fn watch_heartbeats(consensus: &Consensus) {
@@ -129,13 +145,22 @@ async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
 /// Stands for election, if a majority has lost the leader and this node is its best candidate.
 async fn stand_if_best(consensus: &Consensus, contact: &Contact) {
     let Settings { election_max, .. } = consensus.inner.settings;
-    let Ok(Some(candidate)) = timeout(election_max, poll_voters(consensus, contact)).await else { return };
+    let Ok(Some(candidate)) = timeout(election_max, poll_voters(consensus, contact)).await else {
+        return;
+    };
     let raft = &consensus.inner.raft;
     if candidate == consensus.identity().node_id && raft.runtime_config().is_elect_enabled() {
         tracing::info!(leader = %contact.leader(), "a majority has lost the leader: standing for election");
         // Voters ignore the leader's lease for a transfer. That is safe, because no read relies on
         // the lease. openraft ignores the request if the vote has changed.
-        drop(raft.handle_transfer_leader(TransferLeaderRequest::new(contact.vote, candidate.0, None)).await);
+        drop(
+            raft.handle_transfer_leader(TransferLeaderRequest::new(
+                contact.vote,
+                candidate.0,
+                None,
+            ))
+            .await,
+        );
     }
 }
 
@@ -150,7 +175,16 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> 
                 Ok(reply) => return reply.is_leader.then_some(reply),
                 Err(status) if never_connected(&status) => return None,
                 // A broken connection says nothing about the leader. The next call connects again.
-                Err(_) => sleep(Backoff { base: BACKOFF, max: settings.heartbeat }.delay(retry)).await,
+                Err(_) => {
+                    sleep(
+                        Backoff {
+                            base: BACKOFF,
+                            max: settings.heartbeat,
+                        }
+                        .delay(retry),
+                    )
+                    .await
+                }
             }
             retry += 1;
         }
@@ -171,11 +205,24 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> 
 /// log, or with the lowest id among equals. All of them choose the same candidate, so the vote is
 /// not split.
 async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId> {
-    let (me, status, began) = (consensus.identity().node_id, consensus.status(), Instant::now());
-    let others = status.voters.iter().filter(|voter| ![me, contact.leader()].contains(voter));
-    let mut answers: FuturesUnordered<_> =
-        others.map(|voter| async move { (*voter, poll(consensus, *voter, contact.vote).await) }).collect();
-    let own = consensus.leader_state(me).await.ok()?.last.map(wire::read_log_id);
+    let (me, status, began) = (
+        consensus.identity().node_id,
+        consensus.status(),
+        Instant::now(),
+    );
+    let others = status
+        .voters
+        .iter()
+        .filter(|voter| ![me, contact.leader()].contains(voter));
+    let mut answers: FuturesUnordered<_> = others
+        .map(|voter| async move { (*voter, poll(consensus, *voter, contact.vote).await) })
+        .collect();
+    let own = consensus
+        .leader_state(me)
+        .await
+        .ok()?
+        .last
+        .map(wire::read_log_id);
     let mut logs = BTreeMap::from([(me, own)]);
     while !status.has_majority(|voter| logs.contains_key(&voter)) {
         logs.extend([answers.next().await?]);
@@ -185,12 +232,17 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
     while let Some((voter, last)) = late.next().await {
         logs.insert(voter, last);
     }
-    logs.into_iter().max_by_key(|(voter, last)| (*last, Reverse(*voter))).map(|(voter, _)| voter)
+    logs.into_iter()
+        .max_by_key(|(voter, last)| (*last, Reverse(*voter)))
+        .map(|(voter, _)| voter)
 }
 
 /// Waits until `voter` has lost the leader with this vote. Returns the voter's last log entry.
 async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId> {
-    let backoff = Backoff { base: BACKOFF, max: consensus.inner.settings.heartbeat };
+    let backoff = Backoff {
+        base: BACKOFF,
+        max: consensus.inner.settings.heartbeat,
+    };
     let mut retry = 0;
     loop {
         if let Ok(reply) = leader_state(consensus, voter).await
@@ -204,7 +256,11 @@ async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId>
 }
 
 async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderState, Status> {
-    Ok(consensus.probe(of, ProbeDetail::LeaderState, None).await?.leader_state.unwrap_or_default())
+    Ok(consensus
+        .probe(of, ProbeDetail::LeaderState, None)
+        .await?
+        .leader_state
+        .unwrap_or_default())
 }
 
 impl Consensus {
@@ -220,7 +276,11 @@ impl Consensus {
         let (vote, last) = state.await.map_err(stopped)?;
         // A node whose disk has a fault reports no log, so that it is the last choice as a candidate.
         let last = last.filter(|_| !self.is_faulty(self.identity().node_id));
-        let contact = self.inner.contact.borrow().filter(|contact| contact.vote == vote);
+        let contact = self
+            .inner
+            .contact
+            .borrow()
+            .filter(|contact| contact.vote == vote);
         let is_lost = contact.is_some_and(|contact| contact.is_lost || contact.is_failing);
         Ok(LeaderState {
             is_leader: vote.committed && vote.leader_id.voted_for == self.identity().node_id.0,
@@ -241,7 +301,12 @@ mod tests {
         let (mut at, mut contact) = (Instant::now(), None);
         for (gap_ms, term) in messages {
             at += Duration::from_millis(gap_ms);
-            contact = Some(Contact::after(contact, Vote::new_committed(term, 1), at, &Settings::default()));
+            contact = Some(Contact::after(
+                contact,
+                Vote::new_committed(term, 1),
+                at,
+                &Settings::default(),
+            ));
         }
         contact.unwrap().lateness.as_millis()
     }
@@ -252,7 +317,11 @@ mod tests {
         assert_eq!(lateness([(0, 1), (600, 1), (600, 1)]), 350);
         assert_eq!(lateness([(0, 1), (60_000, 1)]), 1_000);
         assert_eq!(lateness([(0, 1), (600, 1), (3_000, 2)]), 0);
-        let punctual = |count| [(0, 1), (1_250, 1)].into_iter().chain(std::iter::repeat_n((250, 1), count));
+        let punctual = |count| {
+            [(0, 1), (1_250, 1)]
+                .into_iter()
+                .chain(std::iter::repeat_n((250, 1), count))
+        };
         assert_eq!(lateness(punctual(128)), 500);
         assert_eq!(lateness(punctual(256)), 0);
     }

@@ -74,8 +74,11 @@ async fn call(
         Ok(Err(status)) if status.code() == tonic::Code::Cancelled => Err(ForwardError::Lost),
         Ok(Err(status)) => {
             let reason = format!("the leader refused the call: {}", status.message());
-            let code =
-                if status.code() == tonic::Code::Internal { Code::Internal } else { Code::Unavailable };
+            let code = if status.code() == tonic::Code::Internal {
+                Code::Internal
+            } else {
+                Code::Unavailable
+            };
             Err(ForwardError::Failed(Error::Refused { code, reason }))
         }
         Err(_) => Err(ForwardError::Lost),
@@ -86,11 +89,14 @@ async fn call(
 /// as for a broken connection.
 pub(super) fn never_connected(status: &Status) -> bool {
     let first = std::error::Error::source(status);
-    std::iter::successors(first, |error| error.source()).any(|error| error.is::<tonic::ConnectError>())
+    std::iter::successors(first, |error| error.source())
+        .any(|error| error.is::<tonic::ConnectError>())
 }
 
 fn read_response(answer: Answer) -> Result<Response, ForwardError> {
-    let Answer::Response(response) = answer else { return Err(ForwardError::Lost) };
+    let Answer::Response(response) = answer else {
+        return Err(ForwardError::Lost);
+    };
     Response::try_from(response).map_err(|error| Error::Fatal(error.to_string()).into())
 }
 
@@ -105,12 +111,21 @@ pub(super) struct LeaderClient {
 impl Consensus {
     /// Prepares a call to `leader` that may take `timeout`. A node that has just joined may not know
     /// the leader's address yet. Then nothing was sent.
-    pub(super) fn forward_to(&self, leader: NodeId, timeout: Duration) -> Result<LeaderClient, ForwardError> {
+    pub(super) fn forward_to(
+        &self,
+        leader: NodeId,
+        timeout: Duration,
+    ) -> Result<LeaderClient, ForwardError> {
         let client = ForwardClient::new(self.channel(leader).map_err(|_| ForwardError::NotReady)?)
             .max_decoding_message_size(OUTCOME_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let uploader = self.uploader(leader).map_err(|_| ForwardError::NotReady)?;
-        Ok(LeaderClient { client, uploader, header: Some(self.header(leader)), timeout })
+        Ok(LeaderClient {
+            client,
+            uploader,
+            header: Some(self.header(leader)),
+            timeout,
+        })
     }
 }
 
@@ -152,18 +167,32 @@ impl LeaderClient {
             let key = source.describe().await?.key;
             self.uploader.send(UploadKind::Changes, key, data).await
         });
-        match while_progressing(self.timeout, || self.uploader.sent.load(Ordering::Relaxed), sending).await {
+        match while_progressing(
+            self.timeout,
+            || self.uploader.sent.load(Ordering::Relaxed),
+            sending,
+        )
+        .await
+        {
             Some(Ok(upload)) => Ok(upload),
-            Some(Err(status)) if status.code() == tonic::Code::OutOfRange => {
-                Err(Error::Refused { code: Code::Invalid, reason: status.message().to_owned() }.into())
+            Some(Err(status)) if status.code() == tonic::Code::OutOfRange => Err(Error::Refused {
+                code: Code::Invalid,
+                reason: status.message().to_owned(),
             }
+            .into()),
             Some(Err(_)) | None => Err(ForwardError::NotReady),
         }
     }
 
-    pub(super) async fn cluster_change(mut self, request: Request) -> Result<Response, ForwardError> {
+    pub(super) async fn cluster_change(
+        mut self,
+        request: Request,
+    ) -> Result<Response, ForwardError> {
         let Command::Cluster(change) = &request.command else {
-            return Err(Error::Fatal("a change to the config was sent as one to the cluster".into()).into());
+            return Err(Error::Fatal(
+                "a change to the config was sent as one to the cluster".into(),
+            )
+            .into());
         };
         let request = proto::ClusterChangeRequest {
             header: self.header,
@@ -176,14 +205,24 @@ impl LeaderClient {
         read_response(call(self.timeout, self.client.cluster_change(request)).await?)
     }
 
-    pub(super) async fn report_usage(mut self, report: &[QuotaUsage]) -> Result<Response, ForwardError> {
+    pub(super) async fn report_usage(
+        mut self,
+        report: &[QuotaUsage],
+    ) -> Result<Response, ForwardError> {
         let (report, timeout_ms) = (Some(usage_report(report)), millis(self.timeout));
-        let request = proto::ReportUsageRequest { header: self.header, report, timeout_ms };
+        let request = proto::ReportUsageRequest {
+            header: self.header,
+            report,
+            timeout_ms,
+        };
         read_response(call(self.timeout, self.client.report_usage(request)).await?)
     }
 
     pub(super) async fn read_index(mut self, is_background: bool) -> Result<u64, ForwardError> {
-        let request = proto::ReadIndexRequest { header: self.header, is_background };
+        let request = proto::ReadIndexRequest {
+            header: self.header,
+            is_background,
+        };
         match call(self.timeout, self.client.read_index(request)).await? {
             Answer::Index(index) => Ok(index),
             _ => Err(ForwardError::Lost),
@@ -192,7 +231,11 @@ impl LeaderClient {
 
     pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, ForwardError> {
         let (to, timeout_ms) = (to.map(|id| id.0), millis(self.timeout));
-        let request = proto::TransferRequest { header: self.header, to, timeout_ms };
+        let request = proto::TransferRequest {
+            header: self.header,
+            to,
+            timeout_ms,
+        };
         match call(self.timeout, self.client.transfer(request)).await? {
             Answer::Leader(leader) => Ok(NodeId(leader)),
             _ => Err(ForwardError::Lost),
@@ -209,13 +252,19 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
         })
     });
     Ok(Edit {
-        ops: request.ops.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+        ops: request
+            .ops
+            .into_iter()
+            .map(TryInto::try_into)
+            .collect::<Result<_, _>>()?,
         expect: expect.collect::<Result<_, convert::Error>>()?,
         base: request.base.map(Revision),
         author: request.author,
         idempotency_key: Some(request.idempotency_key).filter(|key| !key.is_empty()),
         action: convert::action(&request.action)?,
-        confirm_within: Some(request.confirm_within_ms).filter(|ms| *ms > 0).map(Duration::from_millis),
+        confirm_within: Some(request.confirm_within_ms)
+            .filter(|ms| *ms > 0)
+            .map(Duration::from_millis),
         guard: convert::guard(&request.guard)?,
         reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed)).filter(|at| at.0 > 0),
     })
@@ -223,8 +272,11 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
 
 /// Encodes a failure for the reply.
 pub(crate) fn failure(why: &ForwardError) -> proto::Failure {
-    let plain =
-        |code: &str, reason: String| proto::Failure { code: code.to_owned(), reason, ..Default::default() };
+    let plain = |code: &str, reason: String| proto::Failure {
+        code: code.to_owned(),
+        reason,
+        ..Default::default()
+    };
     match why {
         ForwardError::NotReady => plain(NOT_READY, String::new()),
         ForwardError::Lost | ForwardError::Failed(Error::TimedOut(_)) => plain(LOST, String::new()),
@@ -232,11 +284,15 @@ pub(crate) fn failure(why: &ForwardError) -> proto::Failure {
         ForwardError::Failed(Error::Invalid(violations)) => {
             let encode = |Violation { path, message }| proto::Violation { path, message };
             let violations = violations.iter().cloned().map(encode).collect();
-            proto::Failure { violations, ..plain(Code::Invalid.as_str(), String::new()) }
+            proto::Failure {
+                violations,
+                ..plain(Code::Invalid.as_str(), String::new())
+            }
         }
-        ForwardError::Failed(Error::Conflict { what, current }) => {
-            proto::Failure { current: current.0, ..plain(Code::Conflict.as_str(), what.clone()) }
-        }
+        ForwardError::Failed(Error::Conflict { what, current }) => proto::Failure {
+            current: current.0,
+            ..plain(Code::Conflict.as_str(), what.clone())
+        },
         ForwardError::Failed(Error::Unconfirmed(reason)) => plain(UNCONFIRMED, reason.clone()),
         ForwardError::Failed(Error::Refused { code, reason }) => {
             plain(&format!("refused.{}", code.as_str()), reason.clone())
@@ -246,7 +302,12 @@ pub(crate) fn failure(why: &ForwardError) -> proto::Failure {
 }
 
 fn read_failure(failure: proto::Failure) -> ForwardError {
-    let proto::Failure { code, reason, violations, current } = failure;
+    let proto::Failure {
+        code,
+        reason,
+        violations,
+        current,
+    } = failure;
     if let Some(code) = code.strip_prefix("refused.").and_then(Code::parse) {
         return ForwardError::Failed(Error::Refused { code, reason });
     }
@@ -259,8 +320,14 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
             let decode = |proto::Violation { path, message }| Violation { path, message };
             Error::Invalid(violations.into_iter().map(decode).collect())
         }
-        "conflict" => Error::Conflict { what: reason, current: Revision(current) },
-        _ => Error::Refused { code: Code::Unavailable, reason: format!("the leader: {reason}") },
+        "conflict" => Error::Conflict {
+            what: reason,
+            current: Revision(current),
+        },
+        _ => Error::Refused {
+            code: Code::Unavailable,
+            reason: format!("the leader: {reason}"),
+        },
     })
 }
 
@@ -271,30 +338,51 @@ mod tests {
     #[tokio::test]
     async fn a_broken_connection_does_not_count_as_a_rejection() {
         let result = |status: Status| call(Duration::from_secs(1), async { Err(status) });
-        let broken = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
+        let broken = Status::from_error(Box::new(std::io::Error::from(
+            std::io::ErrorKind::ConnectionReset,
+        )));
         assert_eq!(broken.code(), tonic::Code::Unknown);
         assert!(matches!(result(broken).await, Err(ForwardError::Lost)));
         let refused = result(Status::permission_denied("not a member")).await;
-        assert!(matches!(refused, Err(ForwardError::Failed(Error::Refused { .. }))));
+        assert!(matches!(
+            refused,
+            Err(ForwardError::Failed(Error::Refused { .. }))
+        ));
     }
 
     #[test]
     fn decoding_a_failure_reverses_encoding() {
-        let violation = Violation { path: "routes.a".into(), message: "is bad".into() };
+        let violation = Violation {
+            path: "routes.a".into(),
+            message: "is bad".into(),
+        };
         for error in [
             Error::NoQuorum,
             Error::Invalid(vec![violation]),
-            Error::Conflict { what: "route a".into(), current: Revision(3) },
-            Error::Refused { code: Code::NotFound, reason: "no such".into() },
+            Error::Conflict {
+                what: "route a".into(),
+                current: Revision(3),
+            },
+            Error::Refused {
+                code: Code::NotFound,
+                reason: "no such".into(),
+            },
             Error::Unconfirmed("revision 3".into()),
         ] {
             let text = format!("{error:?}");
-            let ForwardError::Failed(decoded) = read_failure(failure(&ForwardError::Failed(error))) else {
+            let ForwardError::Failed(decoded) = read_failure(failure(&ForwardError::Failed(error)))
+            else {
                 panic!("{text}")
             };
             assert_eq!(format!("{decoded:?}"), text);
         }
-        assert!(matches!(read_failure(failure(&ForwardError::NotReady)), ForwardError::NotReady));
-        assert!(matches!(read_failure(failure(&ForwardError::Lost)), ForwardError::Lost));
+        assert!(matches!(
+            read_failure(failure(&ForwardError::NotReady)),
+            ForwardError::NotReady
+        ));
+        assert!(matches!(
+            read_failure(failure(&ForwardError::Lost)),
+            ForwardError::Lost
+        ));
     }
 }

@@ -30,7 +30,9 @@ fn timeout(ms: u64) -> Duration {
 
 fn reply(answer: Result<Answer, ForwardError>) -> Response<proto::ForwardReply> {
     let answer = answer.unwrap_or_else(|why| Answer::Failure(forward::failure(&why)));
-    Response::new(proto::ForwardReply { result: Some(answer) })
+    Response::new(proto::ForwardReply {
+        result: Some(answer),
+    })
 }
 
 fn outcome(response: Result<convert::Response, ForwardError>) -> Response<proto::ForwardReply> {
@@ -57,7 +59,12 @@ impl Forward for Service {
         };
         let timeout = timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
-        Ok(outcome(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))
+        Ok(outcome(
+            self.consensus
+                .proposer()
+                .change(edit, Conditions::forwarded_by(caller), timeout)
+                .await,
+        ))
     }
 
     async fn cluster_change(
@@ -67,12 +74,16 @@ impl Forward for Service {
         let (caller, message) = self.open(request, |message| message.header.take())?;
         let change = convert::cluster_change(&message.change).map_err(convert_error)?;
         if matches!(change, ClusterChange::Update { node_id, .. } if node_id != caller) {
-            return Err(Status::permission_denied("a member may only change its own entry"));
+            return Err(Status::permission_denied(
+                "a member may only change its own entry",
+            ));
         }
         // Only the leader may propose this. Otherwise a compromised node could choose the new
         // secrets.
         if matches!(change, ClusterChange::Release { .. }) {
-            return Err(Status::permission_denied("only the leader may complete a removal"));
+            return Err(Status::permission_denied(
+                "only the leader may complete a removal",
+            ));
         }
         // A former leader has missed the renewals that the new leader got.
         if matches!(change, ClusterChange::ExpireLeases { .. }) {
@@ -80,7 +91,9 @@ impl Forward for Service {
         }
         // Otherwise a compromised follower could keep audit records from their sinks.
         if matches!(change, ClusterChange::AuditDelivered { .. }) {
-            return Err(Status::permission_denied("only the leader sends the audit log"));
+            return Err(Status::permission_denied(
+                "only the leader sends the audit log",
+            ));
         }
         let request = crate::state::types::Request {
             idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
@@ -88,26 +101,51 @@ impl Forward for Service {
             ..crate::state::types::Request::new(&message.author, Command::Cluster(change))
         };
         let timeout = timeout(message.timeout_ms);
-        Ok(outcome(self.consensus.commit_cluster_change(Some(caller), request, timeout).await))
+        Ok(outcome(
+            self.consensus
+                .commit_cluster_change(Some(caller), request, timeout)
+                .await,
+        ))
     }
 
-    async fn report_usage(&self, request: Request<proto::ReportUsageRequest>) -> Reply<proto::ForwardReply> {
+    async fn report_usage(
+        &self,
+        request: Request<proto::ReportUsageRequest>,
+    ) -> Reply<proto::ForwardReply> {
         let (caller, message) = self.open(request, |message| message.header.take())?;
         let report = read_usage_report(message.report.unwrap_or_default());
         if report.len() > USAGE_ITEMS_MAX {
-            return Err(Status::invalid_argument("a report of usage may have at most 1,000 items"));
+            return Err(Status::invalid_argument(
+                "a report of usage may have at most 1,000 items",
+            ));
         }
         let (request, conditions) = (usage_request(report), Conditions::forwarded_by(caller));
-        Ok(outcome(self.consensus.proposer().request(request, conditions, timeout(message.timeout_ms)).await))
+        Ok(outcome(
+            self.consensus
+                .proposer()
+                .request(request, conditions, timeout(message.timeout_ms))
+                .await,
+        ))
     }
 
-    async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Reply<proto::ForwardReply> {
+    async fn read_index(
+        &self,
+        request: Request<proto::ReadIndexRequest>,
+    ) -> Reply<proto::ForwardReply> {
         let (_, message) = self.open(request, |message| message.header.take())?;
         let timeout = self.consensus.inner.settings.election_max;
-        Ok(reply(self.consensus.read_index(timeout, message.is_background).await.map(Answer::Index)))
+        Ok(reply(
+            self.consensus
+                .read_index(timeout, message.is_background)
+                .await
+                .map(Answer::Index),
+        ))
     }
 
-    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Reply<proto::ForwardReply> {
+    async fn transfer(
+        &self,
+        request: Request<proto::TransferRequest>,
+    ) -> Reply<proto::ForwardReply> {
         let (_, message) = self.open(request, |message| message.header.take())?;
         let (to, timeout) = (message.to.map(NodeId), timeout(message.timeout_ms));
         let leader = membership::transfer(&self.consensus, to, timeout).await;

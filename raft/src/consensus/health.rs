@@ -89,13 +89,22 @@ struct Assessment {
 
 impl Health {
     pub(super) fn new(disk: DiskWatch, syncer: Syncer) -> Self {
-        Self { disk, syncer, installed: OnceLock::new(), known: Mutex::default() }
+        Self {
+            disk,
+            syncer,
+            installed: OnceLock::new(),
+            known: Mutex::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock();
-        known.reports.retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
-        known.gossiped.retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
+        known
+            .reports
+            .retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
+        known
+            .gossiped
+            .retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
         known
     }
 
@@ -136,7 +145,11 @@ impl Consensus {
     /// Records the revision that another member serves according to gossip, which was last `heard`
     /// at that time. Gossip may still arrive while the calls between members fail.
     pub fn record_gossip(&self, node: NodeId, installed: Revision, heard: std::time::Instant) {
-        self.inner.health.lock().gossiped.insert(node, (installed, heard.into()));
+        self.inner
+            .health
+            .lock()
+            .gossiped
+            .insert(node, (installed, heard.into()));
     }
 
     /// Returns why a member, which may be this node, can't store changes although it runs. Returns
@@ -162,7 +175,9 @@ impl Consensus {
             let silence = followers.and_then(|followers| followers.get(&node));
             silence.is_some_and(|silence| silence.is_none_or(|silence| silence >= STALLED_AFTER))
         };
-        !self.status().has_majority(|voter| !self.is_faulty(voter) && !is_silent(voter))
+        !self
+            .status()
+            .has_majority(|voter| !self.is_faulty(voter) && !is_silent(voter))
     }
 
     /// True if a member has a fault of its disk. A member that is only behind has none.
@@ -181,13 +196,27 @@ impl Consensus {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
             let is_informed = metrics.last_leader_contact.is_some() || status.role == Role::Leader;
-            (metrics.cluster_committed.filter(|_| is_informed).map(|id| id.index), metrics.last_applied)
+            (
+                metrics
+                    .cluster_committed
+                    .filter(|_| is_informed)
+                    .map(|id| id.index),
+                metrics.last_applied,
+            )
         };
         // The index is published last, so the config is at least as new.
         let applied = *self.inner.state_machine.applied().borrow();
         let revision = self.config().borrow().revision;
-        let installed = health.installed.get().map_or(revision, |installed| *installed.borrow());
-        let position = Position { committed, applied, revision, installed };
+        let installed = health
+            .installed
+            .get()
+            .map_or(revision, |installed| *installed.borrow());
+        let position = Position {
+            committed,
+            applied,
+            revision,
+            installed,
+        };
         let is_admitted = self.cluster().borrow().nodes.contains_key(&me);
         let (disk, fatal) = (health.disk.state(), self.inner.fatal.borrow().clone());
 
@@ -213,13 +242,29 @@ impl Consensus {
             }
             _ => overdue.map(|_| Outdated::Behind(newest)),
         };
-        Assessment { position, fault, lags: missing.is_some(), outdated }
+        Assessment {
+            position,
+            fault,
+            lags: missing.is_some(),
+            outdated,
+        }
     }
 
     pub(super) fn own_report(&self) -> Report {
-        let Assessment { position, fault, .. } = self.assess();
-        let (disk_delay, transfer) = (self.inner.health.worst_disk_delay(), self.inner.inbox.in_progress());
-        Report { fault, disk_delay, installed: position.installed, transfer, at: Instant::now() }
+        let Assessment {
+            position, fault, ..
+        } = self.assess();
+        let (disk_delay, transfer) = (
+            self.inner.health.worst_disk_delay(),
+            self.inner.inbox.in_progress(),
+        );
+        Report {
+            fault,
+            disk_delay,
+            installed: position.installed,
+            transfer,
+            at: Instant::now(),
+        }
     }
 
     /// Handles the report in a probe of another member, and the entry that this node has `lost`
@@ -235,13 +280,18 @@ impl Consensus {
         let is_leader = vote.committed && vote.leader_id.voted_for == from.0;
         // The leader compares its disk with this one. An old measurement could hide that all disks
         // have become slow.
-        if is_leader && report.disk_delay >= SLOW_AFTER && health.disk.state().worst_delay < SLOW_AFTER {
+        if is_leader
+            && report.disk_delay >= SLOW_AFTER
+            && health.disk.state().worst_delay < SLOW_AFTER
+        {
             health.probe_if_idle(SLOW_AFTER);
         }
         health.record(from, report);
         if let Some(lost) = lost {
             if !is_leader {
-                return Err(Status::failed_precondition("only this node's leader may report lost entries"));
+                return Err(Status::failed_precondition(
+                    "only this node's leader may report lost entries",
+                ));
             }
             message_validation::check_log_id(Some(&lost), &vote)?;
             self.abstain_until(lost);
@@ -277,7 +327,9 @@ impl Consensus {
     /// its disk was rolled back.
     pub(super) fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
         if last < self.inner.health.lock().lost {
-            return Err(Status::failed_precondition("the candidate lacks entries that this node once had"));
+            return Err(Status::failed_precondition(
+                "the candidate lacks entries that this node once had",
+            ));
         }
         Ok(())
     }
@@ -291,9 +343,16 @@ fn newest_served(known: &Known, status: &super::Status) -> Revision {
         let reported = known.reports.get(&node).map(|report| report.installed);
         reported.max(known.gossiped.get(&node).map(|(revision, _)| *revision))
     };
-    let members: BTreeSet<NodeId> = known.reports.keys().chain(known.gossiped.keys()).copied().collect();
+    let members: BTreeSet<NodeId> = known
+        .reports
+        .keys()
+        .chain(known.gossiped.keys())
+        .copied()
+        .collect();
     let mut revisions: Vec<Revision> = members.into_iter().filter_map(served).collect();
     revisions.sort_unstable();
     let confirmed = revisions.into_iter().nth_back(usize::from(status.quorum));
-    confirmed.max(status.leader.and_then(served)).unwrap_or_default()
+    confirmed
+        .max(status.leader.and_then(served))
+        .unwrap_or_default()
 }

@@ -52,7 +52,10 @@ impl Incoming {
         let Some(received) = inbox.keep_only_snapshot(from, upload) else {
             let busy = |_| Status::unavailable("this node is still installing another snapshot");
             let permit = self.lock.clone().try_lock_owned().map_err(busy)?;
-            check_size(upload.bytes, snapshots.free_space().map_err(|error| not_stored(&error))?)?;
+            check_size(
+                upload.bytes,
+                snapshots.free_space().map_err(|error| not_stored(&error))?,
+            )?;
             inbox.begin_snapshot(from, upload, snapshots.temporary().with_permit(permit))?;
             return Ok(Received::Partly(0));
         };
@@ -62,10 +65,15 @@ impl Incoming {
         let snapshot = inbox.take_snapshot(from, &upload.key)?;
         let file = snapshot.open().map_err(|error| not_stored(&error))?;
         let synced = blocking::run(move || file.sync()).await;
-        synced.map_err(|error| internal(&error))?.map_err(|error| not_stored(&error))?;
+        synced
+            .map_err(|error| internal(&error))?
+            .map_err(|error| not_stored(&error))?;
         // Verify the snapshot first, because openraft treats a corrupt one as fatal.
-        let checked = blocking::run(move || snapshot.check().map(|_| Received::Whole(snapshot))).await;
-        checked.map_err(|error| internal(&error))?.map_err(|error| Status::data_loss(error.to_string()))
+        let checked =
+            blocking::run(move || snapshot.check().map(|_| Received::Whole(snapshot))).await;
+        checked
+            .map_err(|error| internal(&error))?
+            .map_err(|error| Status::data_loss(error.to_string()))
     }
 }
 
@@ -110,7 +118,17 @@ mod tests {
         let snapshots = Snapshots::open(Arc::new(SystemFiles), folder.path().to_owned()).unwrap();
         let (incoming, inbox, from) = (Incoming::default(), Inbox::default(), NodeId(1));
         let receive = async |key: &'static str| {
-            incoming.receive(&inbox, &snapshots, from, &Upload { key: key.into(), bytes: 4 }).await
+            incoming
+                .receive(
+                    &inbox,
+                    &snapshots,
+                    from,
+                    &Upload {
+                        key: key.into(),
+                        bytes: 4,
+                    },
+                )
+                .await
         };
         assert!(matches!(receive("a").await, Ok(Received::Partly(0))));
         inbox.store(from, "a".into(), 0, "12".into()).await.unwrap();
@@ -120,7 +138,10 @@ mod tests {
         assert_eq!(files(), 1, "two snapshots are on the disk at a time");
         assert!(inbox.store(from, "a".into(), 2, "34".into()).await.is_err());
 
-        inbox.store(from, "b".into(), 0, "1234".into()).await.unwrap();
+        inbox
+            .store(from, "b".into(), 0, "1234".into())
+            .await
+            .unwrap();
         assert_eq!(receive("b").await.unwrap_err().code(), Code::DataLoss);
         assert_eq!(files(), 0);
 

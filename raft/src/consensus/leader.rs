@@ -37,7 +37,10 @@ impl Consensus {
         let mut leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
         let mut sent = false;
         let ended = loop {
-            let leader = match self.leader(leader_by.saturating_duration_since(Instant::now())).await {
+            let leader = match self
+                .leader(leader_by.saturating_duration_since(Instant::now()))
+                .await
+            {
                 Ok(leader) => Some(leader).filter(|leader| *leader != self.identity().node_id),
                 Err(error) => break error,
             };
@@ -59,14 +62,28 @@ impl Consensus {
                 (until, transferred) = (Instant::now() + timeout, self.transferred_bytes());
                 leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
             }
-            if self.inner.raft.metrics().borrow_watched().running_state.is_err() {
+            if self
+                .inner
+                .raft
+                .metrics()
+                .borrow_watched()
+                .running_state
+                .is_err()
+            {
                 break ended_error();
             }
             // The node that was called is not the leader, can't commit yet, or is unreachable.
-            tokio::time::sleep(RETRY_BACKOFF.min(leader_by.saturating_duration_since(Instant::now()))).await;
+            tokio::time::sleep(
+                RETRY_BACKOFF.min(leader_by.saturating_duration_since(Instant::now())),
+            )
+            .await;
         };
         let unknown = sent && matches!(ended, Error::NoQuorum | Error::Fatal(_));
-        Err(if unknown { Error::TimedOut(timeout) } else { ended })
+        Err(if unknown {
+            Error::TimedOut(timeout)
+        } else {
+            ended
+        })
     }
 
     /// Runs a call to `leader`, and gives it up as soon as another node leads. A paused or
@@ -80,7 +97,11 @@ impl Consensus {
         let call = Box::pin(call);
         let mut metrics = self.inner.raft.metrics();
         let replaced = async move {
-            while metrics.borrow_watched().current_leader.is_none_or(|current| current == leader.0) {
+            while metrics
+                .borrow_watched()
+                .current_leader
+                .is_none_or(|current| current == leader.0)
+            {
                 if WatchReceiver::changed(&mut metrics).await.is_err() {
                     return;
                 }
@@ -116,12 +137,16 @@ impl Consensus {
                 }
                 // openraft doesn't notify us when messages of the leader arrive again.
                 let changed = WatchReceiver::changed(&mut metrics);
-                if let Ok(Err(_)) = tokio::time::timeout(self.inner.settings.heartbeat / 2, changed).await {
+                if let Ok(Err(_)) =
+                    tokio::time::timeout(self.inner.settings.heartbeat / 2, changed).await
+                {
                     return Err(ended_error());
                 }
             }
         };
-        tokio::time::timeout(wait, known).await.unwrap_or(Err(Error::NoQuorum))
+        tokio::time::timeout(wait, known)
+            .await
+            .unwrap_or(Err(Error::NoQuorum))
     }
 }
 

@@ -21,7 +21,10 @@ pub(crate) struct Levels {
 impl Levels {
     /// Creates a table that contains only this node's own level.
     pub(crate) fn new(me: NodeId, own: u32) -> Self {
-        Self { me, levels: Arc::new(Mutex::new(BTreeMap::from([(me, own)]))) }
+        Self {
+            me,
+            levels: Arc::new(Mutex::new(BTreeMap::from([(me, own)]))),
+        }
     }
 
     /// The level that this node supports.
@@ -42,7 +45,9 @@ impl Levels {
 
     /// Removes all entries except those of members and of this node.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.levels.lock().retain(|node, _| *node == self.me || is_member(*node));
+        self.levels
+            .lock()
+            .retain(|node, _| *node == self.me || is_member(*node));
     }
 
     /// Checks that every member can read log entries of this level.
@@ -64,24 +69,39 @@ impl Levels {
         }
         // The Raft group may still need the votes of removed nodes, so they must be able to read
         // its log.
-        let leaving = cluster.leaving.keys().filter(|id| self.get(**id) < Some(needed.level));
+        let leaving = cluster
+            .leaving
+            .keys()
+            .filter(|id| self.get(**id) < Some(needed.level));
         let leaving: Vec<String> = leaving.map(|id| format!("node {id}")).collect();
         let mut steps = Vec::new();
         if !old.is_empty() {
             steps.push(format!("upgrade {}", old.join(", ")));
         }
         if !silent.is_empty() {
-            steps.push(format!("start or remove {}, whose version is not known", silent.join(", ")));
+            steps.push(format!(
+                "start or remove {}, whose version is not known",
+                silent.join(", ")
+            ));
         }
         if !leaving.is_empty() {
-            steps.push(format!("wait until {} has left the cluster", leaving.join(", ")));
+            steps.push(format!(
+                "wait until {} has left the cluster",
+                leaving.join(", ")
+            ));
         }
         if steps.is_empty() {
             return Ok(());
         }
-        let reason =
-            format!("this change needs version {} on every node: {}", needed.version, steps.join("; "));
-        Err(Error::Refused { code: Code::Unavailable, reason })
+        let reason = format!(
+            "this change needs version {} on every node: {}",
+            needed.version,
+            steps.join("; ")
+        );
+        Err(Error::Refused {
+            code: Code::Unavailable,
+            reason,
+        })
     }
 }
 
@@ -101,15 +121,26 @@ mod tests {
             ..Default::default()
         };
         let nodes = nodes.iter().map(|id| (NodeId(*id), node(id))).collect();
-        Cluster { nodes, feature_level: FeatureLevel::first_release(), ..Cluster::default() }
+        Cluster {
+            nodes,
+            feature_level: FeatureLevel::first_release(),
+            ..Cluster::default()
+        }
     }
 
     fn later_release() -> FeatureLevel {
-        FeatureLevel { level: 2, version: "7.2.0".into() }
+        FeatureLevel {
+            level: 2,
+            version: "7.2.0".into(),
+        }
     }
 
     fn refusal(levels: &Levels, cluster: &Cluster) -> String {
-        levels.check(&later_release(), cluster).err().map(|error| error.to_string()).unwrap_or_default()
+        levels
+            .check(&later_release(), cluster)
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default()
     }
 
     #[test]
@@ -127,7 +158,10 @@ mod tests {
         // A removed node may still be needed to commit entries.
         cluster.leaving.insert(NodeId(4), String::new());
         assert!(refusal(&levels, &cluster).ends_with("wait until node 4 has left the cluster"));
-        assert!(levels.check(&cluster.feature_level, &cluster).is_ok(), "other changes don't wait");
+        assert!(
+            levels.check(&cluster.feature_level, &cluster).is_ok(),
+            "other changes don't wait"
+        );
     }
 
     #[test]

@@ -43,7 +43,10 @@ fn digest_of(lists: &Members) -> Vec<u8> {
 }
 
 fn public_keys(nodes: Vec<KnownMember>) -> PublicKeys {
-    nodes.into_iter().map(|node| (NodeId(node.node_id), node.public_key)).collect()
+    nodes
+        .into_iter()
+        .map(|node| (NodeId(node.node_id), node.public_key))
+        .collect()
 }
 
 /// The result of a member probe.
@@ -66,8 +69,9 @@ pub(crate) async fn repeat(consensus: Consensus) {
         } else {
             ask_these(&consensus, choose_few(&consensus, round, is_current)).await
         };
-        is_in_doubt =
-            result.is_outdated || result.refusals > 0 || (is_in_doubt && result.answered.is_empty());
+        is_in_doubt = result.is_outdated
+            || result.refusals > 0
+            || (is_in_doubt && result.answered.is_empty());
         let is_removed = consensus.inner.directory.is_removed_itself();
         if is_removed && !was_removed {
             tracing::error!(
@@ -77,7 +81,12 @@ pub(crate) async fn repeat(consensus: Consensus) {
         }
         was_removed = is_removed;
         // Members that came back at new addresses may be needed to elect a leader.
-        sleep(if consensus.status().quorum { INTERVAL } else { INTERVAL_WITHOUT_QUORUM }).await;
+        sleep(if consensus.status().quorum {
+            INTERVAL
+        } else {
+            INTERVAL_WITHOUT_QUORUM
+        })
+        .await;
     }
 }
 
@@ -87,22 +96,36 @@ fn choose_few(consensus: &Consensus, round: usize, is_current: bool) -> Vec<Node
     let (status, me) = (consensus.status(), consensus.identity().node_id);
     let cluster = consensus.cluster().borrow().clone();
     // Each node begins after its own id, so that they don't all ask the same followers.
-    let mut followers: Vec<NodeId> =
-        cluster.serving().filter(|id| *id != me && !status.voters.contains(id)).collect();
-    let first = (followers.partition_point(|id| *id < me) + round * SAMPLE) % followers.len().max(1);
+    let mut followers: Vec<NodeId> = cluster
+        .serving()
+        .filter(|id| *id != me && !status.voters.contains(id))
+        .collect();
+    let first =
+        (followers.partition_point(|id| *id < me) + round * SAMPLE) % followers.len().max(1);
     followers.rotate_left(first);
     if status.role != Role::Leader {
         followers.truncate(if is_current { 0 } else { SAMPLE });
     }
-    followers.extend(status.voters.iter().filter(|id| cluster.nodes.contains_key(id)));
+    followers.extend(
+        status
+            .voters
+            .iter()
+            .filter(|id| cluster.nodes.contains_key(id)),
+    );
     followers
 }
 
 /// Asks all other members that this node knows: see [`ask_these`].
 pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     let cluster = consensus.cluster().borrow().clone();
-    let listed = cluster.nodes.iter().filter(|(id, _)| **id != consensus.identity().node_id);
-    consensus.inner.addresses.set_listed(listed.map(|(_, node)| node.address.clone()).collect());
+    let listed = cluster
+        .nodes
+        .iter()
+        .filter(|(id, _)| **id != consensus.identity().node_id);
+    consensus
+        .inner
+        .addresses
+        .set_listed(listed.map(|(_, node)| node.address.clone()).collect());
     ask_these(consensus, known_ids(consensus)).await
 }
 
@@ -118,37 +141,70 @@ fn known_ids(consensus: &Consensus) -> Vec<NodeId> {
 /// Asks these members for the list of members, and sends them this node's address. Updates the
 /// directory if most of them agree.
 async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult {
-    let (me, status, own) = (consensus.identity(), consensus.status(), consensus.own_lists());
+    let (me, status, own) = (
+        consensus.identity(),
+        consensus.status(),
+        consensus.own_lists(),
+    );
     let (cluster, known) = (consensus.cluster().borrow().clone(), known_ids(consensus));
     asked.retain(|id| *id != me.node_id);
     let (detail, members_digest) = (ProbeDetail::Members.into(), digest_of(&own).into());
-    let request = &ProbeRequest { detail, members_digest, ..ProbeRequest::default() };
+    let request = &ProbeRequest {
+        detail,
+        members_digest,
+        ..ProbeRequest::default()
+    };
     let own = (public_keys(own.members), public_keys(own.leaving));
     let call = |id: NodeId| async move { (id, consensus.send_probe(id, request.clone()).await) };
     let mut calls: FuturesUnordered<_> = asked.iter().copied().map(call).collect();
-    let (mut answers, mut answered, mut refusals, mut is_outdated) = (Vec::new(), Vec::new(), 0, false);
+    let (mut answers, mut answered, mut refusals, mut is_outdated) =
+        (Vec::new(), Vec::new(), 0, false);
     let (began, mut round_trip) = (Instant::now(), Duration::ZERO);
     loop {
         // Quick followers don't end the wait for the voters, nor removed voters that for the others.
         let has_majority = status.has_majority(|id| id == me.node_id || answered.contains(&id))
             && 2 * answered.len() >= asked.len();
-        let wait =
-            if has_majority { ANSWER_TIMEOUT + consensus.distance_allowance() } else { MAJORITY_TIMEOUT };
-        let Ok(Some((from, reply))) = timeout_at(began + wait, calls.next()).await else { break };
+        let wait = if has_majority {
+            ANSWER_TIMEOUT + consensus.distance_allowance()
+        } else {
+            MAJORITY_TIMEOUT
+        };
+        let Ok(Some((from, reply))) = timeout_at(began + wait, calls.next()).await else {
+            break;
+        };
         match reply.map(|reply| reply.members) {
-            Ok(Some(Members { members, leaving, applied, may_lag, is_same })) => {
+            Ok(Some(Members {
+                members,
+                leaving,
+                applied,
+                may_lag,
+                is_same,
+            })) => {
                 round_trip = began.elapsed();
                 // Skip this node's own address, or the duplicate check would find the node itself
                 // there.
                 let is_third = |id: u64| id != from.0 && id != me.node_id.0;
                 for member in members.iter().filter(|member| is_third(member.node_id)) {
-                    consensus.inner.addresses.set_relayed(NodeId(member.node_id), &member.address);
+                    consensus
+                        .inner
+                        .addresses
+                        .set_relayed(NodeId(member.node_id), &member.address);
                 }
-                let lists = if is_same { own.clone() } else { (public_keys(members), public_keys(leaving)) };
+                let lists = if is_same {
+                    own.clone()
+                } else {
+                    (public_keys(members), public_keys(leaving))
+                };
                 is_outdated |= Some(applied) > status.applied_index && lists != own;
                 let (members, leaving) = lists;
                 answered.push(from);
-                answers.push(MemberReport { from, applied, may_lag, members, leaving });
+                answers.push(MemberReport {
+                    from,
+                    applied,
+                    may_lag,
+                    members,
+                    leaving,
+                });
             }
             Err(refusal) if is_removal_refusal(&refusal) => refusals += 1,
             Ok(None) | Err(_) => {}
@@ -157,15 +213,33 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     consensus.set_longest_round_trip(round_trip);
     // A silent member can't be at the address of a member that still answers there.
     let has_left = |id: &NodeId, address: &String| {
-        !answered.contains(id) || consensus.inner.addresses.own(*id).is_some_and(|own| own != *address)
+        !answered.contains(id)
+            || consensus
+                .inner
+                .addresses
+                .own(*id)
+                .is_some_and(|own| own != *address)
     };
-    let left = cluster.nodes.iter().filter(|(id, node)| asked.contains(id) && has_left(id, &node.address));
-    consensus.inner.addresses.set_listed(left.map(|(_, node)| node.address.clone()).collect());
-    consensus.inner.addresses.retain(|node| known.contains(&node));
+    let left = cluster
+        .nodes
+        .iter()
+        .filter(|(id, node)| asked.contains(id) && has_left(id, &node.address));
+    consensus
+        .inner
+        .addresses
+        .set_listed(left.map(|(_, node)| node.address.clone()).collect());
+    consensus
+        .inner
+        .addresses
+        .retain(|node| known.contains(&node));
     let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
     consensus.inner.levels.retain(is_known);
     consensus.inner.directory.update(&answers, refusals);
-    ProbeResult { answered, refusals, is_outdated }
+    ProbeResult {
+        answered,
+        refusals,
+        is_outdated,
+    }
 }
 
 impl Consensus {
@@ -176,15 +250,27 @@ impl Consensus {
         let (lists, may_lag) = (self.own_lists(), !self.inner.directory.is_state_current());
         let is_same = digest_of(&lists) == callers_digest;
         let lists = if is_same { Members::default() } else { lists };
-        Members { applied, may_lag, is_same, ..lists }
+        Members {
+            applied,
+            may_lag,
+            is_same,
+            ..lists
+        }
     }
 
     fn own_lists(&self) -> Members {
         // A node that is removed between these two reads is in both lists, not in neither.
         let members = self.known_members();
         let leaving = self.cluster().borrow().leaving.clone().into_iter();
-        let leaving =
-            leaving.map(|(id, public_key)| KnownMember { node_id: id.0, public_key, address: String::new() });
-        Members { members, leaving: leaving.collect(), ..Members::default() }
+        let leaving = leaving.map(|(id, public_key)| KnownMember {
+            node_id: id.0,
+            public_key,
+            address: String::new(),
+        });
+        Members {
+            members,
+            leaving: leaving.collect(),
+            ..Members::default()
+        }
     }
 }

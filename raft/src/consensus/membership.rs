@@ -61,7 +61,9 @@ pub(crate) async fn reconcile(consensus: Consensus) {
             changed = cluster.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        let Some(step) = next_step(&consensus, &mut tracker) else { continue };
+        let Some(step) = next_step(&consensus, &mut tracker) else {
+            continue;
+        };
         if let Step::SetVoters(voters) = &step {
             // The change can't be undone if it needs a member that has just crashed, has begun to
             // shut down, or has a disk that hangs.
@@ -92,8 +94,12 @@ pub(crate) async fn reconcile(consensus: Consensus) {
 fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     let cluster = consensus.cluster().borrow().clone();
     // Read before the metrics are borrowed, because this borrows them too.
-    let faulty: Vec<NodeId> =
-        cluster.nodes.keys().copied().filter(|id| consensus.fault(*id).is_some()).collect();
+    let faulty: Vec<NodeId> = cluster
+        .nodes
+        .keys()
+        .copied()
+        .filter(|id| consensus.fault(*id).is_some())
+        .collect();
     let metrics = consensus.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(metrics.id) && cluster.founding.is_some();
@@ -103,16 +109,29 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     }
     // Raft allows one membership change at a time, so the last one must be committed first.
     if leads && metrics.membership_config == metrics.committed_membership_config {
-        let fitness =
-            |id: NodeId| if faulty.contains(&id) { Fitness::Lost } else { tracker.fitness(&metrics, id.0) };
+        let fitness = |id: NodeId| {
+            if faulty.contains(&id) {
+                Fitness::Lost
+            } else {
+                tracker.fitness(&metrics, id.0)
+            }
+        };
         let membership = metrics.membership_config.membership();
         let can_store = |id: NodeId| is_answering(&metrics, id.0) && !faulty.contains(&id);
         step = decide(NodeId(metrics.id), &cluster, membership, fitness, can_store);
         if step.is_none() && cluster.serving().all(|id| tracker.is_known(&metrics, id.0)) {
-            dismissed = cluster.nodes.keys().copied().filter(|id| cluster.is_stopped(*id)).collect();
+            dismissed = cluster
+                .nodes
+                .keys()
+                .copied()
+                .filter(|id| cluster.is_stopped(*id))
+                .collect();
         }
     }
-    consensus.inner.dismissed.send_if_modified(|known| std::mem::replace(known, dismissed) != *known);
+    consensus
+        .inner
+        .dismissed
+        .send_if_modified(|known| std::mem::replace(known, dismissed) != *known);
     step
 }
 
@@ -123,13 +142,19 @@ fn decide(
     fitness: impl Fn(NodeId) -> Fitness,
     is_answering: impl Fn(NodeId) -> bool,
 ) -> Option<Step> {
-    let released = cluster.leaving.keys().copied().filter(|id| membership.get_node(&id.0).is_none());
+    let released = cluster
+        .leaving
+        .keys()
+        .copied()
+        .filter(|id| membership.get_node(&id.0).is_none());
     let released: Vec<NodeId> = released.collect();
     if !released.is_empty() {
         return Some(Step::Release(released));
     }
     for (id, node) in &cluster.nodes {
-        let node = PeerNode { address: node.address.clone() };
+        let node = PeerNode {
+            address: node.address.clone(),
+        };
         match membership.get_node(&id.0) {
             None => return Some(Step::Learn(id.0, node)),
             Some(known) if *known != node => return Some(Step::Move(id.0, node)),
@@ -143,7 +168,11 @@ fn decide(
         |set: &BTreeSet<NodeId>| 2 * set.iter().filter(|id| is_answering(**id)).count() > set.len();
     if (chosen != voters || sets.len() > 1) && has_quorum(&chosen) {
         let successor = chosen.intersection(&voters).copied().find(|id| {
-            is_answering(*id) && cluster.nodes.get(id).is_some_and(|node| node.presence == Presence::Running)
+            is_answering(*id)
+                && cluster
+                    .nodes
+                    .get(id)
+                    .is_some_and(|node| node.presence == Presence::Running)
         });
         if let Some(successor) = successor.filter(|_| !chosen.contains(&me)) {
             return Some(Step::TransferLeadership(successor));
@@ -157,7 +186,10 @@ fn decide(
             return Some(Step::SetVoters(chosen));
         }
     }
-    membership.non_write_voter_ids().find(|id| !cluster.nodes.contains_key(&NodeId(*id))).map(Step::Remove)
+    membership
+        .non_write_voter_ids()
+        .find(|id| !cluster.nodes.contains_key(&NodeId(*id)))
+        .map(Step::Remove)
 }
 
 async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
@@ -165,20 +197,29 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
     let changed = match step {
         Step::Learn(id, node) => raft.add_learner(id, node, false).await,
         Step::Move(id, node) => {
-            raft.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true).await
+            raft.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true)
+                .await
         }
         Step::SetVoters(voters) => {
             let voters = voters.into_iter().map(|id| id.0).collect();
-            raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await
+            raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true)
+                .await
         }
         Step::Remove(id) => {
-            raft.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await
+            raft.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false)
+                .await
         }
         Step::Release(node_ids) => {
-            let secrets = MemberSecrets { gossip: secret(), tickets: secret() };
+            let secrets = MemberSecrets {
+                gossip: secret(),
+                tickets: secret(),
+            };
             let release = ClusterChange::Release { node_ids, secrets };
             let request = Request::new("membership", Command::Cluster(release));
-            let released = consensus.proposer().request(request, Conditions::default(), STEP_TIMEOUT).await;
+            let released = consensus
+                .proposer()
+                .request(request, Conditions::default(), STEP_TIMEOUT)
+                .await;
             return released.map(drop).map_err(|error| format!("{error:?}"));
         }
         Step::TransferLeadership(to) => {
@@ -204,13 +245,23 @@ pub(crate) async fn transfer(
     timeout: Duration,
 ) -> Result<NodeId, ForwardError> {
     let me = consensus.identity().node_id;
-    let refused = |code, reason: &str| Error::Refused { code, reason: reason.to_owned() };
+    let refused = |code, reason: &str| Error::Refused {
+        code,
+        reason: reason.to_owned(),
+    };
     let metrics = consensus.inner.raft.metrics().borrow_watched().clone();
     if metrics.current_leader != Some(me.0) {
         return Err(ForwardError::NotReady);
     }
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-    let presence = |id: u64| consensus.cluster().borrow().nodes.get(&NodeId(id)).map(|node| node.presence);
+    let presence = |id: u64| {
+        consensus
+            .cluster()
+            .borrow()
+            .nodes
+            .get(&NodeId(id))
+            .map(|node| node.presence)
+    };
     let name = |id: NodeId| consensus.cluster().borrow().name_of(id);
     let to = match to {
         Some(to) if to == me => return Ok(me),
@@ -221,18 +272,31 @@ pub(crate) async fn transfer(
             }
             // A transfer stops all changes until it has succeeded or timed out.
             if !health::answers_heartbeat(consensus, to).await {
-                let reason = format!("node {} can't become the leader, because it does not answer", name(to));
+                let reason = format!(
+                    "node {} can't become the leader, because it does not answer",
+                    name(to)
+                );
                 return Err(refused(Code::Conflict, &reason).into());
             }
             to
         }
         Some(to) => {
-            let reason = format!("node {} has no vote, so it can't become the leader", name(to));
+            let reason = format!(
+                "node {} has no vote, so it can't become the leader",
+                name(to)
+            );
             return Err(refused(Code::Invalid, &reason).into());
         }
         None => {
-            let others = voters.iter().filter(|id| **id != me.0 && presence(**id).is_some());
-            let none = || refused(Code::Conflict, "no other node has a vote, so none can become the leader");
+            let others = voters
+                .iter()
+                .filter(|id| **id != me.0 && presence(**id).is_some());
+            let none = || {
+                refused(
+                    Code::Conflict,
+                    "no other node has a vote, so none can become the leader",
+                )
+            };
             let order = |id: u64| {
                 (
                     is_answering(&metrics, id),
@@ -249,7 +313,11 @@ pub(crate) async fn transfer(
     let asked = consensus.inner.raft.trigger().transfer_leader(to.0).await;
     asked.map_err(|error| Error::Fatal(error.to_string()))?;
     loop {
-        if let Some(leader) = watched.borrow_watched().current_leader.filter(|leader| *leader != me.0) {
+        if let Some(leader) = watched
+            .borrow_watched()
+            .current_leader
+            .filter(|leader| *leader != me.0)
+        {
             return Ok(NodeId(leader));
         }
         match tokio::time::timeout_at(until, WatchReceiver::changed(&mut watched)).await {
@@ -267,18 +335,42 @@ mod tests {
     use super::*;
 
     fn node(address: &str) -> PeerNode {
-        PeerNode { address: address.into() }
+        PeerNode {
+            address: address.into(),
+        }
     }
 
     fn membership(voters: &[&[u64]], learners: &[u64]) -> Membership {
-        let nodes =
-            voters.concat().iter().chain(learners).map(|id| (*id, node("a"))).collect::<BTreeMap<_, _>>();
-        Membership::new(voters.iter().map(|set| set.iter().copied().collect()).collect(), nodes).unwrap()
+        let nodes = voters
+            .concat()
+            .iter()
+            .chain(learners)
+            .map(|id| (*id, node("a")))
+            .collect::<BTreeMap<_, _>>();
+        Membership::new(
+            voters
+                .iter()
+                .map(|set| set.iter().copied().collect())
+                .collect(),
+            nodes,
+        )
+        .unwrap()
     }
 
     fn cluster(ids: &[u64]) -> Cluster {
-        let node = |id: &u64| (NodeId(*id), Node { address: "a".into(), ..Node::default() });
-        Cluster { nodes: ids.iter().map(node).collect(), ..Cluster::default() }
+        let node = |id: &u64| {
+            (
+                NodeId(*id),
+                Node {
+                    address: "a".into(),
+                    ..Node::default()
+                },
+            )
+        };
+        Cluster {
+            nodes: ids.iter().map(node).collect(),
+            ..Cluster::default()
+        }
     }
 
     fn set(ids: &[u64]) -> Option<Step> {
@@ -287,13 +379,27 @@ mod tests {
 
     /// The step of the leader 1. Node 9 is lost.
     fn step(cluster: &Cluster, voters: &[&[u64]], learners: &[u64]) -> Option<Step> {
-        let fitness = |id: NodeId| if id.0 == 9 { Fitness::Lost } else { Fitness::Stable };
-        decide(NodeId(1), cluster, &membership(voters, learners), fitness, |id| id.0 != 9)
+        let fitness = |id: NodeId| {
+            if id.0 == 9 {
+                Fitness::Lost
+            } else {
+                Fitness::Stable
+            }
+        };
+        decide(
+            NodeId(1),
+            cluster,
+            &membership(voters, learners),
+            fitness,
+            |id| id.0 != 9,
+        )
     }
 
     #[test]
     fn steps_lead_from_the_membership_to_the_list_of_nodes() {
-        let step = |want: &[u64], voters: &[u64], learners: &[u64]| step(&cluster(want), &[voters], learners);
+        let step = |want: &[u64], voters: &[u64], learners: &[u64]| {
+            step(&cluster(want), &[voters], learners)
+        };
         assert_eq!(step(&[1], &[1], &[]), None);
         assert_eq!(step(&[1, 5], &[1], &[]), Some(Step::Learn(5, node("a"))));
         assert_eq!(step(&[1, 9], &[1], &[9]), None);
@@ -301,30 +407,56 @@ mod tests {
         assert_eq!(step(&[1], &[1, 5], &[]), set(&[1]));
         assert_eq!(step(&[1], &[1], &[5]), Some(Step::Remove(5)));
         assert_eq!(step(&[5], &[1], &[5]), set(&[1, 5]));
-        assert_eq!(step(&[5], &[1, 5], &[]), Some(Step::TransferLeadership(NodeId(5))));
+        assert_eq!(
+            step(&[5], &[1, 5], &[]),
+            Some(Step::TransferLeadership(NodeId(5)))
+        );
         assert_eq!(step(&[], &[1], &[]), None);
     }
 
     #[test]
     fn all_voters_can_hand_over_at_once() {
         let mut cluster = cluster(&[1, 2, 3, 4, 5, 6]);
-        cluster.nodes.values_mut().take(3).for_each(|node| node.presence = Presence::Draining);
-        assert_eq!(step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]), set(&[1, 4, 5, 6]));
-        assert_eq!(step(&cluster, &[&[1, 4, 5, 6]], &[2, 3]), Some(Step::TransferLeadership(NodeId(4))));
+        cluster
+            .nodes
+            .values_mut()
+            .take(3)
+            .for_each(|node| node.presence = Presence::Draining);
+        assert_eq!(
+            step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]),
+            set(&[1, 4, 5, 6])
+        );
+        assert_eq!(
+            step(&cluster, &[&[1, 4, 5, 6]], &[2, 3]),
+            Some(Step::TransferLeadership(NodeId(4)))
+        );
     }
 
     #[test]
     fn a_handover_of_all_voters_keeps_one_voter_in_each_zone() {
         let mut cluster = cluster(&[1, 2, 3, 4, 5, 6]);
-        cluster.nodes.iter_mut().for_each(|(id, node)| node.voting.zone = (id.0 % 3).to_string());
-        cluster.nodes.values_mut().take(3).for_each(|node| node.presence = Presence::Draining);
+        cluster
+            .nodes
+            .iter_mut()
+            .for_each(|(id, node)| node.voting.zone = (id.0 % 3).to_string());
+        cluster
+            .nodes
+            .values_mut()
+            .take(3)
+            .for_each(|node| node.presence = Presence::Draining);
         assert_eq!(step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]), set(&[1, 5, 6]));
-        assert_eq!(step(&cluster, &[&[1, 5, 6]], &[2, 3, 4]), Some(Step::TransferLeadership(NodeId(5))));
+        assert_eq!(
+            step(&cluster, &[&[1, 5, 6]], &[2, 3, 4]),
+            Some(Step::TransferLeadership(NodeId(5)))
+        );
     }
 
     #[test]
     fn an_interrupted_change_of_the_voters_is_finished() {
-        assert_eq!(step(&cluster(&[1, 5, 9]), &[&[1, 5], &[1, 5, 9]], &[]), set(&[1, 5, 9]));
+        assert_eq!(
+            step(&cluster(&[1, 5, 9]), &[&[1, 5], &[1, 5, 9]], &[]),
+            set(&[1, 5, 9])
+        );
     }
 
     #[test]
@@ -340,13 +472,19 @@ mod tests {
         let mut cluster = cluster(&[1]);
         cluster.leaving.insert(NodeId(5), String::new());
         assert_eq!(step(&cluster, &[&[1]], &[5]), Some(Step::Remove(5)));
-        assert_eq!(step(&cluster, &[&[1]], &[]), Some(Step::Release(vec![NodeId(5)])));
+        assert_eq!(
+            step(&cluster, &[&[1]], &[]),
+            Some(Step::Release(vec![NodeId(5)]))
+        );
     }
 
     #[test]
     fn a_new_address_of_a_member_is_stored() {
         let mut cluster = cluster(&[1]);
-        cluster.nodes.values_mut().for_each(|node| node.address = "b".into());
+        cluster
+            .nodes
+            .values_mut()
+            .for_each(|node| node.address = "b".into());
         assert_eq!(step(&cluster, &[&[1]], &[]), Some(Step::Move(1, node("b"))));
     }
 }

@@ -55,7 +55,11 @@ pub(crate) fn check_snapshot(
 }
 
 /// Checks that these entries continue the log after `previous`.
-pub(crate) fn check_entries(previous: Option<&LogId>, entries: &[Entry], vote: &Vote) -> Result<(), Status> {
+pub(crate) fn check_entries(
+    previous: Option<&LogId>,
+    entries: &[Entry],
+    vote: &Vote,
+) -> Result<(), Status> {
     check_log_id(previous, vote)?;
     let mut last = previous;
     for entry in entries {
@@ -82,16 +86,23 @@ mod tests {
 
     fn entries(ids: &[(u64, u64)]) -> Vec<Entry> {
         ids.iter()
-            .map(|(term, index)| Entry { log_id: log_id(*term, *index), payload: EntryPayload::Blank })
+            .map(|(term, index)| Entry {
+                log_id: log_id(*term, *index),
+                payload: EntryPayload::Blank,
+            })
             .collect()
     }
 
     #[test]
     fn votes_for_others_and_terms_far_ahead_are_rejected() {
         let check = |term, node| check_vote(&Vote::new_committed(term, node), NodeId(3), 7);
-        assert!(check(0, 3).is_ok() && check(8, 3).is_ok() && check(7 + TERMS_AHEAD_MAX, 3).is_ok());
         assert!(
-            check(8, 2).is_err() && check(8 + TERMS_AHEAD_MAX, 3).is_err() && check(u64::MAX, 3).is_err()
+            check(0, 3).is_ok() && check(8, 3).is_ok() && check(7 + TERMS_AHEAD_MAX, 3).is_ok()
+        );
+        assert!(
+            check(8, 2).is_err()
+                && check(8 + TERMS_AHEAD_MAX, 3).is_err()
+                && check(u64::MAX, 3).is_err()
         );
     }
 
@@ -116,8 +127,16 @@ mod tests {
         assert!(check(Some((3, 9)), &[(3, 10), (5, 11), (5, 12)]));
         assert!(!check(None, &[(1, 1)]), "the first entry is missing");
         assert!(!check(Some((3, 9)), &[(3, 11)]), "a gap");
-        assert!(!check(Some((3, 9)), &[(2, 10)]), "an earlier term after a later one");
-        assert!(!check(Some((3, 9)), &[(6, 10)]), "a term after the leader's");
-        assert!(!check(Some((3, u64::MAX)), &[]) && !check(Some((3, INDEX_MAX - 1)), &[(3, INDEX_MAX)]));
+        assert!(
+            !check(Some((3, 9)), &[(2, 10)]),
+            "an earlier term after a later one"
+        );
+        assert!(
+            !check(Some((3, 9)), &[(6, 10)]),
+            "a term after the leader's"
+        );
+        assert!(
+            !check(Some((3, u64::MAX)), &[]) && !check(Some((3, INDEX_MAX - 1)), &[(3, INDEX_MAX)])
+        );
     }
 }

@@ -11,8 +11,9 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse,
+        TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
     },
     type_config::alias::SnapshotOf,
 };
@@ -89,19 +90,26 @@ fn network(status: &Status) -> RpcError {
 }
 
 fn missing(what: &str) -> RpcError {
-    RPCError::Network(NetworkError::from_string(format!("the reply has no {what}")))
+    RPCError::Network(NetworkError::from_string(format!(
+        "the reply has no {what}"
+    )))
 }
 
 impl Link {
     fn client(&self) -> Result<RaftClient<Channel>, RpcError> {
-        let channel = self.peers.channel(self.to, &self.address).map_err(unreachable)?;
+        let channel = self
+            .peers
+            .channel(self.to, &self.address)
+            .map_err(unreachable)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(REPLY_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     fn uploader(&self, vote: &Vote) -> Result<Uploader, RpcError> {
-        self.peers.uploader(self.to, &self.address, vote.leader_id.term).map_err(unreachable)
+        self.peers
+            .uploader(self.to, &self.address, vote.leader_id.term)
+            .map_err(unreachable)
     }
 
     async fn call<T>(
@@ -109,8 +117,11 @@ impl Link {
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, RpcError> {
         let reply = tokio::time::timeout(timeout, call).await;
-        let reply = reply.map_err(|_| RPCError::Network(NetworkError::from_string("no reply in time")))?;
-        reply.map(Response::into_inner).map_err(|status| network(&status))
+        let reply =
+            reply.map_err(|_| RPCError::Network(NetworkError::from_string("no reply in time")))?;
+        reply
+            .map(Response::into_inner)
+            .map_err(|status| network(&status))
     }
 
     fn vote_request(&self, rpc: &VoteRequest<Types>) -> proto::VoteRequest {
@@ -125,7 +136,11 @@ impl Link {
 
 fn vote_response(reply: proto::VoteReply) -> Result<VoteResponse<Types>, RpcError> {
     let vote = wire::read_vote(reply.vote.ok_or_else(|| missing("vote"))?);
-    Ok(VoteResponse { vote, vote_granted: reply.granted, last_log_id: reply.last.map(wire::read_log_id) })
+    Ok(VoteResponse {
+        vote,
+        vote_granted: reply.granted,
+        last_log_id: reply.last.map(wire::read_log_id),
+    })
 }
 
 /// Reads the reply to the entries after `prev`, up to `last`. openraft trusts the log ids in the
@@ -156,7 +171,11 @@ impl RaftNetworkV2<Types> for Link {
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RpcError> {
-        if rpc.entries.first().is_some_and(|first| self.cutoff.covers(first.log_id.index)) {
+        if rpc
+            .entries
+            .first()
+            .is_some_and(|first| self.cutoff.covers(first.log_id.index))
+        {
             // After an error, openraft purges the log, and sends the snapshot.
             return Err(RPCError::Network(NetworkError::from_string(
                 "the snapshot is smaller than the missing entries",
@@ -166,7 +185,11 @@ impl RaftNetworkV2<Types> for Link {
         // The log limits the bytes of one batch.
         let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
         let bytes: usize = entries.iter().map(prost::Message::encoded_len).sum();
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let last = rpc
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(rpc.prev_log_id);
         let mut request = proto::AppendRequest {
             header: Some(self.peers.header(self.to)),
             vote: Some(wire::vote(&rpc.vote)),
@@ -183,18 +206,32 @@ impl RaftNetworkV2<Types> for Link {
                 return Ok(Err(refusal));
             }
             let uploading = outgoing::send_entries(&self.peers, self.uploader(&rpc.vote)?, entries);
-            request.upload = Some(Box::pin(uploading).await.map_err(|status| network(&status))?);
+            request.upload = Some(
+                Box::pin(uploading)
+                    .await
+                    .map_err(|status| network(&status))?,
+            );
         }
         // Entries are acknowledged after they are on the disk. With a short timeout, a slow disk
         // would receive the same entries again and again, and never acknowledge them.
-        let timeout = if rpc.entries.is_empty() { REPLY_TIMEOUT } else { DISK_TIMEOUT };
+        let timeout = if rpc.entries.is_empty() {
+            REPLY_TIMEOUT
+        } else {
+            DISK_TIMEOUT
+        };
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
         self.pause.record_answer();
         append_result(reply, rpc.prev_log_id, last)
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
-        vote_response(Self::call(REPLY_TIMEOUT, self.client()?.vote(self.vote_request(&rpc))).await?)
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RpcError> {
+        vote_response(
+            Self::call(REPLY_TIMEOUT, self.client()?.vote(self.vote_request(&rpc))).await?,
+        )
     }
 
     async fn pre_vote(
@@ -202,7 +239,13 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        vote_response(Self::call(REPLY_TIMEOUT, self.client()?.pre_vote(self.vote_request(&rpc))).await?)
+        vote_response(
+            Self::call(
+                REPLY_TIMEOUT,
+                self.client()?.pre_vote(self.vote_request(&rpc)),
+            )
+            .await?,
+        )
     }
 
     async fn full_snapshot(
@@ -243,7 +286,10 @@ impl RaftNetworkV2<Types> for Link {
                 expected: *rpc.from_leader(),
                 actual: wire::read_vote(vote),
             },
-            None => TransferLeaderError::LogNotFlushed { expected: rpc.last_log_id().copied(), actual: None },
+            None => TransferLeaderError::LogNotFlushed {
+                expected: rpc.last_log_id().copied(),
+                actual: None,
+            },
         }))
     }
 }

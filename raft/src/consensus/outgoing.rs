@@ -30,9 +30,18 @@ pub(super) async fn send_entries(
 ) -> Result<Upload, Status> {
     // A leader only appends to its log (Ongaro, "Consensus", figure 3.2). So the term and the first
     // index determine the bytes, and an upload can be resumed with further entries at its end.
-    let first = entries.first().and_then(|entry| entry.log_id.as_ref()).map_or(0, |id| id.index);
+    let first = entries
+        .first()
+        .and_then(|entry| entry.log_id.as_ref())
+        .map_or(0, |id| id.index);
     let key = Bytes::from([uploader.term.to_be_bytes(), first.to_be_bytes()].concat());
-    let data = Bytes::from(AppendRequest { entries, ..AppendRequest::default() }.encode_to_vec());
+    let data = Bytes::from(
+        AppendRequest {
+            entries,
+            ..AppendRequest::default()
+        }
+        .encode_to_vec(),
+    );
     let to = NodeId(uploader.header.to);
     peers.set_uploading(to, true);
     // After a failure, the member still waits for the entries.
@@ -59,7 +68,11 @@ pub(super) async fn send_snapshot(
     };
     let mut client = uploader.client();
     let reply = client.snapshot(request.clone()).await?.into_inner();
-    let Some(received) = reply.received else { return Ok(reply) };
-    uploader.send_rest(UploadKind::Snapshot, &upload, source, received).await?;
+    let Some(received) = reply.received else {
+        return Ok(reply);
+    };
+    uploader
+        .send_rest(UploadKind::Snapshot, &upload, source, received)
+        .await?;
     Ok(client.snapshot(request).await?.into_inner())
 }

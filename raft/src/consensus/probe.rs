@@ -31,12 +31,26 @@ impl Consensus {
         lost: Option<LogId>,
     ) -> Result<ProbeReply, Status> {
         let lost = lost.as_ref().map(wire::log_id_message);
-        self.send_probe(node, ProbeRequest { detail: detail.into(), lost, ..ProbeRequest::default() }).await
+        self.send_probe(
+            node,
+            ProbeRequest {
+                detail: detail.into(),
+                lost,
+                ..ProbeRequest::default()
+            },
+        )
+        .await
     }
 
     /// Like [`Self::probe`]. Adds the fields that all probes have to `request`.
-    pub(super) async fn send_probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReply, Status> {
-        let mut client = self.client(node).map_err(|error| Status::unavailable(error.to_string()))?;
+    pub(super) async fn send_probe(
+        &self,
+        node: NodeId,
+        request: ProbeRequest,
+    ) -> Result<ProbeReply, Status> {
+        let mut client = self
+            .client(node)
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let request = ProbeRequest {
             header: Some(self.header(node)),
             address: self.identity().address.clone(),
@@ -46,7 +60,9 @@ impl Consensus {
         };
         let reply = Box::pin(client.probe(request)).await?.into_inner();
         self.inner.levels.set(node, reply.feature_level);
-        self.inner.health.record(node, reply.health.clone().unwrap_or_default().into());
+        self.inner
+            .health
+            .record(node, reply.health.clone().unwrap_or_default().into());
         Ok(reply)
     }
 
@@ -62,7 +78,9 @@ impl Consensus {
         if detail != ProbeDetail::Members {
             self.inner.directory.first_probe().await;
             if !self.inner.directory.may_call_raft(caller) {
-                return Err(Status::permission_denied(format!("node {from} is not a member")));
+                return Err(Status::permission_denied(format!(
+                    "node {from} is not a member"
+                )));
             }
             let health = request.health.unwrap_or_default().into();
             self.receive_report(from, health, request.lost.map(wire::read_log_id))?;
@@ -71,17 +89,25 @@ impl Consensus {
         stopped::record_call(&self.inner.callers, from, is_stopped);
         self.inner.addresses.set_own(from, &request.address);
         self.inner.levels.set(from, request.feature_level);
-        let leader_state =
-            if detail == ProbeDetail::LeaderState { Some(self.leader_state(from).await?) } else { None };
-        let follower =
-            |(NodeId(node_id), silent): (_, Option<_>)| Follower { node_id, silent_ms: silent.map(millis) };
-        let followers = self.own_followers().filter(|_| detail != ProbeDetail::Members);
+        let leader_state = if detail == ProbeDetail::LeaderState {
+            Some(self.leader_state(from).await?)
+        } else {
+            None
+        };
+        let follower = |(NodeId(node_id), silent): (_, Option<_>)| Follower {
+            node_id,
+            silent_ms: silent.map(millis),
+        };
+        let followers = self
+            .own_followers()
+            .filter(|_| detail != ProbeDetail::Members);
         let followers = followers.map(|all| all.into_iter().map(follower).collect());
         Ok(ProbeReply {
             feature_level: self.inner.levels.own(),
             health: Some(self.own_report().into()),
             followers: followers.map(|followers| proto::Followers { followers }),
-            members: (detail == ProbeDetail::Members).then(|| self.list_members(&request.members_digest)),
+            members: (detail == ProbeDetail::Members)
+                .then(|| self.list_members(&request.members_digest)),
             leader_state,
         })
     }
@@ -93,10 +119,27 @@ impl Consensus {
         if leader == self.identity().node_id {
             return self.own_followers();
         }
-        let probing = timeout(limit + self.distance_allowance(), self.probe(leader, ProbeDetail::None, None));
-        let follower =
-            |follower: Follower| (NodeId(follower.node_id), follower.silent_ms.map(Duration::from_millis));
-        Some(probing.await.ok()?.ok()?.followers?.followers.into_iter().map(follower).collect())
+        let probing = timeout(
+            limit + self.distance_allowance(),
+            self.probe(leader, ProbeDetail::None, None),
+        );
+        let follower = |follower: Follower| {
+            (
+                NodeId(follower.node_id),
+                follower.silent_ms.map(Duration::from_millis),
+            )
+        };
+        Some(
+            probing
+                .await
+                .ok()?
+                .ok()?
+                .followers?
+                .followers
+                .into_iter()
+                .map(follower)
+                .collect(),
+        )
     }
 
     /// Returns how long ago each other member last answered this node, or `None` if it is not the
@@ -106,6 +149,10 @@ impl Consensus {
         let metrics = metrics.borrow_watched();
         let answered = metrics.heartbeat.as_ref()?.iter();
         let others = answered.filter(|(id, _)| **id != metrics.id);
-        Some(others.map(|(id, at)| (NodeId(*id), at.as_ref().map(|at| at.elapsed()))).collect())
+        Some(
+            others
+                .map(|(id, at)| (NodeId(*id), at.as_ref().map(|at| at.elapsed())))
+                .collect(),
+        )
     }
 }

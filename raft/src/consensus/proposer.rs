@@ -55,7 +55,9 @@ impl Proposal {
 
     /// The id of the admin token with which the proposal was requested, if any.
     fn token_id(&self) -> Option<&str> {
-        self.action().map(|action| action.token_id.as_str()).filter(|id| !id.is_empty())
+        self.action()
+            .map(|action| action.token_id.as_str())
+            .filter(|id| !id.is_empty())
     }
 }
 
@@ -71,7 +73,10 @@ pub(crate) struct Conditions {
 impl Conditions {
     /// The conditions of a job that `caller` has forwarded.
     pub(crate) fn forwarded_by(caller: NodeId) -> Self {
-        Self { caller: Some(caller), attendance: None }
+        Self {
+            caller: Some(caller),
+            attendance: None,
+        }
     }
 }
 
@@ -118,8 +123,18 @@ impl Proposer {
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()>) {
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
-        let handle = Self { jobs, admission: admission.clone() };
-        let worker = Worker { raft, state_machine, levels, admission, lease, in_flight: None };
+        let handle = Self {
+            jobs,
+            admission: admission.clone(),
+        };
+        let worker = Worker {
+            raft,
+            state_machine,
+            levels,
+            admission,
+            lease,
+            in_flight: None,
+        };
         (handle, worker.run(queue, stop))
     }
 
@@ -130,7 +145,10 @@ impl Proposer {
 
     /// Runs the leader's check of an edit on this node. Returns `true` if the edit is valid.
     pub(crate) async fn precheck(&self, config: Arc<Config>, edit: &Edit) -> Result<bool, Error> {
-        let change = Change { base: config.revision, ops: edit.ops.clone() };
+        let change = Change {
+            base: config.revision,
+            ops: edit.ops.clone(),
+        };
         let (admission, edit) = (self.admission.clone(), edit.clone());
         let checking = move || catch_panic(|| edit.check(&*admission, &config, &change).is_ok());
         blocking::run(checking).await?
@@ -143,7 +161,8 @@ impl Proposer {
         conditions: Conditions,
         timeout: Duration,
     ) -> Result<Response, ForwardError> {
-        self.submit(Proposal::Edit(Box::new(edit)), conditions, timeout).await
+        self.submit(Proposal::Edit(Box::new(edit)), conditions, timeout)
+            .await
     }
 
     /// Proposes and commits a request that does not change the config, if this node is the leader.
@@ -153,7 +172,8 @@ impl Proposer {
         conditions: Conditions,
         timeout: Duration,
     ) -> Result<Response, ForwardError> {
-        self.submit(Proposal::Request(Box::new(request)), conditions, timeout).await
+        self.submit(Proposal::Request(Box::new(request)), conditions, timeout)
+            .await
     }
 
     async fn submit(
@@ -165,7 +185,13 @@ impl Proposer {
         let until = Instant::now() + timeout;
         let (answer, answer_receiver) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
-        let job = Job { proposal, conditions, until, claimed: claimed.clone(), answer };
+        let job = Job {
+            proposal,
+            conditions,
+            until,
+            claimed: claimed.clone(),
+            answer,
+        };
         let sent = tokio::time::timeout_at(until, self.jobs.send(job)).await;
         match sent {
             Err(_) => return Err(ForwardError::NotReady),
@@ -213,11 +239,21 @@ impl Worker {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_leader = metrics.current_leader == Some(metrics.id);
-        let applied =
-            metrics.last_applied.as_ref().is_some_and(|id| id.leader_id.term == metrics.current_term);
-        let is_only_voter = metrics.membership_config.voter_ids().all(|id| id == metrics.id);
-        let has_quorum = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() <= self.lease);
-        is_leader && applied && metrics.last_applied >= self.in_flight && (is_only_voter || has_quorum)
+        let applied = metrics
+            .last_applied
+            .as_ref()
+            .is_some_and(|id| id.leader_id.term == metrics.current_term);
+        let is_only_voter = metrics
+            .membership_config
+            .voter_ids()
+            .all(|id| id == metrics.id);
+        let has_quorum = metrics
+            .last_quorum_acked
+            .is_some_and(|at| at.elapsed() <= self.lease);
+        is_leader
+            && applied
+            && metrics.last_applied >= self.in_flight
+            && (is_only_voter || has_quorum)
     }
 
     /// Checks and proposes these jobs. Returns the jobs that must be checked again.
@@ -231,12 +267,23 @@ impl Worker {
         let (state_machine, admission) = (self.state_machine.clone(), self.admission.clone());
         let levels = self.levels.clone();
         let checking = blocking::run(move || check(jobs, &state_machine, &levels, &*admission));
-        let Ok(Checked { admitted, refused, revision }) = checking.await else { return Vec::new() };
+        let Ok(Checked {
+            admitted,
+            refused,
+            revision,
+        }) = checking.await
+        else {
+            return Vec::new();
+        };
         let (retry, all_applied) = self.commit(admitted).await;
         if !refused.is_empty() {
             let is_confirmed = all_applied && self.confirm_revision(revision).await;
             for (job, error) in refused {
-                let answer = if is_confirmed { ForwardError::Failed(error) } else { ForwardError::NotReady };
+                let answer = if is_confirmed {
+                    ForwardError::Failed(error)
+                } else {
+                    ForwardError::NotReady
+                };
                 drop(job.answer.send(Err(answer)));
             }
         }
@@ -250,12 +297,19 @@ impl Worker {
             return (Vec::new(), true);
         }
         // Wait at least a lease, so that one caller's short timeout can't make the leader unready.
-        let until = admitted.iter().map(|(job, _)| job.until).fold(Instant::now() + self.lease, Instant::max);
+        let until = admitted
+            .iter()
+            .map(|(job, _)| job.until)
+            .fold(Instant::now() + self.lease, Instant::max);
         let (jobs, requests): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
         let (all, mut jobs) = (jobs.len(), jobs.into_iter());
         let (mut retry, mut applied) = (Vec::new(), 0);
         let committing = async {
-            let Ok(mut results) = self.raft.client_write_many(requests, WriteOption::default()).await else {
+            let Ok(mut results) = self
+                .raft
+                .client_write_many(requests, WriteOption::default())
+                .await
+            else {
                 return;
             };
             while let Some(result) = results.next().await {
@@ -281,7 +335,10 @@ impl Worker {
         // that the outcome is unknown.
         if tokio::time::timeout_at(until, committing).await.is_err() {
             // Raft handles this call after the proposal. An error means that Raft has stopped.
-            let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
+            let last = self
+                .raft
+                .with_raft_state(|state| state.log_ids.last().copied())
+                .await;
             self.in_flight = last.ok().flatten();
         }
         (retry, applied == all)
@@ -292,9 +349,16 @@ impl Worker {
     /// behind.
     async fn confirm_revision(&self, revision: Revision) -> bool {
         let reading = async {
-            let (id, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
+            let (id, _) = self
+                .raft
+                .get_read_log_id(ReadPolicy::ReadIndex)
+                .await
+                .ok()?;
             let mut applied = self.state_machine.applied();
-            applied.wait_for(|applied| *applied >= Some(id.index())).await.ok()?;
+            applied
+                .wait_for(|applied| *applied >= Some(id.index()))
+                .await
+                .ok()?;
             Some(self.state_machine.config().borrow().revision)
         };
         let at = tokio::time::timeout(self.lease, reading).await;

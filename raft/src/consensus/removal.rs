@@ -45,7 +45,16 @@ impl Consensus {
         }
         if !is_leaving() && (is_itself || self.cluster().borrow().nodes.contains_key(&node_id)) {
             let left = until.saturating_duration_since(Instant::now());
-            match self.act(ClusterChange::Remove { node_id }, author, action, idempotency_key, left).await {
+            match self
+                .act(
+                    ClusterChange::Remove { node_id },
+                    author,
+                    action,
+                    idempotency_key,
+                    left,
+                )
+                .await
+            {
                 Ok(ClusterOutcome::Done) if !is_itself => {}
                 // The leader rejects calls from a removed node, so a successful removal can end in
                 // an error.
@@ -60,14 +69,18 @@ impl Consensus {
                 self.wait_until_removal_applied(node_id).await
             }
         };
-        tokio::time::timeout_at(until, confirmed).await.map_err(|_| Error::TimedOut(timeout))?;
+        tokio::time::timeout_at(until, confirmed)
+            .await
+            .map_err(|_| Error::TimedOut(timeout))?;
         Ok(ClusterOutcome::Done)
     }
 
     /// Waits until another member refuses this node's calls. From then on, the quorum does not need
     /// this node.
     async fn wait_until_refused(&self) {
-        while !self.inner.directory.is_removed_itself() && member_probe::ask(self).await.refusals == 0 {
+        while !self.inner.directory.is_removed_itself()
+            && member_probe::ask(self).await.refusals == 0
+        {
             tokio::time::sleep(LEAVE_POLL_INTERVAL).await;
         }
     }
@@ -78,7 +91,9 @@ impl Consensus {
         let mut cluster = self.cluster();
         // An error means that this node stops.
         let _ = cluster
-            .wait_for(|cluster| !cluster.nodes.contains_key(&node) && !cluster.leaving.contains_key(&node))
+            .wait_for(|cluster| {
+                !cluster.nodes.contains_key(&node) && !cluster.leaving.contains_key(&node)
+            })
             .await;
     }
 }
@@ -94,13 +109,21 @@ impl Attendance {
     ///
     /// # Errors
     /// Returns the remaining members that don't answer.
-    pub(crate) fn check_removal(&self, members: &[NodeId], node: NodeId) -> Result<(), Vec<NodeId>> {
+    pub(crate) fn check_removal(
+        &self,
+        members: &[NodeId],
+        node: NodeId,
+    ) -> Result<(), Vec<NodeId>> {
         let mut others: Vec<NodeId> = members.iter().copied().filter(|id| *id != node).collect();
         // If the only voter leaves, the learners replace it.
         if others.iter().any(|id| self.voters.contains(id)) {
             others.retain(|id| self.voters.contains(id));
         }
-        let silent: Vec<NodeId> = others.iter().copied().filter(|id| !self.answering.contains(id)).collect();
+        let silent: Vec<NodeId> = others
+            .iter()
+            .copied()
+            .filter(|id| !self.answering.contains(id))
+            .collect();
         let loses_voter = members.contains(&node) && self.voters.contains(&node);
         if !loses_voter || silent.is_empty() || 2 * silent.len() < others.len() {
             Ok(())
@@ -121,11 +144,18 @@ pub(crate) async fn commit(
     timeout: Duration,
 ) -> Result<Response, ForwardError> {
     let until = Instant::now() + timeout;
-    let attendance = wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
+    let attendance =
+        wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
     // The proposer checks the attendance again, because concurrent removals could break the quorum.
-    let conditions = Conditions { caller, attendance: Some(attendance) };
+    let conditions = Conditions {
+        caller,
+        attendance: Some(attendance),
+    };
     let left = until.saturating_duration_since(Instant::now());
-    let response = consensus.proposer().request(request, conditions, left).await?;
+    let response = consensus
+        .proposer()
+        .request(request, conditions, left)
+        .await?;
     if matches!(response, Response::Cluster(ClusterOutcome::Done)) {
         let released = tokio::time::timeout_at(until, wait_until_released(consensus, node)).await;
         // The next leader continues the removal and knows its outcome.
@@ -149,15 +179,21 @@ async fn wait_for_majority_without(
             return Err(ForwardError::NotReady);
         }
         let has_answered = |id: &NodeId| {
-            let at = metrics.heartbeat.as_ref().and_then(|all| all.get(&id.0)?.as_ref());
-            let answers = id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed());
+            let at = metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|all| all.get(&id.0)?.as_ref());
+            let answers =
+                id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed());
             answers && consensus.fault(*id).is_none()
         };
         let attendance = Attendance {
             voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
             answering: members.iter().copied().filter(has_answered).collect(),
         };
-        let Err(silent) = attendance.check_removal(&members, node) else { return Ok(attendance) };
+        let Err(silent) = attendance.check_removal(&members, node) else {
+            return Ok(attendance);
+        };
         // A timeout of only a few heartbeats is too short to conclude that a node is down.
         let is_too_short = timeout < consensus.inner.settings.election_min;
         if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
@@ -172,7 +208,11 @@ async fn wait_for_majority_without(
                  answer or can't store changes: {}",
                 silent.join(", ")
             );
-            return Err(Error::Refused { code: Code::Conflict, reason }.into());
+            return Err(Error::Refused {
+                code: Code::Conflict,
+                reason,
+            }
+            .into());
         }
         if let Ok(changed) =
             tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
@@ -189,7 +229,11 @@ async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), 
     loop {
         {
             let metrics = watched.borrow_watched();
-            let is_out = metrics.committed_membership_config.membership().get_node(&node.0).is_none();
+            let is_out = metrics
+                .committed_membership_config
+                .membership()
+                .get_node(&node.0)
+                .is_none();
             if is_out && !cluster.borrow_and_update().leaving.contains_key(&node) {
                 return Ok(());
             }

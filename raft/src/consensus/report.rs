@@ -44,8 +44,10 @@ fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>)
     watched.retain(|node, _| followers.contains_key(node));
     let cluster = consensus.cluster().borrow().clone();
     for (node, silence) in followers {
-        let watched =
-            watched.entry(node).or_insert_with(|| Watched { since: Instant::now(), is_reported: false });
+        let watched = watched.entry(node).or_insert_with(|| Watched {
+            since: Instant::now(),
+            is_reported: false,
+        });
         // If a member has never answered this leader, count from when the leader began to watch it.
         let is_silent = silence.unwrap_or_else(|| watched.since.elapsed()) > SILENCE_MAX;
         if is_silent == watched.is_reported {

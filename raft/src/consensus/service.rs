@@ -10,7 +10,9 @@ use cluster_proto::{
 use model::NodeId;
 use openraft::{
     async_runtime::WatchReceiver,
-    raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest},
+    raft::{
+        AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    },
     storage::{Snapshot, SnapshotMeta},
 };
 use tokio::sync::OwnedSemaphorePermit;
@@ -52,9 +54,15 @@ pub(crate) fn check(
     peer: Option<&PeerId>,
     header: Option<Header>,
 ) -> Result<NodeId, Status> {
-    let PeerId(peer) = *peer.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
+    let PeerId(peer) =
+        *peer.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
     let header = header.ok_or_else(|| Status::invalid_argument("the request has no header"))?;
-    let Identity { node_id, cluster_id, epoch, .. } = consensus.identity();
+    let Identity {
+        node_id,
+        cluster_id,
+        epoch,
+        ..
+    } = consensus.identity();
     if header.cluster_id != *cluster_id || header.epoch != *epoch {
         return Err(Status::failed_precondition(format!(
             "this node belongs to cluster {cluster_id}, epoch {epoch}; the request is for {}, epoch {}",
@@ -62,7 +70,10 @@ pub(crate) fn check(
         )));
     }
     if header.to != node_id.0 {
-        return Err(Status::failed_precondition(format!("this is node {node_id}, not {}", header.to)));
+        return Err(Status::failed_precondition(format!(
+            "this is node {node_id}, not {}",
+            header.to
+        )));
     }
     if !(PROTOCOL_MIN..=PROTOCOL_MAX).contains(&header.protocol) {
         return Err(Status::failed_precondition(format!(
@@ -71,8 +82,10 @@ pub(crate) fn check(
         )));
     }
     if peer.0 != header.from {
-        let reason =
-            format!("the request says that it comes from node {}, but node {peer} sent it", header.from);
+        let reason = format!(
+            "the request says that it comes from node {}, but node {peer} sent it",
+            header.from
+        );
         return Err(Status::permission_denied(reason));
     }
     Ok(peer)
@@ -83,7 +96,11 @@ impl Consensus {
     ///
     /// # Errors
     /// The header names another cluster, epoch, protocol version, sender or receiver.
-    pub fn caller(&self, extensions: &Extensions, header: Option<Header>) -> Result<NodeId, Status> {
+    pub fn caller(
+        &self,
+        extensions: &Extensions,
+        header: Option<Header>,
+    ) -> Result<NodeId, Status> {
         check(self, extensions.get(), header)
     }
 }
@@ -104,7 +121,9 @@ impl Service {
         take_header: fn(&mut T) -> Option<Header>,
     ) -> Result<(NodeId, T), Status> {
         let (_, extensions, mut message) = request.into_parts();
-        let caller = self.consensus.caller(&extensions, take_header(&mut message))?;
+        let caller = self
+            .consensus
+            .caller(&extensions, take_header(&mut message))?;
         Ok((caller, message))
     }
 
@@ -115,27 +134,46 @@ impl Service {
         from: NodeId,
         upload: &Upload,
     ) -> Result<(M, Option<OwnedSemaphorePermit>), Status> {
-        let permit = self.budgets.reserve(from, usize::try_from(upload.bytes).unwrap_or(usize::MAX)).await;
+        let permit = self
+            .budgets
+            .reserve(from, usize::try_from(upload.bytes).unwrap_or(usize::MAX))
+            .await;
         let data = self.consensus.inner.inbox.read(from, upload)?;
         let message = cluster_proto::codec::decode::<M>(&data);
-        Ok((message.map_err(|error| Status::invalid_argument(error.to_string()))?, permit))
+        Ok((
+            message.map_err(|error| Status::invalid_argument(error.to_string()))?,
+            permit,
+        ))
     }
 
     /// Reads the vote of a candidate or leader.
     fn read_vote(&self, vote: Option<proto::Vote>, from: NodeId) -> Result<Vote, Status> {
         let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
-        let own_term = self.consensus.inner.raft.metrics().borrow_watched().current_term;
+        let own_term = self
+            .consensus
+            .inner
+            .raft
+            .metrics()
+            .borrow_watched()
+            .current_term;
         message_validation::check_vote(&vote, from, own_term).map(|()| vote)
     }
 
-    fn vote_request(&self, request: Request<proto::VoteRequest>) -> Result<VoteRequest<Types>, Status> {
+    fn vote_request(
+        &self,
+        request: Request<proto::VoteRequest>,
+    ) -> Result<VoteRequest<Types>, Status> {
         let (from, message) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(message.vote, from)?;
         let last_log_id = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last_log_id.as_ref(), &vote)?;
         self.consensus.check_candidate(last_log_id)?;
         let leadership_transfer_from = message.transfer_from.map(wire::read_vote);
-        Ok(VoteRequest { vote, last_log_id, leadership_transfer_from })
+        Ok(VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer_from,
+        })
     }
 }
 
@@ -154,13 +192,18 @@ impl RaftService for Service {
         let vote = self.read_vote(message.vote, from)?;
         let _memory = match &message.upload {
             Some(upload) => {
-                let (uploaded, permit) = self.uploaded::<proto::AppendRequest>(from, upload).await?;
+                let (uploaded, permit) =
+                    self.uploaded::<proto::AppendRequest>(from, upload).await?;
                 message.entries = uploaded.entries;
                 permit
             }
             None => None,
         };
-        let entries = message.entries.into_iter().map(wire::read_entry).collect::<Result<Vec<_>, _>>();
+        let entries = message
+            .entries
+            .into_iter()
+            .map(wire::read_entry)
+            .collect::<Result<Vec<_>, _>>();
         let rpc = AppendEntriesRequest {
             vote,
             prev_log_id: message.prev.map(wire::read_log_id),
@@ -169,7 +212,13 @@ impl RaftService for Service {
         };
         message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
-        let reply = self.consensus.inner.raft.append_entries(rpc).await.map_err(stopped)?;
+        let reply = self
+            .consensus
+            .inner
+            .raft
+            .append_entries(rpc)
+            .await
+            .map_err(stopped)?;
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.consensus.record_leader_contact(vote);
         }
@@ -179,27 +228,49 @@ impl RaftService for Service {
         let outcome = match reply {
             Ok(_) => Outcome::Success(true),
             Err(AppendError::Conflict { hint, .. }) => {
-                let last = hint.as_ref().and_then(|hint| hint.log_ids.last()).map(wire::log_id_message);
+                let last = hint
+                    .as_ref()
+                    .and_then(|hint| hint.log_ids.last())
+                    .map(wire::log_id_message);
                 Outcome::Conflict(proto::Conflict { last })
             }
             Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(wire::vote(&vote)),
         };
-        Ok(Response::new(proto::AppendReply { outcome: Some(outcome) }))
+        Ok(Response::new(proto::AppendReply {
+            outcome: Some(outcome),
+        }))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        self.consensus.inner.raft.vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
+        self.consensus
+            .inner
+            .raft
+            .vote(self.vote_request(request)?)
+            .await
+            .map(vote_reply)
+            .map_err(stopped)
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        self.consensus.inner.raft.pre_vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
+        self.consensus
+            .inner
+            .raft
+            .pre_vote(self.vote_request(request)?)
+            .await
+            .map(vote_reply)
+            .map_err(stopped)
     }
 
-    async fn snapshot(&self, request: Request<proto::SnapshotRequest>) -> Reply<proto::SnapshotReply> {
+    async fn snapshot(
+        &self,
+        request: Request<proto::SnapshotRequest>,
+    ) -> Reply<proto::SnapshotReply> {
         let (from, head) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(head.vote, from)?;
         if !vote.committed {
-            return Err(Status::permission_denied("only the leader may send a snapshot"));
+            return Err(Status::permission_denied(
+                "only the leader may send a snapshot",
+            ));
         }
         // openraft checks the vote too, but only once the whole snapshot is on the disk.
         let current = self.consensus.inner.raft.metrics().borrow_watched().vote;
@@ -215,19 +286,43 @@ impl RaftService for Service {
             last_log_id: head.last.map(wire::read_log_id),
             last_membership: wire::read_stored_membership(membership).map_err(convert_error)?,
         };
-        let applied = self.consensus.inner.raft.metrics().borrow_watched().last_applied;
+        let applied = self
+            .consensus
+            .inner
+            .raft
+            .metrics()
+            .borrow_watched()
+            .last_applied;
         message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
-        let (inner, upload) = (&self.consensus.inner, head.upload.ok_or_else(|| missing("upload"))?);
-        let snapshot = match self.incoming.receive(&inner.inbox, &inner.snapshots, from, &upload).await? {
+        let (inner, upload) = (
+            &self.consensus.inner,
+            head.upload.ok_or_else(|| missing("upload"))?,
+        );
+        let snapshot = match self
+            .incoming
+            .receive(&inner.inbox, &inner.snapshots, from, &upload)
+            .await?
+        {
             Received::Whole(snapshot) => snapshot,
             Received::Partly(bytes) => {
-                return Ok(Response::new(proto::SnapshotReply { vote: None, received: Some(bytes) }));
+                return Ok(Response::new(proto::SnapshotReply {
+                    vote: None,
+                    received: Some(bytes),
+                }));
             }
         };
-        let reply = self.consensus.inner.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
+        let reply = self
+            .consensus
+            .inner
+            .raft
+            .install_full_snapshot(vote, Snapshot { meta, snapshot })
+            .await;
         let reply = reply.map_err(stopped)?;
-        Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)), received: None }))
+        Ok(Response::new(proto::SnapshotReply {
+            vote: Some(wire::vote(&reply.vote)),
+            received: None,
+        }))
     }
 
     async fn begin_upload(
@@ -236,17 +331,31 @@ impl RaftService for Service {
     ) -> Reply<proto::BeginUploadReply> {
         let (from, message) = self.open(request, |message| message.header.take())?;
         let upload = message.upload.as_ref().ok_or_else(|| missing("upload"))?;
-        let received = self.consensus.inner.inbox.begin(from, message.kind(), upload)?;
+        let received = self
+            .consensus
+            .inner
+            .inbox
+            .begin(from, message.kind(), upload)?;
         Ok(Response::new(proto::BeginUploadReply { received }))
     }
 
     async fn send_part(&self, request: Request<proto::PartRequest>) -> Reply<proto::PartReply> {
         let (from, part) = self.open(request, |message| message.header.take())?;
-        let term = self.consensus.inner.raft.metrics().borrow_watched().current_term;
+        let term = self
+            .consensus
+            .inner
+            .raft
+            .metrics()
+            .borrow_watched()
+            .current_term;
         if (1..term).contains(&part.term) {
             return Err(Status::aborted("the sender is no longer the leader"));
         }
-        self.consensus.inner.inbox.store(from, part.key, part.offset, part.data).await?;
+        self.consensus
+            .inner
+            .inbox
+            .store(from, part.key, part.offset, part.data)
+            .await?;
         Ok(Response::new(proto::PartReply {}))
     }
 
@@ -259,10 +368,18 @@ impl RaftService for Service {
         let last = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last.as_ref(), &vote)?;
         let rpc = TransferLeaderRequest::new(vote, message.to, last);
-        let reply = self.consensus.inner.raft.handle_transfer_leader(rpc).await.map_err(stopped)?;
+        let reply = self
+            .consensus
+            .inner
+            .raft
+            .handle_transfer_leader(rpc)
+            .await
+            .map_err(stopped)?;
         let (accepted, vote) = match reply {
             Ok(()) => (true, None),
-            Err(TransferLeaderError::VoteChanged { actual, .. }) => (false, Some(wire::vote(&actual))),
+            Err(TransferLeaderError::VoteChanged { actual, .. }) => {
+                (false, Some(wire::vote(&actual)))
+            }
             Err(TransferLeaderError::LogNotFlushed { .. }) => (false, None),
         };
         Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))
@@ -273,6 +390,9 @@ impl RaftService for Service {
         let caller = connection.and_then(|connection| connection.certificate.clone());
         let (_, message) = self.open(request, |message| message.header.take())?;
         let caller = caller.ok_or_else(|| missing("certificate"))?;
-        self.consensus.answer_probe(&caller, message).await.map(Response::new)
+        self.consensus
+            .answer_probe(&caller, message)
+            .await
+            .map(Response::new)
     }
 }

@@ -29,8 +29,13 @@ impl Consensus {
     /// Fails after 3 s without a quorum, and after 10 s otherwise.
     pub async fn announce(&self, presence: Presence) -> Result<(), Error> {
         let node_id = self.identity().node_id;
-        let Some(listed) = self.cluster().borrow().nodes.get(&node_id).cloned() else { return Ok(()) };
-        let change = ClusterChange::Update { node_id, node: Node { presence, ..listed } };
+        let Some(listed) = self.cluster().borrow().nodes.get(&node_id).cloned() else {
+            return Ok(());
+        };
+        let change = ClusterChange::Update {
+            node_id,
+            node: Node { presence, ..listed },
+        };
         tokio::select! {
             biased;
             ended = self.until_announcing_is_useless() => ended,
@@ -53,7 +58,11 @@ impl Consensus {
         }
         self.inner.stop.cancel();
         let stopping = async {
-            self.inner.raft.shutdown().await.map_err(|error| Error::Fatal(error.to_string()))?;
+            self.inner
+                .raft
+                .shutdown()
+                .await
+                .map_err(|error| Error::Fatal(error.to_string()))?;
             let mut tasks = self.inner.tasks.lock().await;
             while tasks.join_next().await.is_some() {}
             Ok(())
@@ -81,7 +90,11 @@ impl Consensus {
         let (me, began) = (self.identity().node_id, Instant::now());
         loop {
             let cluster = self.cluster().borrow().clone();
-            if !cluster.nodes.iter().any(|(id, node)| *id != me && node.presence == Presence::Running) {
+            if !cluster
+                .nodes
+                .iter()
+                .any(|(id, node)| *id != me && node.presence == Presence::Running)
+            {
                 return Ok(());
             }
             let status = self.status();
@@ -95,8 +108,13 @@ impl Consensus {
 
     /// On the leader: waits until the voters are final, after `node` has announced that it has
     /// stopped.
-    pub(super) async fn wait_for_handover(&self, node: NodeId, limit: Duration) -> Result<(), ForwardError> {
-        let (mut dismissed, mut metrics) = (self.inner.dismissed.subscribe(), self.inner.raft.metrics());
+    pub(super) async fn wait_for_handover(
+        &self,
+        node: NodeId,
+        limit: Duration,
+    ) -> Result<(), ForwardError> {
+        let (mut dismissed, mut metrics) =
+            (self.inner.dismissed.subscribe(), self.inner.raft.metrics());
         let me = self.identity().node_id.0;
         let waiting = async {
             while !dismissed.borrow_and_update().contains(&node) {
@@ -112,6 +130,10 @@ impl Consensus {
             Some(())
         };
         // The caller asks again, and the next leader continues the handover.
-        timeout(limit, waiting).await.ok().flatten().ok_or(ForwardError::Lost)
+        timeout(limit, waiting)
+            .await
+            .ok()
+            .flatten()
+            .ok_or(ForwardError::Lost)
     }
 }

@@ -62,8 +62,11 @@ impl Status {
 
     /// True if `agrees` holds for a majority of each voter set.
     pub fn has_majority(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
-        let count = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| agrees(**voter)).count();
-        self.voter_sets.iter().all(|voters| count(voters) > voters.len() / 2)
+        let count =
+            |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| agrees(**voter)).count();
+        self.voter_sets
+            .iter()
+            .all(|voters| count(voters) > voters.len() / 2)
     }
 
     /// Returns how many more voters may fail before the quorum is lost. `is_reached` says which
@@ -78,9 +81,19 @@ impl Status {
 
     /// Returns whether the reachable voters keep a quorum if any one zone fails. Returns `None` if
     /// no member has a zone.
-    pub fn tolerates_zone(&self, cluster: &Cluster, is_reached: impl Fn(NodeId) -> bool) -> Option<bool> {
-        let zone = |id: NodeId| cluster.nodes.get(&id).map_or("", |node| node.voting.zone.as_str());
-        let survives = |lost: NodeId| self.has_majority(|id| is_reached(id) && zone(id) != zone(lost));
+    pub fn tolerates_zone(
+        &self,
+        cluster: &Cluster,
+        is_reached: impl Fn(NodeId) -> bool,
+    ) -> Option<bool> {
+        let zone = |id: NodeId| {
+            cluster
+                .nodes
+                .get(&id)
+                .map_or("", |node| node.voting.zone.as_str())
+        };
+        let survives =
+            |lost: NodeId| self.has_majority(|id| is_reached(id) && zone(id) != zone(lost));
         let has_zones = cluster.nodes.keys().any(|id| !zone(*id).is_empty());
         has_zones.then(|| self.quorum && self.voters.iter().copied().all(survives))
     }
@@ -101,10 +114,18 @@ impl Consensus {
         let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
         let is_recent = |ago: Duration| ago <= self.inner.settings.election_max;
         // A leader whose disk hangs can't record its successor.
-        let is_deposed = || voters != [me] && !acked.is_some_and(is_recent) && self.inner.health.is_stalled();
-        let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader != me || !is_deposed());
+        let is_deposed =
+            || voters != [me] && !acked.is_some_and(is_recent) && self.inner.health.is_stalled();
+        let leader = metrics
+            .current_leader
+            .map(NodeId)
+            .filter(|leader| *leader != me || !is_deposed());
         let leads = leader == Some(me);
-        let (leader_contact, contact) = if leads { (Some(Duration::ZERO), acked) } else { (heard, heard) };
+        let (leader_contact, contact) = if leads {
+            (Some(Duration::ZERO), acked)
+        } else {
+            (heard, heard)
+        };
         Status {
             role: match (leads, voters.contains(&me)) {
                 (true, _) => Role::Leader,
@@ -127,20 +148,36 @@ impl Consensus {
     /// Records that this node has accepted a message of the leader with this vote.
     pub(crate) fn record_leader_contact(&self, vote: Vote) {
         let (now, settings) = (Instant::now(), &self.inner.settings);
-        self.inner.contact.send_modify(|last| *last = Some(Contact::after(*last, vote, now, settings)));
+        self.inner
+            .contact
+            .send_modify(|last| *last = Some(Contact::after(*last, vote, now, settings)));
     }
 
     /// Returns the members that the leader will choose as voters, if those for which `is_healthy`
     /// is true stay healthy.
     pub fn planned_voters(&self, is_healthy: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
         let (cluster, mut status) = (self.cluster().borrow().clone(), self.status());
-        let fitness = |id| if is_healthy(id) { Fitness::Stable } else { Fitness::Lost };
-        voters::choose(&cluster, &status.voter_sets.pop().unwrap_or_default(), status.leader, fitness)
+        let fitness = |id| {
+            if is_healthy(id) {
+                Fitness::Stable
+            } else {
+                Fitness::Lost
+            }
+        };
+        voters::choose(
+            &cluster,
+            &status.voter_sets.pop().unwrap_or_default(),
+            status.leader,
+            fitness,
+        )
     }
 
     /// How long ago this node last heard from a leader; `None` if it never did.
     pub(super) fn leader_silent_for(&self) -> Option<Duration> {
-        self.inner.contact.borrow().map(|contact| contact.at.elapsed())
+        self.inner
+            .contact
+            .borrow()
+            .map(|contact| contact.at.elapsed())
     }
 
     /// True if this node was removed from its cluster, according to the applied state or to the
@@ -153,13 +190,22 @@ impl Consensus {
     #[cfg(test)]
     pub(crate) fn is_in_group(&self, node: NodeId) -> bool {
         let metrics = self.inner.raft.metrics();
-        metrics.borrow_watched().membership_config.membership().get_node(&node.0).is_some()
+        metrics
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .get_node(&node.0)
+            .is_some()
     }
 
     /// True if the removal of `node` is complete, so that the quorum no longer needs it.
     pub fn is_gone(&self, node: NodeId) -> bool {
         let cluster = self.cluster();
-        crate::peer::directory::is_gone(&cluster.borrow(), *self.inner.state_machine.applied().borrow(), node)
+        crate::peer::directory::is_gone(
+            &cluster.borrow(),
+            *self.inner.state_machine.applied().borrow(),
+            node,
+        )
     }
 
     /// True if `node` is a former member. The id of a node is the index of the log entry that

@@ -38,7 +38,12 @@ pub(super) struct Pause {
 
 impl Pause {
     pub(super) fn new(cluster: watch::Receiver<Arc<Cluster>>, callers: &Callers) -> Self {
-        Self { cluster, callers: callers.subscribe(), answered_at: Instant::now(), called_at: Instant::now() }
+        Self {
+            cluster,
+            callers: callers.subscribe(),
+            answered_at: Instant::now(),
+            called_at: Instant::now(),
+        }
     }
 
     /// Records an answer of the member. It can't probe a leader that it does not know yet.
@@ -54,8 +59,9 @@ impl Pause {
             && self.answered_at.elapsed() >= SILENT_AFTER
             && self.called_at.elapsed() < CALL_INTERVAL
         {
-            let calling =
-                self.callers.wait_for(|all| all.get(&node).is_some_and(|at| at.elapsed() < SILENT_AFTER));
+            let calling = self
+                .callers
+                .wait_for(|all| all.get(&node).is_some_and(|at| at.elapsed() < SILENT_AFTER));
             if timeout(WAIT_MAX, calling).await.is_err() {
                 return Err("the member has stopped");
             }
@@ -73,8 +79,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stopped_member_that_answers_is_served_without_a_probe() {
-        let (id, node) = (NodeId(2), Node { presence: Presence::Stopped, ..Node::default() });
-        let cluster = Cluster { nodes: BTreeMap::from([(id, node)]), ..Cluster::default() };
+        let (id, node) = (
+            NodeId(2),
+            Node {
+                presence: Presence::Stopped,
+                ..Node::default()
+            },
+        );
+        let cluster = Cluster {
+            nodes: BTreeMap::from([(id, node)]),
+            ..Cluster::default()
+        };
         let (cluster, callers) = (watch::Sender::new(Arc::new(cluster)), Callers::default());
         let mut pause = Pause::new(cluster.subscribe(), &callers);
         tokio::time::advance(SILENT_AFTER).await;

@@ -40,13 +40,24 @@ pub(crate) fn check_edit(
     before: impl FnOnce() -> Config,
     catalog: &dyn PolicyCatalog,
 ) -> Result<(), Error> {
-    let Unconfirmed { revision, author, guard, .. } = &waiting.change;
+    let Unconfirmed {
+        revision,
+        author,
+        guard,
+        ..
+    } = &waiting.change;
     let before = LazyCell::new(before);
     let now_s = now_ms() / 1_000;
     let is_allowed = |op: &Op| {
         let is_urgent = config.only_revokes_access(op, catalog, now_s)
             || config.is_sign_up(op)
-            || matches!(op, Op::Put { kind: Kind::Key, .. });
+            || matches!(
+                op,
+                Op::Put {
+                    kind: Kind::Key,
+                    ..
+                }
+            );
         is_urgent && survives_revert(op, *revision, config, &before)
     };
 
@@ -69,26 +80,46 @@ pub(crate) fn check_edit(
 
 /// True if the revert of the `open` revision would neither undo this operation, nor fail because
 /// of it.
-fn survives_revert(op: &Op, open: Revision, config: &Config, before: &impl Deref<Target = Config>) -> bool {
-    let is_untouched =
-        |consumer: &Name| config.consumers.get(consumer).is_some_and(|one| one.changed != open);
+fn survives_revert(
+    op: &Op,
+    open: Revision,
+    config: &Config,
+    before: &impl Deref<Target = Config>,
+) -> bool {
+    let is_untouched = |consumer: &Name| {
+        config
+            .consumers
+            .get(consumer)
+            .is_some_and(|one| one.changed != open)
+    };
     match op {
-        Op::Put { kind: Kind::Consumer, name, .. } if config.consumers.contains_key(name) => {
-            is_untouched(name)
-        }
-        Op::Put { kind: Kind::Consumer, name, doc } => {
-            let Ok(new) = serde_json::from_slice::<Consumer>(doc) else { return false };
+        Op::Put {
+            kind: Kind::Consumer,
+            name,
+            ..
+        } if config.consumers.contains_key(name) => is_untouched(name),
+        Op::Put {
+            kind: Kind::Consumer,
+            name,
+            doc,
+        } => {
+            let Ok(new) = serde_json::from_slice::<Consumer>(doc) else {
+                return false;
+            };
             // The revert restores the old names and aliases, and deletes the new groups.
             let was_free = |name: &str| before.consumer(name).is_none();
-            let is_new =
-                |group: &Name| config.groups.contains_key(group) && !before.groups.contains_key(group);
+            let is_new = |group: &Name| {
+                config.groups.contains_key(group) && !before.groups.contains_key(group)
+            };
             was_free(name.as_str())
                 && new.aliases.iter().all(|alias| was_free(alias))
                 && !new.groups.iter().any(is_new)
         }
-        Op::Put { kind: Kind::Key, doc, .. } => {
-            serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer))
-        }
+        Op::Put {
+            kind: Kind::Key,
+            doc,
+            ..
+        } => serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer)),
         // Only the kinds in documents have a history, so an open change contains no others.
         _ => !op.target().0.is_in_documents(),
     }
@@ -101,13 +132,21 @@ impl Consensus {
     /// As for [`Consensus::decide`].
     pub async fn end_guard(&self, revision: Revision, report: GuardReport) -> Result<(), Error> {
         let is_revert = report.verdict == Verdict::Reverted;
-        let request = if is_revert { "POST /v1/revert" } else { "POST /v1/confirm" };
+        let request = if is_revert {
+            "POST /v1/revert"
+        } else {
+            "POST /v1/confirm"
+        };
         let action = Action::of_cluster(request, report.message.clone());
-        let action = Action { guard: Some(Box::new(report)), ..action };
+        let action = Action {
+            guard: Some(Box::new(report)),
+            ..action
+        };
         if is_revert {
             self.revert_open(revision, action).await
         } else {
-            self.decide(ClusterChange::Confirm { revision }, action).await
+            self.decide(ClusterChange::Confirm { revision }, action)
+                .await
         }
     }
 
@@ -117,8 +156,16 @@ impl Consensus {
     /// # Errors
     /// [`Error::NoQuorum`] if this node can't commit, and a conflict if the rollout has moved on.
     pub async fn decide(&self, change: ClusterChange, action: Action) -> Result<(), Error> {
-        let request = Request { action: Some(action), ..Request::new(AUTHOR, Command::Cluster(change)) };
-        match self.proposer().request(request, Conditions::default(), TIMEOUT).await.map_err(to_error)? {
+        let request = Request {
+            action: Some(action),
+            ..Request::new(AUTHOR, Command::Cluster(change))
+        };
+        match self
+            .proposer()
+            .request(request, Conditions::default(), TIMEOUT)
+            .await
+            .map_err(to_error)?
+        {
             Response::Cluster(ClusterOutcome::Refused { code, reason }) => {
                 Err(Error::Refused { code, reason })
             }
@@ -132,7 +179,10 @@ impl Consensus {
         self,
         find_obstacle: impl Fn() -> F,
     ) {
-        self.inner.stop.run_until_cancelled(Box::pin(watch_deadline(&self, find_obstacle))).await;
+        self.inner
+            .stop
+            .run_until_cancelled(Box::pin(watch_deadline(&self, find_obstacle)))
+            .await;
     }
 
     async fn revert_open(&self, revision: Revision, action: Action) -> Result<(), Error> {
@@ -143,7 +193,11 @@ impl Consensus {
             reverts_unconfirmed: Some(revision),
             ..Edit::default()
         };
-        self.proposer().change(edit, Conditions::default(), TIMEOUT).await.map(drop).map_err(to_error)
+        self.proposer()
+            .change(edit, Conditions::default(), TIMEOUT)
+            .await
+            .map(drop)
+            .map_err(to_error)
     }
 }
 
@@ -161,7 +215,10 @@ async fn watch_deadline<F: Future<Output = Option<String>>>(
 ) {
     let mut waiting = consensus.inner.state_machine.waiting();
     loop {
-        let now = waiting.borrow_and_update().clone().filter(|waiting| waiting.change.guard.is_none());
+        let now = waiting
+            .borrow_and_update()
+            .clone()
+            .filter(|waiting| waiting.change.guard.is_none());
         let expiry = async {
             match &now {
                 Some(waiting) => tokio::time::sleep_until(waiting.until).await,
@@ -176,7 +233,9 @@ async fn watch_deadline<F: Future<Output = Option<String>>>(
             },
             () = expiry => {}
         }
-        let Some(PendingConfirmation { change, .. }) = now else { continue };
+        let Some(PendingConfirmation { change, .. }) = now else {
+            continue;
+        };
         let backoff = match consensus.status().role {
             Role::Leader => end_expired(consensus, &change, find_obstacle().await).await,
             Role::Voter | Role::Learner => RETRY_BACKOFF,
@@ -187,8 +246,16 @@ async fn watch_deadline<F: Future<Output = Option<String>>>(
 
 /// Reverts a change that nobody has confirmed, or keeps it because of an `obstacle`. Returns the
 /// backoff until the next attempt, if one is necessary.
-async fn end_expired(consensus: &Consensus, change: &Unconfirmed, obstacle: Option<String>) -> Duration {
-    let Unconfirmed { revision, within_ms, .. } = change;
+async fn end_expired(
+    consensus: &Consensus,
+    change: &Unconfirmed,
+    obstacle: Option<String>,
+) -> Duration {
+    let Unconfirmed {
+        revision,
+        within_ms,
+        ..
+    } = change;
     let within = model::duration::format(Duration::from_millis(within_ms.unwrap_or_default()));
     let mut message = format!("nobody has confirmed revision {revision} within {within}");
 
@@ -196,10 +263,21 @@ async fn end_expired(consensus: &Consensus, change: &Unconfirmed, obstacle: Opti
         // An open change would block the repair, and could be reverted at any later time.
         message = format!("{message}, but it stays: {obstacle}");
         let action = Action::of_cluster("POST /v1/confirm", message.clone());
-        consensus.decide(ClusterChange::Confirm { revision: *revision }, action).await.map(|()| "kept")
+        consensus
+            .decide(
+                ClusterChange::Confirm {
+                    revision: *revision,
+                },
+                action,
+            )
+            .await
+            .map(|()| "kept")
     } else {
         let action = Action::of_cluster("POST /v1/revert", message.clone());
-        consensus.revert_open(*revision, action).await.map(|()| "reverted")
+        consensus
+            .revert_open(*revision, action)
+            .await
+            .map(|()| "reverted")
     };
     match ended {
         Ok(verb) => tracing::warn!(%revision, message, "{verb} a change"),
@@ -208,7 +286,10 @@ async fn end_expired(consensus: &Consensus, change: &Unconfirmed, obstacle: Opti
             Error::NoQuorum
             | Error::TimedOut(_)
             | Error::Conflict { .. }
-            | Error::Refused { code: Code::Conflict, .. },
+            | Error::Refused {
+                code: Code::Conflict,
+                ..
+            },
         ) => {}
         Err(error) => {
             tracing::error!(
@@ -229,7 +310,11 @@ mod tests {
     use super::*;
 
     fn put(kind: Kind, name: &str, spec: &serde_json::Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: model::document::canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: model::document::canonical(spec),
+        }
     }
 
     #[tokio::test]
@@ -241,15 +326,24 @@ mod tests {
             empty(Kind::Consumer, "repeated"),
             put(Kind::Consumer, "deleted", &json!({"aliases": ["alias"]})),
         ];
-        before.apply(&Change { base: before.revision, ops });
+        before.apply(&Change {
+            base: before.revision,
+            ops,
+        });
 
         let mut config = before.clone();
         let ops = vec![
             put(Kind::Group, "gold", &json!({"aliases": ["changed"]})),
             empty(Kind::Group, "added"),
-            Op::Delete { kind: Kind::Consumer, name: Name::new("deleted").unwrap() },
+            Op::Delete {
+                kind: Kind::Consumer,
+                name: Name::new("deleted").unwrap(),
+            },
         ];
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         let waiting = PendingConfirmation::from_now(Unconfirmed {
             revision: config.revision,
             author: "ana".into(),
@@ -259,7 +353,11 @@ mod tests {
         });
 
         for (name, spec, is_allowed) in [
-            ("acme", json!({"groups": ["gold"], "aliases": ["other"]}), true),
+            (
+                "acme",
+                json!({"groups": ["gold"], "aliases": ["other"]}),
+                true,
+            ),
             ("repeated", json!({}), true),
             ("acme", json!({"groups": ["added"]}), false),
             ("acme", json!({"aliases": ["alias"]}), false),
@@ -267,7 +365,10 @@ mod tests {
             ("deleted", json!({}), false),
             ("alias", json!({}), false),
         ] {
-            let edit = Edit { ops: vec![put(Kind::Consumer, name, &spec)], ..Edit::default() };
+            let edit = Edit {
+                ops: vec![put(Kind::Consumer, name, &spec)],
+                ..Edit::default()
+            };
             let checked = check_edit(&waiting, &edit, &config, || before.clone(), &NoPolicyTypes);
             assert_eq!(checked.is_ok(), is_allowed, "{name}: {spec}");
         }
@@ -277,7 +378,11 @@ mod tests {
     async fn an_open_change_allows_only_edits_that_keep_its_revert_valid() {
         let mut config = Config::default();
         let certificate = |crl: &str| {
-            put(Kind::Certificate, "c", &json!({"chain": "", "key": "", "client": {"ca": "", "crl": crl}}))
+            put(
+                Kind::Certificate,
+                "c",
+                &json!({"chain": "", "key": "", "client": {"ca": "", "crl": crl}}),
+            )
         };
         for consumer in ["old", "new"] {
             config.apply(&Change {
@@ -286,11 +391,23 @@ mod tests {
             });
         }
         let (revision, within_ms) = (config.revision, Some(60_000));
-        config.apply(&Change { base: revision, ops: vec![certificate("old")] });
-        let change = Unconfirmed { revision, author: "ana".into(), at_ms: 0, within_ms, guard: None };
+        config.apply(&Change {
+            base: revision,
+            ops: vec![certificate("old")],
+        });
+        let change = Unconfirmed {
+            revision,
+            author: "ana".into(),
+            at_ms: 0,
+            within_ms,
+            guard: None,
+        };
         let waiting = PendingConfirmation::from_now(change);
         let empty = |kind| put(kind, "old", &json!({}));
-        let delete = |kind| Op::Delete { kind, name: Name::new("old").unwrap() };
+        let delete = |kind| Op::Delete {
+            kind,
+            name: Name::new("old").unwrap(),
+        };
         let disable = |consumer| put(Kind::Consumer, consumer, &json!({"disabled": true}));
         let issue = |consumer: &str| {
             put(
@@ -299,10 +416,25 @@ mod tests {
                 &json!({"consumer": consumer, "digest": "0".repeat(64), "hint": "", "issued_at_s": 0}),
             )
         };
-        let check = |edit: Edit| check_edit(&waiting, &edit, &config, Config::default, &NoPolicyTypes);
-        let is_possible = |ops| check(Edit { ops, ..Edit::default() }).is_ok();
-        assert!(is_possible(vec![delete(Kind::Key), empty(Kind::Revocation), empty(Kind::RotatingKey)]));
-        assert!(is_possible(vec![disable("old"), issue("old"), certificate("new")]));
+        let check =
+            |edit: Edit| check_edit(&waiting, &edit, &config, Config::default, &NoPolicyTypes);
+        let is_possible = |ops| {
+            check(Edit {
+                ops,
+                ..Edit::default()
+            })
+            .is_ok()
+        };
+        assert!(is_possible(vec![
+            delete(Kind::Key),
+            empty(Kind::Revocation),
+            empty(Kind::RotatingKey)
+        ]));
+        assert!(is_possible(vec![
+            disable("old"),
+            issue("old"),
+            certificate("new")
+        ]));
         for op in [
             disable("new"),
             issue("new"),
@@ -321,9 +453,16 @@ mod tests {
             ..Edit::default()
         };
         assert!(check(revert(2)).is_ok());
-        let guard = Some(model::rollout::Guard { duration_ms: 10_000, first_node: None, moves: Vec::new() });
+        let guard = Some(model::rollout::Guard {
+            duration_ms: 10_000,
+            first_node: None,
+            moves: Vec::new(),
+        });
         assert!(check(Edit { guard, ..revert(2) }).is_err());
         let refused = check(revert(3)).unwrap_err().to_string();
-        assert!(refused.contains("revision 2 by ana") && refused.contains("gwctl confirm"), "{refused}");
+        assert!(
+            refused.contains("revision 2 by ana") && refused.contains("gwctl confirm"),
+            "{refused}"
+        );
     }
 }

@@ -34,7 +34,11 @@ struct Candidate<'a> {
 impl Candidate<'_> {
     /// Lower ranks are chosen first. Within a rank, zones decide.
     fn rank(&self) -> Fitness {
-        if self.votes && self.fitness != Fitness::Lost { Fitness::Stable } else { self.fitness }
+        if self.votes && self.fitness != Fitness::Lost {
+            Fitness::Stable
+        } else {
+            self.fitness
+        }
     }
 }
 
@@ -48,13 +52,20 @@ pub(super) fn choose(
     leader: Option<NodeId>,
     fitness: impl Fn(NodeId) -> Fitness,
 ) -> BTreeSet<NodeId> {
-    let eligible = cluster.nodes.iter().filter(|(_, node)| !node.voting.never_votes);
+    let eligible = cluster
+        .nodes
+        .iter()
+        .filter(|(_, node)| !node.voting.never_votes);
     let candidates: Vec<Candidate<'_>> = eligible
         .map(|(id, node)| Candidate {
             id: *id,
             zone: &node.voting.zone,
             votes: voters.contains(id),
-            fitness: if node.presence == Presence::Running { fitness(*id) } else { Fitness::Lost },
+            fitness: if node.presence == Presence::Running {
+                fitness(*id)
+            } else {
+                Fitness::Lost
+            },
         })
         .filter(|candidate| candidate.votes || candidate.fitness <= Fitness::Current)
         .collect();
@@ -65,15 +76,20 @@ pub(super) fn choose(
     }
     // The number of further failures that a set tolerates. `None` if it has no quorum.
     let margin = |set: &BTreeSet<NodeId>| {
-        let healthy = candidates.iter().filter(|one| one.fitness != Fitness::Lost && set.contains(&one.id));
+        let healthy = candidates
+            .iter()
+            .filter(|one| one.fitness != Fitness::Lost && set.contains(&one.id));
         healthy.count().checked_sub(set.len() / 2 + 1)
     };
     let required = margin(voters).min(margin(&fittest)).unwrap_or(0);
-    let spread = (3..=size)
-        .step_by(2)
-        .filter_map(|size| Some(pick(&candidates, leader, size, size / 2)).filter(|set| set.len() == size));
+    let spread = (3..=size).step_by(2).filter_map(|size| {
+        Some(pick(&candidates, leader, size, size / 2)).filter(|set| set.len() == size)
+    });
     // Of equal sets, `max_by_key` returns the last, which is the largest.
-    spread.filter(|set| margin(set) >= Some(required)).max_by_key(margin).unwrap_or(fittest)
+    spread
+        .filter(|set| margin(set) >= Some(required))
+        .max_by_key(margin)
+        .unwrap_or(fittest)
 }
 
 /// Returns the best `size` candidates, with at most `per_zone` in each zone. Returns fewer if there
@@ -87,10 +103,19 @@ fn pick(
     let (mut chosen, mut by_zone) = (BTreeSet::<NodeId>::new(), BTreeMap::<&str, usize>::new());
     for _ in 0..size {
         let in_zone = |one: &Candidate<'_>| by_zone.get(one.zone).copied().unwrap_or(0);
-        let best =
-            candidates.iter().filter(|one| !chosen.contains(&one.id) && in_zone(one) < per_zone).min_by_key(
-                |one| (one.rank(), in_zone(one), !one.votes, Some(one.id) != leader, one.fitness, one.id),
-            );
+        let best = candidates
+            .iter()
+            .filter(|one| !chosen.contains(&one.id) && in_zone(one) < per_zone)
+            .min_by_key(|one| {
+                (
+                    one.rank(),
+                    in_zone(one),
+                    !one.votes,
+                    Some(one.id) != leader,
+                    one.fitness,
+                    one.id,
+                )
+            });
         let Some(best) = best else { break };
         *by_zone.entry(best.zone).or_default() += 1;
         chosen.insert(best.id);
@@ -112,14 +137,22 @@ pub(super) fn stand_in_for(
     if zones.len() < 3 || chosen.contains(&leader) || chosen.difference(voters).count() < 2 {
         return None;
     }
-    chosen.difference(voters).copied().find(|id| zone(id) == zone(&leader))
+    chosen
+        .difference(voters)
+        .copied()
+        .find(|id| zone(id) == zone(&leader))
 }
 
 /// Returns the number of voters that tolerates most further failures, and the larger of two equal
 /// ones. It is odd, because a fourth or sixth voter tolerates no more. Failures never bring it
 /// below three, so that a change is always stored on two machines.
 fn count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usize {
-    let ranked = |rank| candidates.iter().filter(|candidate| candidate.rank() == rank).count();
+    let ranked = |rank| {
+        candidates
+            .iter()
+            .filter(|candidate| candidate.rank() == rank)
+            .count()
+    };
     let healthy = candidates.len() - ranked(Fitness::Lost);
     let proven = candidates.len() - ranked(Fitness::Current);
     // Two voters tolerate no failure, so even a third one that flaps is better than none.

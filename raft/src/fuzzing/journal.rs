@@ -45,14 +45,22 @@ pub enum Step {
 
 impl From<&Step> for Record {
     fn from(step: &Step) -> Self {
-        let id = |(term, index): &LogId| LogIdRecord { term: *term, index: *index };
+        let id = |(term, index): &LogId| LogIdRecord {
+            term: *term,
+            index: *index,
+        };
         match step {
-            Step::Entry((term, index), body) => {
-                Self::Entry(EntryV1 { term: *term, index: *index, kind: 0, body: body.clone() })
-            }
-            Step::Vote(term, node) => {
-                Self::Vote(VoteRecord { term: *term, node_id: *node, committed: false })
-            }
+            Step::Entry((term, index), body) => Self::Entry(EntryV1 {
+                term: *term,
+                index: *index,
+                kind: 0,
+                body: body.clone(),
+            }),
+            Step::Vote(term, node) => Self::Vote(VoteRecord {
+                term: *term,
+                node_id: *node,
+                committed: false,
+            }),
             Step::Truncated(last) => Self::Truncated(last.as_ref().map(id)),
             Step::Purged(upto) => Self::Purged(id(upto)),
         }
@@ -74,7 +82,8 @@ pub fn frame(segment: u64, at: u64, step: &Step) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If it is too large.
 pub fn head(segment: u64, at: u64, previous: Option<(u64, u64)>) -> Result<Vec<u8>, String> {
-    fuzzing::frame(segment, at, &fuzzing::head(previous)).ok_or_else(|| "the header is too large".into())
+    fuzzing::frame(segment, at, &fuzzing::head(previous))
+        .ok_or_else(|| "the header is too large".into())
 }
 
 /// The segments of a journal.
@@ -86,14 +95,16 @@ pub struct Segments {
 impl Segments {
     /// Creates a segment with these bytes.
     pub fn put(&self, number: u64, bytes: &[u8]) {
-        self.files.put(&fuzzing::path(Path::new(FOLDER), number), bytes);
+        self.files
+            .put(&fuzzing::path(Path::new(FOLDER), number), bytes);
     }
 
     /// The numbers and bytes of all segments.
     #[must_use]
     pub fn all(&self) -> Vec<(u64, Vec<u8>)> {
         let paths = self.files.list(Path::new(FOLDER)).unwrap_or_default();
-        let segment = |path: &std::path::PathBuf| Some((fuzzing::number(path)?, self.files.bytes(path)));
+        let segment =
+            |path: &std::path::PathBuf| Some((fuzzing::number(path)?, self.files.bytes(path)));
         paths.iter().filter_map(segment).collect()
     }
 
@@ -137,5 +148,9 @@ fn contents(journal: &Journal) -> Result<Contents, String> {
     journal.read(0, u64::MAX, take).map_err(text)?;
     let vote = journal.vote().map(|vote| vote.encode_to_vec());
     let purged = journal.purged().map(|purged| (purged.term, purged.index));
-    Ok(Contents { vote, purged, entries })
+    Ok(Contents {
+        vote,
+        purged,
+        entries,
+    })
 }

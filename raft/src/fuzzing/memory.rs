@@ -21,7 +21,9 @@ impl Store for MemoryStore {
     fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
         let pairs = self.0.lock();
         let range = pairs.range(from.to_vec()..to.to_vec());
-        let found: Vec<Pair> = range.map(|(key, value)| Ok((key.clone(), value.clone()))).collect();
+        let found: Vec<Pair> = range
+            .map(|(key, value)| Ok((key.clone(), value.clone())))
+            .collect();
         Box::new(found.into_iter())
     }
 

@@ -83,15 +83,27 @@ impl Addresses {
     /// address in the replicated list.
     pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
         let mut known = self.0.lock();
-        let AddressBook { heard, suggested, listed } = &mut *known;
+        let AddressBook {
+            heard,
+            suggested,
+            listed,
+        } = &mut *known;
         let heard = heard.entry(node).or_default();
-        let tries_all = heard.tried_all_at.is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);
+        let tries_all = heard
+            .tried_all_at
+            .is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);
         if tries_all {
             heard.tried_all_at = Some(Instant::now());
         }
         let listed = listed.iter().filter(|_| tries_all);
         let mut addresses = vec![replicated.to_owned()];
-        for address in heard.own.iter().chain(&heard.relayed).chain(&*suggested).chain(listed) {
+        for address in heard
+            .own
+            .iter()
+            .chain(&heard.relayed)
+            .chain(&*suggested)
+            .chain(listed)
+        {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -102,8 +114,9 @@ impl Addresses {
 
 /// True if `address` has the form `host:port` and is not too long.
 pub(crate) fn is_host_port(address: &str) -> bool {
-    let port =
-        address.rsplit_once(':').and_then(|(host, port)| port.parse().ok().filter(|_| !host.is_empty()));
+    let port = address
+        .rsplit_once(':')
+        .and_then(|(host, port)| port.parse().ok().filter(|_| !host.is_empty()));
     address.len() <= ADDRESS_BYTES_MAX && port.is_some_and(|port: u16| port != 0)
 }
 
@@ -117,9 +130,20 @@ mod tests {
         assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1"]);
         addresses.set_relayed(NodeId(2), "c:1");
         addresses.set_own(NodeId(2), "b:1");
-        assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1", "b:1", "c:1"]);
+        assert_eq!(
+            addresses.candidates(NodeId(2), "a:1"),
+            ["a:1", "b:1", "c:1"]
+        );
         assert_eq!(addresses.candidates(NodeId(2), "b:1"), ["b:1", "c:1"]);
-        for bad in ["", "b", "b:", ":1", "b:0", "b:99999", &format!("{}:1", "b".repeat(400))] {
+        for bad in [
+            "",
+            "b",
+            "b:",
+            ":1",
+            "b:0",
+            "b:99999",
+            &format!("{}:1", "b".repeat(400)),
+        ] {
             addresses.set_own(NodeId(2), bad);
         }
         assert_eq!(addresses.own(NodeId(2)).as_deref(), Some("b:1"));
@@ -130,6 +154,10 @@ mod tests {
         assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1"]);
         addresses.set_listed(vec!["a:1".to_owned(), "e:1".to_owned()]);
         assert_eq!(addresses.candidates(NodeId(4), "a:1"), ["a:1", "e:1"]);
-        assert_eq!(addresses.candidates(NodeId(4), "a:1"), ["a:1"], "not with every call");
+        assert_eq!(
+            addresses.candidates(NodeId(4), "a:1"),
+            ["a:1"],
+            "not with every call"
+        );
     }
 }

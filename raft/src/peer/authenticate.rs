@@ -32,7 +32,9 @@ impl Authenticator {
         let mut probed_at = self.probed_at.clone().lock_owned().await;
         // Another call may have probed the members in the meantime.
         let status = self.directory.status(certificate);
-        if status != PeerStatus::Unknown || probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
+        if status != PeerStatus::Unknown
+            || probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL)
+        {
             return status;
         }
         // The probe runs in its own task. Otherwise a caller could cancel each probe and start the

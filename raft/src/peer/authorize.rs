@@ -60,7 +60,12 @@ impl Authorized {
         on_refusal: OnRefusal,
     ) -> Self {
         // Prepare the routes once. Otherwise axum rebuilds its routing table for each clone.
-        Self { authenticator, routes: routes.prepare(), budgets, on_refusal }
+        Self {
+            authenticator,
+            routes: routes.prepare(),
+            budgets,
+            on_refusal,
+        }
     }
 
     pub(crate) fn authenticator(&self) -> &Authenticator {
@@ -87,7 +92,12 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let Self { authenticator, routes, budgets, on_refusal } = self.clone();
+        let Self {
+            authenticator,
+            routes,
+            budgets,
+            on_refusal,
+        } = self.clone();
         Box::pin(async move {
             let connection = request.extensions().get::<PeerConnection>();
             let certificate = connection.and_then(|connection| connection.certificate.as_ref());
@@ -109,14 +119,16 @@ where
                     request.extensions_mut().insert(peer);
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
-                    let check =
-                        move || match caller.may_call(authenticator.directory.status(&caller.certificate)) {
-                            Ok(true) => Ok(()),
-                            Ok(false) => Err(raft_only_refusal(peer.0)),
-                            Err(status) => Err(refuse(status)),
-                        };
+                    let check = move || match caller
+                        .may_call(authenticator.directory.status(&caller.certificate))
+                    {
+                        Ok(true) => Ok(()),
+                        Ok(false) => Err(raft_only_refusal(peer.0)),
+                        Err(status) => Err(refuse(status)),
+                    };
                     let request = request.map(|body| Budgeted::new(body, budget, reserved.clone()));
-                    let request = request.map(|inner| tonic::body::Body::new(CheckedBody { inner, check }));
+                    let request =
+                        request.map(|inner| tonic::body::Body::new(CheckedBody { inner, check }));
                     let answer = dispatch(routes, request).await;
                     drop(reserved);
                     answer
@@ -138,14 +150,24 @@ async fn dispatch(
         return routes.oneshot(request).await;
     }
     let uri = request.uri().clone();
-    panics::catch_future(routes.oneshot(request)).await.unwrap_or_else(|panic| {
-        panic.label("path", uri.path()).report(panics::Operation::Admin);
-        Ok(Status::internal("a bug has ended the call: see the log of the called node").into_http())
-    })
+    panics::catch_future(routes.oneshot(request))
+        .await
+        .unwrap_or_else(|panic| {
+            panic
+                .label("path", uri.path())
+                .report(panics::Operation::Admin);
+            Ok(
+                Status::internal("a bug has ended the call: see the log of the called node")
+                    .into_http(),
+            )
+        })
 }
 
 fn service_name(path: &str) -> &str {
-    path.trim_start_matches('/').split('/').next().unwrap_or_default()
+    path.trim_start_matches('/')
+        .split('/')
+        .next()
+        .unwrap_or_default()
 }
 
 /// The answer to a node that may only call Raft. This happens in a normal join or removal, so it is
@@ -185,7 +207,9 @@ impl Caller {
             ))),
             PeerStatus::Removed(reason) => {
                 let mut refusal = Status::permission_denied(reason);
-                refusal.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
+                refusal
+                    .metadata_mut()
+                    .insert(REMOVED, MetadataValue::from_static("1"));
                 Err(refusal)
             }
             PeerStatus::Impostor(reason) => Err(Status::permission_denied(reason)),
@@ -209,8 +233,10 @@ async fn authorize(
     if path != PROBE_PATH {
         authenticator.directory.first_probe().await;
     }
-    let caller =
-        Caller { certificate: certificate.clone(), calls_raft: service == raft_server::SERVICE_NAME };
+    let caller = Caller {
+        certificate: certificate.clone(),
+        calls_raft: service == raft_server::SERVICE_NAME,
+    };
     match caller.may_call(authenticator.authenticate(certificate).await)? {
         true => Ok(Access::Member(caller)),
         false => Ok(Access::RaftOnly(certificate.node_id)),

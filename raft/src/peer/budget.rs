@@ -33,7 +33,8 @@ fn cost(message_bytes: usize) -> usize {
 
 /// The number of permits for a message of this length.
 fn units(message_bytes: usize) -> u32 {
-    u32::try_from(cost(message_bytes.min(MESSAGE_BYTES_MAX)).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
+    u32::try_from(cost(message_bytes.min(MESSAGE_BYTES_MAX)).div_ceil(UNIT_BYTES))
+        .unwrap_or(u32::MAX)
 }
 
 /// The budgets of all members.
@@ -54,8 +55,15 @@ impl Budgets {
     }
 
     /// Reserves memory to decode a message that `member` has uploaded.
-    pub(crate) async fn reserve(&self, member: NodeId, message_bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.budget_of(member).acquire_many_owned(units(message_bytes)).await.ok()
+    pub(crate) async fn reserve(
+        &self,
+        member: NodeId,
+        message_bytes: usize,
+    ) -> Option<OwnedSemaphorePermit> {
+        self.budget_of(member)
+            .acquire_many_owned(units(message_bytes))
+            .await
+            .ok()
     }
 
     /// Reserves memory for encoded data of `member`. Returns `None` if its budget is used up.
@@ -126,7 +134,9 @@ impl<B> Budgeted<B> {
                         header.push(self.pending[self.passed]);
                         self.passed += 1;
                     }
-                    let Some(length) = header.get(1..).and_then(|length| <[u8; 4]>::try_from(length).ok())
+                    let Some(length) = header
+                        .get(1..)
+                        .and_then(|length| <[u8; 4]>::try_from(length).ok())
                     else {
                         continue;
                     };
@@ -136,8 +146,11 @@ impl<B> Budgeted<B> {
                     self.reserved.set(None);
                     let permit = ready!(self.budget.poll_acquire_many(cx, units(length)));
                     self.reserved.set(permit);
-                    self.position =
-                        if length == 0 { Position::Header(Vec::new()) } else { Position::Message(length) };
+                    self.position = if length == 0 {
+                        Position::Header(Vec::new())
+                    } else {
+                        Position::Message(length)
+                    };
                 }
             }
         }
@@ -206,7 +219,12 @@ mod tests {
             stream.extend(length.to_be_bytes());
             stream.extend(vec![7; *length as usize]);
         }
-        Pieces(stream.chunks(piece_bytes).map(Bytes::copy_from_slice).collect())
+        Pieces(
+            stream
+                .chunks(piece_bytes)
+                .map(Bytes::copy_from_slice)
+                .collect(),
+        )
     }
 
     async fn read<B: Body<Data = Bytes, Error = Infallible> + Unpin>(body: &mut B) -> usize {
@@ -220,11 +238,18 @@ mod tests {
     #[tokio::test]
     async fn messages_pass_unchanged_however_they_are_cut() {
         let lengths = [0, 1, 300, 0, 5_000, 2];
-        let total = lengths.iter().map(|length| 5 + *length as usize).sum::<usize>();
+        let total = lengths
+            .iter()
+            .map(|length| 5 + *length as usize)
+            .sum::<usize>();
         for piece_bytes in [1, 2, 3, 5, 7, 64, 100_000] {
             let budget = Arc::new(Semaphore::new(cost(5_000).div_ceil(UNIT_BYTES)));
             let reserved = Reserved::default();
-            let mut body = Budgeted::new(messages(&lengths, piece_bytes), budget.clone(), reserved.clone());
+            let mut body = Budgeted::new(
+                messages(&lengths, piece_bytes),
+                budget.clone(),
+                reserved.clone(),
+            );
             assert_eq!(read(&mut body).await, total);
             drop((body, reserved));
             assert_eq!(budget.available_permits(), cost(5_000).div_ceil(UNIT_BYTES));
@@ -235,9 +260,15 @@ mod tests {
     async fn a_second_large_message_waits_until_the_first_call_has_ended() {
         let budget = Arc::new(Semaphore::new(cost(5_000).div_ceil(UNIT_BYTES)));
         let first = Reserved::default();
-        read(&mut Budgeted::new(messages(&[5_000], 1_000), budget.clone(), first.clone())).await;
+        read(&mut Budgeted::new(
+            messages(&[5_000], 1_000),
+            budget.clone(),
+            first.clone(),
+        ))
+        .await;
         let mut second = Budgeted::new(messages(&[5_000], 1_000), budget, Reserved::default());
-        let early = poll_fn(|cx| Poll::Ready(Pin::new(&mut second).poll_frame(cx).is_ready())).await;
+        let early =
+            poll_fn(|cx| Poll::Ready(Pin::new(&mut second).poll_frame(cx).is_ready())).await;
         assert!(!early, "the first call still holds its message");
         drop(first);
         assert_eq!(read(&mut second).await, 5_005);

@@ -66,7 +66,12 @@ impl TlsDial {
         let mut config = client.clone();
         config.alpn_protocols = vec![b"h2".to_vec()];
         let tls = TlsConnector::from(std::sync::Arc::new(config));
-        Self { cluster_id: cluster_id.to_owned(), tls, directory, addresses }
+        Self {
+            cluster_id: cluster_id.to_owned(),
+            tls,
+            directory,
+            addresses,
+        }
     }
 
     /// Connects to `address`, and checks that the server is the node `to`.
@@ -78,15 +83,23 @@ impl TlsDial {
     ) -> io::Result<TlsStream<TcpStream>> {
         let tcp = Resolver::system().connect(&address).await?;
         tcp.set_nodelay(true)?;
-        self.directory.ips.record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
+        self.directory
+            .ips
+            .record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
         let stream = self.tls.connect(name, tcp).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let shown = certificate.and_then(|certificate| PeerCertificate::read(certificate, &self.cluster_id));
+        let certificate = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
+        let shown = certificate
+            .and_then(|certificate| PeerCertificate::read(certificate, &self.cluster_id));
         let known = self.directory.public_key(to);
         if known.is_some() && shown.map(|shown| shown.public_key) == known {
             return Ok(stream);
         }
-        let reason = format!("the server does not have the public key that the cluster knows of node {to}");
+        let reason =
+            format!("the server does not have the public key that the cluster knows of node {to}");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
     }
 }
@@ -97,7 +110,8 @@ impl Dial for TlsDial {
             code: model::Code::Invalid,
             reason: format!("node {to} can't be dialled at {address:?}: {error}"),
         };
-        let name = ServerName::try_from(server_name(to, &self.cluster_id)).map_err(|error| bad(&error))?;
+        let name =
+            ServerName::try_from(server_name(to, &self.cluster_id)).map_err(|error| bad(&error))?;
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| bad(&error))?
             .http2_keep_alive_interval(KEEPALIVE)
@@ -107,21 +121,37 @@ impl Dial for TlsDial {
             .initial_connection_window_size(4 << 20);
         let (dial, dialled) = (self.clone(), address.to_owned());
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (dial, name, addresses) =
-                (dial.clone(), name.clone(), dial.addresses.candidates(to, &dialled));
+            let (dial, name, addresses) = (
+                dial.clone(),
+                name.clone(),
+                dial.addresses.candidates(to, &dialled),
+            );
             // In its own task, because tonic only drives a connection attempt while a call waits for
             // it. Calls with a short timeout would never get a connection to a distant member.
             let attempt = AbortOnDropHandle::new(tokio::spawn(async move {
-                let attempts: Vec<_> =
-                    addresses.into_iter().map(|address| dial.connect(to, name.clone(), address)).collect();
-                let stream = tokio::time::timeout(CONNECT_TIMEOUT, first_success(attempts, HEAD_START)).await;
+                let attempts: Vec<_> = addresses
+                    .into_iter()
+                    .map(|address| dial.connect(to, name.clone(), address))
+                    .collect();
+                let stream =
+                    tokio::time::timeout(CONNECT_TIMEOUT, first_success(attempts, HEAD_START))
+                        .await;
                 let stream = stream.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
                 stream.map(TokioIo::new).map_err(|errors: Vec<io::Error>| {
-                    errors.into_iter().next().unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())
+                    errors
+                        .into_iter()
+                        .next()
+                        .unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())
                 })
             }));
-            async move { attempt.await.unwrap_or_else(|error| Err(io::Error::other(error))) }
+            async move {
+                attempt
+                    .await
+                    .unwrap_or_else(|error| Err(io::Error::other(error)))
+            }
         }));
-        Ok(Channel::new(tower::ServiceExt::map_err(channel, |error| CallError(error.into()))))
+        Ok(Channel::new(tower::ServiceExt::map_err(channel, |error| {
+            CallError(error.into())
+        })))
     }
 }

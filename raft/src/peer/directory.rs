@@ -60,16 +60,25 @@ impl PeerCertificate {
     pub(crate) fn read(der: &CertificateDer<'_>, cluster_id: &str) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let names = certificate.subject_alternative_name().ok()??;
-        let node_id = names.value.general_names.iter().find_map(|name| match name {
-            GeneralName::DNSName(name) => peers::node_of(name, cluster_id),
-            _ => None,
-        })?;
+        let node_id = names
+            .value
+            .general_names
+            .iter()
+            .find_map(|name| match name {
+                GeneralName::DNSName(name) => peers::node_of(name, cluster_id),
+                _ => None,
+            })?;
         // The key is read with the parser of rustls, not with x509-parser, because the TLS
         // handshake has verified exactly this key.
-        let public_key = ParsedCertificate::try_from(der).ok()?.subject_public_key_info();
+        let public_key = ParsedCertificate::try_from(der)
+            .ok()?
+            .subject_public_key_info();
         let digest = digest::digest(&digest::SHA256, &public_key);
         let public_key = base::hex::encode(digest.as_ref());
-        Some(Self { node_id, public_key })
+        Some(Self {
+            node_id,
+            public_key,
+        })
     }
 }
 
@@ -158,7 +167,9 @@ fn is_missing_for_most(
     node: NodeId,
     is_listed: fn(&MemberReport, NodeId) -> bool,
 ) -> bool {
-    let votes = answers.iter().filter(|answer| answer.from != node && answer.applied >= node.0);
+    let votes = answers
+        .iter()
+        .filter(|answer| answer.from != node && answer.applied >= node.0);
     let (listed, missing): (Vec<_>, Vec<_>) = votes.partition(|answer| is_listed(answer, node));
     missing.len() > listed.len()
 }
@@ -166,25 +177,48 @@ fn is_missing_for_most(
 /// Returns the announcement of a new node if most answers name it, because a single member could
 /// invent it. Members that may lag behind its admission don't count. Otherwise two nodes that
 /// return together would keep each other from accepting a new leader.
-fn announced_by_most(answers: &[&MemberReport], node: NodeId, public_key: &String) -> Option<Announced> {
-    let (yes, no): (Vec<&MemberReport>, Vec<&MemberReport>) =
-        answers.iter().partition(|answer| answer.public_key(node) == Some(public_key));
-    let objections = no.iter().filter(|answer| !answer.may_lag || answer.applied >= node.0).count();
+fn announced_by_most(
+    answers: &[&MemberReport],
+    node: NodeId,
+    public_key: &String,
+) -> Option<Announced> {
+    let (yes, no): (Vec<&MemberReport>, Vec<&MemberReport>) = answers
+        .iter()
+        .partition(|answer| answer.public_key(node) == Some(public_key));
+    let objections = no
+        .iter()
+        .filter(|answer| !answer.may_lag || answer.applied >= node.0)
+        .count();
     let announcers = yes.iter().map(|answer| answer.from).collect();
-    (yes.len() > objections).then(|| Announced { public_key: public_key.clone(), announcers })
+    (yes.len() > objections).then(|| Announced {
+        public_key: public_key.clone(),
+        announcers,
+    })
 }
 
 impl PeerReports {
     /// Returns the public key of an announced member, unless all its announcers were removed.
-    fn announced_key(&self, node: NodeId, cluster: &Cluster, applied: Option<u64>) -> Option<String> {
-        let Announced { public_key, announcers } = self.new.get(&node)?;
-        announcers.iter().any(|announcer| !is_gone(cluster, applied, *announcer)).then(|| public_key.clone())
+    fn announced_key(
+        &self,
+        node: NodeId,
+        cluster: &Cluster,
+        applied: Option<u64>,
+    ) -> Option<String> {
+        let Announced {
+            public_key,
+            announcers,
+        } = self.new.get(&node)?;
+        announcers
+            .iter()
+            .any(|announcer| !is_gone(cluster, applied, *announcer))
+            .then(|| public_key.clone())
     }
 
     /// True if a quorum recently confirmed the applied state. It then overrides peer reports of
     /// removals.
     fn is_state_current(&self) -> bool {
-        self.confirmed_at.is_some_and(|at| at.elapsed() < CONFIRMATION_TTL)
+        self.confirmed_at
+            .is_some_and(|at| at.elapsed() < CONFIRMATION_TTL)
     }
 }
 
@@ -192,7 +226,11 @@ impl Directory {
     /// Returns a directory that follows the applied state in `storage`. `announced` is the member
     /// list that this node received when it joined.
     pub(crate) fn following(storage: &Storage, announced: PublicKeys) -> Self {
-        Self::new(storage.cluster(), storage.state_machine.applied(), announced)
+        Self::new(
+            storage.cluster(),
+            storage.state_machine.applied(),
+            announced,
+        )
     }
 
     fn new(
@@ -200,10 +238,19 @@ impl Directory {
         applied: watch::Receiver<Option<u64>>,
         announced: PublicKeys,
     ) -> Self {
-        let new = announced
-            .into_iter()
-            .map(|(node, public_key)| (node, Announced { public_key, announcers: vec![node] }));
-        let reports = PeerReports { new: new.collect(), ..PeerReports::default() };
+        let new = announced.into_iter().map(|(node, public_key)| {
+            (
+                node,
+                Announced {
+                    public_key,
+                    announcers: vec![node],
+                },
+            )
+        });
+        let reports = PeerReports {
+            new: new.collect(),
+            ..PeerReports::default()
+        };
         Self {
             cluster,
             applied,
@@ -214,22 +261,32 @@ impl Directory {
     }
 
     pub(crate) fn status(&self, certificate: &PeerCertificate) -> PeerStatus {
-        let PeerCertificate { node_id, public_key } = certificate;
+        let PeerCertificate {
+            node_id,
+            public_key,
+        } = certificate;
         let cluster = self.cluster.borrow();
         let applied = *self.applied.borrow();
         let reports = self.reports.lock();
-        let is_reported = |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !reports.is_state_current();
+        let is_reported =
+            |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !reports.is_state_current();
         let (known, status) = if is_reported(&reports.gone) {
-            return PeerStatus::Removed(format!("the other members say that node {node_id} was removed"));
+            return PeerStatus::Removed(format!(
+                "the other members say that node {node_id} was removed"
+            ));
         } else if let Some(node) = cluster.nodes.get(node_id) {
-            let status =
-                if is_reported(&reports.removed) { PeerStatus::RaftOnly } else { PeerStatus::Member };
+            let status = if is_reported(&reports.removed) {
+                PeerStatus::RaftOnly
+            } else {
+                PeerStatus::Member
+            };
             (node.public_key.clone(), status)
         } else if let Some(key) = cluster.leaving.get(node_id) {
             (key.clone(), PeerStatus::RaftOnly)
         } else if is_gone(&cluster, applied, *node_id) {
-            let reason =
-                format!("node {node_id} is not a member of the cluster: it was removed or never joined");
+            let reason = format!(
+                "node {node_id} is not a member of the cluster: it was removed or never joined"
+            );
             return PeerStatus::Removed(reason);
         } else if let Some(key) = reports.announced_key(*node_id, &cluster, applied) {
             (key, PeerStatus::RaftOnly)
@@ -246,7 +303,10 @@ impl Directory {
 
     /// True if the certificate's holder is a member, or is about to join or leave.
     pub(crate) fn may_call_raft(&self, certificate: &PeerCertificate) -> bool {
-        matches!(self.status(certificate), PeerStatus::Member | PeerStatus::RaftOnly)
+        matches!(
+            self.status(certificate),
+            PeerStatus::Member | PeerStatus::RaftOnly
+        )
     }
 
     /// Waits until the certificate's holder may no longer call this node. Returns `None` if this
@@ -285,16 +345,23 @@ impl Directory {
         let cluster = self.cluster.borrow();
         let missing_from = |is_listed: fn(&MemberReport, NodeId) -> bool| -> BTreeSet<NodeId> {
             let nodes = cluster.nodes.keys().chain(cluster.leaving.keys()).copied();
-            nodes.filter(|node| is_missing_for_most(answers, *node, is_listed)).collect()
+            nodes
+                .filter(|node| is_missing_for_most(answers, *node, is_listed))
+                .collect()
         };
         let removed = missing_from(|answer, node| answer.members.contains_key(&node));
         let gone = missing_from(|answer, node| answer.public_key(node).is_some());
         // Ignore the reports of removed nodes, which could announce an invented successor.
-        let trusted: Vec<&MemberReport> =
-            answers.iter().filter(|answer| !gone.contains(&answer.from)).collect();
-        let named = trusted.iter().flat_map(|answer| answer.members.iter().chain(&answer.leaving));
-        let unknown = named
-            .filter(|(node, _)| !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node));
+        let trusted: Vec<&MemberReport> = answers
+            .iter()
+            .filter(|answer| !gone.contains(&answer.from))
+            .collect();
+        let named = trusted
+            .iter()
+            .flat_map(|answer| answer.members.iter().chain(&answer.leaving));
+        let unknown = named.filter(|(node, _)| {
+            !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node)
+        });
         // Most answers name the same nodes, and each check reads all answers.
         let unknown: BTreeSet<_> = unknown.collect();
         let new: BTreeMap<_, _> = unknown
@@ -321,7 +388,11 @@ impl Directory {
     pub(crate) async fn first_probe(&self) {
         if !*self.was_probed.borrow() {
             // An error means that the node is stopping.
-            let _ = self.was_probed.subscribe().wait_for(|was_probed| *was_probed).await;
+            let _ = self
+                .was_probed
+                .subscribe()
+                .wait_for(|was_probed| *was_probed)
+                .await;
         }
     }
 
@@ -354,7 +425,10 @@ mod tests {
     use super::*;
 
     fn certificate(node: u64, key: &str) -> PeerCertificate {
-        PeerCertificate { node_id: NodeId(node), public_key: key.into() }
+        PeerCertificate {
+            node_id: NodeId(node),
+            public_key: key.into(),
+        }
     }
 
     fn node(key: &str) -> Node {
@@ -394,8 +468,17 @@ mod tests {
     fn only_the_key_that_the_cluster_knows_makes_a_member() {
         let directory = directory(PublicKeys::new());
         assert_eq!(directory.status(&certificate(1, "one")), PeerStatus::Member);
-        assert_eq!(directory.status(&certificate(3, "three")), PeerStatus::RaftOnly);
-        for (node, key) in [(1, "new"), (1, "three"), (3, "one"), (2, "two"), (10, "one")] {
+        assert_eq!(
+            directory.status(&certificate(3, "three")),
+            PeerStatus::RaftOnly
+        );
+        for (node, key) in [
+            (1, "new"),
+            (1, "three"),
+            (3, "one"),
+            (2, "two"),
+            (10, "one"),
+        ] {
             let status = directory.status(&certificate(node, key));
             let is_refused = matches!(status, PeerStatus::Impostor(_) | PeerStatus::Removed(_));
             assert!(is_refused, "node {node} with key {key}: {status:?}");
@@ -403,7 +486,9 @@ mod tests {
     }
 
     fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> MemberReport {
-        let members = members.iter().map(|(node, key)| (NodeId(*node), (*key).to_owned()));
+        let members = members
+            .iter()
+            .map(|(node, key)| (NodeId(*node), (*key).to_owned()));
         MemberReport {
             from: NodeId(from),
             applied,
@@ -418,32 +503,57 @@ mod tests {
         let directory = directory(PublicKeys::new());
         let is_member = || directory.status(&certificate(1, "one")) == PeerStatus::Member;
         let (with, without) = ([(1, "one"), (4, "four")], [(4, "four")]);
-        directory.update(&[answer(4, 20, &without), answer(5, 20, &without), answer(6, 20, &with)], 0);
+        directory.update(
+            &[
+                answer(4, 20, &without),
+                answer(5, 20, &without),
+                answer(6, 20, &with),
+            ],
+            0,
+        );
         assert!(!is_member());
         directory.update(&[answer(4, 20, &without), answer(5, 20, &with)], 0);
         assert!(is_member(), "one member alone can't exclude another");
         directory.update(&[answer(1, 20, &with), answer(4, 20, &without)], 0);
         assert!(!is_member(), "answers of a node about itself don't count");
         directory.update(&[answer(4, 0, &without)], 0);
-        assert!(is_member(), "that member has not applied the entry that admitted the node");
+        assert!(
+            is_member(),
+            "that member has not applied the entry that admitted the node"
+        );
     }
 
     #[test]
     fn a_node_admitted_after_the_applied_state_needs_to_be_announced() {
         let directory = directory(PublicKeys::new());
-        assert_eq!(directory.status(&certificate(11, "eleven")), PeerStatus::Unknown);
+        assert_eq!(
+            directory.status(&certificate(11, "eleven")),
+            PeerStatus::Unknown
+        );
         directory.update(&[answer(1, 11, &[(11, "eleven"), (2, "two")])], 0);
-        assert_eq!(directory.status(&certificate(11, "eleven")), PeerStatus::RaftOnly);
-        assert!(matches!(directory.status(&certificate(11, "new")), PeerStatus::Impostor(_)));
+        assert_eq!(
+            directory.status(&certificate(11, "eleven")),
+            PeerStatus::RaftOnly
+        );
+        assert!(matches!(
+            directory.status(&certificate(11, "new")),
+            PeerStatus::Impostor(_)
+        ));
         // The applied state knows better about a node that was admitted before it.
-        assert!(matches!(directory.status(&certificate(2, "two")), PeerStatus::Removed(_)));
+        assert!(matches!(
+            directory.status(&certificate(2, "two")),
+            PeerStatus::Removed(_)
+        ));
     }
 
     #[test]
     fn a_node_that_has_missed_the_end_of_a_removal_learns_it_from_the_others() {
         let directory = directory(PublicKeys::new());
         directory.update(&[answer(1, 20, &[(1, "one")])], 0);
-        assert!(matches!(directory.status(&certificate(3, "three")), PeerStatus::Removed(_)));
+        assert!(matches!(
+            directory.status(&certificate(3, "three")),
+            PeerStatus::Removed(_)
+        ));
     }
 
     /// A refusal would tell the leaving node that it may stop.
@@ -451,18 +561,36 @@ mod tests {
     fn nodes_that_others_list_as_leaving_may_still_call_raft() {
         let directory = directory(PublicKeys::new());
         let leaving = PublicKeys::from([(NodeId(1), "one".into()), (NodeId(11), "eleven".into())]);
-        directory.update(&[MemberReport { leaving, ..answer(3, 20, &[]) }], 0);
-        assert_eq!(directory.status(&certificate(1, "one")), PeerStatus::RaftOnly);
-        assert_eq!(directory.status(&certificate(11, "eleven")), PeerStatus::RaftOnly);
+        directory.update(
+            &[MemberReport {
+                leaving,
+                ..answer(3, 20, &[])
+            }],
+            0,
+        );
+        assert_eq!(
+            directory.status(&certificate(1, "one")),
+            PeerStatus::RaftOnly
+        );
+        assert_eq!(
+            directory.status(&certificate(11, "eleven")),
+            PeerStatus::RaftOnly
+        );
         directory.update(&[answer(4, 20, &[])], 0);
-        assert!(matches!(directory.status(&certificate(1, "one")), PeerStatus::Removed(_)));
+        assert!(matches!(
+            directory.status(&certificate(1, "one")),
+            PeerStatus::Removed(_)
+        ));
     }
 
     #[test]
     fn a_member_that_lags_can_t_outvote_the_announcement_of_a_later_node() {
         let directory = directory(PublicKeys::new());
         let announcer = answer(1, 20, &[(1, "one"), (15, "new")]);
-        let lagging = |applied, members| MemberReport { may_lag: true, ..answer(4, applied, members) };
+        let lagging = |applied, members| MemberReport {
+            may_lag: true,
+            ..answer(4, applied, members)
+        };
         for (other, status) in [
             (lagging(14, &[(1, "one")]), PeerStatus::RaftOnly),
             (lagging(15, &[(1, "one")]), PeerStatus::Unknown),
@@ -471,7 +599,11 @@ mod tests {
             (lagging(14, &[]), PeerStatus::Unknown),
         ] {
             directory.update(&[announcer.clone(), other.clone()], 0);
-            assert_eq!(directory.status(&certificate(15, "new")), status, "{other:?}");
+            assert_eq!(
+                directory.status(&certificate(15, "new")),
+                status,
+                "{other:?}"
+            );
         }
     }
 
@@ -481,7 +613,10 @@ mod tests {
         let invented: Vec<(u64, &str)> = (0..300).map(|n| ((1 << 40) + n, "invented")).collect();
         let (liar, honest) = (answer(4, 1 << 62, &invented), answer(5, 20, &[(5, "five")]));
         directory.update(&[liar.clone(), honest], 0);
-        assert_eq!(directory.status(&certificate(1 << 40, "invented")), PeerStatus::Unknown);
+        assert_eq!(
+            directory.status(&certificate(1 << 40, "invented")),
+            PeerStatus::Unknown
+        );
         directory.update(&[liar], 0);
         assert_eq!(directory.reports.lock().new.len(), NODES_MAX);
     }
@@ -493,7 +628,10 @@ mod tests {
         directory.cluster = cluster;
         let invented = certificate(1 << 40, "invented");
         for inventor in [3, 1] {
-            directory.update(&[answer(inventor, 20, &[(1, "one"), (1 << 40, "invented")])], 0);
+            directory.update(
+                &[answer(inventor, 20, &[(1, "one"), (1 << 40, "invented")])],
+                0,
+            );
             directory.update(&[], 0);
             assert_eq!(directory.status(&invented), PeerStatus::RaftOnly);
             let mut removal = Box::pin(directory.wait_for_removal(&invented));
@@ -505,7 +643,11 @@ mod tests {
                 directory.update(&[], 0);
             }
             assert_eq!(directory.status(&invented), PeerStatus::Unknown);
-            assert_eq!(removal.now_or_never(), Some(Some(())), "its connections are closed");
+            assert_eq!(
+                removal.now_or_never(),
+                Some(Some(())),
+                "its connections are closed"
+            );
         }
     }
 
@@ -528,11 +670,20 @@ mod tests {
     fn a_node_that_most_members_refuse_was_removed() {
         let directory = directory(PublicKeys::new());
         let answers = [answer(4, 20, &[]), answer(5, 20, &[])];
-        for (count, refusals, is_removed) in
-            [(0, 0, false), (1, 1, false), (0, 1, true), (0, 0, true), (1, 2, true), (2, 1, false)]
-        {
+        for (count, refusals, is_removed) in [
+            (0, 0, false),
+            (1, 1, false),
+            (0, 1, true),
+            (0, 0, true),
+            (1, 2, true),
+            (2, 1, false),
+        ] {
             directory.update(&answers[..count], refusals);
-            assert_eq!(directory.is_removed_itself(), is_removed, "{count} answers, {refusals} refusals");
+            assert_eq!(
+                directory.is_removed_itself(),
+                is_removed,
+                "{count} answers, {refusals} refusals"
+            );
         }
     }
 }

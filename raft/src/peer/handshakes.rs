@@ -34,7 +34,9 @@ impl MemberIps {
 
     fn contains(&self, address: IpAddr) -> bool {
         let addresses = self.0.lock();
-        addresses.values().any(|known| *known == address.to_canonical())
+        addresses
+            .values()
+            .any(|known| *known == address.to_canonical())
     }
 }
 

@@ -89,7 +89,12 @@ impl Peers {
 
     /// The header of a request to this member.
     pub(crate) fn header(&self, to: NodeId) -> Header {
-        let Identity { node_id, cluster_id, epoch, .. } = &*self.identity;
+        let Identity {
+            node_id,
+            cluster_id,
+            epoch,
+            ..
+        } = &*self.identity;
         Header {
             cluster_id: cluster_id.clone(),
             epoch: *epoch,
@@ -108,7 +113,12 @@ impl Peers {
     /// them as the leader, or 0.
     pub(crate) fn uploader(&self, to: NodeId, address: &str, term: u64) -> Result<Uploader, Error> {
         let channel = self.cached(&self.upload_channels, to, address)?;
-        Ok(Uploader { channel, header: self.header(to), term, sent: self.sent_bytes.clone() })
+        Ok(Uploader {
+            channel,
+            header: self.header(to),
+            term,
+            sent: self.sent_bytes.clone(),
+        })
     }
 
     /// The number of bytes of all changes and snapshots that this process has uploaded.
@@ -149,10 +159,17 @@ mod tests {
 
     #[test]
     fn a_certificate_name_says_which_node_of_which_cluster() {
-        assert_eq!(node_of(&server_name(NodeId(7), "abc"), "abc"), Some(NodeId(7)));
-        for bad in
-            ["node-7.abd.phalanx.internal", "node-x.abc.phalanx.internal", "node-7.abc", "localhost", ""]
-        {
+        assert_eq!(
+            node_of(&server_name(NodeId(7), "abc"), "abc"),
+            Some(NodeId(7))
+        );
+        for bad in [
+            "node-7.abd.phalanx.internal",
+            "node-x.abc.phalanx.internal",
+            "node-7.abc",
+            "localhost",
+            "",
+        ] {
             assert_eq!(node_of(bad, "abc"), None, "{bad}");
         }
     }

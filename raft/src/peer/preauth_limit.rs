@@ -34,7 +34,11 @@ pub(crate) struct PreauthLimit {
 impl PreauthLimit {
     /// Returns a reader that fails after [`PREAUTH_BYTES_MAX`], unless the limit is lifted.
     pub(crate) fn wrap<R: AsyncRead>(&self, reader: R) -> LimitedReader<R> {
-        LimitedReader { reader: reader.take(PREAUTH_BYTES_MAX), limit: self.clone(), grace: None }
+        LimitedReader {
+            reader: reader.take(PREAUTH_BYTES_MAX),
+            limit: self.clone(),
+            grace: None,
+        }
     }
 
     /// Lifts the limit, because the caller is a member.
@@ -57,11 +61,16 @@ impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { reader, limit, grace } = self.get_mut();
+        let Self {
+            reader,
+            limit,
+            grace,
+        } = self.get_mut();
         if reader.limit() == 0 {
             let lifted = || Box::pin(timeout(GRACE, limit.lifted.clone().cancelled_owned()));
             if ready!(grace.get_or_insert_with(lifted).as_mut().poll(context)).is_err() {
-                let reason = format!("a caller that is not a member may send {PREAUTH_BYTES_MAX} bytes");
+                let reason =
+                    format!("a caller that is not a member may send {PREAUTH_BYTES_MAX} bytes");
                 return Poll::Ready(Err(io::Error::other(reason)));
             }
             reader.set_limit(u64::MAX);
@@ -79,7 +88,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unauthenticated_caller_is_read_up_to_the_limit() {
-        let (mut reader, mut read) = (PreauthLimit::default().wrap(repeat(0).take(1 << 20)), Vec::new());
+        let (mut reader, mut read) = (
+            PreauthLimit::default().wrap(repeat(0).take(1 << 20)),
+            Vec::new(),
+        );
         assert!(reader.read_to_end(&mut read).await.is_err());
         assert_eq!(read.len() as u64, PREAUTH_BYTES_MAX);
         assert!(reader.read_u8().await.is_err());

@@ -78,9 +78,13 @@ pub(crate) async fn serve(
     let member_ips = &services.authenticator().directory.ips;
     let mut handshake_limiter = HandshakeLimiter::new(member_ips.clone());
     let mut connections = JoinSet::<()>::new();
-    let mut member_limiter = ConnectionLimiter::new(usize::MAX, MEMBER_CONNECTIONS_MAX, AbortHandle::abort);
-    let mut preauth_limiter =
-        ConnectionLimiter::new(PREAUTH_CONNECTIONS_MAX, PREAUTH_CONNECTIONS_MAX, AbortHandle::abort);
+    let mut member_limiter =
+        ConnectionLimiter::new(usize::MAX, MEMBER_CONNECTIONS_MAX, AbortHandle::abort);
+    let mut preauth_limiter = ConnectionLimiter::new(
+        PREAUTH_CONNECTIONS_MAX,
+        PREAUTH_CONNECTIONS_MAX,
+        AbortHandle::abort,
+    );
     loop {
         tokio::select! {
             // Accept new connections last. Otherwise finished tasks would pile up in a flood, and
@@ -159,9 +163,14 @@ async fn accept(
     let (preauth_limit, (reader, writer)) = (PreauthLimit::default(), tcp.into_split());
     let accepting = async {
         let stream = tls.accept(join(preauth_limit.wrap(reader), writer)).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
         let cluster_id = &authenticator.cluster_id;
-        let certificate = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
+        let certificate =
+            certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
         let member = match &certificate {
             Some(certificate) => match authenticator.authenticate(certificate).await {
                 PeerStatus::Member | PeerStatus::RaftOnly => Some(certificate.node_id),
@@ -174,10 +183,19 @@ async fn accept(
             },
             None => None,
         };
-        Ok(Accepted { stream, preauth_limit, connection: PeerConnection { address, certificate }, member })
+        Ok(Accepted {
+            stream,
+            preauth_limit,
+            connection: PeerConnection {
+                address,
+                certificate,
+            },
+            member,
+        })
     };
-    let caught =
-        timeout(HANDSHAKE_TIMEOUT, panics::catch_future(accepting)).await.map_err(io::Error::other)?;
+    let caught = timeout(HANDSHAKE_TIMEOUT, panics::catch_future(accepting))
+        .await
+        .map_err(io::Error::other)?;
     caught.unwrap_or_else(|panic| {
         panic.report(Operation::Connection);
         Err(io::Error::other("the handshake has panicked"))
@@ -185,7 +203,12 @@ async fn accept(
 }
 
 async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: CancellationToken) {
-    let Accepted { stream, preauth_limit, connection, member } = accepted;
+    let Accepted {
+        stream,
+        preauth_limit,
+        connection,
+        member,
+    } = accepted;
     let mut server = http2::Builder::new(TokioExecutor::new());
     server
         .timer(TokioTimer::new())

@@ -53,7 +53,12 @@ mod tests {
             let began = Instant::now();
             let bytes = || began.elapsed().as_secs() * bytes_per_s;
             let slow = pin!(sleep(Duration::from_secs(600)));
-            assert_eq!(while_progressing(Duration::from_secs(2), bytes, slow).await.is_some(), ends);
+            assert_eq!(
+                while_progressing(Duration::from_secs(2), bytes, slow)
+                    .await
+                    .is_some(),
+                ends
+            );
         }
     }
 }

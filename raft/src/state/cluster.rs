@@ -26,7 +26,9 @@ pub(super) fn has_long_id(change: &ClusterChange) -> bool {
         | ClusterChange::PutAdminToken { id, .. }
         | ClusterChange::LogIn { id, .. }
         | ClusterChange::Drain { address: id, .. }
-        | ClusterChange::Order { change: OrderChange::Wait { key: id, .. } } => id.len() > ID_BYTES_MAX,
+        | ClusterChange::Order {
+            change: OrderChange::Wait { key: id, .. },
+        } => id.len() > ID_BYTES_MAX,
         _ => false,
     }
 }
@@ -96,9 +98,14 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     parts
 }
 
-pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+pub(super) fn insert_cluster_part(
+    cluster: &mut Cluster,
+    part: &[u8],
+    value: &[u8],
+) -> Result<(), BadRecord> {
     let bad = |what: &str| BadRecord::Payload(what.to_owned());
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad("an id is not UTF-8"));
+    let text =
+        |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad("an id is not UTF-8"));
     match part.split_first() {
         _ if part == FEATURE_LEVEL => {
             let needed: FeatureLevel = read_json(value)?;
@@ -113,7 +120,8 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
         Some((b'e', [])) => cluster.evicted = read_json(value)?,
         Some((b'p', [])) => cluster.old_peppers = read_json(value)?,
         Some((b'o', name)) => {
-            let name = Name::new(&text(name)?).map_err(|_| bad("a certificate's name is not valid"))?;
+            let name =
+                Name::new(&text(name)?).map_err(|_| bad("a certificate's name is not valid"))?;
             cluster.orders.pending.insert(name, read_json(value)?);
         }
         Some((b'd', _)) => {
@@ -133,8 +141,12 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
             cluster.orders.waits.insert(text(key)?, read_json(value)?);
         }
         Some((b'n', id)) => {
-            let id = id.try_into().map_err(|_| bad("a node's id is not 8 bytes"))?;
-            cluster.nodes.insert(NodeId(u64::from_be_bytes(id)), read_json(value)?);
+            let id = id
+                .try_into()
+                .map_err(|_| bad("a node's id is not 8 bytes"))?;
+            cluster
+                .nodes
+                .insert(NodeId(u64::from_be_bytes(id)), read_json(value)?);
         }
         Some((b'j', id)) => drop(cluster.join_tokens.insert(text(id)?, read_json(value)?)),
         Some((b't', id)) => drop(cluster.admin_tokens.insert(text(id)?, read_json(value)?)),
@@ -151,8 +163,17 @@ pub(super) fn secrets(cluster: &Cluster) -> Option<Arc<Secrets>> {
     Some(Arc::new(Secrets {
         pepper,
         pepper_number: founding.pepper_number,
-        old_peppers: cluster.old_peppers.values().rev().filter_map(secret_bytes).collect(),
-        tickets: cluster.ticket_secret.as_ref().and_then(secret_bytes).unwrap_or(pepper),
+        old_peppers: cluster
+            .old_peppers
+            .values()
+            .rev()
+            .filter_map(secret_bytes)
+            .collect(),
+        tickets: cluster
+            .ticket_secret
+            .as_ref()
+            .and_then(secret_bytes)
+            .unwrap_or(pepper),
     }))
 }
 

@@ -43,12 +43,17 @@ impl State {
         let object = object_key(kind, name);
         let (old, stored) = (before.get(kind, name), self.config.get(kind, name));
         self.object_bytes += object_bytes(name, stored.as_ref());
-        self.object_bytes = self.object_bytes.saturating_sub(object_bytes(name, old.as_ref()));
+        self.object_bytes = self
+            .object_bytes
+            .saturating_sub(object_bytes(name, old.as_ref()));
         if kind.is_stored_in_parts() {
             let part_at = |number| key(PART, &part_key(&object, number));
             let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
             steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
-            for (number, part) in stored.iter().flat_map(|stored| further_parts(kind, &stored.doc)) {
+            for (number, part) in stored
+                .iter()
+                .flat_map(|stored| further_parts(kind, &stored.doc))
+            {
                 steps.push(Step::set(part_at(number), Some(part)));
             }
         }
@@ -57,12 +62,18 @@ impl State {
     }
 
     /// Reassembles an object's document from its buffered parts.
-    fn take_document(&mut self, object: &[u8], record: &ObjectRecord) -> Result<Vec<u8>, BadRecord> {
+    fn take_document(
+        &mut self,
+        object: &[u8],
+        record: &ObjectRecord,
+    ) -> Result<Vec<u8>, BadRecord> {
         let mut doc = record.doc.clone();
         let mut number = 1;
         while (doc.len() as u64) < record.bytes {
             let part = self.parts.remove(&part_key(object, number));
-            doc.extend(part.ok_or_else(|| BadRecord::payload("a part of a large object is missing"))?);
+            doc.extend(
+                part.ok_or_else(|| BadRecord::payload("a part of a large object is missing"))?,
+            );
             number += 1;
         }
         Ok(doc)
@@ -100,7 +111,11 @@ impl State {
 
     /// Adds one record to the state. `rest` is the part of its key after `space`.
     pub(crate) fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
-        let number = || rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short);
+        let number = || {
+            rest.try_into()
+                .map(u64::from_be_bytes)
+                .map_err(|_| journal::BadRecord::Short)
+        };
         match space {
             OBJECT => {
                 let (kind, name) = rest.split_first().ok_or(journal::BadRecord::Short)?;
@@ -121,7 +136,8 @@ impl State {
             }
             OUTCOME => {
                 let (index, outcome) = (number()?, record::decode::<OutcomeRecord>(payload)?);
-                self.outcomes.insert(index, outcome.try_into().map_err(BadRecord::payload)?);
+                self.outcomes
+                    .insert(index, outcome.try_into().map_err(BadRecord::payload)?);
             }
             USAGE => {
                 let used: command::QuotaUsage = record::decode(payload)?;
@@ -132,7 +148,11 @@ impl State {
             }
             PURGE => self.purges.insert(number()?, read_json(payload)?),
             HISTORY => self.history.load(rest, payload)?,
-            _ => return Err(BadRecord::payload("a record of a kind that this version does not know")),
+            _ => {
+                return Err(BadRecord::payload(
+                    "a record of a kind that this version does not know",
+                ));
+            }
         }
         Ok(())
     }
@@ -144,7 +164,12 @@ impl State {
         mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut parts = cluster_parts(&self.cluster);
-        parts.extend(self.cluster.logins.iter().map(|(id, login)| (login_part(id), json(login))));
+        parts.extend(
+            self.cluster
+                .logins
+                .iter()
+                .map(|(id, login)| (login_part(id), json(login))),
+        );
         for lease @ (upstream, address, _) in self.cluster.leases.iter() {
             parts.insert(lease_part(upstream, address), json(&lease));
         }
@@ -152,22 +177,40 @@ impl State {
             each(CLUSTER, &part, &value)?;
         }
         for kind in Kind::ALL {
-            let unreadable =
-                self.config.unreadable.keys().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone());
+            let unreadable = self
+                .config
+                .unreadable
+                .keys()
+                .filter(|(of, _)| *of == kind)
+                .map(|(_, name)| name.clone());
             for name in self.config.names_after(kind, "").chain(unreadable) {
-                let Some(stored) = self.config.get(kind, &name) else { continue };
+                let Some(stored) = self.config.get(kind, &name) else {
+                    continue;
+                };
                 let object = object_key(kind, &name);
                 for (number, part) in further_parts(kind, &stored.doc) {
                     each(PART, &part_key(&object, number), part)?;
                 }
-                each(OBJECT, &object, &object_record(kind, &stored).encode_to_vec())?;
+                each(
+                    OBJECT,
+                    &object,
+                    &object_record(kind, &stored).encode_to_vec(),
+                )?;
             }
         }
         for (index, outcome) in self.outcomes.iter() {
-            each(OUTCOME, &index.to_be_bytes(), &OutcomeRecord::from(outcome).encode_to_vec())?;
+            each(
+                OUTCOME,
+                &index.to_be_bytes(),
+                &OutcomeRecord::from(outcome).encode_to_vec(),
+            )?;
         }
         for used in self.usage.iter() {
-            each(USAGE, &used.key.to_be_bytes(), &command::QuotaUsage::from(&**used).encode_to_vec())?;
+            each(
+                USAGE,
+                &used.key.to_be_bytes(),
+                &command::QuotaUsage::from(&**used).encode_to_vec(),
+            )?;
         }
         for (number, purge) in self.purges.iter() {
             each(PURGE, &number.to_be_bytes(), &json(purge))?;
@@ -188,15 +231,28 @@ pub(super) fn read_name(bytes: &[u8]) -> Result<Name, BadRecord> {
 /// Returns the object in a record that has its whole document.
 pub(crate) fn stored_object(record: ObjectRecord) -> StoredObject {
     let (created, changed) = (Revision(record.created), Revision(record.changed));
-    StoredObject { created, changed, doc: record.doc.into() }
+    StoredObject {
+        created,
+        changed,
+        doc: record.doc.into(),
+    }
 }
 
 /// Returns the record of an object, with the first part of its document.
 pub(crate) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
-    let StoredObject { created, changed, doc } = stored;
+    let StoredObject {
+        created,
+        changed,
+        doc,
+    } = stored;
     let (doc, bytes) = match doc.get(..PART_BYTES) {
         Some(first) if kind.is_stored_in_parts() => (first, doc.len() as u64),
         _ => (&**doc, 0),
     };
-    ObjectRecord { created: created.0, changed: changed.0, doc: doc.to_vec(), bytes }
+    ObjectRecord {
+        created: created.0,
+        changed: changed.0,
+        doc: doc.to_vec(),
+        bytes,
+    }
 }

@@ -82,9 +82,20 @@ fn size(name: &Name, stored: Option<&StoredObject>) -> u64 {
 /// Returns the size that an event counts towards the limit.
 fn event_size(event: &Event) -> u64 {
     let texts = event.author.len() + event.action.request.len() + event.action.message.len();
-    let objects: u64 = event.objects.iter().map(|object| OVERHEAD_BYTES + object.name.len() as u64).sum();
-    let judged = event.action.guard.iter().flat_map(|report| &report.rows).flat_map(|row| &row.routes);
-    let judged: u64 = judged.map(|route| OVERHEAD_BYTES + route.len() as u64).sum();
+    let objects: u64 = event
+        .objects
+        .iter()
+        .map(|object| OVERHEAD_BYTES + object.name.len() as u64)
+        .sum();
+    let judged = event
+        .action
+        .guard
+        .iter()
+        .flat_map(|report| &report.rows)
+        .flat_map(|row| &row.routes);
+    let judged: u64 = judged
+        .map(|route| OVERHEAD_BYTES + route.len() as u64)
+        .sum();
     4 * OVERHEAD_BYTES + texts as u64 + objects + judged
 }
 
@@ -157,7 +168,10 @@ impl History {
                 (_, None) => Verb::Delete,
                 _ => Verb::Update,
             };
-            Subject { verb: Some(verb), ..Subject::object(*kind, name) }
+            Subject {
+                verb: Some(verb),
+                ..Subject::object(*kind, name)
+            }
         });
         let objects: Vec<Subject> = objects.collect();
         let objects_total = changed.len();
@@ -166,7 +180,10 @@ impl History {
         if applied.action.is_none() && changed.is_empty() {
             return;
         }
-        if applied.action.is_some_and(|action| action.controller(applied.author).is_some()) {
+        if applied
+            .action
+            .is_some_and(|action| action.controller(applied.author).is_some())
+        {
             self.begin_controller_revision(before.revision, revision, touched);
         }
         for ((kind, name), old) in changed {
@@ -197,7 +214,11 @@ impl History {
             objects_total,
             revision,
         };
-        let pool = if applied.level >= PER_ROLE_LEVEL { Pool::Role(event.action.role) } else { Pool::All };
+        let pool = if applied.level >= PER_ROLE_LEVEL {
+            Pool::Role(event.action.role)
+        } else {
+            Pool::All
+        };
         self.insert_event(event);
         touched.push(HistoryKey::Event(number));
         self.drop_changes(touched);
@@ -216,7 +237,13 @@ impl History {
         self.events.insert(event.number, Arc::new(event));
     }
 
-    fn insert_old(&mut self, revision: Revision, kind: Kind, name: Name, old: Option<StoredObject>) {
+    fn insert_old(
+        &mut self,
+        revision: Revision,
+        kind: Kind,
+        name: Name,
+        old: Option<StoredObject>,
+    ) {
         let bytes = size(&name, old.as_ref());
         // When records are loaded, all events come before the old versions.
         if self.by_controllers.contains(revision) {
@@ -230,10 +257,17 @@ impl History {
 
     /// Drops the oldest changes until the others are within the limits.
     fn drop_changes(&mut self, touched: &mut Vec<HistoryKey>) {
-        while self.changes.len() > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && self.changes.len() > 1) {
-            let Some((revision, bytes)) = self.changes.get_min().copied() else { return };
+        while self.changes.len() > CHANGES_MAX
+            || (self.bytes > OLD_BYTES_MAX && self.changes.len() > 1)
+        {
+            let Some((revision, bytes)) = self.changes.get_min().copied() else {
+                return;
+            };
             // The open change must stay revertible.
-            if self.unconfirmed().is_some_and(|open| open.revision == revision) {
+            if self
+                .unconfirmed()
+                .is_some_and(|open| open.revision == revision)
+            {
                 return;
             }
             self.changes.remove(&revision);
@@ -246,7 +280,9 @@ impl History {
 
     fn drop_old_versions(&mut self, revision: Revision, touched: &mut Vec<HistoryKey>) {
         let first_key = |revision| (revision, Kind::ALL[0], Name::min());
-        let versions = self.old.range(first_key(revision)..first_key(revision.next()));
+        let versions = self
+            .old
+            .range(first_key(revision)..first_key(revision.next()));
         let keys: Vec<_> = versions.map(|(key, _)| key.clone()).collect();
         for key in keys {
             self.old.remove(&key);

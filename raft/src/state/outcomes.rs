@@ -31,8 +31,16 @@ pub(crate) struct StoredOutcome {
 
 impl From<&StoredOutcome> for OutcomeRecord {
     fn from(kept: &StoredOutcome) -> Self {
-        let StoredOutcome { key, fingerprint, response } = kept;
-        Self { key: key.clone(), response: Some(response.into()), fingerprint: *fingerprint }
+        let StoredOutcome {
+            key,
+            fingerprint,
+            response,
+        } = kept;
+        Self {
+            key: key.clone(),
+            response: Some(response.into()),
+            fingerprint: *fingerprint,
+        }
     }
 }
 
@@ -40,8 +48,16 @@ impl TryFrom<OutcomeRecord> for StoredOutcome {
     type Error = cluster_proto::convert::Error;
 
     fn try_from(record: OutcomeRecord) -> Result<Self, Self::Error> {
-        let OutcomeRecord { key, fingerprint, response } = record;
-        Ok(Self { key, fingerprint, response: response.unwrap_or_default().try_into()? })
+        let OutcomeRecord {
+            key,
+            fingerprint,
+            response,
+        } = record;
+        Ok(Self {
+            key,
+            fingerprint,
+            response: response.unwrap_or_default().try_into()?,
+        })
     }
 }
 
@@ -58,7 +74,11 @@ impl Outcomes {
     /// key was used for a different request.
     pub(crate) fn find(&self, key: &str, fingerprint: u32) -> Option<Result<Response, Error>> {
         let kept = self.kept.get(self.index.get(key)?)?;
-        Some(if kept.fingerprint == fingerprint { Ok(kept.response.clone()) } else { Err(key_reused()) })
+        Some(if kept.fingerprint == fingerprint {
+            Ok(kept.response.clone())
+        } else {
+            Err(key_reused())
+        })
     }
 
     pub(crate) fn insert(&mut self, index: u64, kept: StoredOutcome) {
@@ -87,7 +107,9 @@ impl Outcomes {
 pub(crate) fn fingerprint(command: &Command) -> u32 {
     match command {
         Command::Change(change) => fingerprint_of_ops(&change.ops),
-        Command::Cluster(change) => crc32fast::hash(&cluster_proto::convert::cluster_change_bytes(change)),
+        Command::Cluster(change) => {
+            crc32fast::hash(&cluster_proto::convert::cluster_change_bytes(change))
+        }
         Command::Usage(report) => crc32fast::hash(&usage_report(report).encode_to_vec()),
     }
 }
@@ -97,7 +119,11 @@ pub(crate) fn fingerprint_of_ops(ops: &[Op]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for op in ops {
         let (kind, name) = op.target();
-        let doc: &[u8] = if let Op::Put { doc, .. } = op { doc } else { &[] };
+        let doc: &[u8] = if let Op::Put { doc, .. } = op {
+            doc
+        } else {
+            &[]
+        };
         // No part contains a zero byte, so different parts can't result in the same input.
         for part in [kind.plural().as_bytes(), name.as_str().as_bytes(), doc] {
             hasher.update(part);

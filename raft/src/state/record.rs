@@ -55,7 +55,10 @@ pub(crate) fn seal_message(key: &[u8], message: &impl Message) -> Vec<u8> {
 }
 
 /// Returns the message in the record with this key.
-pub(crate) fn open_message<M: Message + Default>(key: &[u8], record: &[u8]) -> Result<M, BadRecord> {
+pub(crate) fn open_message<M: Message + Default>(
+    key: &[u8],
+    record: &[u8],
+) -> Result<M, BadRecord> {
     decode(open(key, record)?)
 }
 
@@ -87,11 +90,15 @@ fn bincode_options() -> impl Options {
 
 impl EntryV1 {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, BadRecord> {
-        bincode_options().serialize(self).map_err(BadRecord::payload)
+        bincode_options()
+            .serialize(self)
+            .map_err(BadRecord::payload)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadRecord> {
-        bincode_options().deserialize(bytes).map_err(BadRecord::payload)
+        bincode_options()
+            .deserialize(bytes)
+            .map_err(BadRecord::payload)
     }
 }
 

@@ -17,7 +17,9 @@ impl State {
     /// True if `revision` is `None`, or the request can still end that change.
     pub(super) fn is_waiting_for(&self, revision: Option<Revision>, request: &Request) -> bool {
         let open = self.history.unconfirmed();
-        revision.is_none_or(|revision| open.is_some_and(|open| open.takes(revision, request.action.as_ref())))
+        revision.is_none_or(|revision| {
+            open.is_some_and(|open| open.takes(revision, request.action.as_ref()))
+        })
     }
 
     /// After a change of the config: ends the open change if this was its revert, and opens this change
@@ -29,7 +31,8 @@ impl State {
         touched: &mut Vec<HistoryKey>,
     ) {
         if !matches!(outcome, Outcome::Conflict(_)) && request.reverts_unconfirmed.is_some() {
-            self.history.close(request, GuardReport::reverted_by, touched);
+            self.history
+                .close(request, GuardReport::reverted_by, touched);
         }
         if let Outcome::Applied(revision) = outcome
             && let Some(open) = Unconfirmed::new(revision, request)
@@ -39,11 +42,23 @@ impl State {
     }
 
     /// Fails with the reason if the rollout has moved on since this change was requested.
-    pub(super) fn check_rollout(&self, change: &ClusterChange, request: &Request) -> Result<(), String> {
-        let is_on_one_node = self.history.unconfirmed().and_then(Unconfirmed::first_node).is_some();
+    pub(super) fn check_rollout(
+        &self,
+        change: &ClusterChange,
+        request: &Request,
+    ) -> Result<(), String> {
+        let is_on_one_node = self
+            .history
+            .unconfirmed()
+            .and_then(Unconfirmed::first_node)
+            .is_some();
         match change {
-            ClusterChange::Confirm { revision } if !self.is_waiting_for(Some(*revision), request) => {
-                Err(format!("revision {revision} does not wait for a confirmation any more"))
+            ClusterChange::Confirm { revision }
+                if !self.is_waiting_for(Some(*revision), request) =>
+            {
+                Err(format!(
+                    "revision {revision} does not wait for a confirmation any more"
+                ))
             }
             ClusterChange::ServeOnAllNodes { revision }
                 if !is_on_one_node || !self.is_waiting_for(Some(*revision), request) =>
@@ -56,10 +71,16 @@ impl State {
     }
 
     fn check_canary(&self, route: &Name, progress: &CanaryProgress) -> Result<(), String> {
-        let spec = self.config.routes.get(route).and_then(|route| route.spec.canary.as_deref());
+        let spec = self
+            .config
+            .routes
+            .get(route)
+            .and_then(|route| route.spec.canary.as_deref());
         let current = self.cluster.canaries.progress(route, &progress.spec);
         if spec != Some(&progress.spec) || progress.version != current.version + 1 {
-            return Err(format!("the canary of route {route} has just changed: see `gwctl rollout status`"));
+            return Err(format!(
+                "the canary of route {route} has just changed: see `gwctl rollout status`"
+            ));
         }
         // The other nodes still serve the route's old canary, and need its progress.
         if let Some((revision, old)) = self.history.held_back_route(route)
@@ -76,7 +97,9 @@ impl State {
             (None, Some(open)) => format!("revision {} is open", open.revision),
             (None, None) => return Ok(()),
         };
-        Err(format!("the canary of route {route} can only be aborted while {obstacle}"))
+        Err(format!(
+            "the canary of route {route} can only be aborted while {obstacle}"
+        ))
     }
 
     /// Applies a change that has passed [`Self::check_rollout`] to the open change.
@@ -87,8 +110,13 @@ impl State {
         touched: &mut Vec<HistoryKey>,
     ) {
         match change {
-            ClusterChange::Confirm { .. } => self.history.close(request, GuardReport::confirmed_by, touched),
-            ClusterChange::ServeOnAllNodes { .. } => self.history.serve_on_all_nodes(request.at_ms, touched),
+            ClusterChange::Confirm { .. } => {
+                self.history
+                    .close(request, GuardReport::confirmed_by, touched)
+            }
+            ClusterChange::ServeOnAllNodes { .. } => {
+                self.history.serve_on_all_nodes(request.at_ms, touched)
+            }
             _ => {}
         }
     }
@@ -96,8 +124,10 @@ impl State {
     /// Deletes the progress of canaries that were changed or removed, and passes the rest on to the
     /// config. An open change keeps all progress for its revert.
     pub(super) fn update_canaries(&mut self, command: &Command, steps: &mut Vec<Step>) {
-        if matches!(command, Command::Change(_) | Command::Cluster(ClusterChange::Confirm { .. }))
-            && self.history.unconfirmed().is_none()
+        if matches!(
+            command,
+            Command::Change(_) | Command::Cluster(ClusterChange::Confirm { .. })
+        ) && self.history.unconfirmed().is_none()
             && let Some(rest) = self.cluster.canaries.without_outdated(&self.config.routes)
         {
             self.change_cluster(steps, |cluster| cluster.canaries = rest);

@@ -5,8 +5,8 @@ use std::fmt;
 pub use cluster_proto::convert::Response;
 use cluster_proto::{command, convert};
 use model::{
-    Change, NodeId, Revision, cluster::ClusterChange, event::Action, feature::FeatureLevel, rollout::Guard,
-    usage::QuotaUsage,
+    Change, NodeId, Revision, cluster::ClusterChange, event::Action, feature::FeatureLevel,
+    rollout::Guard, usage::QuotaUsage,
 };
 
 use crate::runtime::now_ms;
@@ -159,7 +159,12 @@ impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.command {
             Command::Change(change) => {
-                write!(f, "{} operations on revision {}", change.ops.len(), change.base)
+                write!(
+                    f,
+                    "{} operations on revision {}",
+                    change.ops.len(),
+                    change.base
+                )
             }
             Command::Cluster(_) => f.write_str("a change to the cluster"),
             Command::Usage(report) => write!(f, "the usage of {} quotas", report.len()),
@@ -202,13 +207,19 @@ impl TryFrom<command::Request> for Request {
             idempotency_key: Some(request.idempotency_key).filter(|key| !key.is_empty()),
             author: request.author,
             at_ms: request.at_ms,
-            link: Link { id: request.id, after: request.after },
+            link: Link {
+                id: request.id,
+                after: request.after,
+            },
             action: convert::action(&request.action)?,
             confirm_within_ms: Some(request.confirm_within_ms).filter(|ms| *ms > 0),
             guard: convert::guard(&request.guard)?,
             reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed)).filter(|at| at.0 > 0),
             feature_level,
-            command: match request.command.ok_or(convert::Error::Missing("a log entry's command"))? {
+            command: match request
+                .command
+                .ok_or(convert::Error::Missing("a log entry's command"))?
+            {
                 From::Change(change) => Command::Change(change.try_into()?),
                 From::Cluster(json) => Command::Cluster(convert::cluster_change(&json)?),
                 From::Usage(report) => Command::Usage(read_usage_report(report)),
@@ -219,7 +230,9 @@ impl TryFrom<command::Request> for Request {
 
 /// The message for a report, as used between nodes and in the log.
 pub(crate) fn usage_report(report: &[QuotaUsage]) -> command::UsageReport {
-    command::UsageReport { used: report.iter().map(Into::into).collect() }
+    command::UsageReport {
+        used: report.iter().map(Into::into).collect(),
+    }
 }
 
 /// Reads a report from its message.
@@ -235,10 +248,16 @@ mod tests {
 
     #[test]
     fn an_entry_of_a_newer_build_says_which_version_to_install() {
-        let level = FeatureLevel { level: FEATURE_LEVEL + 1, version: "7.2.0".into() };
+        let level = FeatureLevel {
+            level: FEATURE_LEVEL + 1,
+            version: "7.2.0".into(),
+        };
         // The command is of a kind that this build does not know.
-        let entry =
-            command::Request { feature_level: Some(level.into()), command: None, ..Default::default() };
+        let entry = command::Request {
+            feature_level: Some(level.into()),
+            command: None,
+            ..Default::default()
+        };
         let error = Request::try_from(entry).unwrap_err().to_string();
         assert!(error.ends_with("install version 7.2.0 or newer"), "{error}");
     }

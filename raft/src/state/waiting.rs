@@ -27,14 +27,27 @@ impl PendingConfirmation {
     /// Restores the deadline of a change that was applied before a restart.
     pub(crate) fn after_restart(change: &Unconfirmed) -> Self {
         let passed_ms = now_ms().saturating_sub(change.at_ms);
-        let left = Duration::from_millis(change.within_ms.unwrap_or_default().saturating_sub(passed_ms));
-        Self { change: change.clone(), until: Instant::now() + left }
+        let left = Duration::from_millis(
+            change
+                .within_ms
+                .unwrap_or_default()
+                .saturating_sub(passed_ms),
+        );
+        Self {
+            change: change.clone(),
+            until: Instant::now() + left,
+        }
     }
 
     /// Follows the open change. The verdict of its guard doesn't move the deadline.
     pub(crate) fn update(old: Option<&Self>, change: Unconfirmed) -> Self {
-        match old.filter(|old| (old.change.revision, old.change.at_ms) == (change.revision, change.at_ms)) {
-            Some(old) => Self { change, until: old.until },
+        match old.filter(|old| {
+            (old.change.revision, old.change.at_ms) == (change.revision, change.at_ms)
+        }) {
+            Some(old) => Self {
+                change,
+                until: old.until,
+            },
             None => Self::from_now(change),
         }
     }
@@ -62,9 +75,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_wrong_clock_never_makes_the_time_longer() {
         let hour_ms = 3_600_000;
-        let left_s = |at_ms| PendingConfirmation::after_restart(&change(at_ms)).left().as_secs_f64().round();
+        let left_s = |at_ms| {
+            PendingConfirmation::after_restart(&change(at_ms))
+                .left()
+                .as_secs_f64()
+                .round()
+        };
         assert_eq!(left_s(now_ms() - 20_000), 40.0);
-        assert_eq!((left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)), (60.0, 0.0));
+        assert_eq!(
+            (left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)),
+            (60.0, 0.0)
+        );
         // A running process does not use that clock.
         let waiting = PendingConfirmation::from_now(change(now_ms() - hour_ms));
         tokio::time::advance(Duration::from_secs(20)).await;

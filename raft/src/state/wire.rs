@@ -8,10 +8,15 @@ use cluster_proto::{convert::Error, raft as proto};
 use openraft::EntryPayload;
 use prost::Message;
 
-use crate::state::types::{Entry, LogId, Membership, PeerNode, StoredMembership, Vote, log_id, term};
+use crate::state::types::{
+    Entry, LogId, Membership, PeerNode, StoredMembership, Vote, log_id, term,
+};
 
 pub(crate) fn log_id_message(id: &LogId) -> proto::LogId {
-    proto::LogId { term: term(id), index: id.index }
+    proto::LogId {
+        term: term(id),
+        index: id.index,
+    }
 }
 
 pub(crate) fn read_log_id(id: proto::LogId) -> LogId {
@@ -22,21 +27,49 @@ pub(crate) fn membership(membership: &Membership) -> proto::Membership {
     let configs = membership.get_joint_config().iter();
     let nodes = membership.nodes();
     proto::Membership {
-        configs: configs.map(|ids| proto::VoterSet { ids: ids.iter().copied().collect() }).collect(),
-        nodes: nodes.map(|(id, node)| (*id, proto::Member { address: node.address.clone() })).collect(),
+        configs: configs
+            .map(|ids| proto::VoterSet {
+                ids: ids.iter().copied().collect(),
+            })
+            .collect(),
+        nodes: nodes
+            .map(|(id, node)| {
+                (
+                    *id,
+                    proto::Member {
+                        address: node.address.clone(),
+                    },
+                )
+            })
+            .collect(),
     }
 }
 
 pub(crate) fn read_membership(message: proto::Membership) -> Result<Membership, Error> {
-    let configs: Vec<BTreeSet<u64>> =
-        message.configs.into_iter().map(|config| config.ids.into_iter().collect()).collect();
-    let nodes: BTreeMap<u64, PeerNode> =
-        message.nodes.into_iter().map(|(id, node)| (id, PeerNode { address: node.address })).collect();
+    let configs: Vec<BTreeSet<u64>> = message
+        .configs
+        .into_iter()
+        .map(|config| config.ids.into_iter().collect())
+        .collect();
+    let nodes: BTreeMap<u64, PeerNode> = message
+        .nodes
+        .into_iter()
+        .map(|(id, node)| {
+            (
+                id,
+                PeerNode {
+                    address: node.address,
+                },
+            )
+        })
+        .collect();
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes)
-        .map_err(|error| Error::Unknown { what: "a membership", value: error.to_string() })
+    Membership::new(configs, nodes).map_err(|error| Error::Unknown {
+        what: "a membership",
+        value: error.to_string(),
+    })
 }
 
 pub(crate) fn stored_membership(stored: &StoredMembership) -> proto::StoredMembership {
@@ -46,14 +79,26 @@ pub(crate) fn stored_membership(stored: &StoredMembership) -> proto::StoredMembe
     }
 }
 
-pub(crate) fn read_stored_membership(message: proto::StoredMembership) -> Result<StoredMembership, Error> {
+pub(crate) fn read_stored_membership(
+    message: proto::StoredMembership,
+) -> Result<StoredMembership, Error> {
     let membership = read_membership(message.membership.unwrap_or_default())?;
-    Ok(StoredMembership::new(message.log_id.map(read_log_id), membership))
+    Ok(StoredMembership::new(
+        message.log_id.map(read_log_id),
+        membership,
+    ))
 }
 
 pub(crate) fn vote(vote: &Vote) -> proto::Vote {
-    let Vote { leader_id, committed } = vote;
-    proto::Vote { term: leader_id.term, node_id: leader_id.voted_for, committed: *committed }
+    let Vote {
+        leader_id,
+        committed,
+    } = vote;
+    proto::Vote {
+        term: leader_id.term,
+        node_id: leader_id.voted_for,
+        committed: *committed,
+    }
 }
 
 pub(crate) fn read_vote(vote: proto::Vote) -> Vote {
@@ -67,12 +112,17 @@ pub(crate) fn entry(entry: &Entry) -> proto::Entry {
     use proto::entry::Payload as To;
     let payload = match &entry.payload {
         EntryPayload::Blank => To::Blank(true),
-        EntryPayload::Normal(request) => {
-            To::Request(cluster_proto::command::Request::from(request).encode_to_vec().into())
-        }
+        EntryPayload::Normal(request) => To::Request(
+            cluster_proto::command::Request::from(request)
+                .encode_to_vec()
+                .into(),
+        ),
         EntryPayload::Membership(of) => To::Membership(membership(of)),
     };
-    proto::Entry { log_id: Some(log_id_message(&entry.log_id)), payload: Some(payload) }
+    proto::Entry {
+        log_id: Some(log_id_message(&entry.log_id)),
+        payload: Some(payload),
+    }
 }
 
 pub(crate) fn read_entry(entry: proto::Entry) -> Result<Entry, Error> {
@@ -82,7 +132,10 @@ pub(crate) fn read_entry(entry: proto::Entry) -> Result<Entry, Error> {
         From::Blank(_) => EntryPayload::Blank,
         From::Request(bytes) => {
             let request = cluster_proto::codec::decode::<cluster_proto::command::Request>(&bytes)
-                .map_err(|error| Error::Unknown { what: "a request", value: error.to_string() })?;
+                .map_err(|error| Error::Unknown {
+                what: "a request",
+                value: error.to_string(),
+            })?;
             EntryPayload::Normal(request.try_into()?)
         }
         From::Membership(message) => EntryPayload::Membership(read_membership(message)?),
@@ -106,37 +159,60 @@ mod tests {
 
     fn any_membership() -> impl Strategy<Value = Membership> {
         (collection::vec(ids(), 1..3), any::<[String; 9]>()).prop_map(|(configs, addresses)| {
-            let nodes = (0..).zip(addresses).map(|(id, address)| (id, PeerNode { address }));
+            let nodes = (0..)
+                .zip(addresses)
+                .map(|(id, address)| (id, PeerNode { address }));
             Membership::new(configs, nodes.collect::<BTreeMap<_, _>>()).unwrap()
         })
     }
 
     fn request() -> impl Strategy<Value = Request> {
-        let op = (select(Kind::ALL.to_vec()), "[a-z]{1,9}", option::of(collection::vec(any::<u8>(), 0..32)));
-        let op = op.prop_map(|(kind, name, doc)| (kind, Name::new(&name).unwrap(), doc)).prop_map(
-            |(kind, name, doc)| match doc {
-                Some(doc) => Op::Put { kind, name, doc: Arc::from(doc) },
-                None => Op::Delete { kind, name },
-            },
+        let op = (
+            select(Kind::ALL.to_vec()),
+            "[a-z]{1,9}",
+            option::of(collection::vec(any::<u8>(), 0..32)),
         );
+        let op = op
+            .prop_map(|(kind, name, doc)| (kind, Name::new(&name).unwrap(), doc))
+            .prop_map(|(kind, name, doc)| match doc {
+                Some(doc) => Op::Put {
+                    kind,
+                    name,
+                    doc: Arc::from(doc),
+                },
+                None => Op::Delete { kind, name },
+            });
         let change = (any::<u64>(), collection::vec(op, 0..5));
-        (option::of(".{1,12}"), any::<String>(), any::<[u64; 3]>(), change).prop_map(
-            |(idempotency_key, author, [at_ms, id, after], (base, ops))| Request {
-                idempotency_key,
-                at_ms,
-                link: Link { id, after },
-                action: (id % 2 == 0).then(|| Action::of_cluster("POST /v1/apply", author.clone())),
-                confirm_within_ms: Some(after).filter(|ms| *ms > 0),
-                guard: (id % 3 == 0).then(|| model::rollout::Guard {
-                    duration_ms: after,
-                    first_node: None,
-                    moves: Vec::new(),
-                }),
-                reverts_unconfirmed: Some(Revision(id)).filter(|at| at.0 > 0),
-                feature_level: model::feature::FeatureLevel::first_release(),
-                ..Request::new(&author, Command::Change(Change { base: Revision(base), ops }))
-            },
+        (
+            option::of(".{1,12}"),
+            any::<String>(),
+            any::<[u64; 3]>(),
+            change,
         )
+            .prop_map(
+                |(idempotency_key, author, [at_ms, id, after], (base, ops))| Request {
+                    idempotency_key,
+                    at_ms,
+                    link: Link { id, after },
+                    action: (id % 2 == 0)
+                        .then(|| Action::of_cluster("POST /v1/apply", author.clone())),
+                    confirm_within_ms: Some(after).filter(|ms| *ms > 0),
+                    guard: (id % 3 == 0).then(|| model::rollout::Guard {
+                        duration_ms: after,
+                        first_node: None,
+                        moves: Vec::new(),
+                    }),
+                    reverts_unconfirmed: Some(Revision(id)).filter(|at| at.0 > 0),
+                    feature_level: model::feature::FeatureLevel::first_release(),
+                    ..Request::new(
+                        &author,
+                        Command::Change(Change {
+                            base: Revision(base),
+                            ops,
+                        }),
+                    )
+                },
+            )
     }
 
     fn any_entry() -> impl Strategy<Value = Entry> {
@@ -145,8 +221,10 @@ mod tests {
             request().prop_map(EntryPayload::Normal),
             any_membership().prop_map(EntryPayload::Membership),
         ];
-        (any::<[u64; 2]>(), payload)
-            .prop_map(|([term, index], payload)| Entry { log_id: log_id(term, index), payload })
+        (any::<[u64; 2]>(), payload).prop_map(|([term, index], payload)| Entry {
+            log_id: log_id(term, index),
+            payload,
+        })
     }
 
     proptest! {

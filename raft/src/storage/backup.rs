@@ -38,7 +38,14 @@ impl Backup {
         let file = snapshot.open().map_err(failed)?;
         let bytes = file.length().map_err(failed)?;
         let (config, cluster) = (state.config.clone(), state.cluster.clone());
-        Ok(Self { revision: config.revision, bytes, config, cluster, file, _file: snapshot })
+        Ok(Self {
+            revision: config.revision,
+            bytes,
+            config,
+            cluster,
+            file,
+            _file: snapshot,
+        })
     }
 
     /// Lists the secrets in the backup, with the first 10 names of each kind.

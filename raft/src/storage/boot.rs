@@ -43,10 +43,18 @@ impl Boot {
     /// True if the store was created under this boot.
     pub(crate) fn is(&self, boot: Option<&str>) -> Result<bool, Error> {
         use io::Read;
-        let Some(boot) = boot.filter(|_| self.files.exists(&self.path)) else { return Ok(false) };
-        let file = self.files.open(&self.path).map_err(|error| self.io(&error))?;
+        let Some(boot) = boot.filter(|_| self.files.exists(&self.path)) else {
+            return Ok(false);
+        };
+        let file = self
+            .files
+            .open(&self.path)
+            .map_err(|error| self.io(&error))?;
         let mut id = Vec::new();
-        Sequential::new(file).take(ID_BYTES_MAX).read_to_end(&mut id).map_err(|error| self.io(&error))?;
+        Sequential::new(file)
+            .take(ID_BYTES_MAX)
+            .read_to_end(&mut id)
+            .map_err(|error| self.io(&error))?;
         Ok(id == boot.as_bytes())
     }
 
@@ -55,7 +63,10 @@ impl Boot {
         if !self.files.exists(&self.path) {
             return Ok(());
         }
-        let forgotten = self.files.remove(&self.path).and_then(|()| self.files.sync_folder(self.folder()));
+        let forgotten = self
+            .files
+            .remove(&self.path)
+            .and_then(|()| self.files.sync_folder(self.folder()));
         forgotten.map_err(|error| self.io(&error))
     }
 
@@ -64,7 +75,8 @@ impl Boot {
         let Some(boot) = boot else { return Ok(()) };
         // If a crash leaves only a part of the id, it matches no boot.
         let file = self.files.create(&self.path);
-        file.and_then(|file| file.write_at(boot.as_bytes(), 0)).map_err(|error| self.io(&error))
+        file.and_then(|file| file.write_at(boot.as_bytes(), 0))
+            .map_err(|error| self.io(&error))
     }
 }
 
@@ -80,7 +92,9 @@ mod tests {
         let boot = Boot::new(Arc::new(SystemFiles), dir.path().join("store-boot"));
         assert!(!boot.is(Some("a")).unwrap());
         boot.remember(Some("a")).unwrap();
-        assert!(boot.is(Some("a")).unwrap() && !boot.is(Some("b")).unwrap() && !boot.is(None).unwrap());
+        assert!(
+            boot.is(Some("a")).unwrap() && !boot.is(Some("b")).unwrap() && !boot.is(None).unwrap()
+        );
         boot.forget().unwrap();
         assert!(!boot.is(Some("a")).unwrap());
     }

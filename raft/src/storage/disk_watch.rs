@@ -78,7 +78,11 @@ pub(crate) struct Pending<'a> {
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         let mut operations = self.watch.0.lock();
-        if let Some(sync) = operations.pending.remove(&self.number).filter(|it| it.access == Access::Sync) {
+        if let Some(sync) = operations
+            .pending
+            .remove(&self.number)
+            .filter(|it| it.access == Access::Sync)
+        {
             operations.sync_delays = [sync.due.elapsed(), operations.sync_delays[0]];
             operations.last_sync = Some((sync, Instant::now()));
         }
@@ -92,8 +96,13 @@ impl DiskWatch {
         let mut operations = self.0.lock();
         operations.begun += 1;
         let number = operations.begun;
-        operations.pending.insert(number, Operation { access, path, due });
-        Pending { watch: self, number }
+        operations
+            .pending
+            .insert(number, Operation { access, path, due });
+        Pending {
+            watch: self,
+            number,
+        }
     }
 
     /// Runs an operation that moves `bytes` bytes. If it hangs, the other tasks of the runtime
@@ -118,11 +127,18 @@ impl DiskWatch {
 
     pub(crate) fn state(&self) -> DiskState {
         let operations = self.0.lock();
-        let oldest = operations.pending.values().min_by_key(|operation| operation.due);
+        let oldest = operations
+            .pending
+            .values()
+            .min_by_key(|operation| operation.due);
         let running = oldest.map_or(Duration::ZERO, |operation| operation.due.elapsed());
         let [last, before] = operations.sync_delays;
         let last_sync = operations.last_sync.as_ref();
-        let operation = if running >= last.min(before) { oldest } else { last_sync.map(|(sync, _)| sync) };
+        let operation = if running >= last.min(before) {
+            oldest
+        } else {
+            last_sync.map(|(sync, _)| sync)
+        };
         DiskState {
             delay: running.max(last.min(before)),
             worst_delay: running.max(last).max(before),
@@ -167,39 +183,49 @@ impl<F> WatchedFiles<F> {
 
 impl<F: Files> Files for WatchedFiles<F> {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let file = self.watch.run(Access::Write, path, 0, || self.files.create(path))?;
+        let file = self
+            .watch
+            .run(Access::Write, path, 0, || self.files.create(path))?;
         Ok(self.wrap(file, path, 0))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let file = self.watch.run(Access::Read, path, 0, || self.files.open(path))?;
+        let file = self
+            .watch
+            .run(Access::Read, path, 0, || self.files.open(path))?;
         // The whole file may have been written through another handle, and not synced yet.
         let length = self.watch.run(Access::Read, path, 0, || file.length())?;
         Ok(self.wrap(file, path, usize::try_from(length).unwrap_or_default()))
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.watch.run(Access::Read, path, 0, || self.files.exists(path))
+        self.watch
+            .run(Access::Read, path, 0, || self.files.exists(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.watch.run(Access::Write, to, 0, || self.files.rename(from, to))
+        self.watch
+            .run(Access::Write, to, 0, || self.files.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.watch.run(Access::Write, path, 0, || self.files.remove(path))
+        self.watch
+            .run(Access::Write, path, 0, || self.files.remove(path))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        self.watch.run(Access::Read, folder, 0, || self.files.list(folder))
+        self.watch
+            .run(Access::Read, folder, 0, || self.files.list(folder))
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        self.watch.run(Access::Sync, folder, 0, || self.files.sync_folder(folder))
+        self.watch
+            .run(Access::Sync, folder, 0, || self.files.sync_folder(folder))
     }
 
     fn free_space(&self, folder: &Path) -> io::Result<u64> {
-        self.watch.run(Access::Read, folder, 0, || self.files.free_space(folder))
+        self.watch
+            .run(Access::Read, folder, 0, || self.files.free_space(folder))
     }
 }
 
@@ -214,21 +240,28 @@ struct WatchedFile {
 impl OpenFile for WatchedFile {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
         let length = bytes.len();
-        self.watch.run(Access::Read, self.path.clone(), length, || self.file.read_at(bytes, at))
+        self.watch.run(Access::Read, self.path.clone(), length, || {
+            self.file.read_at(bytes, at)
+        })
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         self.unsynced.fetch_add(bytes.len(), Ordering::Relaxed);
-        self.watch.run(Access::Write, self.path.clone(), bytes.len(), || self.file.write_at(bytes, at))
+        self.watch
+            .run(Access::Write, self.path.clone(), bytes.len(), || {
+                self.file.write_at(bytes, at)
+            })
     }
 
     fn sync(&self) -> io::Result<()> {
         let bytes = self.unsynced.swap(0, Ordering::Relaxed);
-        self.watch.run(Access::Sync, self.path.clone(), bytes, || self.file.sync())
+        self.watch
+            .run(Access::Sync, self.path.clone(), bytes, || self.file.sync())
     }
 
     fn length(&self) -> io::Result<u64> {
-        self.watch.run(Access::Read, self.path.clone(), 0, || self.file.length())
+        self.watch
+            .run(Access::Read, self.path.clone(), 0, || self.file.length())
     }
 }
 
@@ -244,7 +277,10 @@ mod tests {
     }
 
     fn delays(watch: &DiskWatch) -> (u64, u64) {
-        (watch.state().delay.as_secs(), watch.state().worst_delay.as_secs())
+        (
+            watch.state().delay.as_secs(),
+            watch.state().worst_delay.as_secs(),
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -253,7 +289,10 @@ mod tests {
         let pending = watch.begin(Access::Write, Path::new("store").into(), 0);
         advance(Duration::from_secs(7)).await;
         sync(&watch, 0, 0).await;
-        assert_eq!((delays(&watch), watch.state().operation.as_str()), ((7, 7), "a write to store"));
+        assert_eq!(
+            (delays(&watch), watch.state().operation.as_str()),
+            ((7, 7), "a write to store")
+        );
         drop(pending);
         assert_eq!(delays(&watch), (0, 0));
     }
@@ -266,7 +305,10 @@ mod tests {
         sync(&watch, 0, 9).await;
         assert_eq!(delays(&watch), (0, 9));
         sync(&watch, 0, 6).await;
-        assert_eq!((delays(&watch), watch.state().operation.as_str()), ((6, 9), "a sync of log"));
+        assert_eq!(
+            (delays(&watch), watch.state().operation.as_str()),
+            ((6, 9), "a sync of log")
+        );
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -76,14 +76,27 @@ impl HighWater {
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         let length = file.read_at(&mut bytes, 0).map_err(io)?;
         if length < bytes.len() {
-            return Err(Error::damaged(path, format!("byte {length}"), "the file is too short"));
+            return Err(Error::damaged(
+                path,
+                format!("byte {length}"),
+                "the file is too short",
+            ));
         }
         let slots = bytes.chunks(SLOT_BYTES).map(read_slot).enumerate();
         let marks = slots.filter_map(|(slot, mark)| Some((slot, mark?)));
         // A crash during a write can leave one slot incomplete, but never both.
         match marks.max_by_key(|(_, mark)| mark.sequence) {
-            Some((durable, mark)) => Ok(Self { file, path: path.to_owned(), mark, durable }),
-            None => Err(Error::damaged(path, "both slots", "neither checksum matches")),
+            Some((durable, mark)) => Ok(Self {
+                file,
+                path: path.to_owned(),
+                mark,
+                durable,
+            }),
+            None => Err(Error::damaged(
+                path,
+                "both slots",
+                "neither checksum matches",
+            )),
         }
     }
 
@@ -103,7 +116,8 @@ impl HighWater {
             return Ok(());
         }
         mark.sequence += 1;
-        self.write_both(&slot(&mark)).map_err(|error| Error::io(&self.path, &error))?;
+        self.write_both(&slot(&mark))
+            .map_err(|error| Error::io(&self.path, &error))?;
         self.mark = mark;
         Ok(())
     }
@@ -111,8 +125,12 @@ impl HighWater {
     /// Writes the newest mark again, to test the disk. A failure loses nothing, because the durable
     /// slot is not touched.
     pub(crate) fn probe(&self) -> Result<(), Error> {
-        let written = self.file.write_at(&slot(&self.mark), ((1 - self.durable) * SLOT_BYTES) as u64);
-        written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, &error))
+        let written = self
+            .file
+            .write_at(&slot(&self.mark), ((1 - self.durable) * SLOT_BYTES) as u64);
+        written
+            .and_then(|()| self.file.sync())
+            .map_err(|error| Error::io(&self.path, &error))
     }
 
     fn write_both(&mut self, slot: &[u8]) -> io::Result<()> {
@@ -142,7 +160,9 @@ fn folder(path: &Path) -> &Path {
 
 fn slot(mark: &Mark) -> Vec<u8> {
     let mut slot = record::seal_message(KEY, mark);
-    let record_bytes = u16::try_from(slot.len()).expect("a mark is some 60 bytes").to_le_bytes();
+    let record_bytes = u16::try_from(slot.len())
+        .expect("a mark is some 60 bytes")
+        .to_le_bytes();
     slot.splice(0..0, record_bytes);
     slot.resize(SLOT_BYTES, 0);
     slot
@@ -161,7 +181,10 @@ mod tests {
     use super::*;
 
     fn mark(index: u64) -> Mark {
-        Mark { last: Some(LogIdRecord { term: 1, index }), ..Mark::default() }
+        Mark {
+            last: Some(LogIdRecord { term: 1, index }),
+            ..Mark::default()
+        }
     }
 
     #[test]
@@ -172,10 +195,30 @@ mod tests {
         for index in 1..=5 {
             file.write(mark(index)).unwrap();
         }
-        assert_eq!(HighWater::open(&SystemFiles, &path, false).unwrap().mark().last, mark(5).last);
+        assert_eq!(
+            HighWater::open(&SystemFiles, &path, false)
+                .unwrap()
+                .mark()
+                .last,
+            mark(5).last
+        );
         let next = (1 - file.durable) * SLOT_BYTES;
-        file.file.write_at(&slot(&Mark { sequence: 6, ..mark(6) })[..12], next as u64).unwrap();
-        assert_eq!(HighWater::open(&SystemFiles, &path, false).unwrap().mark().last, mark(5).last);
+        file.file
+            .write_at(
+                &slot(&Mark {
+                    sequence: 6,
+                    ..mark(6)
+                })[..12],
+                next as u64,
+            )
+            .unwrap();
+        assert_eq!(
+            HighWater::open(&SystemFiles, &path, false)
+                .unwrap()
+                .mark()
+                .last,
+            mark(5).last
+        );
     }
 
     #[test]
@@ -183,14 +226,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("high-water");
         for index in 1..=5 {
-            HighWater::open(&SystemFiles, &path, index == 1).unwrap().write(mark(index)).unwrap();
+            HighWater::open(&SystemFiles, &path, index == 1)
+                .unwrap()
+                .write(mark(index))
+                .unwrap();
             let good = std::fs::read(&path).unwrap();
             for at in [9, SLOT_BYTES + 9] {
                 let mut bytes = good.clone();
                 bytes[at] ^= 1;
                 std::fs::write(&path, bytes).unwrap();
                 assert_eq!(
-                    HighWater::open(&SystemFiles, &path, false).unwrap().mark().last,
+                    HighWater::open(&SystemFiles, &path, false)
+                        .unwrap()
+                        .mark()
+                        .last,
                     mark(index).last
                 );
             }
@@ -203,11 +252,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("high-water");
         assert!(HighWater::open(&SystemFiles, &path, false).is_err());
-        HighWater::open(&SystemFiles, &path, true).unwrap().write(mark(1)).unwrap();
+        HighWater::open(&SystemFiles, &path, true)
+            .unwrap()
+            .write(mark(1))
+            .unwrap();
         let good = std::fs::read(&path).unwrap();
         for bad in [Vec::new(), good[..700].to_vec(), vec![7; good.len()]] {
             std::fs::write(&path, bad).unwrap();
-            assert!(matches!(HighWater::open(&SystemFiles, &path, false), Err(Error::Storage { .. })));
+            assert!(matches!(
+                HighWater::open(&SystemFiles, &path, false),
+                Err(Error::Storage { .. })
+            ));
         }
     }
 }

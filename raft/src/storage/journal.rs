@@ -55,14 +55,26 @@ impl Journal {
     /// # Errors
     /// [`Error::Storage`] if entries are missing, or if any segment except the newest is
     /// incomplete.
-    pub(crate) fn open(files: Arc<dyn Files>, folder: PathBuf, segment_bytes: u64) -> Result<Self, Error> {
+    pub(crate) fn open(
+        files: Arc<dyn Files>,
+        folder: PathBuf,
+        segment_bytes: u64,
+    ) -> Result<Self, Error> {
         let mut index = Index::default();
         let chain = Chain::open(files, folder.clone(), segment_bytes, &mut index)?;
         if let Some((from, to)) = index.gap() {
             let location = format!("log entries {from} to {to}");
-            return Err(Error::damaged(&folder, location, "they are missing. Was a segment file deleted?"));
+            return Err(Error::damaged(
+                &folder,
+                location,
+                "they are missing. Was a segment file deleted?",
+            ));
         }
-        Ok(Self { folder, bytes: AtomicU64::new(chain.bytes()), inner: Mutex::new(Inner { index, chain }) })
+        Ok(Self {
+            folder,
+            bytes: AtomicU64::new(chain.bytes()),
+            inner: Mutex::new(Inner { index, chain }),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -121,7 +133,13 @@ impl Journal {
     pub(crate) fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
         let inner = self.lock();
         let is_excess = |index: &u64| inner.index.bytes(from, index + 1) > bytes_max;
-        inner.index.range(from, to).skip(1).map(|entry| entry.id.index).find(is_excess).unwrap_or(to)
+        inner
+            .index
+            .range(from, to)
+            .skip(1)
+            .map(|entry| entry.id.index)
+            .find(is_excess)
+            .unwrap_or(to)
     }
 
     /// The last entry that must be purged so that the entries before index `to` have at most
@@ -129,7 +147,9 @@ impl Journal {
     pub(crate) fn last_excess(&self, to: u64, bytes_max: u64) -> Option<u64> {
         let inner = self.lock();
         let indexes = inner.index.range(0, to).map(|entry| entry.id.index);
-        indexes.take_while(|index| inner.index.bytes(*index, to) > bytes_max).last()
+        indexes
+            .take_while(|index| inner.index.bytes(*index, to) > bytes_max)
+            .last()
     }
 
     /// Calls `each` with the stored entries from index `from` up to, but not including, `to`, in
@@ -142,18 +162,23 @@ impl Journal {
     ) -> Result<(), Error> {
         let stored: Vec<(u64, Stored)> = {
             let inner = self.lock();
-            let stored = |entry: &Entry| Some((entry.id.index, inner.chain.stored(entry.position)?));
+            let stored =
+                |entry: &Entry| Some((entry.id.index, inner.chain.stored(entry.position)?));
             inner.index.range(from, to).filter_map(stored).collect()
         };
-        stored.into_iter().try_for_each(|(index, stored)| each(read_entry(index, &stored)?))
+        stored
+            .into_iter()
+            .try_for_each(|(index, stored)| each(read_entry(index, &stored)?))
     }
 
     /// Appends these records in one write. Readers see them when this returns. They are durable
     /// after the next [`Journal::barrier`].
     pub(crate) fn write(&self, records: &[Record]) -> Result<(), Error> {
         let bad = |error| Error::bad_record(&self.folder, "a new record", error);
-        let payloads: Vec<Vec<u8>> =
-            records.iter().map(|record| record.encode().map_err(bad)).collect::<Result<_, _>>()?;
+        let payloads: Vec<Vec<u8>> = records
+            .iter()
+            .map(|record| record.encode().map_err(bad))
+            .collect::<Result<_, _>>()?;
         let mut inner = self.lock();
         let Inner { index, chain } = &mut *inner;
         let positions = chain.append(&payloads, || index.state())?;
@@ -166,7 +191,9 @@ impl Journal {
 
     /// Returns after all earlier writes are durable.
     pub(crate) fn barrier(&self) -> Result<(), Error> {
-        let Some(pending) = self.lock().chain.pending_sync()? else { return Ok(()) };
+        let Some(pending) = self.lock().chain.pending_sync()? else {
+            return Ok(());
+        };
         // Sync without the lock, so that writers are not blocked.
         let synced = pending.sync();
         Ok(self.lock().chain.finish_sync(&pending, synced)?)
@@ -194,9 +221,11 @@ fn read_entry(index: u64, stored: &Stored) -> Result<EntryV1, Error> {
         Err(error) => Err(error.to_string()),
     };
     stored.read(decode).map_err(|error| match error {
-        ::journal::Error::Damaged { file, location, reason } => {
-            Error::damaged(file, format!("log entry {index} at {location}"), reason)
-        }
+        ::journal::Error::Damaged {
+            file,
+            location,
+            reason,
+        } => Error::damaged(file, format!("log entry {index} at {location}"), reason),
         other => other.into(),
     })
 }

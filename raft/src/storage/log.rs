@@ -42,19 +42,30 @@ pub(crate) struct Log {
 pub(crate) fn seal(entry: &Entry) -> EntryV1 {
     let (kind, body) = match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Vec::new()),
-        EntryPayload::Normal(request) => (KIND_REQUEST, command::Request::from(request).encode_to_vec()),
-        EntryPayload::Membership(membership) => {
-            (KIND_MEMBERSHIP, wire::membership(membership).encode_to_vec())
-        }
+        EntryPayload::Normal(request) => (
+            KIND_REQUEST,
+            command::Request::from(request).encode_to_vec(),
+        ),
+        EntryPayload::Membership(membership) => (
+            KIND_MEMBERSHIP,
+            wire::membership(membership).encode_to_vec(),
+        ),
     };
-    EntryV1 { term: term(&entry.log_id), index: entry.log_id.index, kind, body }
+    EntryV1 {
+        term: term(&entry.log_id),
+        index: entry.log_id.index,
+        kind,
+        body,
+    }
 }
 
 /// Reads the entry in an envelope.
 pub(crate) fn open(entry: EntryV1) -> Result<Entry, BadRecord> {
     let payload = match entry.kind {
         KIND_BLANK => EntryPayload::Blank,
-        KIND_REQUEST => EntryPayload::Normal(Request::try_from(decode::<command::Request>(&entry.body)?)?),
+        KIND_REQUEST => {
+            EntryPayload::Normal(Request::try_from(decode::<command::Request>(&entry.body)?)?)
+        }
         KIND_MEMBERSHIP => EntryPayload::Membership(wire::read_membership(decode(&entry.body)?)?),
         other => {
             return Err(BadRecord::Payload(format!(
@@ -62,7 +73,10 @@ pub(crate) fn open(entry: EntryV1) -> Result<Entry, BadRecord> {
             )));
         }
     };
-    Ok(Entry { log_id: log_id(entry.term, entry.index), payload })
+    Ok(Entry {
+        log_id: log_id(entry.term, entry.index),
+        payload,
+    })
 }
 
 impl Log {
@@ -123,7 +137,11 @@ impl RaftLogReader<Types> for Log {
         Ok(self.read(range)?)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
         Ok(self.read(start..self.journal.end_within(start, end, READ_BYTES_MAX))?)
     }
 
@@ -139,7 +157,10 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let id = |record: Option<LogIdRecord>| record.map(wire::read_log_id);
-        Ok(LogState { last_purged_log_id: id(self.journal.purged()), last_log_id: id(self.journal.last()) })
+        Ok(LogState {
+            last_purged_log_id: id(self.journal.purged()),
+            last_log_id: id(self.journal.last()),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -165,7 +186,9 @@ impl RaftLogStorage<Types> for Log {
         let records: Vec<Record> = entries.into_iter().map(seal).collect();
         self.journal.write(&records)?;
         let raise = last.map_or(MarkUpdate::Nothing, MarkUpdate::Last);
-        self.syncer.submit(raise, move |result| callback.io_completed(result.map_err(Into::into)));
+        self.syncer.submit(raise, move |result| {
+            callback.io_completed(result.map_err(Into::into))
+        });
         Ok(())
     }
 

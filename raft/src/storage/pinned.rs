@@ -20,7 +20,10 @@ pub(super) struct Pinned {
 impl Pinned {
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
         let file = File::open(path).map_err(|error| Error::io(path, &error))?;
-        Ok(Self { path: path.to_owned(), file })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+        })
     }
 
     /// Fails if the path leads to another file, or to none.

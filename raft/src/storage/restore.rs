@@ -71,13 +71,18 @@ impl RestoreSource {
     fn new(from: &Path, state: State) -> Result<Self, Error> {
         let bad = |reason: &str| Error::damaged(from, "its content", reason);
         let applied = state.applied.filter(|_| state.cluster.founding.is_some());
-        let applied = applied.ok_or_else(|| bad("it belongs to a node that was never part of a cluster"))?;
+        let applied =
+            applied.ok_or_else(|| bad("it belongs to a node that was never part of a cluster"))?;
         let index = applied.index.checked_add(EPOCH_STRIDE);
         let revision = state.config.revision.0.checked_add(EPOCH_STRIDE);
         let index = index
             .filter(|_| revision.is_some())
             .ok_or_else(|| bad("no log index or revision is left for a new cluster"))?;
-        Ok(Self { index, term: types::term(&applied), state })
+        Ok(Self {
+            index,
+            term: types::term(&applied),
+            state,
+        })
     }
 
     /// The replicated state of the old cluster besides its config.
@@ -97,7 +102,10 @@ impl RestoreSource {
 
     /// The number of objects in the config.
     pub fn objects(&self) -> usize {
-        model::Kind::ALL.into_iter().map(|kind| self.state.config.count(kind)).sum()
+        model::Kind::ALL
+            .into_iter()
+            .map(|kind| self.state.config.count(kind))
+            .sum()
     }
 
     /// The stored secrets, with at most `names_max` names of each kind.
@@ -117,10 +125,27 @@ impl RestoreSource {
     ///
     /// # Errors
     /// [`Error::Io`] if the directory can't be written.
-    pub async fn found(self, dir: &Path, node: Node, gossip_key: GossipKey) -> Result<Revision, Error> {
-        let (me, Self { mut state, index, term }) = (self.index, self);
+    pub async fn found(
+        self,
+        dir: &Path,
+        node: Node,
+        gossip_key: GossipKey,
+    ) -> Result<Revision, Error> {
+        let (
+            me,
+            Self {
+                mut state,
+                index,
+                term,
+            },
+        ) = (self.index, self);
         state.applied = Some(types::log_id(term, index));
-        let peer = BTreeMap::from([(me, PeerNode { address: node.address.clone() })]);
+        let peer = BTreeMap::from([(
+            me,
+            PeerNode {
+                address: node.address.clone(),
+            },
+        )]);
         let membership = Membership::new(vec![BTreeSet::from([me])], peer);
         let membership = membership.map_err(|error| Error::Fatal(error.to_string()))?;
         state.membership = StoredMembership::new(state.applied, membership);

@@ -106,7 +106,12 @@ fn read_all(
     each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
 ) -> Result<State, Error> {
     let mut frames = 0_u64;
-    let result = read_frames(&mut BufReader::new(input), &mut frames, frame_bytes_max, each);
+    let result = read_frames(
+        &mut BufReader::new(input),
+        &mut frames,
+        frame_bytes_max,
+        each,
+    );
     result.map_err(|error| Error::bad_record(path, format!("frame {frames}"), error))
 }
 
@@ -131,16 +136,33 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     /// Opens the folder, and removes files that an earlier process left behind.
     pub(crate) fn open(files: Arc<dyn Files>, folder: PathBuf) -> Result<Self, Error> {
-        for file in files.list(&folder).map_err(|error| Error::io(&folder, &error))? {
-            if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY)) {
-                files.remove(&file).map_err(|error| Error::io(&file, &error))?;
+        for file in files
+            .list(&folder)
+            .map_err(|error| Error::io(&folder, &error))?
+        {
+            if file
+                .file_name()
+                .is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY))
+            {
+                files
+                    .remove(&file)
+                    .map_err(|error| Error::io(&file, &error))?;
             }
         }
         // Sync the directory: an earlier process may have been killed between a rename and its
         // sync.
-        files.sync_folder(&folder).map_err(|error| Error::io(&folder, &error))?;
-        let bytes = files.open(&folder.join("current")).and_then(|file| file.length()).unwrap_or(0);
-        Ok(Self { files, folder, bytes: Arc::new(AtomicU64::new(bytes)) })
+        files
+            .sync_folder(&folder)
+            .map_err(|error| Error::io(&folder, &error))?;
+        let bytes = files
+            .open(&folder.join("current"))
+            .and_then(|file| file.length())
+            .unwrap_or(0);
+        Ok(Self {
+            files,
+            folder,
+            bytes: Arc::new(AtomicU64::new(bytes)),
+        })
     }
 
     /// The size of the newest snapshot, or 0 if there is none.
@@ -149,7 +171,12 @@ impl Snapshots {
     }
 
     fn file(&self, name: impl AsRef<Path>, temporary: bool) -> SnapshotFile {
-        SnapshotFile { files: self.files.clone(), path: self.folder.join(name), temporary, permit: None }
+        SnapshotFile {
+            files: self.files.clone(),
+            path: self.folder.join(name),
+            temporary,
+            permit: None,
+        }
     }
 
     /// The free disk space, in bytes.
@@ -176,7 +203,10 @@ impl Snapshots {
         let mut input = Sequential::new(self.current()?.open().ok()?);
         input.read_exact(&mut [0; MAGIC.len()]).ok()?;
         let applied = read_frame(&mut input, 0, FRAME_BYTES_MAX).ok()?;
-        record::decode::<AppliedRecord>(&applied).ok()?.last.map(wire::read_log_id)
+        record::decode::<AppliedRecord>(&applied)
+            .ok()?
+            .last
+            .map(wire::read_log_id)
     }
 
     /// Writes `state` durably as the newest snapshot of this node.
@@ -201,13 +231,19 @@ impl Snapshots {
             .and_then(|()| self.files.rename(file.path(), current.path()))
             .and_then(|()| self.files.sync_folder(&self.folder))
             .map_err(|error| Error::io(current.path(), &error))?;
-        self.bytes.store(current.open().and_then(|file| file.length()).unwrap_or(0), Ordering::Relaxed);
+        self.bytes.store(
+            current.open().and_then(|file| file.length()).unwrap_or(0),
+            Ordering::Relaxed,
+        );
         Ok(current)
     }
 }
 
 fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
-    let mut out = Writer { out: BufWriter::new(Sequential::new(file)), frames: 0 };
+    let mut out = Writer {
+        out: BufWriter::new(Sequential::new(file)),
+        frames: 0,
+    };
     out.out.write_all(MAGIC)?;
     out.frame(&state.applied_payload())?;
     state.records(|space, rest, payload| {
@@ -244,7 +280,9 @@ fn read_frames(
     let mut magic = [0; 8];
     input.read_exact(&mut magic).map_err(unreadable)?;
     if magic != *MAGIC {
-        return Err(BadRecord::payload("this is not a snapshot, or its format is unknown to this version"));
+        return Err(BadRecord::payload(
+            "this is not a snapshot, or its format is unknown to this version",
+        ));
     }
     let first = read_frame(input, *frames, frame_bytes_max)?;
     let mut state = State::begin(record::decode(&first)?)?;
@@ -252,15 +290,19 @@ fn read_frames(
         *frames += 1;
         let frame = read_frame(input, *frames, frame_bytes_max)?;
         if let Some(count) = frame.strip_prefix(TRAILER) {
-            let whole = count == frames.to_le_bytes() && input.read(&mut [0; 1]).is_ok_and(|read| read == 0);
-            return whole
-                .then_some(state)
-                .ok_or_else(|| BadRecord::payload("the trailer does not match the rest of the file"));
+            let whole = count == frames.to_le_bytes()
+                && input.read(&mut [0; 1]).is_ok_and(|read| read == 0);
+            return whole.then_some(state).ok_or_else(|| {
+                BadRecord::payload("the trailer does not match the rest of the file")
+            });
         }
         let (space, frame) = frame.split_first().ok_or(journal::BadRecord::Short)?;
-        let (length, frame) = frame.split_first_chunk::<2>().ok_or(journal::BadRecord::Short)?;
-        let (rest, payload) =
-            frame.split_at_checked(u16::from_le_bytes(*length).into()).ok_or(journal::BadRecord::Short)?;
+        let (length, frame) = frame
+            .split_first_chunk::<2>()
+            .ok_or(journal::BadRecord::Short)?;
+        let (rest, payload) = frame
+            .split_at_checked(u16::from_le_bytes(*length).into())
+            .ok_or(journal::BadRecord::Short)?;
         each(&mut state, *space, rest, payload)?;
     }
 }
@@ -290,9 +332,13 @@ mod tests {
 
     #[test]
     fn a_backup_with_large_frames_is_rejected() {
-        let length = u32::try_from(BACKUP_FRAME_BYTES_MAX + 1).unwrap().to_le_bytes();
+        let length = u32::try_from(BACKUP_FRAME_BYTES_MAX + 1)
+            .unwrap()
+            .to_le_bytes();
         let input = MAGIC.chain(&length[..]).chain(std::io::repeat(0));
-        let error = read_backup(Path::new("backup"), input).unwrap_err().to_string();
+        let error = read_backup(Path::new("backup"), input)
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with("a frame of 1048577 bytes"), "{error}");
     }
 }

@@ -20,7 +20,8 @@ use crate::{
         history::{Past, Unconfirmed},
         record::Step,
         types::{
-            CommittedLeaderId, Entry, LogId, Membership, Response, SnapshotMeta, StoredMembership, Types,
+            CommittedLeaderId, Entry, LogId, Membership, Response, SnapshotMeta, StoredMembership,
+            Types,
         },
         waiting::PendingConfirmation,
     },
@@ -56,11 +57,19 @@ pub(crate) struct StateMachine {
 type RaftSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotFile>;
 
 fn meta(state: &State) -> SnapshotMeta {
-    RaftSnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() }
+    RaftSnapshotMeta {
+        last_log_id: state.applied,
+        last_membership: state.membership.clone(),
+    }
 }
 
 impl StateMachine {
-    pub(crate) fn new(store: StoreWriter, syncer: Syncer, snapshots: Snapshots, state: State) -> Self {
+    pub(crate) fn new(
+        store: StoreWriter,
+        syncer: Syncer,
+        snapshots: Snapshots,
+        state: State,
+    ) -> Self {
         Self {
             store: Arc::new(store),
             syncer,
@@ -72,7 +81,12 @@ impl StateMachine {
             usage: watch::Sender::new(state.usage.clone()),
             purges: watch::Sender::new(state.purges.clone()),
             applied: watch::Sender::new(state.applied.as_ref().map(|id| id.index)),
-            waiting: watch::Sender::new(state.history.unconfirmed().map(PendingConfirmation::after_restart)),
+            waiting: watch::Sender::new(
+                state
+                    .history
+                    .unconfirmed()
+                    .map(PendingConfirmation::after_restart),
+            ),
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -152,10 +166,13 @@ impl StateMachine {
         replace(&self.cluster, cluster, |old, new| old == new);
         replace(&self.config, config, |old, new| is_same_config(old, new));
         replace(&self.past, past, |old, new| {
-            is_same_config(&old.config, &new.config) && old.history.unconfirmed() == new.history.unconfirmed()
+            is_same_config(&old.config, &new.config)
+                && old.history.unconfirmed() == new.history.unconfirmed()
         });
         replace(&self.usage, usage, Usage::is_same);
-        replace(&self.purges, purges, |old, new| old.newest() == new.newest());
+        replace(&self.purges, purges, |old, new| {
+            old.newest() == new.newest()
+        });
         self.applied.send_replace(applied);
         Ok(())
     }
@@ -257,16 +274,25 @@ impl RaftStateMachine<Types> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMeta,
+        snapshot: SnapshotFile,
+    ) -> Result<(), io::Error> {
         Ok(self.install(snapshot).await?)
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
-        let Some(file) = self.snapshots.current() else { return Ok(None) };
+        let Some(file) = self.snapshots.current() else {
+            return Ok(None);
+        };
         // The snapshot is checked, but not kept in memory. openraft requests it at every start, and
         // a second copy of the state would double the memory.
         match blocking::run(move || file.check().map(|state| (state, file))).await? {
-            Ok((state, file)) => Ok(Some(Snapshot { meta: meta(&state), snapshot: file })),
+            Ok((state, file)) => Ok(Some(Snapshot {
+                meta: meta(&state),
+                snapshot: file,
+            })),
             // This node has the complete state, and the log may lack entries that only a snapshot
             // covers. So it writes a new snapshot.
             Err(error @ Error::Storage { .. }) => {

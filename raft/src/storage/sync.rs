@@ -78,15 +78,23 @@ pub(crate) struct Syncer {
 impl Syncer {
     /// Returns the disk sync counters.
     pub(crate) fn counts(&self) -> SyncCounts {
-        let Shared { syncs, slow_syncs, .. } = &*self.shared;
-        SyncCounts { slow: slow_syncs.load(Ordering::Relaxed), all: syncs.load(Ordering::Relaxed) }
+        let Shared {
+            syncs, slow_syncs, ..
+        } = &*self.shared;
+        SyncCounts {
+            slow: slow_syncs.load(Ordering::Relaxed),
+            all: syncs.load(Ordering::Relaxed),
+        }
     }
 
     /// Creates a handle and its worker.
     pub(crate) fn new(journal: Arc<Journal>, high_water: HighWater) -> (Self, Worker) {
         let (jobs, queue) = mpsc::unbounded_channel();
         let vote_reserved_to = AtomicU64::new(high_water.mark().vote_reserved_to);
-        let shared = Arc::new(Shared { vote_reserved_to, ..Shared::default() });
+        let shared = Arc::new(Shared {
+            vote_reserved_to,
+            ..Shared::default()
+        });
         let worker = Worker {
             shared: shared.clone(),
             journal,
@@ -112,7 +120,11 @@ impl Syncer {
 
     /// Calls `done` on the worker's thread once everything that was written before this call is
     /// durable.
-    pub(crate) fn submit(&self, raise: MarkUpdate, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
+    pub(crate) fn submit(
+        &self,
+        raise: MarkUpdate,
+        done: impl FnOnce(Result<(), Error>) + Send + 'static,
+    ) {
         if let Err(mpsc::error::SendError((_, done))) = self.jobs.send((raise, Box::new(done))) {
             done(Err(Error::Fatal("the storage thread has ended".into())));
         }
@@ -122,7 +134,9 @@ impl Syncer {
     pub(crate) async fn wait(&self, raise: MarkUpdate) -> Result<(), Error> {
         let (sender, result) = tokio::sync::oneshot::channel();
         self.submit(raise, move |result| drop(sender.send(result)));
-        result.await.unwrap_or_else(|_| Err(Error::Fatal("the storage thread has ended".into())))
+        result
+            .await
+            .unwrap_or_else(|_| Err(Error::Fatal("the storage thread has ended".into())))
     }
 }
 
@@ -151,7 +165,9 @@ impl Worker {
                 self.sync(first, Instant::now())
             }
         };
-        let thread = thread::Builder::new().name("storage-sync".into()).spawn(run);
+        let thread = thread::Builder::new()
+            .name("storage-sync".into())
+            .spawn(run);
         thread.map(drop).map_err(|error| Error::io(file, &error))
     }
 
@@ -186,7 +202,11 @@ impl Worker {
         while let Some((raise, job)) = next {
             raise_mark(&mut mark, raise);
             done.push(job);
-            next = if done.len() < JOBS_MAX { self.queue.try_recv().ok() } else { None };
+            next = if done.len() < JOBS_MAX {
+                self.queue.try_recv().ok()
+            } else {
+                None
+            };
         }
         let result = match &self.failed {
             Some(error) => Err(error.clone()),
@@ -206,7 +226,9 @@ impl Worker {
     fn count(&self, started: Instant) -> bool {
         let is_slow = started.elapsed() > SLOW_SYNC;
         self.shared.syncs.fetch_add(1, Ordering::Relaxed);
-        self.shared.slow_syncs.fetch_add(u64::from(is_slow), Ordering::Relaxed);
+        self.shared
+            .slow_syncs
+            .fetch_add(u64::from(is_slow), Ordering::Relaxed);
         is_slow
     }
 
@@ -226,7 +248,9 @@ impl Worker {
         }
         let vote_reserved_to = mark.vote_reserved_to;
         self.high_water.write(mark)?;
-        self.shared.vote_reserved_to.store(vote_reserved_to, Ordering::SeqCst);
+        self.shared
+            .vote_reserved_to
+            .store(vote_reserved_to, Ordering::SeqCst);
         Ok(())
     }
 }
@@ -288,11 +312,17 @@ mod tests {
 
     impl Files for FailsOnce {
         fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-            Ok(Arc::new(File { file: SystemFiles.create(path)?, disk: self.clone() }))
+            Ok(Arc::new(File {
+                file: SystemFiles.create(path)?,
+                disk: self.clone(),
+            }))
         }
 
         fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-            Ok(Arc::new(File { file: SystemFiles.open(path)?, disk: self.clone() }))
+            Ok(Arc::new(File {
+                file: SystemFiles.open(path)?,
+                disk: self.clone(),
+            }))
         }
 
         fn exists(&self, path: &Path) -> bool {
@@ -321,7 +351,8 @@ mod tests {
     }
 
     fn start(disk: &FailsOnce, dir: &Path) -> (Arc<Journal>, Syncer) {
-        let journal = Journal::open(Arc::new(disk.clone()), dir.join("log"), SEGMENT_BYTES).unwrap();
+        let journal =
+            Journal::open(Arc::new(disk.clone()), dir.join("log"), SEGMENT_BYTES).unwrap();
         journal.begin().unwrap();
         let journal = Arc::new(journal);
         let high_water = HighWater::open(disk, &dir.join("high-water"), true).unwrap();
@@ -347,7 +378,8 @@ mod tests {
         // The disk works again, but any earlier write may be lost.
         assert!(syncer.wait(MarkUpdate::Last(last(3))).await.is_err());
         assert!(purged(3).is_err());
-        let high_water = HighWater::open(&SystemFiles, &dir.path().join("high-water"), false).unwrap();
+        let high_water =
+            HighWater::open(&SystemFiles, &dir.path().join("high-water"), false).unwrap();
         assert_eq!(high_water.mark().last, Some(last(1)));
     }
 
@@ -366,7 +398,11 @@ mod tests {
             let (_journal, syncer) = start(&FailsOnce::default(), dir.path());
             syncer.wait(MarkUpdate::Last(last(1))).await.unwrap();
             fault(dir.path());
-            let error = syncer.wait(MarkUpdate::Probe).await.unwrap_err().to_string();
+            let error = syncer
+                .wait(MarkUpdate::Probe)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("deleted or replaced"), "{error}");
             assert!(syncer.wait(MarkUpdate::Last(last(2))).await.is_err());
         }
@@ -379,7 +415,9 @@ mod tests {
         let (sender, mut result) = tokio::sync::mpsc::unbounded_channel();
         for index in 1..=100 {
             let sender = sender.clone();
-            syncer.submit(MarkUpdate::Last(last(index)), move |_| sender.send(index).unwrap());
+            syncer.submit(MarkUpdate::Last(last(index)), move |_| {
+                sender.send(index).unwrap()
+            });
         }
         for index in 1..=100 {
             assert_eq!(result.recv().await, Some(index));

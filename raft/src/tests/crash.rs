@@ -31,24 +31,50 @@ use crate::{
 type Answer = openraft::storage::EntryResponder<crate::state::types::Types>;
 
 fn put(name: &str, doc: &str) -> Op {
-    Op::Put { kind: Kind::Upstream, name: Name::new(name).unwrap(), doc: Arc::from(doc.as_bytes()) }
+    Op::Put {
+        kind: Kind::Upstream,
+        name: Name::new(name).unwrap(),
+        doc: Arc::from(doc.as_bytes()),
+    }
 }
 
 const DOC: &str = r#"{"targets":[{"address":"127.0.0.1:1"}]}"#;
 
 fn linked(index: u64, key: Option<&str>, link: Link, command: Command) -> Entry {
-    let request =
-        Request { idempotency_key: key.map(Into::into), at_ms: 1, link, ..Request::new("test", command) };
-    Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(request) }
+    let request = Request {
+        idempotency_key: key.map(Into::into),
+        at_ms: 1,
+        link,
+        ..Request::new("test", command)
+    };
+    Entry {
+        log_id: log_id(1, index),
+        payload: EntryPayload::Normal(request),
+    }
 }
 
 /// Returns a log entry. Each change is linked to the one before it.
 fn entry(index: u64, key: Option<&str>, command: Command) -> Entry {
-    linked(index, key, Link { id: index, after: if index > 2 { index - 1 } else { 0 } }, command)
+    linked(
+        index,
+        key,
+        Link {
+            id: index,
+            after: if index > 2 { index - 1 } else { 0 },
+        },
+        command,
+    )
 }
 
 fn change(index: u64, base: u64, key: Option<&str>, op: Op) -> Entry {
-    entry(index, key, Command::Change(Change { base: Revision(base), ops: vec![op] }))
+    entry(
+        index,
+        key,
+        Command::Change(Change {
+            base: Revision(base),
+            ops: vec![op],
+        }),
+    )
 }
 
 fn form(index: u64) -> Entry {
@@ -76,9 +102,19 @@ fn form(index: u64) -> Entry {
         label: "first".into(),
         expires_at_ms: None,
     };
-    let gossip_key = GossipKey { id: 1, secret: Secret("cd".repeat(32)) };
+    let gossip_key = GossipKey {
+        id: 1,
+        secret: Secret("cd".repeat(32)),
+    };
     let (node_id, admin_token_id) = (NodeId(1), "a".into());
-    let form = ClusterChange::Form { founding, node_id, node, admin_token_id, admin_token, gossip_key };
+    let form = ClusterChange::Form {
+        founding,
+        node_id,
+        node,
+        admin_token_id,
+        admin_token,
+        gossip_key,
+    };
     entry(index, None, Command::Cluster(form))
 }
 
@@ -86,18 +122,35 @@ fn form(index: u64) -> Entry {
 /// does not know.
 fn history() -> Vec<Entry> {
     let unknown = r#"{"targets":[{"address":"127.0.0.1:1"}],"since_2042":{"a":[1,2]}}"#;
-    vec![form(1), change(2, 0, Some("k"), put("orders", DOC)), change(3, 1, None, put("later", unknown))]
+    vec![
+        form(1),
+        change(2, 0, Some("k"), put("orders", DOC)),
+        change(3, 1, None, put("later", unknown)),
+    ]
 }
 
 async fn apply(storage: &mut Storage, entries: Vec<Entry>) {
-    let answers = entries.into_iter().map(|entry| Ok::<Answer, _>((entry, None)));
-    storage.state_machine.apply(stream::iter(answers)).await.unwrap();
+    let answers = entries
+        .into_iter()
+        .map(|entry| Ok::<Answer, _>((entry, None)));
+    storage
+        .state_machine
+        .apply(stream::iter(answers))
+        .await
+        .unwrap();
 }
 
 async fn write(storage: &mut Storage, entries: Vec<Entry>) {
-    storage.log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
+    storage
+        .log
+        .save_vote(&Vote::new_committed(1, 1))
+        .await
+        .unwrap();
     if storage.log.last().is_none() {
-        let first = Entry { log_id: log_id(1, 0), payload: EntryPayload::Blank };
+        let first = Entry {
+            log_id: log_id(1, 0),
+            payload: EntryPayload::Blank,
+        };
         storage.log.blocking_append([first]).await.unwrap();
     }
     storage.log.blocking_append(entries.clone()).await.unwrap();
@@ -121,8 +174,18 @@ fn same(storage: &Storage, as_before: &State) {
     assert_eq!(*storage.config().borrow().as_ref(), as_before.config);
     assert_eq!(*storage.cluster().borrow(), as_before.cluster);
     assert!(storage.usage().borrow().iter().eq(as_before.usage.iter()));
-    assert!(storage.state_machine.purges().borrow().iter().eq(as_before.purges.iter()));
-    assert_eq!(storage.state_machine.applied().borrow().unwrap(), as_before.applied.unwrap().index);
+    assert!(
+        storage
+            .state_machine
+            .purges()
+            .borrow()
+            .iter()
+            .eq(as_before.purges.iter())
+    );
+    assert_eq!(
+        storage.state_machine.applied().borrow().unwrap(),
+        as_before.applied.unwrap().index
+    );
 }
 
 fn expected(entries: &[Entry]) -> State {
@@ -150,7 +213,11 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for file in fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            found.push(path)
+        }
     }
     found
 }
@@ -165,13 +232,37 @@ async fn acknowledged_writes_survive_a_crash() {
     let mut after = reopen(crashed.path()).await.unwrap();
     for again in [true, false] {
         same(&after, &expected(&history()));
-        assert_eq!(after.config().borrow().cluster_secrets.as_ref().unwrap().pepper, [0xab; 32]);
-        assert_eq!(after.log.read_vote().await.unwrap(), Some(Vote::new_committed(1, 1)));
-        assert_eq!(after.log.try_get_log_entries(1..10).await.unwrap(), history());
+        assert_eq!(
+            after
+                .config()
+                .borrow()
+                .cluster_secrets
+                .as_ref()
+                .unwrap()
+                .pepper,
+            [0xab; 32]
+        );
+        assert_eq!(
+            after.log.read_vote().await.unwrap(),
+            Some(Vote::new_committed(1, 1))
+        );
+        assert_eq!(
+            after.log.try_get_log_entries(1..10).await.unwrap(),
+            history()
+        );
         let outcome = Response::Change(Outcome::Applied(Revision(1)));
         let orders = outcomes::fingerprint_of_ops(&[put("orders", DOC)]);
-        assert_eq!(after.state_machine.outcome("k", orders).unwrap().unwrap(), outcome);
-        assert!(after.state_machine.outcome("k", orders + 1).unwrap().is_err());
+        assert_eq!(
+            after.state_machine.outcome("k", orders).unwrap().unwrap(),
+            outcome
+        );
+        assert!(
+            after
+                .state_machine
+                .outcome("k", orders + 1)
+                .unwrap()
+                .is_err()
+        );
         if again {
             // The result is the same after a regular shutdown.
             drop((after, storage));
@@ -194,8 +285,14 @@ fn usage(index: u64, key: u64, count: u64) -> Entry {
         limit: 100,
         resets: 0,
         counts: [(
-            NodeProcess { node: NodeId(1), at_ms: 7 },
-            model::usage::Count { refunds: 0, used: count },
+            NodeProcess {
+                node: NodeId(1),
+                at_ms: 7,
+            },
+            model::usage::Count {
+                refunds: 0,
+                used: count,
+            },
         )]
         .into(),
     };
@@ -204,18 +301,33 @@ fn usage(index: u64, key: u64, count: u64) -> Entry {
 
 /// A log entry that purges cached responses.
 fn purge(index: u64, mark: u8) -> Entry {
-    let purges = vec![Purge { mark: [mark; 16], is_soft: false }];
-    entry(index, None, Command::Cluster(ClusterChange::Purge { purges }))
+    let purges = vec![Purge {
+        mark: [mark; 16],
+        is_soft: false,
+    }];
+    entry(
+        index,
+        None,
+        Command::Cluster(ClusterChange::Purge { purges }),
+    )
 }
 
 /// An operation that stores an API description of this size, or deletes it.
 fn schema(bytes: Option<usize>) -> Op {
     let (kind, name) = (Kind::Schema, Name::new("shop").unwrap());
-    let Some(bytes) = bytes else { return Op::Delete { kind, name } };
+    let Some(bytes) = bytes else {
+        return Op::Delete { kind, name };
+    };
     // Not all parts are alike.
-    let packed: String = (0..bytes).map(|at| char::from(b"0123456789abc"[at / 1_000 % 13])).collect();
+    let packed: String = (0..bytes)
+        .map(|at| char::from(b"0123456789abc"[at / 1_000 % 13]))
+        .collect();
     let doc = format!(r#"{{"packed":"{packed}"}}"#);
-    Op::Put { kind, name, doc: Arc::from(doc.as_bytes()) }
+    Op::Put {
+        kind,
+        name,
+        doc: Arc::from(doc.as_bytes()),
+    }
 }
 
 #[tokio::test]
@@ -229,7 +341,9 @@ async fn large_objects_survive_restarts_and_snapshots() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let mut storage = Storage::open(dir.path()).unwrap();
-        let changes = (4..).zip(sizes).map(|(index, bytes)| change(index, index - 2, None, schema(bytes)));
+        let changes = (4..)
+            .zip(sizes)
+            .map(|(index, bytes)| change(index, index - 2, None, schema(bytes)));
         let entries: Vec<Entry> = history().into_iter().chain(changes).collect();
         write(&mut storage, entries.clone()).await;
         let expected = expected(&entries);
@@ -247,12 +361,24 @@ async fn large_objects_survive_restarts_and_snapshots() {
 async fn quota_usage_and_purges_survive_restarts_and_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
-    let more =
-        vec![usage(4, 9, 5), usage(5, 8, 1), purge(6, 7), usage(7, 9, 30), usage(8, 9, 20), purge(9, 8)];
+    let more = vec![
+        usage(4, 9, 5),
+        usage(5, 8, 1),
+        purge(6, 7),
+        usage(7, 9, 30),
+        usage(8, 9, 20),
+        purge(9, 8),
+    ];
     let entries = [history(), more].concat();
     write(&mut storage, entries.clone()).await;
     let expected = expected(&entries);
-    assert_eq!((expected.usage.get(9).unwrap().total(), expected.purges.newest()), (30, 2));
+    assert_eq!(
+        (
+            expected.usage.get(9).unwrap().total(),
+            expected.purges.newest()
+        ),
+        (30, 2)
+    );
     same(&storage, &expected);
     drop(storage);
     let mut storage = reopen(dir.path()).await.unwrap();
@@ -268,8 +394,16 @@ async fn truncated_and_purged_logs_do_not_count_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, history()).await;
-    storage.log.blocking_append(vec![change(4, 2, None, put("conflicting", DOC))]).await.unwrap();
-    storage.log.truncate_after(Some(log_id(1, 3))).await.unwrap();
+    storage
+        .log
+        .blocking_append(vec![change(4, 2, None, put("conflicting", DOC))])
+        .await
+        .unwrap();
+    storage
+        .log
+        .truncate_after(Some(log_id(1, 3)))
+        .await
+        .unwrap();
     drop(storage);
     let mut storage = reopen(dir.path()).await.unwrap();
     assert_eq!(storage.log.last(), Some(log_id(1, 3)));
@@ -277,7 +411,10 @@ async fn truncated_and_purged_logs_do_not_count_as_damaged() {
     drop(storage);
     let mut storage = reopen(dir.path()).await.unwrap();
     let state = storage.log.get_log_state().await.unwrap();
-    assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 3)), Some(log_id(1, 3))));
+    assert_eq!(
+        (state.last_purged_log_id, state.last_log_id),
+        (Some(log_id(1, 3)), Some(log_id(1, 3)))
+    );
     same(&storage, &expected(&history()));
 }
 
@@ -286,7 +423,11 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
     let (dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, history()).await;
-    storage.log.blocking_append(vec![change(4, 2, None, put("late", DOC))]).await.unwrap();
+    storage
+        .log
+        .blocking_append(vec![change(4, 2, None, put("late", DOC))])
+        .await
+        .unwrap();
     drop(storage);
     let contents = || -> Vec<_> {
         let files = files(dir.path()).into_iter();
@@ -296,24 +437,49 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
     let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
     assert!(contents() == before);
     assert_eq!((remains.revision(), remains.objects()), (Revision(3), 3));
-    let (id, node) = (remains.node_id(), remains.cluster().nodes[&NodeId(1)].clone());
-    let key = GossipKey { id: 9, secret: Secret("cd".repeat(32)) };
-    assert_eq!(remains.found(new.path(), node, key).await.unwrap(), Revision(3 + crate::EPOCH_STRIDE));
+    let (id, node) = (
+        remains.node_id(),
+        remains.cluster().nodes[&NodeId(1)].clone(),
+    );
+    let key = GossipKey {
+        id: 9,
+        secret: Secret("cd".repeat(32)),
+    };
+    assert_eq!(
+        remains.found(new.path(), node, key).await.unwrap(),
+        Revision(3 + crate::EPOCH_STRIDE)
+    );
     assert_eq!(id, NodeId(4 + crate::EPOCH_STRIDE));
     let mut restored = reopen(new.path()).await.unwrap();
-    assert!(restored.config().borrow().get(Kind::Upstream, &Name::new("late").unwrap()).is_some());
+    assert!(
+        restored
+            .config()
+            .borrow()
+            .get(Kind::Upstream, &Name::new("late").unwrap())
+            .is_some()
+    );
     let cluster = restored.cluster().borrow().clone();
     assert_eq!(cluster.founding.as_ref().unwrap().epoch, 2);
     assert_eq!(cluster.nodes.keys().copied().collect::<Vec<_>>(), [id]);
     // The new cluster doesn't vote in terms of the old one.
-    assert_eq!(restored.log.read_vote().await.unwrap(), Some(Vote::new(1, id.0)));
+    assert_eq!(
+        restored.log.read_vote().await.unwrap(),
+        Some(Vote::new(1, id.0))
+    );
 }
 
 #[tokio::test]
 async fn a_restore_keeps_admin_tokens_but_no_logins() {
     let (dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (sso, doc) = (Name::new("corp").unwrap(), r#"{"issuer":"https://idp","grants":[]}"#);
-    let put_sso = Op::Put { kind: Kind::Sso, name: sso.clone(), doc: Arc::from(doc.as_bytes()) };
+    let (sso, doc) = (
+        Name::new("corp").unwrap(),
+        r#"{"issuer":"https://idp","grants":[]}"#,
+    );
+    let put_sso = Op::Put {
+        kind: Kind::Sso,
+        name: sso.clone(),
+        doc: Arc::from(doc.as_bytes()),
+    };
     let token = AdminToken {
         digest: "e".into(),
         role: Role::Admin,
@@ -321,15 +487,30 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
         label: "ana".into(),
         expires_at_ms: None,
     };
-    let login = Login { token, sso, sso_changed: Revision(1), number: 0 };
-    let log_in = Command::Cluster(ClusterChange::LogIn { id: "b".into(), login });
+    let login = Login {
+        token,
+        sso,
+        sso_changed: Revision(1),
+        number: 0,
+    };
+    let log_in = Command::Cluster(ClusterChange::LogIn {
+        id: "b".into(),
+        login,
+    });
     let mut storage = Storage::open(dir.path()).unwrap();
-    write(&mut storage, vec![form(1), change(2, 0, None, put_sso), entry(3, None, log_in)]).await;
+    write(
+        &mut storage,
+        vec![form(1), change(2, 0, None, put_sso), entry(3, None, log_in)],
+    )
+    .await;
     drop(storage);
     let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
     assert!(remains.cluster().logins.get("b").is_some());
     let node = remains.cluster().nodes[&NodeId(1)].clone();
-    let key = GossipKey { id: 9, secret: Secret("cd".repeat(32)) };
+    let key = GossipKey {
+        id: 9,
+        secret: Secret("cd".repeat(32)),
+    };
     remains.found(new.path(), node, key).await.unwrap();
     let restored = reopen(new.path()).await.unwrap();
     let cluster = restored.cluster().borrow().clone();
@@ -344,7 +525,12 @@ async fn purged_entries_are_in_a_snapshot_even_after_a_crash() {
     storage.log.purge(log_id(1, 3)).await.unwrap();
     drop(storage);
     let mut storage = reopen(dir.path()).await.unwrap();
-    let snapshot = storage.state_machine.get_current_snapshot().await.unwrap().unwrap();
+    let snapshot = storage
+        .state_machine
+        .get_current_snapshot()
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(1, 3)));
 }
 
@@ -353,11 +539,24 @@ async fn an_entry_of_many_parts_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(dir.path()).unwrap();
     let large = format!(r#"{{"targets":[],"note":"{}"}}"#, "x".repeat(300_000));
-    let entries = vec![change(1, 0, None, put("large", &large)), change(2, 1, None, put("small", DOC))];
+    let entries = vec![
+        change(1, 0, None, put("large", &large)),
+        change(2, 1, None, put("small", DOC)),
+    ];
     storage.log.blocking_append(entries.clone()).await.unwrap();
-    assert_eq!(storage.log.try_get_log_entries(1..=2).await.unwrap(), entries);
+    assert_eq!(
+        storage.log.try_get_log_entries(1..=2).await.unwrap(),
+        entries
+    );
     storage.log.truncate_after(None).await.unwrap();
-    assert!(storage.log.try_get_log_entries(..).await.unwrap().is_empty());
+    assert!(
+        storage
+            .log
+            .try_get_log_entries(..)
+            .await
+            .unwrap()
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -388,7 +587,10 @@ async fn damage_each_file(cipher: Option<Cipher>) {
     let mut refused = 0;
     for file in files(dir.path()) {
         let good = fs::read(&file).unwrap();
-        let written = good.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let written = good
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map_or(0, |last| last + 1);
         let mut damages: Vec<Vec<u8>> = (0..24)
             .filter_map(|part| {
                 let mut bytes = good.clone();
@@ -396,24 +598,42 @@ async fn damage_each_file(cipher: Option<Cipher>) {
                 Some(bytes)
             })
             .collect();
-        damages
-            .extend([0, written / 3, written / 2, written.saturating_sub(1)].map(|to| good[..to].to_vec()));
+        damages.extend(
+            [0, written / 3, written / 2, written.saturating_sub(1)].map(|to| good[..to].to_vec()),
+        );
         for damage in damages {
             let copied = new_dir();
             copy(dir.path(), copied.path());
-            fs::write(copied.path().join(file.strip_prefix(dir.path()).unwrap()), &damage).unwrap();
+            fs::write(
+                copied.path().join(file.strip_prefix(dir.path()).unwrap()),
+                &damage,
+            )
+            .unwrap();
             match reopen(copied.path()).await {
                 Ok(mut storage) => {
                     same(&storage, &as_before);
-                    assert_eq!(storage.log.read_vote().await.unwrap(), Some(Vote::new_committed(1, 1)));
+                    assert_eq!(
+                        storage.log.read_vote().await.unwrap(),
+                        Some(Vote::new_committed(1, 1))
+                    );
                     // A damaged snapshot is never returned.
-                    if let Some(snapshot) = storage.state_machine.get_current_snapshot().await.unwrap() {
+                    if let Some(snapshot) =
+                        storage.state_machine.get_current_snapshot().await.unwrap()
+                    {
                         assert_eq!(snapshot.meta.last_log_id, as_before.applied);
                     }
                 }
-                Err(Error::Storage { file, location, reason }) => {
+                Err(Error::Storage {
+                    file,
+                    location,
+                    reason,
+                }) => {
                     refused += 1;
-                    assert!(file.starts_with(copied.path()) && !location.is_empty() && !reason.is_empty());
+                    assert!(
+                        file.starts_with(copied.path())
+                            && !location.is_empty()
+                            && !reason.is_empty()
+                    );
                 }
                 Err(other) => panic!("{other:?}"),
             }
@@ -431,14 +651,32 @@ async fn a_missing_or_outdated_log_is_rejected() {
     drop(reopen(dir.path()).await.unwrap());
     copy(dir.path(), older.path());
     let mut storage = reopen(dir.path()).await.unwrap();
-    storage.log.blocking_append(history().split_off(1)).await.unwrap();
+    storage
+        .log
+        .blocking_append(history().split_off(1))
+        .await
+        .unwrap();
     drop(storage);
     drop(reopen(dir.path()).await.unwrap());
-    fs::copy(dir.path().join("high-water"), older.path().join("high-water")).unwrap();
-    let refused = reopen(older.path()).await.err().expect("the log is older").to_string();
-    assert!(refused.contains("log/0") && refused.contains("ended at 3"), "{refused}");
+    fs::copy(
+        dir.path().join("high-water"),
+        older.path().join("high-water"),
+    )
+    .unwrap();
+    let refused = reopen(older.path())
+        .await
+        .err()
+        .expect("the log is older")
+        .to_string();
+    assert!(
+        refused.contains("log/0") && refused.contains("ended at 3"),
+        "{refused}"
+    );
     fs::remove_dir_all(older.path().join("log")).unwrap();
-    assert!(matches!(reopen(older.path()).await, Err(Error::Storage { .. })));
+    assert!(matches!(
+        reopen(older.path()).await,
+        Err(Error::Storage { .. })
+    ));
 }
 
 #[tokio::test]
@@ -478,7 +716,11 @@ async fn an_interrupted_snapshot_install_continues_at_the_next_start() {
     write(&mut sender, history()).await;
     let snapshot = sender.state_machine.build_snapshot().await.unwrap();
     drop(Storage::open(to.path()).unwrap());
-    fs::copy(snapshot.snapshot.path(), to.path().join("snapshots/current")).unwrap();
+    fs::copy(
+        snapshot.snapshot.path(),
+        to.path().join("snapshots/current"),
+    )
+    .unwrap();
     for _ in 0..2 {
         same(&reopen(to.path()).await.unwrap(), &expected(&history()));
     }
@@ -493,27 +735,49 @@ async fn a_snapshot_contains_the_whole_state_and_damage_is_detected() {
     let bytes = fs::read(snapshot.snapshot.path()).unwrap();
     let mut receiver = Storage::open(to.path()).unwrap();
     // The receiver has a different state before.
-    apply(&mut receiver, vec![change(1, 0, Some("old"), put("old", DOC))]).await;
+    apply(
+        &mut receiver,
+        vec![change(1, 0, Some("old"), put("old", DOC))],
+    )
+    .await;
     for at in (0..bytes.len()).step_by(7) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
         for damaged in [damaged, bytes[..at].to_vec()] {
             let incoming = receiver.snapshots.temporary();
             fs::write(incoming.path(), damaged).unwrap();
-            assert!(receiver.state_machine.install_snapshot(&snapshot.meta, incoming).await.is_err());
+            assert!(
+                receiver
+                    .state_machine
+                    .install_snapshot(&snapshot.meta, incoming)
+                    .await
+                    .is_err()
+            );
         }
     }
     assert!(receiver.config().borrow().upstreams.contains_key("old"));
     let incoming = receiver.snapshots.temporary();
     fs::write(incoming.path(), &bytes).unwrap();
-    receiver.state_machine.install_snapshot(&snapshot.meta, incoming).await.unwrap();
+    receiver
+        .state_machine
+        .install_snapshot(&snapshot.meta, incoming)
+        .await
+        .unwrap();
     receiver.log.purge(log_id(1, 3)).await.unwrap();
     for _ in 0..2 {
         same(&receiver, &expected(&history()));
         assert!(receiver.state_machine.outcome("k", 0).is_some());
         assert!(receiver.state_machine.outcome("old", 0).is_none());
-        let stored = receiver.config().borrow().get(Kind::Upstream, &Name::new("later").unwrap()).unwrap();
-        assert!(std::str::from_utf8(&stored.doc).unwrap().contains("since_2042"));
+        let stored = receiver
+            .config()
+            .borrow()
+            .get(Kind::Upstream, &Name::new("later").unwrap())
+            .unwrap();
+        assert!(
+            std::str::from_utf8(&stored.doc)
+                .unwrap()
+                .contains("since_2042")
+        );
         drop(receiver);
         receiver = reopen(to.path()).await.unwrap();
     }
@@ -524,18 +788,36 @@ fn an_idempotency_key_returns_the_same_outcome_until_it_is_evicted() {
     let mut state = State::default();
     let first = state.apply(&change(1, 0, Some("k"), put("a", DOC)), &mut Vec::new());
     assert_eq!(first, Response::Change(Outcome::Applied(Revision(1))));
-    assert_eq!(state.apply(&change(2, 1, Some("k"), put("a", DOC)), &mut Vec::new()), first);
+    assert_eq!(
+        state.apply(&change(2, 1, Some("k"), put("a", DOC)), &mut Vec::new()),
+        first
+    );
     // The same key with a different request returns no outcome and changes nothing.
-    assert_eq!(state.apply(&change(2, 1, Some("k"), put("b", DOC)), &mut Vec::new()), Response::None);
+    assert_eq!(
+        state.apply(&change(2, 1, Some("k"), put("b", DOC)), &mut Vec::new()),
+        Response::None
+    );
     assert!(!state.config.upstreams.contains_key("b"));
     // A conflict is not stored, because the edit is proposed again under the same key.
     let stale = state.apply(&change(3, 0, Some("stale"), put("a", DOC)), &mut Vec::new());
-    assert!(matches!(stale, Response::Change(Outcome::Conflict(_))), "{stale:?}");
+    assert!(
+        matches!(stale, Response::Change(Outcome::Conflict(_))),
+        "{stale:?}"
+    );
     assert!(state.outcome("stale", 0).is_none());
     for n in 0..OUTCOMES_MAX as u64 {
-        let command = Command::Change(Change { base: state.config.revision, ops: vec![put("a", DOC)] });
-        let link = Link { id: 4 + n, after: state.made_by };
-        state.apply(&linked(4 + n, Some(&format!("n{n}")), link, command), &mut Vec::new());
+        let command = Command::Change(Change {
+            base: state.config.revision,
+            ops: vec![put("a", DOC)],
+        });
+        let link = Link {
+            id: 4 + n,
+            after: state.made_by,
+        };
+        state.apply(
+            &linked(4 + n, Some(&format!("n{n}")), link, command),
+            &mut Vec::new(),
+        );
     }
     assert!(state.outcome("k", 0).is_none());
     assert!(state.outcome("n0", 0).is_some());
@@ -545,8 +827,14 @@ fn an_idempotency_key_returns_the_same_outcome_until_it_is_evicted() {
 fn a_change_applies_only_after_the_change_it_was_checked_against() {
     let mut state = State::default();
     let mut apply = |index, base, id, after, name: &str| {
-        let command = Command::Change(Change { base: Revision(base), ops: vec![put(name, DOC)] });
-        state.apply(&linked(index, None, Link { id, after }, command), &mut Vec::new())
+        let command = Command::Change(Change {
+            base: Revision(base),
+            ops: vec![put(name, DOC)],
+        });
+        state.apply(
+            &linked(index, None, Link { id, after }, command),
+            &mut Vec::new(),
+        )
     };
     let applied = |revision| Response::Change(Outcome::Applied(Revision(revision)));
     // The leader checked the second and third change together, and then the first one was committed

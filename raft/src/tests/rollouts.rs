@@ -20,7 +20,10 @@ use crate::state::{
     types::{Command, Entry, Link, Request, Response, log_id},
 };
 
-const FIRST: NodeProcess = NodeProcess { node: NodeId(1), at_ms: 7 };
+const FIRST: NodeProcess = NodeProcess {
+    node: NodeId(1),
+    at_ms: 7,
+};
 
 /// A state with the store that its steps have written.
 #[derive(Default)]
@@ -35,33 +38,68 @@ fn name(text: &str) -> Name {
 }
 
 fn put(kind: Kind, object: &str, spec: &Value) -> Vec<Op> {
-    vec![Op::Put { kind, name: name(object), doc: document::canonical(spec) }]
+    vec![Op::Put {
+        kind,
+        name: name(object),
+        doc: document::canonical(spec),
+    }]
 }
 
 /// Returns the operations that give the route `orders` a canary to this upstream.
 fn canary_to(upstream: &str) -> Vec<Op> {
-    put(Kind::Route, "orders", &json!({"upstream": "v1", "canary": {"upstream": upstream}}))
+    put(
+        Kind::Route,
+        "orders",
+        &json!({"upstream": "v1", "canary": {"upstream": upstream}}),
+    )
 }
 
 fn report(verdict: Verdict) -> GuardReport {
-    let counts = ResponseCounts { requests: 100, ..ResponseCounts::default() };
-    let rows = vec![GuardRow { routes: vec!["orders".into()], before: counts, after: counts }];
+    let counts = ResponseCounts {
+        requests: 100,
+        ..ResponseCounts::default()
+    };
+    let rows = vec![GuardRow {
+        routes: vec!["orders".into()],
+        before: counts,
+        after: counts,
+    }];
     let reason = (verdict == Verdict::Reverted).then_some(Reason::Errors);
-    GuardReport { verdict, reason, message: format!("{verdict:?}"), rows }
+    GuardReport {
+        verdict,
+        reason,
+        message: format!("{verdict:?}"),
+        rows,
+    }
 }
 
 /// Returns a request of a person, or of the cluster if it has a verdict.
 fn request(command: Command, verdict: Option<Verdict>) -> Request {
     let guard = verdict.map(|verdict| Box::new(report(verdict)));
-    let action = Action { guard, ..Action::of_cluster("POST", String::new()) };
-    Request { action: Some(action), ..Request::new("ana", command) }
+    let action = Action {
+        guard,
+        ..Action::of_cluster("POST", String::new())
+    };
+    Request {
+        action: Some(action),
+        ..Request::new("ana", command)
+    }
 }
 
 impl Machine {
     fn apply(&mut self, request: Request) -> Response {
         self.index += 1;
-        let request = Request { link: Link { id: self.index, after: self.state.made_by }, ..request };
-        let entry = Entry { log_id: log_id(1, self.index), payload: EntryPayload::Normal(request) };
+        let request = Request {
+            link: Link {
+                id: self.index,
+                after: self.state.made_by,
+            },
+            ..request
+        };
+        let entry = Entry {
+            log_id: log_id(1, self.index),
+            payload: EntryPayload::Normal(request),
+        };
         let mut steps = Vec::new();
         let response = self.state.apply(&entry, &mut steps);
         for step in steps {
@@ -75,10 +113,13 @@ impl Machine {
 
     /// Replaces the state with the one in the store.
     fn restart(&mut self) {
-        let mut state = State::begin(record::decode(&self.state.applied_payload()).unwrap()).unwrap();
+        let mut state =
+            State::begin(record::decode(&self.state.applied_payload()).unwrap()).unwrap();
         for space in SPACES {
             for (key, sealed) in self.store.iter().filter(|(key, _)| key[0] == space) {
-                state.load(space, &key[1..], record::open(key, sealed).unwrap()).unwrap();
+                state
+                    .load(space, &key[1..], record::open(key, sealed).unwrap())
+                    .unwrap();
             }
         }
         assert_eq!(state.bytes(), self.state.bytes());
@@ -86,12 +127,18 @@ impl Machine {
     }
 
     fn command(&self, ops: Vec<Op>) -> Command {
-        Command::Change(Change { base: self.state.config.revision, ops })
+        Command::Change(Change {
+            base: self.state.config.revision,
+            ops,
+        })
     }
 
     fn change(&mut self, ops: Vec<Op>) {
         let response = self.apply(request(self.command(ops), None));
-        assert!(matches!(response, Response::Change(Outcome::Applied(_))), "{response:?}");
+        assert!(
+            matches!(response, Response::Change(Outcome::Applied(_))),
+            "{response:?}"
+        );
     }
 
     /// Makes a guarded change, and returns its revision.
@@ -101,8 +148,16 @@ impl Machine {
         first_node: Option<NodeProcess>,
         confirm_within_ms: Option<u64>,
     ) -> Revision {
-        let guard = Some(Guard { duration_ms: 10_000, first_node, moves: Vec::new() });
-        self.apply(Request { guard, confirm_within_ms, ..request(self.command(ops), None) });
+        let guard = Some(Guard {
+            duration_ms: 10_000,
+            first_node,
+            moves: Vec::new(),
+        });
+        self.apply(Request {
+            guard,
+            confirm_within_ms,
+            ..request(self.command(ops), None)
+        });
         self.open().unwrap()
     }
 
@@ -110,7 +165,10 @@ impl Machine {
     fn accepts(&mut self, change: ClusterChange, verdict: Option<Verdict>) -> bool {
         match self.apply(request(Command::Cluster(change), verdict)) {
             Response::Cluster(ClusterOutcome::Done) => true,
-            Response::Cluster(ClusterOutcome::Refused { code: Code::Conflict, .. }) => false,
+            Response::Cluster(ClusterOutcome::Refused {
+                code: Code::Conflict,
+                ..
+            }) => false,
             other => panic!("{other:?}"),
         }
     }
@@ -120,8 +178,14 @@ impl Machine {
     }
 
     fn revert(&mut self, revision: Revision, verdict: Option<Verdict>) -> bool {
-        let revert = request(self.command(self.state.past().revert(revision).unwrap()), verdict);
-        let response = self.apply(Request { reverts_unconfirmed: Some(revision), ..revert });
+        let revert = request(
+            self.command(self.state.past().revert(revision).unwrap()),
+            verdict,
+        );
+        let response = self.apply(Request {
+            reverts_unconfirmed: Some(revision),
+            ..revert
+        });
         matches!(response, Response::Change(Outcome::Applied(_)))
     }
 
@@ -130,22 +194,49 @@ impl Machine {
     }
 
     fn verdict(&self, revision: Revision) -> Option<GuardReport> {
-        self.state.history.event_of(revision).unwrap().action.guard.as_deref().cloned()
+        self.state
+            .history
+            .event_of(revision)
+            .unwrap()
+            .action
+            .guard
+            .as_deref()
+            .cloned()
     }
 
     /// The progress of the route `orders`, as the data plane sees it.
     fn progress(&self) -> CanaryProgress {
         let (config, route) = (&self.state.config, name("orders"));
-        config.canaries.progress(&route, config.routes.get(&route).unwrap().spec.canary.as_deref().unwrap())
+        config.canaries.progress(
+            &route,
+            config
+                .routes
+                .get(&route)
+                .unwrap()
+                .spec
+                .canary
+                .as_deref()
+                .unwrap(),
+        )
     }
 
     fn next_step(&self) -> CanaryProgress {
         let now = self.progress();
-        CanaryProgress { version: now.version + 1, step: now.step + 1, ..now }
+        CanaryProgress {
+            version: now.version + 1,
+            step: now.step + 1,
+            ..now
+        }
     }
 
     fn set_canary(&mut self, progress: CanaryProgress) -> bool {
-        self.accepts(ClusterChange::SetCanary { route: name("orders"), progress: Box::new(progress) }, None)
+        self.accepts(
+            ClusterChange::SetCanary {
+                route: name("orders"),
+                progress: Box::new(progress),
+            },
+            None,
+        )
     }
 
     /// Returns a machine whose canary to `v2` is at its second step.
@@ -170,14 +261,27 @@ fn the_event_of_a_guarded_change_keeps_its_verdict() {
         let mut machine = Machine::default();
         machine.guard(canary_to("v2"), None, None);
         machine.restart();
-        assert_eq!((machine.open(), machine.verdict(first)), (Some(first), None));
+        assert_eq!(
+            (machine.open(), machine.verdict(first)),
+            (Some(first), None)
+        );
         let stays = expected.verdict != Verdict::Reverted;
-        assert!(if stays { machine.confirm(first, verdict) } else { machine.revert(first, verdict) });
+        assert!(if stays {
+            machine.confirm(first, verdict)
+        } else {
+            machine.revert(first, verdict)
+        });
         assert!(!machine.confirm(first, Some(Verdict::Passed)));
         assert_eq!(machine.verdict(first).as_ref(), Some(&expected));
         machine.restart();
-        assert_eq!((machine.open(), machine.verdict(first)), (None, Some(expected)));
-        assert_eq!(machine.state.config.routes.get(&name("orders")).is_some(), stays);
+        assert_eq!(
+            (machine.open(), machine.verdict(first)),
+            (None, Some(expected))
+        );
+        assert_eq!(
+            machine.state.config.routes.get(&name("orders")).is_some(),
+            stays
+        );
     }
 }
 
@@ -187,7 +291,15 @@ fn only_the_first_node_serves_a_change_until_its_first_phase_ends() {
     let revision = machine.guard(canary_to("v2"), Some(FIRST), None);
     let serving = |machine: &Machine| {
         let processes = [Some(FIRST), Some(NodeProcess { at_ms: 8, ..FIRST }), None];
-        processes.map(|process| machine.state.past().served_by(process).routes.get(&name("orders")).is_some())
+        processes.map(|process| {
+            machine
+                .state
+                .past()
+                .served_by(process)
+                .routes
+                .get(&name("orders"))
+                .is_some()
+        })
     };
     machine.restart();
     assert_eq!(serving(&machine), [true, false, false]);
@@ -195,7 +307,10 @@ fn only_the_first_node_serves_a_change_until_its_first_phase_ends() {
     assert!(!machine.accepts(ClusterChange::ServeOnAllNodes { revision }, None));
     machine.restart();
     assert_eq!(serving(&machine), [true; 3]);
-    assert_eq!((machine.open(), machine.verdict(revision)), (Some(revision), None));
+    assert_eq!(
+        (machine.open(), machine.verdict(revision)),
+        (Some(revision), None)
+    );
 }
 
 #[test]
@@ -206,9 +321,19 @@ fn an_undecided_change_still_waits_for_its_confirmation() {
         assert!(machine.confirm(revision, Some(Verdict::Undecided)));
         machine.restart();
         let open = machine.state.history.unconfirmed().unwrap();
-        assert_eq!((open.revision, open.within_ms, &open.guard), (revision, Some(60_000), &None));
-        assert!(if stays { machine.confirm(revision, None) } else { machine.revert(revision, None) });
-        assert_eq!((machine.open(), machine.verdict(revision)), (None, Some(report(Verdict::Undecided))));
+        assert_eq!(
+            (open.revision, open.within_ms, &open.guard),
+            (revision, Some(60_000), &None)
+        );
+        assert!(if stays {
+            machine.confirm(revision, None)
+        } else {
+            machine.revert(revision, None)
+        });
+        assert_eq!(
+            (machine.open(), machine.verdict(revision)),
+            (None, Some(report(Verdict::Undecided)))
+        );
     }
     let revision = machine.guard(canary_to("v4"), None, Some(60_000));
     assert!(machine.confirm(revision, Some(Verdict::Passed)));
@@ -221,14 +346,25 @@ fn the_open_change_stays_revertible_behind_many_changes() {
     machine.change(canary_to("v2"));
     let revision = machine.guard(canary_to("v3"), Some(FIRST), None);
     for number in 0..CHANGES_MAX + 5 {
-        machine.change(put(Kind::Consumer, &format!("c{number}"), &json!({"disabled": true})));
+        machine.change(put(
+            Kind::Consumer,
+            &format!("c{number}"),
+            &json!({"disabled": true}),
+        ));
     }
     machine.restart();
     assert!(machine.revert(revision, Some(Verdict::Reverted)));
     assert_eq!(machine.progress().spec.upstream, name("v2"));
     assert_eq!(machine.verdict(revision), Some(report(Verdict::Reverted)));
     machine.change(canary_to("v4"));
-    assert_eq!(machine.state.past().events_after(Revision(0), usize::MAX).len(), CHANGES_MAX);
+    assert_eq!(
+        machine
+            .state
+            .past()
+            .events_after(Revision(0), usize::MAX)
+            .len(),
+        CHANGES_MAX
+    );
 }
 
 #[test]
@@ -237,11 +373,20 @@ fn progress_needs_the_next_version_of_the_current_field() {
     let (revision, next) = (machine.state.config.revision, machine.next_step());
     let mut other_field = next.clone();
     other_field.spec.upstream = name("v3");
-    assert!(!machine.set_canary(CanaryProgress { version: 1, ..other_field }));
-    assert!(!machine.set_canary(CanaryProgress { version: 3, ..next.clone() }));
+    assert!(!machine.set_canary(CanaryProgress {
+        version: 1,
+        ..other_field
+    }));
+    assert!(!machine.set_canary(CanaryProgress {
+        version: 3,
+        ..next.clone()
+    }));
     assert!(machine.set_canary(next.clone()));
     assert!(!machine.set_canary(next.clone()));
-    assert_eq!((machine.state.config.revision, &machine.progress()), (revision, &next));
+    assert_eq!(
+        (machine.state.config.revision, &machine.progress()),
+        (revision, &next)
+    );
     machine.restart();
     assert_eq!(machine.progress(), next);
 }
@@ -249,14 +394,27 @@ fn progress_needs_the_next_version_of_the_current_field() {
 #[test]
 fn a_canary_can_only_fail_during_a_freeze_or_an_open_change() {
     let (mut frozen, mut open) = (Machine::with_canary(), Machine::with_canary());
-    assert!(frozen.accepts(ClusterChange::Freeze { reason: "sale".into(), by: "ana".into() }, None));
+    assert!(frozen.accepts(
+        ClusterChange::Freeze {
+            reason: "sale".into(),
+            by: "ana".into()
+        },
+        None
+    ));
     open.guard(put(Kind::Consumer, "acme", &json!({})), None, None);
     for mut machine in [frozen, open] {
         let next = machine.next_step();
         assert!(!machine.set_canary(next.clone()));
-        assert!(machine.set_canary(CanaryProgress { failure: Some(Reason::Errors), ..next }));
+        assert!(machine.set_canary(CanaryProgress {
+            failure: Some(Reason::Errors),
+            ..next
+        }));
         assert_eq!(machine.progress().percent(), 0);
-        assert!(!machine.set_canary(CanaryProgress { step: 0, failure: None, ..machine.next_step() }));
+        assert!(!machine.set_canary(CanaryProgress {
+            step: 0,
+            failure: None,
+            ..machine.next_step()
+        }));
     }
 }
 

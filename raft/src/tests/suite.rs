@@ -20,8 +20,13 @@ impl StoreBuilder<Types, Log, StateMachine, tempfile::TempDir> for Builder {
 
 #[test]
 fn openraft_storage_suite() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
-        openraft::testing::log::Suite::test_all(Builder).await.unwrap();
+        openraft::testing::log::Suite::test_all(Builder)
+            .await
+            .unwrap();
     });
 }

@@ -13,19 +13,58 @@ async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
     // A linearizable read on one follower sees a write through another.
     let revision = applied(third.consensus.change(edit("orders"), LONG).await);
     second.consensus.read_barrier(LONG).await.unwrap();
-    assert!(second.consensus.config().borrow().upstreams.contains_key("orders"));
-    assert_eq!(second.consensus.config().borrow().cluster_secrets.as_ref().unwrap().pepper, [0xab; 32]);
+    assert!(
+        second
+            .consensus
+            .config()
+            .borrow()
+            .upstreams
+            .contains_key("orders")
+    );
+    assert_eq!(
+        second
+            .consensus
+            .config()
+            .borrow()
+            .cluster_secrets
+            .as_ref()
+            .unwrap()
+            .pepper,
+        [0xab; 32]
+    );
 
     // The leader returns violations and failed expectations, and changes nothing.
     let invalid = third.consensus.change(edit("bad-one"), LONG).await;
-    assert!(matches!(&invalid, Err(Error::Invalid(violations)) if violations.len() == 1), "{invalid:?}");
-    let expect = vec![Expect { kind: Kind::Upstream, name: Name::new("orders").unwrap(), changed: None }];
-    let conflict = second.consensus.change(Edit { expect, ..edit("orders") }, LONG).await;
-    assert!(matches!(conflict, Err(Error::Conflict { current, .. }) if current == revision), "{conflict:?}");
+    assert!(
+        matches!(&invalid, Err(Error::Invalid(violations)) if violations.len() == 1),
+        "{invalid:?}"
+    );
+    let expect = vec![Expect {
+        kind: Kind::Upstream,
+        name: Name::new("orders").unwrap(),
+        changed: None,
+    }];
+    let conflict = second
+        .consensus
+        .change(
+            Edit {
+                expect,
+                ..edit("orders")
+            },
+            LONG,
+        )
+        .await;
+    assert!(
+        matches!(conflict, Err(Error::Conflict { current, .. }) if current == revision),
+        "{conflict:?}"
+    );
 
     // A second edit with the same idempotency key returns the same outcome and is not applied
     // again.
-    let keyed = Edit { idempotency_key: Some("k".into()), ..edit("once") };
+    let keyed = Edit {
+        idempotency_key: Some("k".into()),
+        ..edit("once")
+    };
     let once = applied(first.consensus.change(keyed.clone(), LONG).await);
     assert_eq!(applied(third.consensus.change(keyed, LONG).await), once);
 
@@ -42,7 +81,10 @@ async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
     for node in [&first, &second, &third] {
         node.until_revision(newest).await;
     }
-    assert_eq!(*first.consensus.config().borrow(), *third.consensus.config().borrow());
+    assert_eq!(
+        *first.consensus.config().borrow(),
+        *third.consensus.config().borrow()
+    );
 
     // The leader stops. A change that is requested now waits until the others have elected a new
     // one, and nothing is lost.
@@ -51,7 +93,14 @@ async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
     third.until_revision(revision).await;
 
     // The old leader restarts from its disk and catches up.
-    let first = Running::start(&ca, 1, dirs[0].path(), Some(first_address(&second)), settings()).await;
+    let first = Running::start(
+        &ca,
+        1,
+        dirs[0].path(),
+        Some(first_address(&second)),
+        settings(),
+    )
+    .await;
     first.until_revision(revision).await;
 
     for node in [first, second, third] {
@@ -60,7 +109,10 @@ async fn three_nodes_form_write_anywhere_and_survive_their_leader() {
 }
 
 fn first_address(other: &Running) -> SocketAddr {
-    other.consensus.cluster().borrow().nodes[&NodeId(1)].address.parse().unwrap()
+    other.consensus.cluster().borrow().nodes[&NodeId(1)]
+        .address
+        .parse()
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,15 +125,36 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
     second.stop().await;
     // No majority confirms that this node's config is the newest, so the expectation can't be
     // rejected for certain either.
-    let expect = vec![Expect { kind: Kind::Upstream, name: Name::new("orders").unwrap(), changed: None }];
-    let conflict = first.consensus.change(Edit { expect, ..edit("orders") }, Duration::from_secs(2)).await;
+    let expect = vec![Expect {
+        kind: Kind::Upstream,
+        name: Name::new("orders").unwrap(),
+        changed: None,
+    }];
+    let conflict = first
+        .consensus
+        .change(
+            Edit {
+                expect,
+                ..edit("orders")
+            },
+            Duration::from_secs(2),
+        )
+        .await;
     assert!(matches!(conflict, Err(Error::NoQuorum)), "{conflict:?}");
-    first.until("the majority is lost", |status| !status.quorum).await;
-    let refused = first.consensus.change(edit("more"), Duration::from_secs(2)).await;
+    first
+        .until("the majority is lost", |status| !status.quorum)
+        .await;
+    let refused = first
+        .consensus
+        .change(edit("more"), Duration::from_secs(2))
+        .await;
     assert!(matches!(refused, Err(Error::NoQuorum)), "{refused:?}");
     // The outcome is also known if the time ends while the proposer looks at the change.
     for micros in 1..1_000 {
-        let refused = first.consensus.change(edit("more"), Duration::from_micros(micros)).await;
+        let refused = first
+            .consensus
+            .change(edit("more"), Duration::from_micros(micros))
+            .await;
         assert!(matches!(refused, Err(Error::NoQuorum)), "{refused:?}");
     }
     assert_eq!(first.consensus.config().borrow().revision, revision);
@@ -97,7 +170,9 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
             }
         }
     };
-    let storage = tokio::time::timeout(LONG, opening).await.expect("the store is let go");
+    let storage = tokio::time::timeout(LONG, opening)
+        .await
+        .expect("the store is let go");
     assert!(storage.config().borrow().upstreams.contains_key("orders"));
 }
 
@@ -116,8 +191,13 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
     loop {
         let before = first.consensus.status().last_log_index;
         second.stop().await;
-        let changed = first.consensus.change(edit("unknown"), Duration::from_millis(300)).await;
-        if matches!(changed, Err(Error::TimedOut(_))) && first.consensus.status().last_log_index > before {
+        let changed = first
+            .consensus
+            .change(edit("unknown"), Duration::from_millis(300))
+            .await;
+        if matches!(changed, Err(Error::TimedOut(_)))
+            && first.consensus.status().last_log_index > before
+        {
             break;
         }
         second = Running::start(&ca, id.0, dirs[1].path(), Some(address), settings()).await;
@@ -127,7 +207,11 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
             })
             .await;
     }
-    first.consensus.transfer(Some(id), Duration::from_millis(100)).await.unwrap_err();
+    first
+        .consensus
+        .transfer(Some(id), Duration::from_millis(100))
+        .await
+        .unwrap_err();
 
     let second = Running::start(&ca, id.0, dirs[1].path(), Some(address), settings()).await;
     let revision = applied(second.consensus.change(edit("after"), LONG).await);
@@ -139,13 +223,27 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_receives_a_snapshot() {
     let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
-    let settings = Settings { snapshot_after_entries: 50, ..settings() };
+    let settings = Settings {
+        snapshot_after_entries: 50,
+        ..settings()
+    };
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings).await;
     form(&first).await;
     // The snapshot has more than one chunk, and there are more entries than the log keeps after a
     // snapshot.
     let ops = (0..5_000).map(|n| put(&format!("bulk-{n}"))).collect();
-    applied(first.consensus.change(Edit { ops, ..Edit::default() }, LONG).await);
+    applied(
+        first
+            .consensus
+            .change(
+                Edit {
+                    ops,
+                    ..Edit::default()
+                },
+                LONG,
+            )
+            .await,
+    );
     for n in 0..1_200 {
         applied(first.consensus.change(edit(&format!("u{n}")), LONG).await);
     }
@@ -153,8 +251,14 @@ async fn a_new_node_receives_a_snapshot() {
     let second = join(&ca, &first, dirs[1].path()).await;
     let revision = first.consensus.config().borrow().revision;
     second.until_revision(revision).await;
-    assert_eq!(*second.consensus.config().borrow(), *first.consensus.config().borrow());
-    assert_eq!(*second.consensus.cluster().borrow(), *first.consensus.cluster().borrow());
+    assert_eq!(
+        *second.consensus.config().borrow(),
+        *first.consensus.config().borrow()
+    );
+    assert_eq!(
+        *second.consensus.cluster().borrow(),
+        *first.consensus.cluster().borrow()
+    );
     second.stop().await;
     first.stop().await;
 }
@@ -162,22 +266,44 @@ async fn a_new_node_receives_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_few_large_changes_are_compacted() {
     let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
-    let settings = Settings { snapshot_after_bytes: 8 << 20, log_kept_bytes: 1 << 20, ..settings() };
+    let settings = Settings {
+        snapshot_after_bytes: 8 << 20,
+        log_kept_bytes: 1 << 20,
+        ..settings()
+    };
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings).await;
     form(&first).await;
     // Files have no old versions, so the state stays small. The log gets a second segment.
     for letter in ["a", "b", "c", "d", "e", "f"] {
         let doc = format!(r#"{{"packed":"{}"}}"#, letter.repeat(3 << 20));
-        let put =
-            Op::Put { kind: Kind::Schema, name: Name::new("shop").unwrap(), doc: doc.as_bytes().into() };
-        applied(first.consensus.change(Edit { ops: vec![put], ..Edit::default() }, LONG).await);
+        let put = Op::Put {
+            kind: Kind::Schema,
+            name: Name::new("shop").unwrap(),
+            doc: doc.as_bytes().into(),
+        };
+        applied(
+            first
+                .consensus
+                .change(
+                    Edit {
+                        ops: vec![put],
+                        ..Edit::default()
+                    },
+                    LONG,
+                )
+                .await,
+        );
         // Otherwise it would depend on timing which entries a snapshot covers.
         let has_snapshot = |_: &raft::Status| first.consensus.disk_usage().snapshot_bytes > 3 << 20;
         if letter == "c" {
             first.until("it has a snapshot", has_snapshot).await;
         }
     }
-    first.until("its log is small", |_| first.consensus.disk_usage().log_bytes < 8 << 20).await;
+    first
+        .until("its log is small", |_| {
+            first.consensus.disk_usage().log_bytes < 8 << 20
+        })
+        .await;
     let second = join(&ca, &first, dirs[1].path()).await;
     let revision = first.consensus.config().borrow().revision;
     second.until_revision(revision).await;
@@ -189,19 +315,30 @@ async fn a_few_large_changes_are_compacted() {
 /// Freezes the config through this node once the cluster allows that. Before, the cluster must
 /// refuse it for `reason`.
 async fn freeze_when_allowed(through: &Running, reason: &str) {
-    let freeze = ClusterChange::Freeze { reason: "a migration".into(), by: "test".into() };
+    let freeze = ClusterChange::Freeze {
+        reason: "a migration".into(),
+        by: "test".into(),
+    };
     let freezing = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         loop {
             ticks.tick().await;
-            match through.consensus.cluster_change(freeze.clone(), "test", None, LONG).await {
+            match through
+                .consensus
+                .cluster_change(freeze.clone(), "test", None, LONG)
+                .await
+            {
                 Ok(outcome) => break assert_eq!(outcome, ClusterOutcome::Done),
-                Err(Error::Refused { reason: found, .. }) => assert!(found.contains(reason), "{found}"),
+                Err(Error::Refused { reason: found, .. }) => {
+                    assert!(found.contains(reason), "{found}")
+                }
                 Err(error) => panic!("{error}"),
             }
         }
     };
-    tokio::time::timeout(LONG, freezing).await.expect("the cluster allows it in time");
+    tokio::time::timeout(LONG, freezing)
+        .await
+        .expect("the cluster allows it in time");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -213,18 +350,40 @@ async fn a_feature_is_used_once_every_member_supports_it() {
     let (id, address) = (second.id, Some(second.address));
     second.stop().await;
 
-    let older = Settings { feature_level: 0, ..settings() };
+    let older = Settings {
+        feature_level: 0,
+        ..settings()
+    };
     let second = Running::start(&ca, id, dirs[1].path(), address, older).await;
     second.until("it follows", |status| status.quorum).await;
     let is_known = |_: &raft::Status| first.consensus.feature_level(NodeId(id)) == Some(0);
-    first.until("the older node says what it supports", is_known).await;
-    let freeze = ClusterChange::Freeze { reason: "too early".into(), by: "test".into() };
+    first
+        .until("the older node says what it supports", is_known)
+        .await;
+    let freeze = ClusterChange::Freeze {
+        reason: "too early".into(),
+        by: "test".into(),
+    };
     for through in [&first, &second] {
-        let refused = through.consensus.cluster_change(freeze.clone(), "test", None, LONG).await;
-        let Err(Error::Refused { code: Code::Unavailable, reason }) = refused else { panic!("{refused:?}") };
-        assert!(reason.contains(&format!("upgrade node {}", second.address)), "{reason}");
+        let refused = through
+            .consensus
+            .cluster_change(freeze.clone(), "test", None, LONG)
+            .await;
+        let Err(Error::Refused {
+            code: Code::Unavailable,
+            reason,
+        }) = refused
+        else {
+            panic!("{refused:?}")
+        };
+        assert!(
+            reason.contains(&format!("upgrade node {}", second.address)),
+            "{reason}"
+        );
         let refused = through.consensus.change(edit("new-field"), LONG).await;
-        assert!(matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("upgrade node")));
+        assert!(
+            matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("upgrade node"))
+        );
     }
     assert_eq!(first.consensus.cluster().borrow().feature_level.level, 0);
     second.stop().await;
@@ -232,13 +391,18 @@ async fn a_feature_is_used_once_every_member_supports_it() {
     let second = Running::start(&ca, id, dirs[1].path(), address, settings()).await;
     freeze_when_allowed(&second, &format!("upgrade node {}", second.address)).await;
     let refused = second.consensus.change(edit("frozen"), LONG).await;
-    assert!(matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("a migration")));
+    assert!(
+        matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("a migration"))
+    );
     second.stop().await;
     first.stop().await;
 
     // The feature level survives a restart of all nodes.
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
-    assert_eq!(first.consensus.cluster().borrow().feature_level, FeatureLevel::first_release());
+    assert_eq!(
+        first.consensus.cluster().borrow().feature_level,
+        FeatureLevel::first_release()
+    );
     first.stop().await;
 }
 
@@ -247,8 +411,18 @@ async fn a_change_without_an_effect_does_not_wait_for_a_confirmation() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
-    let ops = vec![put("brief"), Op::Delete { kind: Kind::Upstream, name: Name::new("brief").unwrap() }];
-    let brief = Edit { ops, confirm_within: Some(LONG), ..Edit::default() };
+    let ops = vec![
+        put("brief"),
+        Op::Delete {
+            kind: Kind::Upstream,
+            name: Name::new("brief").unwrap(),
+        },
+    ];
+    let brief = Edit {
+        ops,
+        confirm_within: Some(LONG),
+        ..Edit::default()
+    };
     applied(node.consensus.change(brief, LONG).await);
     applied(node.consensus.change(edit("after"), LONG).await);
     node.stop().await;

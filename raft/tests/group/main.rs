@@ -21,13 +21,14 @@ use std::{
 use model::{
     Change, Code, Config, Kind, Name, NodeId, Op, Outcome, Revision, Violation,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Role, Secret,
+        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Role,
+        Secret,
     },
     feature::{FEATURE_LEVEL, FeatureLevel},
 };
 use raft::{
-    Admission, Command, Consensus, Edit, Error, Expect, Identity, OnRefusal, PeerTls, PublicKeys, Settings,
-    Storage, server_name,
+    Admission, Command, Consensus, Edit, Error, Expect, Identity, OnRefusal, PeerTls, PublicKeys,
+    Settings, Storage, server_name,
 };
 use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -45,8 +46,13 @@ struct Ca {
 
 /// The digest that identifies this key among the members.
 fn public_key(key: &KeyPair) -> String {
-    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &key.subject_public_key_info());
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    let digest =
+        aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &key.subject_public_key_info());
+    digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 impl Ca {
@@ -55,13 +61,19 @@ impl Ca {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).unwrap().der().clone();
-        Self { certificate, issuer: Issuer::new(params, key), keys: Mutex::default() }
+        Self {
+            certificate,
+            issuer: Issuer::new(params, key),
+            keys: Mutex::default(),
+        }
     }
 
     /// The key of the node with this data directory.
     fn key(&self, dir: &Path) -> Arc<KeyPair> {
         let mut keys = self.keys.lock().unwrap();
-        keys.entry(dir.to_owned()).or_insert_with(|| Arc::new(KeyPair::generate().unwrap())).clone()
+        keys.entry(dir.to_owned())
+            .or_insert_with(|| Arc::new(KeyPair::generate().unwrap()))
+            .clone()
     }
 
     /// TLS settings with this key and a certificate that names node `id`.
@@ -73,11 +85,13 @@ impl Ca {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
         let roots = Arc::new(roots);
-        let verifier =
-            rustls::server::WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-                .allow_unauthenticated()
-                .build()
-                .unwrap();
+        let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
+            roots.clone(),
+            provider.clone(),
+        )
+        .allow_unauthenticated()
+        .build()
+        .unwrap();
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
@@ -90,7 +104,10 @@ impl Ca {
             .with_root_certificates(roots)
             .with_client_auth_cert(certificate, key())
             .unwrap();
-        PeerTls { server: Arc::new(server), client: Arc::new(client) }
+        PeerTls {
+            server: Arc::new(server),
+            client: Arc::new(client),
+        }
     }
 }
 
@@ -100,18 +117,36 @@ struct NoBadNames;
 
 impl Admission for NoBadNames {
     fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
-        let bad = change.ops.iter().filter(|op| op.target().1.as_str().contains("bad"));
-        let violations: Vec<Violation> =
-            bad.map(|op| Violation { path: op.target().1.to_string(), message: "is bad".into() }).collect();
-        if violations.is_empty() { Ok(config.with_ops(&change.ops)) } else { Err(violations) }
+        let bad = change
+            .ops
+            .iter()
+            .filter(|op| op.target().1.as_str().contains("bad"));
+        let violations: Vec<Violation> = bad
+            .map(|op| Violation {
+                path: op.target().1.to_string(),
+                message: "is bad".into(),
+            })
+            .collect();
+        if violations.is_empty() {
+            Ok(config.with_ops(&change.ops))
+        } else {
+            Err(violations)
+        }
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
         let is_new = match command {
-            Command::Change(change) => change.ops.iter().any(|op| op.target().1.as_str() == "new-field"),
+            Command::Change(change) => change
+                .ops
+                .iter()
+                .any(|op| op.target().1.as_str() == "new-field"),
             command => matches!(command, Command::Cluster(ClusterChange::Freeze { .. })),
         };
-        if is_new { FeatureLevel::first_release() } else { FeatureLevel::default() }
+        if is_new {
+            FeatureLevel::first_release()
+        } else {
+            FeatureLevel::default()
+        }
     }
 }
 
@@ -164,7 +199,13 @@ struct Running {
 }
 
 impl Running {
-    async fn start(ca: &Ca, id: u64, dir: &Path, address: Option<SocketAddr>, settings: Settings) -> Self {
+    async fn start(
+        ca: &Ca,
+        id: u64,
+        dir: &Path,
+        address: Option<SocketAddr>,
+        settings: Settings,
+    ) -> Self {
         Self::start_new(ca, id, dir, address, PublicKeys::new(), settings).await
     }
 
@@ -187,8 +228,16 @@ impl Running {
         };
         let key = ca.key(dir);
         let (storage, tls) = (open_storage(dir).await, ca.tls(id, &key));
-        let consensus =
-            Consensus::start(storage, identity, &tls, members, Arc::new(NoBadNames), settings).await.unwrap();
+        let consensus = Consensus::start(
+            storage,
+            identity,
+            &tls,
+            members,
+            Arc::new(NoBadNames),
+            settings,
+        )
+        .await
+        .unwrap();
         let stop = CancellationToken::new();
         let (served, stopping) = (consensus.clone(), stop.clone());
         let refused = Arc::new(AtomicUsize::new(0));
@@ -197,9 +246,25 @@ impl Running {
             count.fetch_add(1, Ordering::SeqCst);
         });
         let serving = tokio::spawn(async move {
-            served.serve(listener, &tls, tonic::service::Routes::default(), on_refusal, stopping).await
+            served
+                .serve(
+                    listener,
+                    &tls,
+                    tonic::service::Routes::default(),
+                    on_refusal,
+                    stopping,
+                )
+                .await
         });
-        Self { id, consensus, key, address, refused, stop, serving }
+        Self {
+            id,
+            consensus,
+            key,
+            address,
+            refused,
+            stop,
+            serving,
+        }
     }
 
     async fn stop(self) {
@@ -222,7 +287,10 @@ impl Running {
     async fn until_revision(&self, revision: Revision) {
         let mut config = self.consensus.config();
         let reached = config.wait_for(|config| config.revision >= revision);
-        tokio::time::timeout(LONG, reached).await.expect("the revision arrives").unwrap();
+        tokio::time::timeout(LONG, reached)
+            .await
+            .expect("the revision arrives")
+            .unwrap();
     }
 }
 
@@ -258,13 +326,31 @@ async fn form(founder: &Running) {
             label: "first".into(),
             expires_at_ms: None,
         },
-        gossip_key: GossipKey { id: 1, secret: Secret("cd".repeat(32)) },
+        gossip_key: GossipKey {
+            id: 1,
+            secret: Secret("cd".repeat(32)),
+        },
     };
-    founder.consensus.form(&founder.address.to_string(), change).await.unwrap();
-    let token =
-        JoinToken { digest: "d".into(), expires_at_ms: u64::MAX, uses_left: 100, used_by: BTreeSet::new() };
-    let change = ClusterChange::PutJoinToken { id: "j".into(), token };
-    let outcome = founder.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    founder
+        .consensus
+        .form(&founder.address.to_string(), change)
+        .await
+        .unwrap();
+    let token = JoinToken {
+        digest: "d".into(),
+        expires_at_ms: u64::MAX,
+        uses_left: 100,
+        used_by: BTreeSet::new(),
+    };
+    let change = ClusterChange::PutJoinToken {
+        id: "j".into(),
+        token,
+    };
+    let outcome = founder
+        .consensus
+        .cluster_change(change, "test", None, LONG)
+        .await
+        .unwrap();
     assert_eq!(outcome, ClusterOutcome::Done);
 }
 
@@ -272,11 +358,29 @@ async fn form(founder: &Running) {
 async fn admit(through: &Running, address: SocketAddr, key: &KeyPair) -> NodeId {
     let node = node(address, key);
     let (token_id, token_digest) = ("j".into(), "d".into());
-    let admit = ClusterChange::Admit { token_id, token_digest, node, feature_level: FEATURE_LEVEL };
-    let outcome = through.consensus.cluster_change(admit.clone(), "test", None, LONG).await.unwrap();
-    let ClusterOutcome::Admitted(id) = outcome else { panic!("{outcome:?}") };
+    let admit = ClusterChange::Admit {
+        token_id,
+        token_digest,
+        node,
+        feature_level: FEATURE_LEVEL,
+    };
+    let outcome = through
+        .consensus
+        .cluster_change(admit.clone(), "test", None, LONG)
+        .await
+        .unwrap();
+    let ClusterOutcome::Admitted(id) = outcome else {
+        panic!("{outcome:?}")
+    };
     // A retry returns the same id.
-    assert_eq!(through.consensus.cluster_change(admit, "test", None, LONG).await.unwrap(), outcome);
+    assert_eq!(
+        through
+            .consensus
+            .cluster_change(admit, "test", None, LONG)
+            .await
+            .unwrap(),
+        outcome
+    );
     id
 }
 
@@ -286,7 +390,9 @@ async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
     let address = reserve_address();
     let id = admit(through, address, &ca.key(dir)).await;
     let members = through.consensus.known_members().into_iter();
-    let members = members.map(|member| (NodeId(member.node_id), member.public_key)).collect();
+    let members = members
+        .map(|member| (NodeId(member.node_id), member.public_key))
+        .collect();
     let running = Running::start_new(ca, id.0, dir, Some(address), members, settings()).await;
     // Each node updates its status by itself, so the leader's status can be the older one.
     for node in [&running, through] {
@@ -303,11 +409,19 @@ async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
 
 fn put(name: &str) -> Op {
     let doc = br#"{"targets":[{"address":"127.0.0.1:1"}]}"#;
-    Op::Put { kind: Kind::Upstream, name: Name::new(name).unwrap(), doc: Arc::from(&doc[..]) }
+    Op::Put {
+        kind: Kind::Upstream,
+        name: Name::new(name).unwrap(),
+        doc: Arc::from(&doc[..]),
+    }
 }
 
 fn edit(name: &str) -> Edit {
-    Edit { ops: vec![put(name)], author: "test".into(), ..Edit::default() }
+    Edit {
+        ops: vec![put(name)],
+        author: "test".into(),
+        ..Edit::default()
+    }
 }
 
 fn applied(outcome: Result<Outcome, Error>) -> Revision {

@@ -7,7 +7,11 @@ use tokio::{io::AsyncReadExt, net::TcpStream};
 use super::*;
 
 /// A channel to node `to`, with this client certificate if any.
-pub(super) fn dial(ca: &Ca, to: &Running, certificate: Option<&PeerTls>) -> tonic::transport::Channel {
+pub(super) fn dial(
+    ca: &Ca,
+    to: &Running,
+    certificate: Option<&PeerTls>,
+) -> tonic::transport::Channel {
     let mut tls = match certificate {
         Some(tls) => (*tls.client).clone(),
         None => {
@@ -29,14 +33,22 @@ pub(super) fn dial(ca: &Ca, to: &Running, certificate: Option<&PeerTls>) -> toni
         let (tls, name) = (tls.clone(), name.clone());
         async move {
             let tcp = tokio::net::TcpStream::connect(address).await?;
-            tls.connect(name, tcp).await.map(hyper_util::rt::TokioIo::new)
+            tls.connect(name, tcp)
+                .await
+                .map(hyper_util::rt::TokioIo::new)
         }
     }))
 }
 
 pub(super) fn header(cluster_id: &str, epoch: u64, from: u64) -> cluster_proto::common::Header {
     let cluster_id = cluster_id.to_owned();
-    cluster_proto::common::Header { cluster_id, epoch, from, to: 1, protocol: cluster_proto::PROTOCOL }
+    cluster_proto::common::Header {
+        cluster_id,
+        epoch,
+        from,
+        to: 1,
+        protocol: cluster_proto::PROTOCOL,
+    }
 }
 
 /// Makes one call of each service to `to` as node `from`, and returns the errors.
@@ -49,7 +61,10 @@ async fn refusals(
     // A vote with a term far ahead would depose the leader if it were accepted.
     let vote = cluster_proto::raft::VoteRequest {
         header: Some(header.clone()),
-        vote: Some(cluster_proto::raft::Vote { term: 99, ..Default::default() }),
+        vote: Some(cluster_proto::raft::Vote {
+            term: 99,
+            ..Default::default()
+        }),
         ..Default::default()
     };
     let change = cluster_proto::forward::ChangeRequest {
@@ -65,7 +80,10 @@ async fn refusals(
         label: "attacker".into(),
         expires_at_ms: None,
     };
-    let token = ClusterChange::PutAdminToken { id: "attacker".into(), token };
+    let token = ClusterChange::PutAdminToken {
+        id: "attacker".into(),
+        token,
+    };
     let token = ClusterChangeRequest {
         header: Some(header),
         change: cluster_proto::convert::cluster_change_bytes(&token),
@@ -73,9 +91,18 @@ async fn refusals(
         ..Default::default()
     };
     [
-        RaftClient::new(channel.clone()).vote(vote).await.unwrap_err(),
-        ForwardClient::new(channel.clone()).change(change).await.unwrap_err(),
-        ForwardClient::new(channel).cluster_change(token).await.unwrap_err(),
+        RaftClient::new(channel.clone())
+            .vote(vote)
+            .await
+            .unwrap_err(),
+        ForwardClient::new(channel.clone())
+            .change(change)
+            .await
+            .unwrap_err(),
+        ForwardClient::new(channel)
+            .cluster_change(token)
+            .await
+            .unwrap_err(),
     ]
 }
 
@@ -93,21 +120,38 @@ async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
     let send = |term, node_id, committed| {
         let request = SnapshotRequest {
             header: Some(header(CLUSTER, 1, id)),
-            vote: Some(Vote { term, node_id, committed }),
-            upload: Some(cluster_proto::common::Upload { key: "a".into(), bytes: 1_000 }),
+            vote: Some(Vote {
+                term,
+                node_id,
+                committed,
+            }),
+            upload: Some(cluster_proto::common::Upload {
+                key: "a".into(),
+                bytes: 1_000,
+            }),
             ..Default::default()
         };
         let mut client = RaftClient::new(channel.clone());
-        async move { tokio::time::timeout(LONG, client.snapshot(request)).await.expect("an answer") }
+        async move {
+            tokio::time::timeout(LONG, client.snapshot(request))
+                .await
+                .expect("an answer")
+        }
     };
-    for (term, node_id, committed, code) in
-        [(term, 1, true, tonic::Code::InvalidArgument), (term + 1, id, false, tonic::Code::PermissionDenied)]
-    {
+    for (term, node_id, committed, code) in [
+        (term, 1, true, tonic::Code::InvalidArgument),
+        (term + 1, id, false, tonic::Code::PermissionDenied),
+    ] {
         let refused = send(term, node_id, committed).await.unwrap_err();
         assert_eq!(refused.code(), code, "{refused}");
     }
     for old in [term, term - 1] {
-        let current = send(old, id, true).await.unwrap().into_inner().vote.unwrap();
+        let current = send(old, id, true)
+            .await
+            .unwrap()
+            .into_inner()
+            .vote
+            .unwrap();
         assert_eq!((current.term, current.node_id), (term, 1));
     }
     second.stop().await;
@@ -126,9 +170,24 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     let (member, forged) = (ca.key(dirs[0].path()), KeyPair::generate().unwrap());
     let another = Ca::new();
     for (who, certificate, header, code) in [
-        ("an unauthenticated caller", None, header(CLUSTER, 1, 1), tonic::Code::Unauthenticated),
-        ("a forged member", Some(ca.tls(1, &forged)), header(CLUSTER, 1, 1), tonic::Code::PermissionDenied),
-        ("an old id", Some(ca.tls(2, &forged)), header(CLUSTER, 1, 2), tonic::Code::PermissionDenied),
+        (
+            "an unauthenticated caller",
+            None,
+            header(CLUSTER, 1, 1),
+            tonic::Code::Unauthenticated,
+        ),
+        (
+            "a forged member",
+            Some(ca.tls(1, &forged)),
+            header(CLUSTER, 1, 1),
+            tonic::Code::PermissionDenied,
+        ),
+        (
+            "an old id",
+            Some(ca.tls(2, &forged)),
+            header(CLUSTER, 1, 2),
+            tonic::Code::PermissionDenied,
+        ),
         (
             "a future id",
             Some(ca.tls(1 << 40, &forged)),
@@ -141,7 +200,12 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
             header("another", 1, 1),
             tonic::Code::FailedPrecondition,
         ),
-        ("another epoch", Some(ca.tls(1, &member)), header(CLUSTER, 2, 1), tonic::Code::FailedPrecondition),
+        (
+            "another epoch",
+            Some(ca.tls(1, &member)),
+            header(CLUSTER, 2, 1),
+            tonic::Code::FailedPrecondition,
+        ),
     ] {
         for refused in refusals(dial(&ca, &first, certificate.as_ref()), header).await {
             assert_eq!(refused.code(), code, "{who}: {refused}");
@@ -149,7 +213,10 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     }
     // The caller does not know the CA of the server's certificate, so there is no connection.
     let foreign = dial(&another, &first, Some(&another.tls(1, &forged)));
-    assert_eq!(refusals(foreign, header(CLUSTER, 1, 1)).await[0].code(), tonic::Code::Unavailable);
+    assert_eq!(
+        refusals(foreign, header(CLUSTER, 1, 1)).await[0].code(),
+        tonic::Code::Unavailable
+    );
 
     // A member can't stop another node with the highest possible term, nor vote in the name of
     // another node.
@@ -157,17 +224,28 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     for (term, node_id) in [(u64::MAX, second_id.0), (term + 1, 1)] {
         let append = cluster_proto::raft::AppendRequest {
             header: Some(header(CLUSTER, 1, second_id.0)),
-            vote: Some(cluster_proto::raft::Vote { term, node_id, committed: true }),
+            vote: Some(cluster_proto::raft::Vote {
+                term,
+                node_id,
+                committed: true,
+            }),
             ..Default::default()
         };
-        let mut client = cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &first, Some(&removed)));
-        assert_eq!(client.append(append).await.unwrap_err().code(), tonic::Code::InvalidArgument);
+        let mut client =
+            cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &first, Some(&removed)));
+        assert_eq!(
+            client.append(append).await.unwrap_err().code(),
+            tonic::Code::InvalidArgument
+        );
     }
 
     // Nor can it change the entry of another node, whose public key stays in any case.
     let mut entry = first.consensus.cluster().borrow().nodes[&NodeId(1)].clone();
     entry.public_key = public_key(&forged);
-    let change = ClusterChange::Update { node_id: NodeId(1), node: entry };
+    let change = ClusterChange::Update {
+        node_id: NodeId(1),
+        node: entry,
+    };
     let request = ClusterChangeRequest {
         header: Some(header(CLUSTER, 1, second_id.0)),
         change: cluster_proto::convert::cluster_change_bytes(&change),
@@ -176,32 +254,77 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     };
     let mut client = ForwardClient::new(dial(&ca, &first, Some(&removed)));
     assert_eq!(
-        client.cluster_change(request.clone()).await.unwrap_err().code(),
+        client
+            .cluster_change(request.clone())
+            .await
+            .unwrap_err()
+            .code(),
         tonic::Code::PermissionDenied
     );
-    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
-    assert_eq!(first.consensus.cluster().borrow().nodes[&NodeId(1)].public_key, public_key(&first.key));
+    first
+        .consensus
+        .cluster_change(change, "test", None, LONG)
+        .await
+        .unwrap();
+    assert_eq!(
+        first.consensus.cluster().borrow().nodes[&NodeId(1)].public_key,
+        public_key(&first.key)
+    );
 
     // Nor can it choose the secrets that replace its own.
-    let secrets = MemberSecrets { gossip: Secret("ab".repeat(32)), tickets: Secret("ab".repeat(32)) };
-    let release = ClusterChange::Release { node_ids: vec![second_id], secrets };
-    let request =
-        ClusterChangeRequest { change: cluster_proto::convert::cluster_change_bytes(&release), ..request };
-    assert_eq!(client.cluster_change(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    let secrets = MemberSecrets {
+        gossip: Secret("ab".repeat(32)),
+        tickets: Secret("ab".repeat(32)),
+    };
+    let release = ClusterChange::Release {
+        node_ids: vec![second_id],
+        secrets,
+    };
+    let request = ClusterChangeRequest {
+        change: cluster_proto::convert::cluster_change_bytes(&release),
+        ..request
+    };
+    assert_eq!(
+        client.cluster_change(request).await.unwrap_err().code(),
+        tonic::Code::PermissionDenied
+    );
 
     // A removed node still has its key and its certificate, but all its calls are rejected.
     let change = ClusterChange::Remove { node_id: second_id };
-    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    first
+        .consensus
+        .cluster_change(change, "test", None, LONG)
+        .await
+        .unwrap();
     second.stop().await;
     let counted = first.refused.load(Ordering::SeqCst);
-    for refused in refusals(dial(&ca, &first, Some(&removed)), header(CLUSTER, 1, second_id.0)).await {
+    for refused in refusals(
+        dial(&ca, &first, Some(&removed)),
+        header(CLUSTER, 1, second_id.0),
+    )
+    .await
+    {
         assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     }
 
     assert_eq!(first.consensus.status().term, term);
     assert!(first.refused.load(Ordering::SeqCst) >= counted + 3);
-    assert!(!first.consensus.config().borrow().upstreams.contains_key("attacker"));
-    assert!(!first.consensus.cluster().borrow().admin_tokens.contains_key("attacker"));
+    assert!(
+        !first
+            .consensus
+            .config()
+            .borrow()
+            .upstreams
+            .contains_key("attacker")
+    );
+    assert!(
+        !first
+            .consensus
+            .cluster()
+            .borrow()
+            .admin_tokens
+            .contains_key("attacker")
+    );
     first.stop().await;
 }
 
@@ -222,7 +345,9 @@ async fn a_node_sends_nothing_to_a_server_with_a_members_id_and_another_key() {
         assert!(is_called(&forged).await.is_err());
     }
     let called = async { while is_called(&real).await.is_err() {} };
-    tokio::time::timeout(LONG, called).await.expect("the real member is called");
+    tokio::time::timeout(LONG, called)
+        .await
+        .expect("the real member is called");
     node.stop().await;
 }
 
@@ -236,16 +361,33 @@ async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile()
     let fourth = join(&ca, &first, dirs[3].path()).await;
     let (second_id, address) = (second.id, second.address);
     second.stop().await;
-    let change = ClusterChange::Remove { node_id: NodeId(fourth.id) };
-    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    let change = ClusterChange::Remove {
+        node_id: NodeId(fourth.id),
+    };
+    first
+        .consensus
+        .cluster_change(change, "test", None, LONG)
+        .await
+        .unwrap();
 
     let second = Running::start(&ca, second_id, dirs[1].path(), Some(address), settings()).await;
     let removed = ca.tls(fourth.id, &fourth.key);
-    let vote = cluster_proto::raft::Vote { term: 1_000, node_id: fourth.id, committed: true };
-    let header = cluster_proto::common::Header { to: second_id, ..header(CLUSTER, 1, fourth.id) };
-    let append =
-        cluster_proto::raft::AppendRequest { header: Some(header), vote: Some(vote), ..Default::default() };
-    let mut client = cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &second, Some(&removed)));
+    let vote = cluster_proto::raft::Vote {
+        term: 1_000,
+        node_id: fourth.id,
+        committed: true,
+    };
+    let header = cluster_proto::common::Header {
+        to: second_id,
+        ..header(CLUSTER, 1, fourth.id)
+    };
+    let append = cluster_proto::raft::AppendRequest {
+        header: Some(header),
+        vote: Some(vote),
+        ..Default::default()
+    };
+    let mut client =
+        cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &second, Some(&removed)));
     let refused = client.append(append).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     let revision = applied(second.consensus.change(edit("after"), LONG).await);
@@ -264,11 +406,20 @@ async fn the_open_connections_of_a_removed_node_are_closed() {
     let second = join(&ca, &first, dirs[1].path()).await;
     let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(1), CLUSTER)).unwrap();
     let connector = tokio_rustls::TlsConnector::from(ca.tls(second.id, &second.key).client);
-    let mut stream = connector.connect(name, TcpStream::connect(first.address).await.unwrap()).await.unwrap();
+    let mut stream = connector
+        .connect(name, TcpStream::connect(first.address).await.unwrap())
+        .await
+        .unwrap();
     stream.read_u8().await.unwrap();
 
-    let change = ClusterChange::Remove { node_id: NodeId(second.id) };
-    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    let change = ClusterChange::Remove {
+        node_id: NodeId(second.id),
+    };
+    first
+        .consensus
+        .cluster_change(change, "test", None, LONG)
+        .await
+        .unwrap();
     let closed = tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new())).await;
     assert!(closed.is_ok(), "the connection is still open");
     first.stop().await;
@@ -284,7 +435,11 @@ async fn a_removed_node_never_receives_the_new_secrets() {
     let removed = NodeId(second.id);
     let old = first.consensus.cluster().borrow().gossip_keys.clone();
     let change = ClusterChange::Remove { node_id: removed };
-    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    first
+        .consensus
+        .cluster_change(change, "test", None, LONG)
+        .await
+        .unwrap();
 
     let cluster = first.consensus.cluster().borrow().clone();
     assert_eq!(cluster.gossip_keys.len(), 1);

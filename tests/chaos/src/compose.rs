@@ -104,18 +104,35 @@ impl Compose {
         let guard = Guard::new(&project.name);
         for index in 0..nodes {
             let join = project.plans.first().map(|first| first.advertise.clone());
-            project.plan(options.network, options.nodes.remove(&index).unwrap_or_default(), join);
+            project.plan(
+                options.network,
+                options.nodes.remove(&index).unwrap_or_default(),
+                join,
+            );
         }
         project.create();
         let links = (options.network == NetworkMode::Relayed).then(|| Links::new(options.seed));
         let (network, cuts) = (options.network, network::Cuts::default());
-        let mut compose = Self { network, links, cuts, nodes: Vec::new(), project, _guard: guard };
+        let mut compose = Self {
+            network,
+            links,
+            cuts,
+            nodes: Vec::new(),
+            project,
+            _guard: guard,
+        };
         for index in 0..nodes {
             compose.relay(index);
             let id = compose.project.id(&compose.project.plans[index].name);
             compose.add_container(index, id);
         }
-        must(compose.project.compose().args(["up", "-d", "--no-recreate"]).args(compose.project.services()));
+        must(
+            compose
+                .project
+                .compose()
+                .args(["up", "-d", "--no-recreate"])
+                .args(compose.project.services()),
+        );
         compose.start_announcers(&compose.indexes());
         compose.wait_until_whole();
         compose
@@ -139,8 +156,16 @@ impl Compose {
     /// Adds the container of this node. Must be called in the order of the indexes.
     fn add_container(&mut self, index: usize, id: String) {
         let plan = &self.project.plans[index];
-        let member = Member { name: plan.name.clone(), admin: Admin::at(&plan.data), proxy: plan.proxy };
-        self.nodes.push(Node { member, id, is_removed: false });
+        let member = Member {
+            name: plan.name.clone(),
+            admin: Admin::at(&plan.data),
+            proxy: plan.proxy,
+        };
+        self.nodes.push(Node {
+            member,
+            id,
+            is_removed: false,
+        });
         self.create_announcer(index);
     }
 
@@ -151,17 +176,25 @@ impl Compose {
 
     /// The nodes in the cluster, ordered by index.
     pub fn members(&self) -> Vec<Member> {
-        self.indexes().into_iter().map(|index| self.member(index).clone()).collect()
+        self.indexes()
+            .into_iter()
+            .map(|index| self.member(index).clone())
+            .collect()
     }
 
     /// The indexes of the nodes in the cluster.
     pub fn indexes(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|index| !self.nodes[*index].is_removed).collect()
+        (0..self.nodes.len())
+            .filter(|index| !self.nodes[*index].is_removed)
+            .collect()
     }
 
     /// The indexes of all other nodes in the cluster.
     pub fn others(&self, excluded: &[usize]) -> Vec<usize> {
-        self.indexes().into_iter().filter(|index| !excluded.contains(index)).collect()
+        self.indexes()
+            .into_iter()
+            .filter(|index| !excluded.contains(index))
+            .collect()
     }
 
     /// Waits for a leader, and returns its index.
@@ -183,7 +216,8 @@ impl Compose {
     pub fn wait_until_whole(&self) {
         let indexes = self.indexes();
         until("each node sees that all nodes are healthy", || {
-            let whole = |index: &usize| is_whole(&self.member(*index).admin.status(), indexes.len());
+            let whole =
+                |index: &usize| is_whole(&self.member(*index).admin.status(), indexes.len());
             indexes.iter().all(whole).then_some(())
         });
     }
@@ -191,26 +225,43 @@ impl Compose {
     /// The IP address at which nodes reach this process, on the network of clients and origins.
     pub fn host(&self) -> IpAddr {
         let network = format!("{}_clients", self.project.name);
-        let gateway = docker(&["network", "inspect", "-f", "{{(index .IPAM.Config 0).Gateway}}", &network]);
-        gateway.parse().unwrap_or_else(|error| panic!("{gateway:?}: {error}"))
+        let gateway = docker(&[
+            "network",
+            "inspect",
+            "-f",
+            "{{(index .IPAM.Config 0).Gateway}}",
+            &network,
+        ]);
+        gateway
+            .parse()
+            .unwrap_or_else(|error| panic!("{gateway:?}: {error}"))
     }
 
     /// Routes all requests to both origins, and waits until all nodes have the route.
     pub fn route_to_origins(&self) {
-        let targets = [json!({"address": "origin1:8080"}), json!({"address": "origin2:8080"})];
+        let targets = [
+            json!({"address": "origin1:8080"}),
+            json!({"address": "origin2:8080"}),
+        ];
         let document = json!({
             "version": 1,
             "upstreams": {"origins": {"targets": targets}},
             "routes": {"all": {"upstream": "origins"}},
         });
         let body = json!({"document": document.to_string()});
-        let applied = self.member(self.leader()).admin.must("POST", "/v1/apply?wait=all", &body);
+        let applied = self
+            .member(self.leader())
+            .admin
+            .must("POST", "/v1/apply?wait=all", &body);
         assert_eq!(applied["lagging"], Value::Null, "{applied}");
     }
 
     /// The proxy addresses of these nodes.
     pub fn proxies(&self, indexes: &[usize]) -> Vec<SocketAddr> {
-        indexes.iter().map(|index| self.member(*index).proxy).collect()
+        indexes
+            .iter()
+            .map(|index| self.member(*index).proxy)
+            .collect()
     }
 }
 
@@ -221,7 +272,11 @@ impl Drop for Compose {
                 let log = self.logs(index);
                 let lines: Vec<&str> = log.lines().collect();
                 let last = &lines[lines.len().saturating_sub(40)..];
-                eprintln!("--- the end of the log of {}\n{}", self.member(index).name, last.join("\n"));
+                eprintln!(
+                    "--- the end of the log of {}\n{}",
+                    self.member(index).name,
+                    last.join("\n")
+                );
             }
         }
     }

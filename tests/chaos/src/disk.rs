@@ -82,7 +82,11 @@ pub struct Disk {
 impl Disk {
     /// Returns true if this machine has FUSE.
     pub fn is_possible() -> bool {
-        File::options().read(true).write(true).open("/dev/fuse").is_ok()
+        File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/fuse")
+            .is_ok()
     }
 
     /// Mounts an empty disk at this folder.
@@ -92,7 +96,11 @@ impl Disk {
     pub fn mount(at: &Path) -> io::Result<Self> {
         let at = at.canonicalize()?;
         let folder = fs::metadata(&at)?;
-        let shared = Arc::new(Shared::new(Tree::new(folder.mode(), folder.uid(), folder.gid())));
+        let shared = Arc::new(Shared::new(Tree::new(
+            folder.mode(),
+            folder.uid(),
+            folder.gid(),
+        )));
         let mut config = Config::default();
         config.acl = SessionACL::All;
         config.mount_options = vec![
@@ -100,10 +108,18 @@ impl Disk {
             MountOption::AutoUnmount,
             MountOption::DefaultPermissions,
         ];
-        let session = fuser::spawn_mount(Server(shared.clone()), &at, &config).map_err(|error| {
-            io::Error::new(error.kind(), format!("mount a disk at {}: {error}", at.display()))
-        })?;
-        Ok(Self { at, shared, _session: session })
+        let session =
+            fuser::spawn_mount(Server(shared.clone()), &at, &config).map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("mount a disk at {}: {error}", at.display()),
+                )
+            })?;
+        Ok(Self {
+            at,
+            shared,
+            _session: session,
+        })
     }
 
     /// The folder at which the disk is mounted.
@@ -125,12 +141,14 @@ impl Disk {
     /// Makes every fsync fail with this `errno`, or work again if it is `None`. As on Linux, the
     /// affected changes never become durable, even if a later fsync succeeds.
     pub fn fail_fsync(&self, errno: Option<i32>) {
-        self.shared.set_faults(|faults| faults.fsync_error = errno.map(Errno::from_i32));
+        self.shared
+            .set_faults(|faults| faults.fsync_error = errno.map(Errno::from_i32));
     }
 
     /// Makes every fsync report success without making anything durable.
     pub fn ignore_fsync(&self, ignore: bool) {
-        self.shared.set_faults(|faults| faults.ignores_fsync = ignore);
+        self.shared
+            .set_faults(|faults| faults.ignores_fsync = ignore);
     }
 
     /// Limits the free space to this many bytes, or removes the limit. Removing files frees space.
@@ -149,13 +167,23 @@ impl Drop for Disk {
         // A waiting fsync would prevent its process from ending.
         self.set_fsync_delay(Duration::ZERO);
         // The running fusermount3 process unmounts only when this process ends.
-        let unmounted = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(&self.at).output();
+        let unmounted = Command::new("fusermount3")
+            .args(["-u", "-z", "--"])
+            .arg(&self.at)
+            .output();
         match unmounted {
             Ok(output) if output.status.success() => {}
             Ok(output) => {
-                eprintln!("{} stays mounted: {}", self.at.display(), String::from_utf8_lossy(&output.stderr))
+                eprintln!(
+                    "{} stays mounted: {}",
+                    self.at.display(),
+                    String::from_utf8_lossy(&output.stderr)
+                )
             }
-            Err(error) => eprintln!("{} stays mounted: run fusermount3: {error}", self.at.display()),
+            Err(error) => eprintln!(
+                "{} stays mounted: run fusermount3: {error}",
+                self.at.display()
+            ),
         }
     }
 }

@@ -28,12 +28,18 @@ impl Disks {
             fs::create_dir(&path)?;
             each.push(Disk::mount(&path)?);
         }
-        Ok(Self { each, _folders: folders })
+        Ok(Self {
+            each,
+            _folders: folders,
+        })
     }
 
     /// The folders of the disks, by the index of the node.
     pub fn paths(&self) -> Vec<PathBuf> {
-        self.each.iter().map(|disk| disk.path().to_owned()).collect()
+        self.each
+            .iter()
+            .map(|disk| disk.path().to_owned())
+            .collect()
     }
 
     /// The disk of a node.

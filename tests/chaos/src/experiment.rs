@@ -36,7 +36,10 @@ use crate::{
 /// The prefix of the routes that clients write.
 const PREFIX: &str = "r";
 /// Enough writes to overlap with the fault, and few enough not to slow down other requests.
-const PACE: Pace = Pace { clients: 6, rest_ms: 5..30 };
+const PACE: Pace = Pace {
+    clients: 6,
+    rest_ms: 5..30,
+};
 /// Acknowledged writes before and after a fault.
 const WRITES: usize = 40;
 
@@ -84,7 +87,11 @@ impl Experiment {
     /// Fails if `disks` is set and this machine can't mount simulated disks.
     pub fn start(platform: Platform, nodes: usize, disks: bool, seed: u64) -> io::Result<Self> {
         let disks = disks.then(|| Disks::mount(nodes)).transpose()?;
-        let nodes = platform.form(nodes, disks.as_ref().map(Disks::paths).unwrap_or_default(), seed);
+        let nodes = platform.form(
+            nodes,
+            disks.as_ref().map(Disks::paths).unwrap_or_default(),
+            seed,
+        );
         let origin = nodes.route_to_origin();
         let targets = Targets::start(2, nodes.host());
         route_to_breakable(nodes.admin(0), &targets);
@@ -114,7 +121,11 @@ impl Experiment {
             watch,
             _origin: origin,
         };
-        experiment.nodes.members().into_iter().for_each(|member| experiment.observe(member));
+        experiment
+            .nodes
+            .members()
+            .into_iter()
+            .for_each(|member| experiment.observe(member));
         experiment.wait_for_writes();
         experiment.first_term = experiment.nodes.term();
         Ok(experiment)
@@ -139,7 +150,9 @@ impl Experiment {
 
     /// The cluster of processes. The fault must require them.
     pub fn processes(&mut self) -> &mut Cluster {
-        self.nodes.processes().expect("the fault requires processes")
+        self.nodes
+            .processes()
+            .expect("the fault requires processes")
     }
 
     /// The simulated disks. The fault must require them.
@@ -164,7 +177,10 @@ impl Experiment {
     /// Waits for this time, while clients continue.
     pub fn wait(&self, time: Duration) {
         let until = Instant::now() + time;
-        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+        while let Some(left) = until
+            .checked_duration_since(Instant::now())
+            .filter(|left| !left.is_zero())
+        {
             std::thread::park_timeout(left);
         }
     }
@@ -185,14 +201,21 @@ impl Experiment {
     pub fn begin_impairment(&mut self, index: usize, impairment: Impairment) {
         let node = format!("node{}", index + 1);
         let from_us = self.recording.now_us();
-        self.impaired_periods.push(ImpairedPeriod { node, impairment, from_us, to_us: u64::MAX });
+        self.impaired_periods.push(ImpairedPeriod {
+            node,
+            impairment,
+            from_us,
+            to_us: u64::MAX,
+        });
     }
 
     /// Marks the end of all impairments of this node.
     pub fn end_impairments(&mut self, index: usize) {
         let (node, now_us) = (format!("node{}", index + 1), self.recording.now_us());
-        let open =
-            self.impaired_periods.iter_mut().filter(|period| period.node == node && period.to_us == u64::MAX);
+        let open = self
+            .impaired_periods
+            .iter_mut()
+            .filter(|period| period.node == node && period.to_us == u64::MAX);
         open.for_each(|period| period.to_us = now_us);
     }
 
@@ -218,7 +241,9 @@ impl Experiment {
     pub fn wait_until_serving(&self, index: usize) {
         let proxy = self.nodes.member(index).proxy;
         until("the node serves clients", || {
-            http::get(proxy, "/load", &[]).ok().filter(|answer| answer.status == 200)
+            http::get(proxy, "/load", &[])
+                .ok()
+                .filter(|answer| answer.status == 200)
         });
     }
 
@@ -239,16 +264,22 @@ impl Experiment {
     pub fn measure_convergence(&mut self, since: Instant) {
         let all = self.nodes.indexes();
         let status = |index: usize| self.nodes.admin(index).status();
-        let newest = all.iter().filter_map(|index| status(*index)["revision"].as_u64()).max();
-        until("all nodes have the newest config, and agree on a leader", || {
-            let statuses: Vec<_> = all.iter().copied().map(status).collect();
-            let agree = |status: &Value| {
-                status["revision"].as_u64() >= newest
-                    && status["quorum"] == true
-                    && status["leader"] == statuses[0]["leader"]
-            };
-            statuses.iter().all(agree).then_some(())
-        });
+        let newest = all
+            .iter()
+            .filter_map(|index| status(*index)["revision"].as_u64())
+            .max();
+        until(
+            "all nodes have the newest config, and agree on a leader",
+            || {
+                let statuses: Vec<_> = all.iter().copied().map(status).collect();
+                let agree = |status: &Value| {
+                    status["revision"].as_u64() >= newest
+                        && status["quorum"] == true
+                        && status["leader"] == statuses[0]["leader"]
+                };
+                statuses.iter().all(agree).then_some(())
+            },
+        );
         self.measure(Metric::CaughtUp, since);
     }
 
@@ -271,8 +302,10 @@ impl Experiment {
 }
 
 fn route_to_breakable(admin: &Admin, targets: &Targets) {
-    let addresses: Vec<Value> =
-        targets.addresses().map(|address| json!({"address": address.to_string()})).collect();
+    let addresses: Vec<Value> = targets
+        .addresses()
+        .map(|address| json!({"address": address.to_string()}))
+        .collect();
     let document = json!({
         "version": 1,
         "upstreams": {"breakable": {"targets": addresses, "timeout": {"response": "300ms"}}},

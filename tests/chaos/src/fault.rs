@@ -18,7 +18,9 @@ mod scaling;
 mod snapshot;
 mod upstream;
 
-use crate::{compose::NetworkMode, disk::Disk, experiment::Experiment, metrics::Limit, nodes::Platform};
+use crate::{
+    compose::NetworkMode, disk::Disk, experiment::Experiment, metrics::Limit, nodes::Platform,
+};
 
 /// A fault that is injected into a cluster under load.
 pub struct Fault {
@@ -52,26 +54,32 @@ impl Requirement {
     fn unmet_requirement(self, platform: Platform) -> Option<&'static str> {
         let is_process = platform == Platform::Processes;
         match self {
-            Self::Disks => (!Disk::is_possible()).then_some("simulated disks need access to /dev/fuse"),
-            Self::Relays => {
-                (platform == Platform::Containers(NetworkMode::Direct)).then_some("the nodes have no relays")
+            Self::Disks => {
+                (!Disk::is_possible()).then_some("simulated disks need access to /dev/fuse")
             }
+            Self::Relays => (platform == Platform::Containers(NetworkMode::Direct))
+                .then_some("the nodes have no relays"),
             Self::Processes => (!is_process).then_some("the fault needs nodes that are processes"),
             Self::Clocks if !is_process => Some("libfaketime does not work with static programs"),
-            Self::Clocks => clock::library().is_none().then_some("libfaketime is not installed"),
-            Self::BuildBefore if is_process => {
-                Self::build_before(platform).is_none().then_some("$PHALANX_GWNODE_BEFORE is not set")
-            }
-            Self::BuildBefore => {
-                Self::build_before(platform).is_none().then_some("$PHALANX_IMAGE_BEFORE is not set")
-            }
+            Self::Clocks => clock::library()
+                .is_none()
+                .then_some("libfaketime is not installed"),
+            Self::BuildBefore if is_process => Self::build_before(platform)
+                .is_none()
+                .then_some("$PHALANX_GWNODE_BEFORE is not set"),
+            Self::BuildBefore => Self::build_before(platform)
+                .is_none()
+                .then_some("$PHALANX_IMAGE_BEFORE is not set"),
         }
     }
 
     /// The previous release: the path of a program, or the name of an image.
     fn build_before(platform: Platform) -> Option<String> {
-        let name =
-            if platform == Platform::Processes { "PHALANX_GWNODE_BEFORE" } else { "PHALANX_IMAGE_BEFORE" };
+        let name = if platform == Platform::Processes {
+            "PHALANX_GWNODE_BEFORE"
+        } else {
+            "PHALANX_IMAGE_BEFORE"
+        };
         std::env::var(name).ok()
     }
 }
@@ -92,7 +100,9 @@ impl Fault {
 
     /// Returns why the fault can't be injected on this platform, or `None` if it can.
     pub fn unmet_requirement(&self, platform: Platform) -> Option<&'static str> {
-        self.requires.iter().find_map(|requirement| requirement.unmet_requirement(platform))
+        self.requires
+            .iter()
+            .find_map(|requirement| requirement.unmet_requirement(platform))
     }
 }
 

@@ -145,15 +145,42 @@ impl ClusterOptions {
 
 fn main() -> ExitCode {
     let passed = match Cli::parse().command {
-        Command::Histories { count, operations, seed, cluster, keep } => {
-            run_seeds(seed, count, |seed| record(cluster, operations, seed, &keep))
+        Command::Histories {
+            count,
+            operations,
+            seed,
+            cluster,
+            keep,
+        } => run_seeds(seed, count, |seed| record(cluster, operations, seed, &keep)),
+        Command::Power {
+            count,
+            losses,
+            disorder,
+            seed,
+            cluster,
+            keep,
+        } => {
+            let disk_mode = if disorder {
+                DiskMode::KeepsSomeUnsynced
+            } else {
+                DiskMode::LosesUnsynced
+            };
+            run_seeds(seed, count, |seed| {
+                power(cluster, losses, seed, disk_mode, &keep)
+            })
         }
-        Command::Power { count, losses, disorder, seed, cluster, keep } => {
-            let disk_mode = if disorder { DiskMode::KeepsSomeUnsynced } else { DiskMode::LosesUnsynced };
-            run_seeds(seed, count, |seed| power(cluster, losses, seed, disk_mode, &keep))
-        }
-        Command::Matrix { fault, runs, cluster, seed, keep } => matrix(&fault, cluster, runs, seed, &keep),
-        Command::Soak { minutes, cluster, seed } => soak(cluster, minutes, seed),
+        Command::Matrix {
+            fault,
+            runs,
+            cluster,
+            seed,
+            keep,
+        } => matrix(&fault, cluster, runs, seed, &keep),
+        Command::Soak {
+            minutes,
+            cluster,
+            seed,
+        } => soak(cluster, minutes, seed),
         Command::Judge { history } => match History::read(&history) {
             Ok(history) => check(&history),
             Err(error) => {
@@ -161,13 +188,23 @@ fn main() -> ExitCode {
                 false
             }
         },
-        Command::Up { nodes, image, direct } => up(nodes, image, direct),
+        Command::Up {
+            nodes,
+            image,
+            direct,
+        } => up(nodes, image, direct),
         Command::Sweep => {
-            Compose::sweep().iter().for_each(|project| println!("{project}: removed"));
+            Compose::sweep()
+                .iter()
+                .for_each(|project| println!("{project}: removed"));
             true
         }
     };
-    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Runs a test for this many seeds. Returns true if all runs passed.
@@ -179,7 +216,10 @@ fn run_seeds(first: u64, count: u64, run: impl Fn(u64) -> bool) -> bool {
             failed.push(seed);
         }
     }
-    println!("{} of {count} passed; failed seeds: {failed:?}", count - failed.len() as u64);
+    println!(
+        "{} of {count} passed; failed seeds: {failed:?}",
+        count - failed.len() as u64
+    );
     failed.is_empty()
 }
 
@@ -187,30 +227,45 @@ fn run_seeds(first: u64, count: u64, run: impl Fn(u64) -> bool) -> bool {
 /// passed.
 fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep: &Path) -> bool {
     let (mut rows, mut not_run): (Vec<Row>, Vec<SkippedFault>) = (Vec::new(), Vec::new());
-    let is_selected = |name: &str| names.is_empty() || names.iter().any(|part| name.contains(part.as_str()));
+    let is_selected =
+        |name: &str| names.is_empty() || names.iter().any(|part| name.contains(part.as_str()));
     for fault in fault::all().filter(|fault| is_selected(fault.name)) {
         match fault.unmet_requirement(cluster.platform()) {
             Some(why) => not_run.push((fault, why)),
-            None => rows.push(Row { fault, runs: Vec::new() }),
+            None => rows.push(Row {
+                fault,
+                runs: Vec::new(),
+            }),
         }
     }
     // Each fault runs once per round, so that all have results if the program is stopped early.
     for seed in first..first + runs {
         for row in &mut rows {
             let began = Instant::now();
-            let run = matrix::run(row.fault, cluster.platform(), cluster.nodes.into(), seed, keep);
+            let run = matrix::run(
+                row.fault,
+                cluster.platform(),
+                cluster.nodes.into(),
+                seed,
+                keep,
+            );
             println!(
                 "{}, seed {seed}: {:.0} s: {:?}",
                 row.fault.name,
                 began.elapsed().as_secs_f64(),
                 run.metrics.0
             );
-            run.problems.iter().take(5).for_each(|problems| println!("  {problems}"));
+            run.problems
+                .iter()
+                .take(5)
+                .for_each(|problems| println!("  {problems}"));
             row.runs.push(run);
         }
         println!("\n{}", matrix::table(&rows, &not_run));
     }
-    rows.iter().flat_map(|row| &row.runs).all(|run| run.problems.is_empty())
+    rows.iter()
+        .flat_map(|row| &row.runs)
+        .all(|run| run.problems.is_empty())
 }
 
 /// Runs a cluster for this many minutes, and prints its resource usage. Returns true if nothing
@@ -218,31 +273,60 @@ fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep
 fn soak(cluster: ClusterOptions, minutes: usize, seed: u64) -> bool {
     let result = soak::soak(cluster.platform(), cluster.nodes.into(), minutes, seed);
     let mut passed = result.failed == 0 && result.violations.is_empty();
-    println!("\n| node | | lower quartile of the first third | of the last third | |\n|---|---|---|---|---|");
+    println!(
+        "\n| node | | lower quartile of the first third | of the last third | |\n|---|---|---|---|---|"
+    );
     for (number, usage) in (1..).zip(&result.usage) {
         for (name, resource) in ResourceUsage::ALL {
             let values: Vec<u64> = usage.iter().map(resource).collect();
-            let Some(Trend { first, last, grows }) = soak::trend(&values) else { continue };
+            let Some(Trend { first, last, grows }) = soak::trend(&values) else {
+                continue;
+            };
             let verdict = if grows { "**growing**" } else { "flat" };
             println!("| node{number} | {name} | {first} | {last} | {verdict} |");
             passed &= !grows;
         }
     }
-    println!("\n{minutes} minutes: {} requests failed; {} operations", result.failed, result.operations);
-    result.violations.iter().for_each(|violation| println!("{violation}"));
+    println!(
+        "\n{minutes} minutes: {} requests failed; {} operations",
+        result.failed, result.operations
+    );
+    result
+        .violations
+        .iter()
+        .for_each(|violation| println!("{violation}"));
     passed
 }
 
 /// Simulates power failures of a cluster, and checks the history. Returns true if it is consistent.
-fn power(cluster: ClusterOptions, losses: u64, seed: u64, disk_mode: DiskMode, keep: &Path) -> bool {
-    let lost = match power::lose_all(cluster.platform(), cluster.nodes.into(), losses, seed, disk_mode) {
+fn power(
+    cluster: ClusterOptions,
+    losses: u64,
+    seed: u64,
+    disk_mode: DiskMode,
+    keep: &Path,
+) -> bool {
+    let lost = match power::lose_all(
+        cluster.platform(),
+        cluster.nodes.into(),
+        losses,
+        seed,
+        disk_mode,
+    ) {
         Ok(lost) => lost,
         Err(error) => {
             eprintln!("{error}");
             return false;
         }
     };
-    let longest = |times: &[Duration]| times.iter().max().copied().unwrap_or_default().as_secs_f64();
+    let longest = |times: &[Duration]| {
+        times
+            .iter()
+            .max()
+            .copied()
+            .unwrap_or_default()
+            .as_secs_f64()
+    };
     println!(
         "seed {seed}: {losses} power failures; at most {:.2} s until every node served requests, {:.2} s until writes succeeded",
         longest(&lost.proxying),
@@ -254,28 +338,51 @@ fn power(cluster: ClusterOptions, losses: u64, seed: u64, disk_mode: DiskMode, k
 /// Prints the violations in a history. Returns true if there are none.
 fn check(history: &History) -> bool {
     let violations = history::judge(history);
-    violations.iter().for_each(|violation| println!("{violation}"));
+    violations
+        .iter()
+        .for_each(|violation| println!("{violation}"));
     violations.is_empty()
 }
 
 /// Records a history, and checks it. Returns true if it is consistent.
 fn record(cluster: ClusterOptions, operations: usize, seed: u64, keep: &Path) -> bool {
     let began = Instant::now();
-    let mut nodes = cluster.platform().form(cluster.nodes.into(), Vec::new(), seed);
+    let mut nodes = cluster
+        .platform()
+        .form(cluster.nodes.into(), Vec::new(), seed);
     let recording = Recording::start(&nodes.members(), "r", seed, &Pace::BUSY);
-    random_faults::inject(&mut *nodes, &recording, &mut Rng::new(seed, u64::MAX), operations);
+    random_faults::inject(
+        &mut *nodes,
+        &recording,
+        &mut Rng::new(seed, u64::MAX),
+        operations,
+    );
     recording.wait_for_writes(20);
     let history = recording.stop();
-    println!("seed {seed}: recorded in {:.0} s", began.elapsed().as_secs_f64());
+    println!(
+        "seed {seed}: recorded in {:.0} s",
+        began.elapsed().as_secs_f64()
+    );
     check_and_save(&history, seed, keep)
 }
 
 /// Checks a history, and saves it if it has violations. Returns true if it has none.
 fn check_and_save(history: &History, seed: u64, keep: &Path) -> bool {
-    let unknown = history.operations.iter().filter(|operation| operation.has_unknown_outcome()).count();
+    let unknown = history
+        .operations
+        .iter()
+        .filter(|operation| operation.has_unknown_outcome())
+        .count();
     let passed = check(history);
-    let verdict = if passed { "consistent" } else { "not consistent" };
-    println!("seed {seed}: {} operations, {unknown} of unknown outcome: {verdict}", history.operations.len());
+    let verdict = if passed {
+        "consistent"
+    } else {
+        "not consistent"
+    };
+    println!(
+        "seed {seed}: {} operations, {unknown} of unknown outcome: {verdict}",
+        history.operations.len()
+    );
     if !passed {
         let path = keep.join(format!("{seed}.history"));
         match history.save(&path) {
@@ -297,7 +404,12 @@ fn up(nodes: u8, image: Option<String>, direct: bool) -> ! {
     compose.route_to_origins();
     for (index, member) in compose.members().iter().enumerate() {
         let socket = compose.data(index).join("admin.sock");
-        println!("{}  http://{}  gwctl --socket {}", member.name, member.proxy, socket.display());
+        println!(
+            "{}  http://{}  gwctl --socket {}",
+            member.name,
+            member.proxy,
+            socket.display()
+        );
     }
     println!("Press Ctrl-C to stop the cluster and remove everything.");
     loop {

@@ -88,14 +88,18 @@ impl Metrics {
 
     /// Returns the limits that were exceeded. A metric without a measurement exceeds its limit.
     pub fn missed<'a>(&'a self, limits: &'a [Limit]) -> impl Iterator<Item = &'a Limit> {
-        limits.iter().filter(|(metric, limit)| self.0.get(metric).is_none_or(|value| value > limit))
+        limits
+            .iter()
+            .filter(|(metric, limit)| self.0.get(metric).is_none_or(|value| value > limit))
     }
 }
 
 /// Returns the quantile `part / of` of sorted values, such as 99 / 100. `None` if there are no
 /// values.
 pub fn quantile(sorted: &[u64], part: usize, of: usize) -> Option<u64> {
-    sorted.get((sorted.len() * part / of).min(sorted.len().saturating_sub(1))).copied()
+    sorted
+        .get((sorted.len() * part / of).min(sorted.len().saturating_sub(1)))
+        .copied()
 }
 
 #[cfg(test)]
@@ -116,7 +120,13 @@ mod tests {
     #[test]
     fn quantiles_work_with_few_values() {
         let sorted: Vec<u64> = (0..100).collect();
-        assert_eq!((quantile(&sorted, 99, 100), quantile(&sorted, 1, 2)), (Some(99), Some(50)));
-        assert_eq!((quantile(&[7], 99, 100), quantile(&[], 1, 2)), (Some(7), None));
+        assert_eq!(
+            (quantile(&sorted, 99, 100), quantile(&sorted, 1, 2)),
+            (Some(99), Some(50))
+        );
+        assert_eq!(
+            (quantile(&[7], 99, 100), quantile(&[], 1, 2)),
+            (Some(7), None)
+        );
     }
 }

@@ -38,7 +38,10 @@ impl Platform {
         match self {
             Self::Processes => Box::new(Cluster::form_linked_in(nodes, folders, seed)),
             Self::Containers(network) => {
-                let with_data = |data| NodeOptions { data: Some(data), ..NodeOptions::default() };
+                let with_data = |data| NodeOptions {
+                    data: Some(data),
+                    ..NodeOptions::default()
+                };
                 let on_disks = folders.into_iter().map(with_data);
                 // The same settings as for processes, so that results can be compared.
                 let environment = [
@@ -47,7 +50,9 @@ impl Platform {
                     // balancer would count that as a failed request.
                     ("PHALANX_SHUTDOWN_DELAY", "500ms"),
                 ];
-                let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+                let environment = environment
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                    .into();
                 let nodes_options = on_disks.enumerate().collect();
                 let options = Options {
                     network,
@@ -155,7 +160,9 @@ pub trait Nodes {
 
     /// Cuts the link from one node to another for all protocols.
     fn cut(&self, from: usize, to: usize) {
-        Protocol::ALL.into_iter().for_each(|protocol| self.cut_protocol(protocol, from, to));
+        Protocol::ALL
+            .into_iter()
+            .for_each(|protocol| self.cut_protocol(protocol, from, to));
     }
 
     /// Cuts a node off from all other nodes. Clients and this process still reach it.
@@ -169,7 +176,11 @@ pub trait Nodes {
     /// Starts a node, and waits until its admin socket responds.
     fn start(&mut self, index: usize) {
         let started = self.try_start(index);
-        assert!(started.is_ok(), "the node ended: {started:?}\n{}", self.log(index));
+        assert!(
+            started.is_ok(),
+            "the node ended: {started:?}\n{}",
+            self.log(index)
+        );
     }
 
     /// Returns when the process of a running node was started.
@@ -207,7 +218,10 @@ pub trait Nodes {
     /// Waits until the leader is among these nodes, and returns its index.
     fn leader_among(&self, indexes: &[usize]) -> usize {
         until("there is a leader", || {
-            indexes.iter().copied().find(|index| member::is_leader(&self.admin(*index).status()))
+            indexes
+                .iter()
+                .copied()
+                .find(|index| member::is_leader(&self.admin(*index).status()))
         })
     }
 
@@ -223,8 +237,10 @@ pub trait Nodes {
 
     /// Returns the newest Raft term known to a node.
     fn term(&self) -> u64 {
-        let terms =
-            self.indexes().into_iter().filter_map(|index| self.admin(index).status()["term"].as_u64());
+        let terms = self
+            .indexes()
+            .into_iter()
+            .filter_map(|index| self.admin(index).status()["term"].as_u64());
         terms.max().expect("a node is in the cluster")
     }
 

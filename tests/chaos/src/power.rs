@@ -52,10 +52,16 @@ pub fn lose_all(
     let mut nodes = platform.form(nodes, disks.paths(), seed);
     let _origin = nodes.route_to_origin();
     let recording = Recording::start(&nodes.members(), "r", seed, &Pace::BUSY);
-    let mut outages = Outages { history: History::default(), proxying: Vec::new(), writing: Vec::new() };
+    let mut outages = Outages {
+        history: History::default(),
+        proxying: Vec::new(),
+        writing: Vec::new(),
+    };
     for number in 0..losses {
         // Forming the cluster is not part of the test, so syncs work until now.
-        disks.iter().for_each(|disk| disk.ignore_fsync(disk_mode == DiskMode::IgnoresSyncs));
+        disks
+            .iter()
+            .for_each(|disk| disk.ignore_fsync(disk_mode == DiskMode::IgnoresSyncs));
         recording.wait_for_writes(WRITES);
         if number % 2 == 1 {
             // Data written by a killed process is visible to the next one, but still not durable.
@@ -74,7 +80,9 @@ pub fn lose_all(
         nodes.start_all(&nodes.indexes());
         for proxy in nodes.proxies() {
             until("the node serves requests", || {
-                http::get(proxy, "/x", &[]).ok().filter(|answer| answer.status == 200)
+                http::get(proxy, "/x", &[])
+                    .ok()
+                    .filter(|answer| answer.status == 200)
             });
         }
         outages.proxying.push(began.elapsed());

@@ -33,7 +33,10 @@ pub fn inject(nodes: &mut dyn Nodes, recording: &Recording, rng: &mut Rng, opera
                 nodes.heal();
             }
             3 => {
-                nodes.others(index).into_iter().for_each(|other| nodes.cut(other, index));
+                nodes
+                    .others(index)
+                    .into_iter()
+                    .for_each(|other| nodes.cut(other, index));
                 wait(recording, rng, operations);
                 nodes.heal();
             }

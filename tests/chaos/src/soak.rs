@@ -25,7 +25,10 @@ use crate::{
 };
 
 /// Leaves a small machine some idle time.
-const PACE: Pace = Pace { clients: 4, rest_ms: 20..60 };
+const PACE: Pace = Pace {
+    clients: 4,
+    rest_ms: 20..60,
+};
 const MINUTE: Duration = Duration::from_secs(60);
 /// The duration of a fault, and of the pause before it.
 const DURATION: Duration = Duration::from_secs(6);
@@ -53,7 +56,10 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
     let origin = nodes.route_to_origin();
     let began = Instant::now();
     let mut traffic = Traffic::new(began);
-    nodes.members().iter().for_each(|member| traffic.add(member));
+    nodes
+        .members()
+        .iter()
+        .for_each(|member| traffic.add(member));
     let direct = traffic.add_address("origin", origin.address);
     let mut rng = Rng::new(seed, u64::MAX);
     let mut result = SoakResult {
@@ -74,16 +80,31 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
         recording.wait_for_writes(10);
         let history = recording.stop();
         result.operations += history.operations.len();
-        result.violations.extend(history::judge(&history).into_iter().map(|violation| violation.0));
+        result.violations.extend(
+            history::judge(&history)
+                .into_iter()
+                .map(|violation| violation.0),
+        );
         delete_routes(&*nodes, &prefix);
         fill_log(&*nodes, minute as u64);
         for (index, usage) in result.usage.iter_mut().enumerate() {
-            let median_us =
-                |index| traffic.median_us(Some(index), from_us, elapsed_us(began)).unwrap_or_default();
+            let median_us = |index| {
+                traffic
+                    .median_us(Some(index), from_us, elapsed_us(began))
+                    .unwrap_or_default()
+            };
             let percent = median_us(index) * 100 / median_us(direct).max(1);
-            usage.push(ResourceUsage::measure(nodes.pid(index), nodes.data(index), percent));
+            usage.push(ResourceUsage::measure(
+                nodes.pid(index),
+                nodes.data(index),
+                percent,
+            ));
         }
-        let last: Vec<_> = result.usage.iter().filter_map(|usage| usage.last()).collect();
+        let last: Vec<_> = result
+            .usage
+            .iter()
+            .filter_map(|usage| usage.last())
+            .collect();
         println!("minute {}: {last:?}", minute + 1);
     }
     result.failed = traffic.stop().failures.len();
@@ -96,7 +117,10 @@ fn elapsed_us(began: Instant) -> u64 {
 
 fn wait(time: Duration) {
     let end = Instant::now() + time;
-    while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+    while let Some(left) = end
+        .checked_duration_since(Instant::now())
+        .filter(|left| !left.is_zero())
+    {
         std::thread::park_timeout(left);
     }
 }
@@ -107,7 +131,10 @@ fn inject_fault(nodes: &dyn Nodes, rng: &mut Rng) {
     let other = (index + 1) % nodes.count();
     match rng.below(4) {
         0 => nodes.isolate(index),
-        1 => nodes.others(index).into_iter().for_each(|other| nodes.cut(other, index)),
+        1 => nodes
+            .others(index)
+            .into_iter()
+            .for_each(|other| nodes.cut(other, index)),
         2 => {
             nodes.cut(index, other);
             nodes.cut(other, index);
@@ -125,10 +152,18 @@ fn inject_fault(nodes: &dyn Nodes, rng: &mut Rng) {
 /// Deletes the routes with this prefix, so that the config does not grow.
 fn delete_routes(nodes: &dyn Nodes, prefix: &str) {
     let leader = nodes.leader();
-    for name in nodes.admin(leader).routes().1.keys().filter(|name| name.starts_with(prefix)) {
+    for name in nodes
+        .admin(leader)
+        .routes()
+        .1
+        .keys()
+        .filter(|name| name.starts_with(prefix))
+    {
         let admin = nodes.admin(leader);
         phalanx_tests::until("a route is deleted", || {
-            let deleted = admin.ask("DELETE", &format!("/v1/routes/{name}"), &Value::Null).ok()?;
+            let deleted = admin
+                .ask("DELETE", &format!("/v1/routes/{name}"), &Value::Null)
+                .ok()?;
             matches!(deleted.status, 200 | 404).then_some(())
         });
     }
@@ -139,10 +174,12 @@ fn fill_log(nodes: &dyn Nodes, minute: u64) {
     let admin = nodes.admin(nodes.leader());
     for number in 0..BALLAST {
         let body = format!("{minute}.{number} {}", "x".repeat(BALLAST_BYTES));
-        let route =
-            json!({"match": [{"path": {"exact": "/ballast"}}], "respond": {"status": 200, "body": body}});
+        let route = json!({"match": [{"path": {"exact": "/ballast"}}], "respond": {"status": 200, "body": body}});
         phalanx_tests::until("a large route is written", || {
-            admin.ask("PUT", "/v1/routes/ballast", &route).ok().filter(|answer| answer.status < 300)
+            admin
+                .ask("PUT", "/v1/routes/ballast", &route)
+                .ok()
+                .filter(|answer| answer.status < 300)
         });
     }
 }

@@ -50,7 +50,10 @@ impl Targets {
     /// Starts this many working targets on free ports of this IP address.
     pub fn start(count: usize, host: IpAddr) -> Self {
         let requests = Arc::default();
-        Self { targets: (0..count).map(|_| target(host, &requests)).collect(), requests }
+        Self {
+            targets: (0..count).map(|_| target(host, &requests)).collect(),
+            requests,
+        }
     }
 
     /// The addresses of the targets.
@@ -70,7 +73,11 @@ impl Targets {
 
     /// Returns the number of POST requests that arrived more than once.
     pub fn repeated(&self) -> u32 {
-        lock(&self.requests).posts.values().map(|times| u32::from(*times > 1)).sum()
+        lock(&self.requests)
+            .posts
+            .values()
+            .map(|times| u32::from(*times > 1))
+            .sum()
     }
 }
 
@@ -103,9 +110,13 @@ fn serve(stream: TcpStream, requests: &Mutex<Requests>, current_mode: &Mutex<Tar
             }
         }
         let length = head.to_ascii_lowercase();
-        let length =
-            length.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-        if stream.read_exact(&mut vec![0; length.unwrap_or(0)]).is_err() {
+        let length = length
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
+        if stream
+            .read_exact(&mut vec![0; length.unwrap_or(0)])
+            .is_err()
+        {
             return;
         }
         let mut words = head.split(' ');
@@ -121,7 +132,11 @@ fn serve(stream: TcpStream, requests: &Mutex<Requests>, current_mode: &Mutex<Tar
             TargetMode::Hangs => wait_until_closed(&mut stream),
             TargetMode::Resets | TargetMode::Refuses => return,
         }
-        if stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").is_err() {
+        if stream
+            .get_mut()
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+            .is_err()
+        {
             return;
         }
     }

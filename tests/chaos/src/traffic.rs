@@ -44,8 +44,16 @@ pub struct Traffic {
 impl Traffic {
     /// Starts without clients. Times are relative to `began`.
     pub fn new(began: Instant) -> Self {
-        let shared = Shared { began, served: Mutex::default(), stop: AtomicBool::new(false) };
-        Self { shared: Arc::new(shared), indexes: 0, clients: Vec::new() }
+        let shared = Shared {
+            began,
+            served: Mutex::default(),
+            stop: AtomicBool::new(false),
+        };
+        Self {
+            shared: Arc::new(shared),
+            indexes: 0,
+            clients: Vec::new(),
+        }
     }
 
     /// Starts clients of this node.
@@ -72,8 +80,18 @@ impl Traffic {
                     };
                     let node = node.clone();
                     match why {
-                        None => shared.lock().latencies.push((index, began_us, ended_us - began_us)),
-                        Some(why) => shared.lock().failures.push(Failure { node, began_us, ended_us, why }),
+                        None => {
+                            shared
+                                .lock()
+                                .latencies
+                                .push((index, began_us, ended_us - began_us))
+                        }
+                        Some(why) => shared.lock().failures.push(Failure {
+                            node,
+                            began_us,
+                            ended_us,
+                            why,
+                        }),
                     }
                     thread::park_timeout(PAUSE);
                 }

@@ -41,19 +41,34 @@ fn causes_panic(target: Target, input: &[u8]) -> bool {
 }
 
 fn list(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    let mut paths: Vec<_> = entries.map(|entry| entry.expect("the folder can be read").path()).collect();
+    let entries =
+        fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let mut paths: Vec<_> = entries
+        .map(|entry| entry.expect("the folder can be read").path())
+        .collect();
     paths.sort();
     paths
 }
 
 fn replay(name: &str) {
     let _process = lock_process();
-    let (target, corpus) = (find_target(name).expect("the target exists"), Path::new(CORPUS));
-    assert!(!list(&corpus.join(name)).is_empty(), "corpus/{name} has no input");
-    let mut files: Vec<_> = list(corpus).iter().flat_map(|folder| list(folder)).collect();
+    let (target, corpus) = (
+        find_target(name).expect("the target exists"),
+        Path::new(CORPUS),
+    );
+    assert!(
+        !list(&corpus.join(name)).is_empty(),
+        "corpus/{name} has no input"
+    );
+    let mut files: Vec<_> = list(corpus)
+        .iter()
+        .flat_map(|folder| list(folder))
+        .collect();
     files.retain(|file| causes_panic(target, &fs::read(file).expect("the input can be read")));
-    assert!(files.is_empty(), "the target {name} panicked for {files:#?}");
+    assert!(
+        files.is_empty(),
+        "the target {name} panicked for {files:#?}"
+    );
 }
 
 macro_rules! define_tests {
@@ -74,7 +89,9 @@ mod properties_hold_for_the_corpus {
 fn every_folder_of_the_corpus_has_a_target() {
     let _process = lock_process();
     for folder in list(Path::new(CORPUS)) {
-        let target = folder.file_name().and_then(|name| find_target(name.to_str()?));
+        let target = folder
+            .file_name()
+            .and_then(|name| find_target(name.to_str()?));
         assert!(target.is_some(), "{} has no target", folder.display());
     }
 }

@@ -77,18 +77,34 @@ impl Client {
             0..40 => Action::Read(route),
             40..45 => Action::ReadAll,
             45..85 => {
-                let value = if self.rng.percent(25) { None } else { Some(self.number()) };
+                let value = if self.rng.percent(25) {
+                    None
+                } else {
+                    Some(self.number())
+                };
                 let known = self.known.get(&route).map(|(value, _)| *value);
                 // A conditional delete of a missing route would be indistinguishable from an
                 // unconditional one.
-                let known = known.filter(|known| self.rng.percent(40) && (*known, value) != (None, None));
+                let known =
+                    known.filter(|known| self.rng.percent(40) && (*known, value) != (None, None));
                 let only_if = known.map_or(Condition::Always, Condition::Is);
-                Action::Write { values: Values::from([(route, value)]), only_if }
+                Action::Write {
+                    values: Values::from([(route, value)]),
+                    only_if,
+                }
             }
             _ => {
-                let values = [(route, Some(self.number())), (self.route(), Some(self.number()))].into();
+                let values = [
+                    (route, Some(self.number())),
+                    (self.route(), Some(self.number())),
+                ]
+                .into();
                 let based = self.newest > 0 && self.rng.percent(50);
-                let only_if = if based { Condition::Base(self.newest) } else { Condition::Always };
+                let only_if = if based {
+                    Condition::Base(self.newest)
+                } else {
+                    Condition::Always
+                };
                 Action::Write { values, only_if }
             }
         }
@@ -97,12 +113,26 @@ impl Client {
     fn request(&mut self, action: &Action) -> Request {
         let get = |target: String| {
             let (headers, body) = (Vec::new(), Json::Null);
-            Request { method: "GET", target, headers, body, timeout: READ_TIMEOUT }
+            Request {
+                method: "GET",
+                target,
+                headers,
+                body,
+                timeout: READ_TIMEOUT,
+            }
         };
-        let consistency = if self.fault == ClientFault::StaleRead { "local" } else { "linearizable" };
+        let consistency = if self.fault == ClientFault::StaleRead {
+            "local"
+        } else {
+            "linearizable"
+        };
         let (values, only_if) = match action {
-            Action::Read(route) => return get(format!("/v1/routes/{route}?consistency={consistency}")),
-            Action::ReadAll => return get(format!("/v1/routes?limit=10000&consistency={consistency}")),
+            Action::Read(route) => {
+                return get(format!("/v1/routes/{route}?consistency={consistency}"));
+            }
+            Action::ReadAll => {
+                return get(format!("/v1/routes?limit=10000&consistency={consistency}"));
+            }
             Action::Write { values, only_if } => (values, *only_if),
         };
         let mut each = values.iter();
@@ -112,7 +142,9 @@ impl Client {
                 ("PUT", format!("/v1/routes/{route}"), spec(route, *number))
             }
             _ => {
-                let routes = values.iter().filter_map(|(name, value)| Some((name, spec(name, (*value)?))));
+                let routes = values
+                    .iter()
+                    .filter_map(|(name, value)| Some((name, spec(name, (*value)?))));
                 let routes: BTreeMap<_, _> = routes.collect();
                 let document = json!({"version": 1, "routes": routes}).to_string();
                 ("POST", "/v1/apply".into(), json!({"document": document}))
@@ -133,7 +165,9 @@ impl Client {
         match (only_if, known) {
             (Condition::Always, _) => Vec::new(),
             (Condition::Base(revision), _) => vec![("if-match", format!("\"{revision}\""))],
-            (Condition::Is(_), Some((_, Some(changed)))) => vec![("if-match", format!("\"{changed}\""))],
+            (Condition::Is(_), Some((_, Some(changed)))) => {
+                vec![("if-match", format!("\"{changed}\""))]
+            }
             (Condition::Is(_), _) => vec![("if-none-match", "*".into())],
         }
     }
@@ -155,7 +189,10 @@ impl Client {
             member = self.member();
             outcome = match self.send(member, &action, &request) {
                 // These outcomes say nothing about the first attempt.
-                None | Some(Outcome::Rejected(_) | Outcome::ConditionFailed | Outcome::NotFound) => outcome,
+                None
+                | Some(Outcome::Rejected(_) | Outcome::ConditionFailed | Outcome::NotFound) => {
+                    outcome
+                }
                 Some(again) => again,
             };
         }
@@ -166,7 +203,14 @@ impl Client {
         }
         self.learn(&action, &outcome);
         let (returned_us, node) = (self.now_us(), self.members[member].name.clone());
-        Some(Operation { client: self.number, node, called_us, returned_us, action, outcome })
+        Some(Operation {
+            client: self.number,
+            node,
+            called_us,
+            returned_us,
+            action,
+            outcome,
+        })
     }
 
     /// Returns the index of a node that is likely to respond.
@@ -174,14 +218,22 @@ impl Client {
         let now = Instant::now();
         self.avoided.retain(|_, until| *until > now);
         let all = 0..self.members.len();
-        let left: Vec<usize> = all.clone().filter(|place| !self.avoided.contains_key(place)).collect();
-        *self.rng.choose(&if left.is_empty() { all.collect() } else { left })
+        let left: Vec<usize> = all
+            .clone()
+            .filter(|place| !self.avoided.contains_key(place))
+            .collect();
+        *self
+            .rng
+            .choose(&if left.is_empty() { all.collect() } else { left })
     }
 
     /// Sends a request, and returns its outcome, or `None` if the node is not running.
     fn send(&mut self, place: usize, action: &Action, request: &Request) -> Option<Outcome> {
-        let headers: Vec<(&str, &str)> =
-            request.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let headers: Vec<(&str, &str)> = request
+            .headers
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
         let admin = self.members[place].admin.within(request.timeout);
         let answer = admin.ask_with(request.method, &request.target, &headers, &request.body);
         if answer.is_err() {
@@ -204,17 +256,20 @@ impl Client {
         match (action, outcome) {
             (Action::Write { values, .. }, Outcome::Committed(revision)) => {
                 for (route, value) in values {
-                    self.known.insert(route.clone(), (*value, value.map(|_| *revision)));
+                    self.known
+                        .insert(route.clone(), (*value, value.map(|_| *revision)));
                 }
                 self.newest = self.newest.max(*revision);
             }
             (Action::Write { values, .. }, Outcome::NotFound) => {
-                self.known.extend(values.keys().map(|route| (route.clone(), (None, None))));
+                self.known
+                    .extend(values.keys().map(|route| (route.clone(), (None, None))));
             }
             // A read of one route returns the revision that last changed it.
             (Action::Read(route), Outcome::Returned(values, changed)) => {
                 let value = values.get(route).copied().flatten();
-                self.known.insert(route.clone(), (value, value.and(*changed)));
+                self.known
+                    .insert(route.clone(), (value, value.and(*changed)));
             }
             (Action::ReadAll, Outcome::Returned(_, Some(revision))) => {
                 self.newest = self.newest.max(*revision)

@@ -27,7 +27,10 @@ impl History {
         let mut operations = Vec::new();
         for (at, line) in BufReader::new(File::open(path)?).lines().enumerate() {
             let operation = serde_json::from_str(&line?).map_err(|error| {
-                io::Error::new(io::ErrorKind::InvalidData, format!("{}:{}: {error}", path.display(), at + 1))
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("{}:{}: {error}", path.display(), at + 1),
+                )
             })?;
             operations.push(operation);
         }

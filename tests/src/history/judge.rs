@@ -23,12 +23,19 @@ impl fmt::Display for Violation {
 /// porcupine searches after Wing and Gong, 1993, and Lowe, 2017), revisions must be consistent over
 /// all routes, and no response may be unexpected.
 pub fn judge(history: &History) -> Vec<Violation> {
-    let odd =
-        history.operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Unexpected(_)));
+    let odd = history
+        .operations
+        .iter()
+        .filter(|operation| matches!(operation.outcome, Outcome::Unexpected(_)));
     let odd = odd.map(|operation| format!("unexpected response: {operation}"));
     let routes = routes(history);
-    let linearizable = routes.iter().filter_map(|route| linearizable(history, route).err());
-    odd.chain(order::check(history)).chain(linearizable).map(Violation).collect()
+    let linearizable = routes
+        .iter()
+        .filter_map(|route| linearizable(history, route).err());
+    odd.chain(order::check(history))
+        .chain(linearizable)
+        .map(Violation)
+        .collect()
 }
 
 fn routes(history: &History) -> BTreeSet<String> {
@@ -44,15 +51,18 @@ fn routes(history: &History) -> BTreeSet<String> {
 }
 
 fn search(history: &History, route: &str, until_us: u64) -> CheckResult {
-    check_operations_timeout(&register::events(&history.operations, route, until_us), SEARCH)
+    check_operations_timeout(
+        &register::events(&history.operations, route, until_us),
+        SEARCH,
+    )
 }
 
 fn linearizable(history: &History, route: &str) -> Result<(), String> {
     match search(history, route, u64::MAX) {
         CheckResult::Ok => Ok(()),
-        CheckResult::Unknown => {
-            Err(format!("the check whether {route} is linearizable did not finish within {SEARCH:?}"))
-        }
+        CheckResult::Unknown => Err(format!(
+            "the check whether {route} is linearizable did not finish within {SEARCH:?}"
+        )),
         CheckResult::Illegal => Err(culprit(history, route)),
     }
 }
@@ -62,8 +72,9 @@ fn linearizable(history: &History, route: &str) -> Result<(), String> {
 fn culprit(history: &History, route: &str) -> String {
     let mut ends: Vec<&Operation> = history.operations.iter().collect();
     ends.sort_by_key(|operation| operation.returned_us);
-    let bad =
-        ends.partition_point(|operation| search(history, route, operation.returned_us) == CheckResult::Ok);
+    let bad = ends.partition_point(|operation| {
+        search(history, route, operation.returned_us) == CheckResult::Ok
+    });
     match ends.get(bad) {
         Some(operation) => format!("{route} is not linearizable since this response: {operation}"),
         None => format!("{route} is not linearizable"),

@@ -35,9 +35,13 @@ type Commits<'a> = BTreeMap<u64, &'a Operation>;
 fn commits<'a>(history: &'a History, problems: &mut Vec<String>) -> Commits<'a> {
     let mut commits = Commits::new();
     for operation in &history.operations {
-        let Outcome::Committed(revision) = operation.outcome else { continue };
+        let Outcome::Committed(revision) = operation.outcome else {
+            continue;
+        };
         if let Some(other) = commits.insert(revision, operation) {
-            problems.push(format!("two writes made revision {revision}: {other} and {operation}"));
+            problems.push(format!(
+                "two writes made revision {revision}: {other} and {operation}"
+            ));
         }
     }
     commits
@@ -45,23 +49,34 @@ fn commits<'a>(history: &'a History, problems: &mut Vec<String>) -> Commits<'a> 
 
 /// Checks that there are enough writes of unknown outcome to explain the missing revisions.
 fn gaps(history: &History, commits: &Commits<'_>, problems: &mut Vec<String>) {
-    let (Some((first, _)), Some((last, _))) = (commits.first_key_value(), commits.last_key_value()) else {
+    let (Some((first, _)), Some((last, _))) = (commits.first_key_value(), commits.last_key_value())
+    else {
         return;
     };
     // The revisions that a restore skips are no gap.
     let revisions = (last - first) % EPOCH_STRIDE + 1;
     let gaps = revisions.saturating_sub(commits.len() as u64);
-    let open = history.operations.iter().filter(|operation| operation.has_unknown_outcome()).count() as u64;
+    let open = history
+        .operations
+        .iter()
+        .filter(|operation| operation.has_unknown_outcome())
+        .count() as u64;
     if gaps > open {
-        let gap = format!("{gaps} of the revisions {first} to {last} belong to no acknowledged write");
-        problems.push(format!("{gap}, but only {open} writes have an unknown outcome"));
+        let gap =
+            format!("{gaps} of the revisions {first} to {last} belong to no acknowledged write");
+        problems.push(format!(
+            "{gap}, but only {open} writes have an unknown outcome"
+        ));
     }
 }
 
 /// Checks that an operation that began after another one had ended has no older revision.
 fn real_time(history: &History, problems: &mut Vec<String>) {
-    let mut ended: Vec<&Operation> =
-        history.operations.iter().filter(|operation| operation.revision().is_some()).collect();
+    let mut ended: Vec<&Operation> = history
+        .operations
+        .iter()
+        .filter(|operation| operation.revision().is_some())
+        .collect();
     ended.sort_by_key(|operation| operation.returned_us);
     let (mut ended, mut newest) = (ended.into_iter().peekable(), None::<&Operation>);
     let mut calls: Vec<&Operation> = history.operations.iter().collect();
@@ -72,7 +87,9 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
                 newest = Some(before);
             }
         }
-        let (Some(newest), Some(revision)) = (newest, operation.revision()) else { continue };
+        let (Some(newest), Some(revision)) = (newest, operation.revision()) else {
+            continue;
+        };
         let writes = matches!(operation.outcome, Outcome::Committed(_));
         if Some(revision) < newest.revision() || (writes && Some(revision) == newest.revision()) {
             problems.push(format!(
@@ -86,7 +103,13 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
 /// changed if the write was rejected for its base.
 fn bases(history: &History, problems: &mut Vec<String>) {
     for operation in &history.operations {
-        let Action::Write { only_if: Condition::Base(base), .. } = operation.action else { continue };
+        let Action::Write {
+            only_if: Condition::Base(base),
+            ..
+        } = operation.action
+        else {
+            continue;
+        };
         match operation.outcome {
             Outcome::Committed(revision) if revision != base + 1 => {
                 problems.push(format!("{operation} does not follow its base revision"))
@@ -111,7 +134,12 @@ fn bases(history: &History, problems: &mut Vec<String>) {
 }
 
 /// Checks that reads of all routes return the values written up to their revision.
-fn contents(history: &History, commits: &Commits<'_>, reads: &[Operation], problems: &mut Vec<String>) {
+fn contents(
+    history: &History,
+    commits: &Commits<'_>,
+    reads: &[Operation],
+    problems: &mut Vec<String>,
+) {
     for operation in reads {
         let (Action::ReadAll, Outcome::Returned(seen, Some(revision))) =
             (&operation.action, &operation.outcome)
@@ -123,12 +151,13 @@ fn contents(history: &History, commits: &Commits<'_>, reads: &[Operation], probl
             // A missing revision may belong to a write of unknown outcome.
             let gap = (at + 1..=*revision).any(|revision| !commits.contains_key(&revision));
             let overwritten = gap
-                && history
-                    .operations
-                    .iter()
-                    .any(|other| other.has_unknown_outcome() && other.written_value(route) == Some(have));
+                && history.operations.iter().any(|other| {
+                    other.has_unknown_outcome() && other.written_value(route) == Some(have)
+                });
             if have != value && !overwritten {
-                problems.push(format!("{operation}: {route} was set to {value:?} in revision {at}"));
+                problems.push(format!(
+                    "{operation}: {route} was set to {value:?} in revision {at}"
+                ));
             }
         }
     }
@@ -138,7 +167,9 @@ fn contents(history: &History, commits: &Commits<'_>, reads: &[Operation], probl
 fn last_writes<'a>(commits: &Commits<'a>, revision: u64) -> BTreeMap<&'a String, (Value, u64)> {
     let mut last = BTreeMap::new();
     for (at, operation) in commits.range(..=revision) {
-        let Action::Write { values, .. } = &operation.action else { continue };
+        let Action::Write { values, .. } = &operation.action else {
+            continue;
+        };
         last.extend(values.iter().map(|(route, value)| (route, (*value, *at))));
     }
     last

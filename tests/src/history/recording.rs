@@ -24,9 +24,15 @@ pub struct Pace {
 
 impl Pace {
     /// As many requests as a small cluster on a small machine handles.
-    pub const BUSY: Self = Self { clients: 8, rest_ms: 0..10 };
+    pub const BUSY: Self = Self {
+        clients: 8,
+        rest_ms: 0..10,
+    };
     /// Few enough requests to leave the machine time for other tests.
-    pub const STEADY: Self = Self { clients: 6, rest_ms: 50..150 };
+    pub const STEADY: Self = Self {
+        clients: 6,
+        rest_ms: 50..150,
+    };
 }
 
 /// The operations recorded so far.
@@ -55,8 +61,18 @@ impl Recording {
 
     /// Like [`Recording::start`], with a fault in the clients, to test that [`judge`](super::judge)
     /// finds it.
-    pub fn start_with(fault: ClientFault, members: &[Member], prefix: &str, seed: u64, pace: &Pace) -> Self {
-        let (began, log, numbers) = (Instant::now(), Arc::<Log>::default(), Arc::<AtomicU64>::default());
+    pub fn start_with(
+        fault: ClientFault,
+        members: &[Member],
+        prefix: &str,
+        seed: u64,
+        pace: &Pace,
+    ) -> Self {
+        let (began, log, numbers) = (
+            Instant::now(),
+            Arc::<Log>::default(),
+            Arc::<AtomicU64>::default(),
+        );
         let client = |number| {
             let mut client = Client {
                 number,
@@ -81,7 +97,11 @@ impl Recording {
             })
         };
         let clients = (0..pace.clients).map(client).collect();
-        Self { began, log, clients }
+        Self {
+            began,
+            log,
+            clients,
+        }
     }
 
     /// Microseconds since the recording began, on the same clock as the operations.
@@ -99,9 +119,19 @@ impl Recording {
     pub fn record_write(&self, write: impl FnOnce() -> u64) {
         let called_us = self.now_us();
         let outcome = Outcome::Committed(write());
-        let action = Action::Write { values: Values::new(), only_if: Condition::Always };
+        let action = Action::Write {
+            values: Values::new(),
+            only_if: Condition::Always,
+        };
         let (node, returned_us) = (String::new(), self.now_us());
-        self.log.add(Operation { client: u32::MAX, node, called_us, returned_us, action, outcome });
+        self.log.add(Operation {
+            client: u32::MAX,
+            node,
+            called_us,
+            returned_us,
+            action,
+            outcome,
+        });
     }
 
     /// Returns the number of operations that have ended.
@@ -113,14 +143,18 @@ impl Recording {
     pub fn wait_for_writes(&self, more: usize) {
         let acknowledged = || self.log.acknowledged.load(Ordering::Relaxed);
         let enough = acknowledged() + more;
-        until("writes are acknowledged", || (acknowledged() >= enough).then_some(()));
+        until("writes are acknowledged", || {
+            (acknowledged() >= enough).then_some(())
+        });
     }
 
     /// Waits until this many operations have ended since the recording began.
     pub fn wait_for_operations(&self, operations: usize) {
         while self.done() < operations {
             let more = (self.done() + 1_000).min(operations);
-            until("clients are answered", || (self.done() >= more).then_some(()));
+            until("clients are answered", || {
+                (self.done() >= more).then_some(())
+            });
         }
     }
 
@@ -130,8 +164,13 @@ impl Recording {
         for client in self.clients {
             client.join().expect("a client does not panic");
         }
-        let mut operations =
-            std::mem::take(&mut *self.log.operations.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut operations = std::mem::take(
+            &mut *self
+                .log
+                .operations
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
         operations.sort_by_key(|operation| (operation.called_us, operation.returned_us));
         History { operations }
     }
@@ -140,8 +179,12 @@ impl Recording {
 impl Log {
     fn add(&self, operation: Operation) {
         let acknowledged = matches!(operation.outcome, Outcome::Committed(_));
-        self.acknowledged.fetch_add(usize::from(acknowledged), Ordering::Relaxed);
-        self.operations.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
+        self.acknowledged
+            .fetch_add(usize::from(acknowledged), Ordering::Relaxed);
+        self.operations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(operation);
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -33,9 +33,14 @@ impl Model for Register {
     fn step(state: &Value, step: &Step) -> (bool, Value) {
         match step {
             Step::Wrote(value, only_if) => (only_if.is_none_or(|held| held == *state), *value),
-            Step::MayHaveWritten(value, only_if) => {
-                (true, if only_if.is_none_or(|held| held == *state) { *value } else { *state })
-            }
+            Step::MayHaveWritten(value, only_if) => (
+                true,
+                if only_if.is_none_or(|held| held == *state) {
+                    *value
+                } else {
+                    *state
+                },
+            ),
             Step::Held(value) => (value == state, *state),
             Step::HeldNot(value) => (value != state, *state),
         }
@@ -45,7 +50,10 @@ impl Model for Register {
 /// Translates an operation into a step on the register of this route.
 fn step(operation: &Operation, route: &str) -> Option<Step> {
     let condition = match &operation.action {
-        Action::Write { only_if: Condition::Is(value), .. } => Some(*value),
+        Action::Write {
+            only_if: Condition::Is(value),
+            ..
+        } => Some(*value),
         _ => None,
     };
     match (operation.written_value(route), &operation.outcome) {

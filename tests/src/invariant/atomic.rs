@@ -22,11 +22,23 @@ mod tests {
     #[test]
     fn half_of_a_transaction_is_found() {
         let mut observed = observed();
-        let action = Action::Write { values: values(&[("a", 3), ("b", 4)]), only_if: Condition::Always };
-        observed.history.operations.push(operation("node1", 50, action, Outcome::Committed(3)));
-        observed.reports.views.push(read("node2", 60, 3, &[("a", 3), ("b", 4)]));
+        let action = Action::Write {
+            values: values(&[("a", 3), ("b", 4)]),
+            only_if: Condition::Always,
+        };
+        observed
+            .history
+            .operations
+            .push(operation("node1", 50, action, Outcome::Committed(3)));
+        observed
+            .reports
+            .views
+            .push(read("node2", 60, 3, &[("a", 3), ("b", 4)]));
         assert_eq!(check(&observed), Vec::<String>::new());
-        observed.reports.views.push(read("node2", 70, 3, &[("a", 3)]));
+        observed
+            .reports
+            .views
+            .push(read("node2", 70, 3, &[("a", 3)]));
         assert_eq!(check(&observed).len(), 1);
     }
 }

@@ -8,11 +8,14 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut problems = Vec::new();
     for period in observed.periods_with(Impairment::Isolated) {
         for failure in period.failures(observed) {
-            problems
-                .push(format!("{} failed a request while it had no quorum: {}", period.node, failure.why));
+            problems.push(format!(
+                "{} failed a request while it had no quorum: {}",
+                period.node, failure.why
+            ));
         }
         for operation in &observed.history.operations {
-            let within = period.from_us <= operation.called_us && operation.returned_us <= period.to_us;
+            let within =
+                period.from_us <= operation.called_us && operation.returned_us <= period.to_us;
             let acknowledged = matches!(
                 (&operation.action, &operation.outcome),
                 (Action::Write { .. }, Outcome::Committed(_))
@@ -46,7 +49,12 @@ mod tests {
         }];
         assert_eq!(check(&observed).len(), 1);
         let why = "status 503".to_owned();
-        observed.failures = vec![Failure { node: "node1".into(), began_us: 20, ended_us: 21, why }];
+        observed.failures = vec![Failure {
+            node: "node1".into(),
+            began_us: 20,
+            ended_us: 21,
+            why,
+        }];
         assert_eq!(check(&observed).len(), 2);
     }
 }

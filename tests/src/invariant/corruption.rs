@@ -19,7 +19,11 @@ pub struct DamagedStart {
 }
 
 /// The recovery steps that the log must contain.
-const STEPS: [&str; 3] = ["gwctl cluster remove", "move the data directory away", "gwctl cluster join"];
+const STEPS: [&str; 3] = [
+    "gwctl cluster remove",
+    "move the data directory away",
+    "gwctl cluster join",
+];
 
 /// Finds failed starts with a wrong exit code, an incomplete message, or changed files.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
@@ -33,9 +37,15 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
                 damaged.log.lines().last().unwrap_or_default()
             ));
         } else if !damaged.log.contains(&damaged.file) {
-            problems.push(format!("{what}: the log does not name the file: {}", damaged.log));
+            problems.push(format!(
+                "{what}: the log does not name the file: {}",
+                damaged.log
+            ));
         } else if let Some(step) = STEPS.iter().find(|step| !damaged.log.contains(**step)) {
-            problems.push(format!("{what}: the log does not contain the step {step:?}: {}", damaged.log));
+            problems.push(format!(
+                "{what}: the log does not contain the step {step:?}: {}",
+                damaged.log
+            ));
         }
         if !damaged.changed.is_empty() {
             problems.push(format!("{what}: the start changed {:?}", damaged.changed));
@@ -68,7 +78,10 @@ mod tests {
         assert_eq!(found(|damaged| damaged.exit = None), 0);
         assert_eq!(found(|damaged| damaged.exit = Some(1)), 1);
         assert_eq!(found(|damaged| damaged.file = "/data/log/1".into()), 1);
-        assert_eq!(found(|damaged| damaged.log = "/data/log/0 is damaged.".into()), 1);
+        assert_eq!(
+            found(|damaged| damaged.log = "/data/log/0 is damaged.".into()),
+            1
+        );
         assert_eq!(found(|damaged| damaged.changed = vec!["log/0".into()]), 1);
     }
 }

@@ -14,11 +14,15 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut open = Vec::<(&str, Value)>::new();
     let mut newest = 0;
     for operation in &observed.history.operations {
-        let Action::Write { values, .. } = &operation.action else { continue };
+        let Action::Write { values, .. } = &operation.action else {
+            continue;
+        };
         for (route, value) in values {
             match operation.outcome {
                 Outcome::Committed(revision)
-                    if last.get(route.as_str()).is_none_or(|(at, _)| *at < revision) =>
+                    if last
+                        .get(route.as_str())
+                        .is_none_or(|(at, _)| *at < revision) =>
                 {
                     last.insert(route, (revision, *value));
                 }
@@ -33,11 +37,17 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut lost = Vec::new();
     for read in &observed.final_reads {
         let Outcome::Returned(seen, Some(revision)) = &read.outcome else {
-            lost.push(format!("the final read of {} failed: {:?}", read.node, read.outcome));
+            lost.push(format!(
+                "the final read of {} failed: {:?}",
+                read.node, read.outcome
+            ));
             continue;
         };
         if *revision < newest {
-            lost.push(format!("{} ends at revision {revision}, but {newest} was acknowledged", read.node));
+            lost.push(format!(
+                "{} ends at revision {revision}, but {newest} was acknowledged",
+                read.node
+            ));
         }
         for (route, (at, value)) in &last {
             let have = seen.get(*route).copied().flatten();
@@ -63,7 +73,10 @@ mod tests {
         observed.final_reads[1] = read("node2", 41, 2, &[("a", 1)]);
         assert_eq!(check(&observed).len(), 1);
         // The value may have been replaced by a write of unknown outcome.
-        observed.history.operations.push(write(30, "a", Some(1), Outcome::Unknown(String::new())));
+        observed
+            .history
+            .operations
+            .push(write(30, "a", Some(1), Outcome::Unknown(String::new())));
         assert_eq!(check(&observed), Vec::<String>::new());
     }
 

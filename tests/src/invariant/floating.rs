@@ -7,11 +7,25 @@ use crate::floating::FloatingIpState;
 /// Finds floating IPs that have no holder or several, or that don't answer.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
     let describe = |(at_us, state): &(u64, FloatingIpState)| {
-        let holders: Vec<String> = state.holders.iter().map(|index| format!("node{}", index + 1)).collect();
-        let (ip, result) = (state.proxy.ip(), state.failure.as_deref().unwrap_or("status 200"));
-        format!("at {at_us} µs, {ip} had the holders {holders:?}, and a request to it ended with: {result}")
+        let holders: Vec<String> = state
+            .holders
+            .iter()
+            .map(|index| format!("node{}", index + 1))
+            .collect();
+        let (ip, result) = (
+            state.proxy.ip(),
+            state.failure.as_deref().unwrap_or("status 200"),
+        );
+        format!(
+            "at {at_us} µs, {ip} had the holders {holders:?}, and a request to it ended with: {result}"
+        )
     };
-    observed.floating_ips.iter().filter(|(_, state)| state.serving_holder().is_none()).map(describe).collect()
+    observed
+        .floating_ips
+        .iter()
+        .filter(|(_, state)| state.serving_holder().is_none())
+        .map(describe)
+        .collect()
 }
 
 #[cfg(test)]
@@ -24,8 +38,15 @@ mod tests {
             holders: holders.to_vec(),
             failure: failure.map(str::to_owned),
         };
-        let observed = Observed { floating_ips: vec![(20, state)], ..observed() };
-        observed.violations().iter().map(|violation| violation.invariant).collect()
+        let observed = Observed {
+            floating_ips: vec![(20, state)],
+            ..observed()
+        };
+        observed
+            .violations()
+            .iter()
+            .map(|violation| violation.invariant)
+            .collect()
     }
 
     #[test]

@@ -8,11 +8,20 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut problems = Vec::new();
     for period in observed.periods_with(Impairment::DiskFull) {
         for failure in period.failures(observed) {
-            problems
-                .push(format!("{} failed a request while its disk was full: {}", period.node, failure.why));
+            problems.push(format!(
+                "{} failed a request while its disk was full: {}",
+                period.node, failure.why
+            ));
         }
-        if !observed.final_reads.iter().any(|read| read.node == period.node && read.revision().is_some()) {
-            problems.push(format!("{} has not caught up after its disk was full", period.node));
+        if !observed
+            .final_reads
+            .iter()
+            .any(|read| read.node == period.node && read.revision().is_some())
+        {
+            problems.push(format!(
+                "{} has not caught up after its disk was full",
+                period.node
+            ));
         }
     }
     problems
@@ -36,7 +45,12 @@ mod tests {
         }];
         assert_eq!(check(&observed), Vec::<String>::new());
         let why = "status 503".to_owned();
-        observed.failures = vec![Failure { node: "node2".into(), began_us: 20, ended_us: 21, why }];
+        observed.failures = vec![Failure {
+            node: "node2".into(),
+            began_us: 20,
+            ended_us: 21,
+            why,
+        }];
         assert_eq!(check(&observed).len(), 1);
         observed.final_reads.truncate(1);
         assert_eq!(check(&observed).len(), 2);

@@ -17,9 +17,17 @@ pub struct RepeatedRequest {
 pub(super) fn check(observed: &Observed) -> Vec<String> {
     let differs = |request: &&RepeatedRequest| request.first != request.second;
     let describe = |request: &RepeatedRequest| {
-        format!("{}: {:?}, but {:?} when repeated", request.what, request.first, request.second)
+        format!(
+            "{}: {:?}, but {:?} when repeated",
+            request.what, request.first, request.second
+        )
     };
-    observed.repeated_requests.iter().filter(differs).map(describe).collect()
+    observed
+        .repeated_requests
+        .iter()
+        .filter(differs)
+        .map(describe)
+        .collect()
 }
 
 #[cfg(test)]
@@ -29,8 +37,11 @@ mod tests {
     #[test]
     fn a_different_second_response_is_found() {
         let mut observed = observed();
-        let join =
-            |id| RepeatedRequest { what: "join".into(), first: (201, Some(4)), second: (201, Some(id)) };
+        let join = |id| RepeatedRequest {
+            what: "join".into(),
+            first: (201, Some(4)),
+            second: (201, Some(id)),
+        };
         observed.repeated_requests = vec![join(4)];
         assert_eq!(check(&observed), Vec::<String>::new());
         observed.repeated_requests = vec![join(5)];

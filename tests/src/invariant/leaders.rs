@@ -18,7 +18,9 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         if let Some(leader) = sample.leader {
             // A restored cluster may use a term of the old one again.
             let epoch = sample.id / EPOCH_STRIDE;
-            let (first, by) = *leaders.entry((epoch, sample.term)).or_insert((leader, node));
+            let (first, by) = *leaders
+                .entry((epoch, sample.term))
+                .or_insert((leader, node));
             if first != leader {
                 let term = sample.term;
                 problems.push(format!(
@@ -40,7 +42,9 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         removed.extend(members.difference(&sample.members));
         members.clone_from(&sample.members);
         if let Some(back) = members.intersection(removed).next() {
-            problems.push(format!("{node} reports the id {back}, which was removed before"));
+            problems.push(format!(
+                "{node} reports the id {back}, which was removed before"
+            ));
         }
     }
     problems.sort();
@@ -62,9 +66,15 @@ mod tests {
     #[test]
     fn two_leaders_in_one_term_are_found() {
         assert_eq!(found(|samples| samples[1].leader = Some(2)), 1);
-        assert_eq!(found(|samples| (samples[1].leader, samples[1].term) = (Some(2), 2)), 0);
+        assert_eq!(
+            found(|samples| (samples[1].leader, samples[1].term) = (Some(2), 2)),
+            0
+        );
         let restored = EPOCH_STRIDE + 1;
-        assert_eq!(found(|samples| (samples[1].id, samples[1].leader) = (restored, Some(restored))), 0);
+        assert_eq!(
+            found(|samples| (samples[1].id, samples[1].leader) = (restored, Some(restored))),
+            0
+        );
     }
 
     #[test]

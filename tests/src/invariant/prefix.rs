@@ -16,14 +16,18 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         let before = newest.entry((&sample.node, sample.id)).or_default();
         if sample.revision < *before {
             let (node, at) = (&sample.node, sample.at_us / 1_000);
-            problems
-                .push(format!("{node} went back from revision {before} to {}, at {at} ms", sample.revision));
+            problems.push(format!(
+                "{node} went back from revision {before} to {}, at {at} ms",
+                sample.revision
+            ));
         }
         *before = sample.revision.max(*before);
     }
     let mut contents = BTreeMap::<u64, (&str, &Values)>::new();
     for view in observed.reports.views.iter().chain(&observed.final_reads) {
-        let Outcome::Returned(values, Some(revision)) = &view.outcome else { continue };
+        let Outcome::Returned(values, Some(revision)) = &view.outcome else {
+            continue;
+        };
         let (node, first) = *contents.entry(*revision).or_insert((&view.node, values));
         if first != values {
             problems.push(format!(
@@ -55,7 +59,10 @@ mod tests {
     #[test]
     fn different_routes_at_one_revision_are_found() {
         let mut observed = observed();
-        observed.reports.views.push(read("node1", 16, 1, &[("a", 7)]));
+        observed
+            .reports
+            .views
+            .push(read("node1", 16, 1, &[("a", 7)]));
         assert_eq!(check(&observed).len(), 1);
     }
 }

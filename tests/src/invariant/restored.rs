@@ -31,7 +31,11 @@ impl State {
     pub fn read(admin: &Admin) -> Self {
         let keys = admin.must("GET", "/v1/keys?limit=10000", &Value::Null);
         let config = admin.must("GET", "/v1/config", &Value::Null);
-        Self { config, keys: keys["items"].clone(), status: admin.status() }
+        Self {
+            config,
+            keys: keys["items"].clone(),
+            status: admin.status(),
+        }
     }
 
     fn number(&self, field: &str) -> Option<u64> {
@@ -51,20 +55,35 @@ impl Restored {
         let (before, after) = (&self.before, &self.after);
         let mut problems = Vec::new();
         if before.config != after.config {
-            problems.push(format!("the config was {}, and is {}", before.config, after.config));
+            problems.push(format!(
+                "the config was {}, and is {}",
+                before.config, after.config
+            ));
         }
         if before.keys != after.keys {
-            problems.push(format!("the keys were {}, and are {}", before.keys, after.keys));
+            problems.push(format!(
+                "the keys were {}, and are {}",
+                before.keys, after.keys
+            ));
         }
         if before.status["cluster_id"] != after.status["cluster_id"] {
-            problems.push(format!("the cluster id changed to {}", after.status["cluster_id"]));
+            problems.push(format!(
+                "the cluster id changed to {}",
+                after.status["cluster_id"]
+            ));
         }
         let epoch = before.number("epoch").map(|epoch| epoch + 1);
         if epoch.is_none() || after.number("epoch") != epoch {
-            problems.push(format!("the epoch is {}, not {epoch:?}", after.status["epoch"]));
+            problems.push(format!(
+                "the epoch is {}, not {epoch:?}",
+                after.status["epoch"]
+            ));
         }
         if after.number("revision") <= before.number("revision") {
-            problems.push(format!("the revision {} is not higher", after.status["revision"]));
+            problems.push(format!(
+                "the revision {} is not higher",
+                after.status["revision"]
+            ));
         }
         if after.ids().count() != 1 || before.ids().any(|id| after.ids().any(|new| new <= id)) {
             problems.push(format!(
@@ -78,7 +97,11 @@ impl Restored {
 
 /// Finds differences between the original and the restored cluster.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
-    observed.restored.iter().flat_map(Restored::problems).collect()
+    observed
+        .restored
+        .iter()
+        .flat_map(Restored::problems)
+        .collect()
 }
 
 #[cfg(test)]
@@ -92,14 +115,37 @@ mod tests {
         let state = |ids: &[u64], epoch: u64, revision: u64| {
             let members: Vec<Value> = ids.iter().map(|id| json!({"id": id})).collect();
             let status = json!({"cluster_id": "c", "epoch": epoch, "revision": revision, "members": members});
-            State { config: json!({"routes": {}}), keys: json!([]), status }
+            State {
+                config: json!({"routes": {}}),
+                keys: json!([]),
+                status,
+            }
         };
-        let found = |after: State| Restored { before: state(&[1, 2, 3], 1, 7), after }.problems().len();
+        let found = |after: State| {
+            Restored {
+                before: state(&[1, 2, 3], 1, 7),
+                after,
+            }
+            .problems()
+            .len()
+        };
         assert_eq!(found(state(&[9], 2, 8)), 0);
         assert_eq!(found(state(&[3], 2, 8)), 1);
         assert_eq!(found(state(&[9, 10], 2, 8)), 1);
         assert_eq!(found(state(&[9], 1, 7)), 2);
-        assert_eq!(found(State { config: json!({}), ..state(&[9], 2, 8) }), 1);
-        assert_eq!(found(State { keys: json!([1]), ..state(&[9], 2, 8) }), 1);
+        assert_eq!(
+            found(State {
+                config: json!({}),
+                ..state(&[9], 2, 8)
+            }),
+            1
+        );
+        assert_eq!(
+            found(State {
+                keys: json!([1]),
+                ..state(&[9], 2, 8)
+            }),
+            1
+        );
     }
 }

@@ -44,14 +44,24 @@ impl Observed {
     /// is killed before it replicates the revocation, this includes the election.
     pub fn slowest_revocation_us(&self) -> Option<u64> {
         let refusals = self.revoked.iter().flat_map(|revoked| {
-            let after = revoked.checks.iter().filter(move |check| check.ended_us >= revoked.revoked_us);
-            after.filter(|check| check.is_rejected()).map(move |check| (check, revoked.revoked_us))
+            let after = revoked
+                .checks
+                .iter()
+                .filter(move |check| check.ended_us >= revoked.revoked_us);
+            after
+                .filter(|check| check.is_rejected())
+                .map(move |check| (check, revoked.revoked_us))
         });
         let of_healthy_nodes = refusals.filter(|(check, revoked_us)| {
-            let mut of_node = self.impaired_periods.iter().filter(|period| period.node == check.node);
+            let mut of_node = self
+                .impaired_periods
+                .iter()
+                .filter(|period| period.node == check.node);
             of_node.all(|period| period.to_us < *revoked_us || check.ended_us < period.from_us)
         });
-        of_healthy_nodes.map(|(check, revoked_us)| check.ended_us - revoked_us).max()
+        of_healthy_nodes
+            .map(|(check, revoked_us)| check.ended_us - revoked_us)
+            .max()
     }
 }
 
@@ -63,18 +73,28 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         for check in revoked.checks.iter().filter(|check| !check.is_rejected()) {
             let knew = observed.reports.samples.iter().find(|sample| {
                 let is_before = sample.node == check.node && sample.at_us < check.began_us;
-                is_before && revoked.revision.is_some_and(|revision| sample.installed >= revision)
+                is_before
+                    && revoked
+                        .revision
+                        .is_some_and(|revision| sample.installed >= revision)
             });
             if let Some(knew) = knew {
                 let (node, status, since) = (&check.node, check.status, knew.at_us);
-                let what =
-                    format!("{node} responded {status} to the key {} at {} µs", revoked.id, check.began_us);
-                problems.push(format!("{what}, but knew of its revocation since {since} µs"));
+                let what = format!(
+                    "{node} responded {status} to the key {} at {} µs",
+                    revoked.id, check.began_us
+                );
+                problems.push(format!(
+                    "{what}, but knew of its revocation since {since} µs"
+                ));
             }
         }
         for check in revoked.last.iter().filter(|check| !check.is_rejected()) {
             let (node, status) = (&check.node, check.status);
-            problems.push(format!("{node} still responds {status} to the revoked key {}", revoked.id));
+            problems.push(format!(
+                "{node} still responds {status} to the revoked key {}",
+                revoked.id
+            ));
         }
     }
     problems
@@ -88,12 +108,20 @@ mod tests {
     };
 
     fn key_check(began_us: u64, status: u16) -> KeyCheck {
-        KeyCheck { node: "node1".into(), began_us, ended_us: began_us + 1, status }
+        KeyCheck {
+            node: "node1".into(),
+            began_us,
+            ended_us: began_us + 1,
+            status,
+        }
     }
 
     /// Returns observations of a key that was revoked in revision 5, which `node1` had at 10 µs.
     fn planted(statuses: &[(u64, u16)], last: u16) -> Observed {
-        let checks = statuses.iter().map(|(at, status)| key_check(*at, *status)).collect();
+        let checks = statuses
+            .iter()
+            .map(|(at, status)| key_check(*at, *status))
+            .collect();
         let mut observed = observed();
         observed.revoked = vec![RevokedKey {
             id: "k".into(),
@@ -107,7 +135,10 @@ mod tests {
 
     #[test]
     fn a_revoked_key_that_a_node_accepts_is_found() {
-        assert_eq!(check(&planted(&[(5, 200), (9, 200), (12, 401)], 401)), Vec::<String>::new());
+        assert_eq!(
+            check(&planted(&[(5, 200), (9, 200), (12, 401)], 401)),
+            Vec::<String>::new()
+        );
         assert_eq!(check(&planted(&[(5, 200), (12, 200)], 401)).len(), 1);
         assert_eq!(check(&planted(&[(12, 401), (14, 200)], 401)).len(), 1);
         assert_eq!(check(&planted(&[(12, 401)], 200)).len(), 1);

@@ -12,22 +12,39 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
     let refused = refused(observed);
     let mut problems = Vec::new();
     let mut by_revision = BTreeMap::<u64, BTreeMap<&str, u64>>::new();
-    let reads =
-        observed.history.operations.iter().chain(&observed.reports.views).chain(&observed.final_reads);
+    let reads = observed
+        .history
+        .operations
+        .iter()
+        .chain(&observed.reports.views)
+        .chain(&observed.final_reads);
     for read in reads {
-        let Outcome::Returned(values, revision) = &read.outcome else { continue };
-        for (route, value) in values.iter().filter_map(|(route, value)| Some((route, (*value)?))) {
+        let Outcome::Returned(values, revision) = &read.outcome else {
+            continue;
+        };
+        for (route, value) in values
+            .iter()
+            .filter_map(|(route, value)| Some((route, (*value)?)))
+        {
             if let Some(write) = refused.get(&value) {
-                problems.push(format!("{read} returned the value of a rejected write: {write}"));
+                problems.push(format!(
+                    "{read} returned the value of a rejected write: {write}"
+                ));
             }
             if let (Action::ReadAll, Some(revision)) = (&read.action, revision) {
-                by_revision.entry(*revision).or_default().insert(route, value);
+                by_revision
+                    .entry(*revision)
+                    .or_default()
+                    .insert(route, value);
             }
         }
     }
     // The current value of each route, and all its earlier values.
     let mut past = BTreeMap::<&str, (Option<u64>, BTreeSet<u64>)>::new();
-    let routes: BTreeSet<&str> = by_revision.values().flat_map(|values| values.keys().copied()).collect();
+    let routes: BTreeSet<&str> = by_revision
+        .values()
+        .flat_map(|values| values.keys().copied())
+        .collect();
     for (revision, values) in &by_revision {
         for route in &routes {
             let (now, before) = past.entry(route).or_default();
@@ -49,9 +66,18 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
 fn refused(observed: &Observed) -> BTreeMap<u64, &Operation> {
     let mut refused = BTreeMap::new();
     for operation in &observed.history.operations {
-        let Action::Write { values, .. } = &operation.action else { continue };
-        if matches!(operation.outcome, Outcome::Rejected(_) | Outcome::ConditionFailed | Outcome::NotFound) {
-            refused.extend(values.values().filter_map(|value| Some(((*value)?, operation))));
+        let Action::Write { values, .. } = &operation.action else {
+            continue;
+        };
+        if matches!(
+            operation.outcome,
+            Outcome::Rejected(_) | Outcome::ConditionFailed | Outcome::NotFound
+        ) {
+            refused.extend(
+                values
+                    .values()
+                    .filter_map(|value| Some(((*value)?, operation))),
+            );
         }
     }
     refused
@@ -67,16 +93,25 @@ mod tests {
     #[test]
     fn a_rejected_write_that_was_committed_is_found() {
         let mut observed = observed();
-        observed.history.operations.push(write(30, "b", Some(9), Outcome::Rejected(String::new())));
+        observed
+            .history
+            .operations
+            .push(write(30, "b", Some(9), Outcome::Rejected(String::new())));
         assert_eq!(check(&observed), Vec::<String>::new());
-        observed.reports.views.push(read("node1", 50, 3, &[("a", 2), ("b", 9)]));
+        observed
+            .reports
+            .views
+            .push(read("node1", 50, 3, &[("a", 2), ("b", 9)]));
         assert_eq!(check(&observed).len(), 1);
     }
 
     #[test]
     fn a_write_that_was_committed_twice_is_found() {
         let mut observed = observed();
-        observed.reports.views.push(read("node1", 50, 3, &[("a", 1)]));
+        observed
+            .reports
+            .views
+            .push(read("node1", 50, 3, &[("a", 1)]));
         assert_eq!(check(&observed).len(), 1);
     }
 }

@@ -11,7 +11,13 @@ pub(super) const START: Timestamp = Timestamp::from_micros(START_DAY as u64 * 86
 /// Returns a rate limit.
 pub fn rate(limit: u32, window: Duration) -> Rule {
     let length_ms = u32::try_from(window.as_millis()).expect("the window is at most a day");
-    rule(limit, Span::Window { length_ms, scope: Scope::Cluster })
+    rule(
+        limit,
+        Span::Window {
+            length_ms,
+            scope: Scope::Cluster,
+        },
+    )
 }
 
 /// Returns a rate limit with a window of one second.
@@ -26,7 +32,10 @@ pub fn per_minute(limit: u32) -> Rule {
 
 /// Returns a quota for the day on which the run begins.
 pub fn quota(limit: u32) -> Rule {
-    let period = Period { number: START_DAY * 24, ends_at_minute: (START_DAY + 1) * 24 * 60 };
+    let period = Period {
+        number: START_DAY * 24,
+        ends_at_minute: (START_DAY + 1) * 24 * 60,
+    };
     rule(limit, Span::Period(period))
 }
 
@@ -65,12 +74,25 @@ pub struct Hold {
 impl Call {
     /// Returns a request of client 0 with a final cost.
     pub fn charge(rule: Rule, cost: u32) -> Self {
-        Self { request: Request { key: key(0), rule, cost }, hold: None }
+        Self {
+            request: Request {
+                key: key(0),
+                rule,
+                cost,
+            },
+            hold: None,
+        }
     }
 
     /// Returns a request of client 0 that reserves `estimate` while it runs.
     pub fn reservation(rule: Rule, estimate: u32, final_cost: u32, duration: Duration) -> Self {
-        Self { hold: Some(Hold { duration, final_cost }), ..Self::charge(rule, estimate) }
+        Self {
+            hold: Some(Hold {
+                duration,
+                final_cost,
+            }),
+            ..Self::charge(rule, estimate)
+        }
     }
 
     /// Returns a request of client 0 under a concurrency limit.
@@ -120,6 +142,7 @@ pub enum Status {
 impl Outcome {
     /// Returns how long the request waited for its admission. Zero if it was not admitted.
     pub fn wait(&self) -> Duration {
-        self.admitted_at.map_or(Duration::ZERO, |at| at - self.sent_at)
+        self.admitted_at
+            .map_or(Duration::ZERO, |at| at - self.sent_at)
     }
 }

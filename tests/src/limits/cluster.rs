@@ -39,7 +39,11 @@ pub struct Network {
 impl Default for Network {
     fn default() -> Self {
         let delay = Duration::from_micros(300)..Duration::from_micros(1_500);
-        Self { delay, loss: 1, skew: Duration::from_millis(2) }
+        Self {
+            delay,
+            loss: 1,
+            skew: Duration::from_millis(2),
+        }
     }
 }
 
@@ -59,7 +63,12 @@ pub struct Setup {
 impl Setup {
     /// Returns the setup for a local network, and a table of 1,000 keys.
     pub fn new(nodes: usize, seed: u64) -> Self {
-        Self { nodes, keys: 1_000, network: Network::default(), seed }
+        Self {
+            nodes,
+            keys: 1_000,
+            network: Network::default(),
+            seed,
+        }
     }
 }
 
@@ -99,9 +108,18 @@ struct Heard {
 /// Each `usize` is the index of a node, unless it has a name.
 enum Event {
     Poll(usize),
-    Deliver { from: Process, to: usize, body: Rc<[u8]> },
-    Send { node: usize, call: Box<Call> },
-    End { request: usize },
+    Deliver {
+        from: Process,
+        to: usize,
+        body: Rc<[u8]>,
+    },
+    Send {
+        node: usize,
+        call: Box<Call>,
+    },
+    End {
+        request: usize,
+    },
     Fault(Fault),
     Detect(usize),
     CatchUp(usize),
@@ -185,8 +203,13 @@ impl Cluster {
 
     /// Returns the number of keys that the running nodes have evicted.
     pub fn evictions(&self) -> u64 {
-        let gateways = self.machines.iter().filter_map(|machine| machine.gateway.as_ref());
-        gateways.map(|gateway| gateway.limiter.evictions().keys).sum()
+        let gateways = self
+            .machines
+            .iter()
+            .filter_map(|machine| machine.gateway.as_ref());
+        gateways
+            .map(|gateway| gateway.limiter.evictions().keys)
+            .sum()
     }
 
     /// Lets this much time pass.
@@ -240,28 +263,53 @@ impl Cluster {
     fn start_gateway(&mut self, node: usize) {
         let is_woken = Arc::new(AtomicBool::new(false));
         let flag = is_woken.clone();
-        let settings = Settings { keys: self.setup.keys, seed: self.rng.below(u64::MAX) };
+        let settings = Settings {
+            keys: self.setup.keys,
+            seed: self.rng.below(u64::MAX),
+        };
         let limiter = Limiter::new(settings, move || flag.store(true, Relaxed));
 
         let clock = self.clock(node);
         let machine = &mut self.machines[node];
         let mut pusher = Pusher::new(limiter.clone());
         let has_members = self.setup.nodes > 1;
-        pusher.set_peers(Peers { me: machine.node, has_members, ..Peers::default() }, clock);
+        pusher.set_peers(
+            Peers {
+                me: machine.node,
+                has_members,
+                ..Peers::default()
+            },
+            clock,
+        );
 
-        let process = Process { node: machine.node, started_at: START + self.now };
+        let process = Process {
+            node: machine.node,
+            started_at: START + self.now,
+        };
         machine.store.install(&limiter, process);
         if let Some(file) = &machine.file {
-            limiter.restore(Node::LOCAL, file, clock).expect("the file is intact");
+            limiter
+                .restore(Node::LOCAL, file, clock)
+                .expect("the file is intact");
         }
 
         let heard = BTreeMap::new();
-        machine.gateway = Some(Gateway { process, limiter, pusher, is_woken, poll_at: None, heard });
+        machine.gateway = Some(Gateway {
+            process,
+            limiter,
+            pusher,
+            is_woken,
+            poll_at: None,
+            heard,
+        });
     }
 
     /// Schedules a poll if the limiter of a node has asked for one.
     fn wake_if_asked(&mut self, node: usize) {
-        if self.gateway(node).is_some_and(|gateway| gateway.is_woken.swap(false, Relaxed)) {
+        if self
+            .gateway(node)
+            .is_some_and(|gateway| gateway.is_woken.swap(false, Relaxed))
+        {
             let delay = self.rng.duration(WAKE_DELAY);
             self.schedule_poll(node, self.now + delay);
         }
@@ -269,7 +317,9 @@ impl Cluster {
 
     /// Schedules a poll, unless an earlier one is scheduled.
     fn schedule_poll(&mut self, node: usize, at: Duration) {
-        let Some(gateway) = &mut self.machines[node].gateway else { return };
+        let Some(gateway) = &mut self.machines[node].gateway else {
+            return;
+        };
         if gateway.poll_at.is_none_or(|scheduled| at < scheduled) {
             gateway.poll_at = Some(at);
             self.timeline.schedule(at, Event::Poll(node));
@@ -277,7 +327,9 @@ impl Cluster {
     }
 
     fn poll_if_due(&mut self, node: usize) {
-        let Some(gateway) = &mut self.machines[node].gateway else { return };
+        let Some(gateway) = &mut self.machines[node].gateway else {
+            return;
+        };
         if gateway.poll_at == Some(self.now) {
             gateway.poll_at = None;
             self.poll(node);
@@ -286,10 +338,14 @@ impl Cluster {
 
     fn poll(&mut self, node: usize) {
         let clock = self.clock(node);
-        let Some(gateway) = &mut self.machines[node].gateway else { return };
+        let Some(gateway) = &mut self.machines[node].gateway else {
+            return;
+        };
         let process = gateway.process;
         let mut datagrams = Vec::new();
-        let wait = gateway.pusher.poll(clock, |datagram| datagrams.push(datagram));
+        let wait = gateway
+            .pusher
+            .poll(clock, |datagram| datagrams.push(datagram));
 
         if let Some(wait) = wait {
             self.schedule_poll(node, self.now + wait.max(Duration::from_micros(1)));
@@ -304,7 +360,9 @@ impl Cluster {
     fn transmit(&mut self, node: usize, from: Process, datagram: Datagram) {
         let body: Rc<[u8]> = datagram.body.into();
         for to in self.indexes() {
-            let is_addressed = datagram.to.is_none_or(|receiver| receiver == self.machines[to].node);
+            let is_addressed = datagram
+                .to
+                .is_none_or(|receiver| receiver == self.machines[to].node);
             if to == node || !is_addressed {
                 continue;
             }
@@ -312,15 +370,27 @@ impl Cluster {
             self.datagrams += 1;
             if self.can_gossip(node, to) && !self.rng.percent(self.setup.network.loss) {
                 let delay = self.rng.duration(self.setup.network.delay.clone());
-                self.timeline.schedule(self.now + delay, Event::Deliver { from, to, body: body.clone() });
+                self.timeline.schedule(
+                    self.now + delay,
+                    Event::Deliver {
+                        from,
+                        to,
+                        body: body.clone(),
+                    },
+                );
             }
         }
     }
 
     fn deliver(&mut self, from: Process, to: usize, body: &[u8]) {
         let clock = self.clock(to);
-        let Some(gateway) = &mut self.machines[to].gateway else { return };
-        gateway.pusher.receive(from, body, clock).expect("the datagram is intact");
+        let Some(gateway) = &mut self.machines[to].gateway else {
+            return;
+        };
+        gateway
+            .pusher
+            .receive(from, body, clock)
+            .expect("the datagram is intact");
         self.poll(to);
     }
 }

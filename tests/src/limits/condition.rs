@@ -102,8 +102,14 @@ impl Condition {
             Self::Isolation => between(Fault::Isolate(0), Fault::Heal),
             Self::BlockedUdp => between(Fault::BlockUdp, Fault::Heal),
             Self::ClockSteps => {
-                between(Fault::StepForward(0, CLOCK_STEP), Fault::StepBack(0, CLOCK_STEP));
-                between(Fault::StepBack(1, CLOCK_STEP), Fault::StepForward(1, CLOCK_STEP));
+                between(
+                    Fault::StepForward(0, CLOCK_STEP),
+                    Fault::StepBack(0, CLOCK_STEP),
+                );
+                between(
+                    Fault::StepBack(1, CLOCK_STEP),
+                    Fault::StepForward(1, CLOCK_STEP),
+                );
             }
             Self::Restarts => restart_in_turn(&mut cluster, Fault::Stop, begin, length / 6),
             Self::Crashes => restart_in_turn(&mut cluster, Fault::Kill, begin, length / 6),
@@ -115,7 +121,12 @@ impl Condition {
     }
 }
 
-fn restart_in_turn(cluster: &mut Cluster, stop: fn(usize) -> Fault, mut at: Duration, interval: Duration) {
+fn restart_in_turn(
+    cluster: &mut Cluster,
+    stop: fn(usize) -> Fault,
+    mut at: Duration,
+    interval: Duration,
+) {
     for node in 0..RESTARTS {
         cluster.inject_at(at, stop(node));
         cluster.inject_at(at + interval / 4, Fault::Start(node));

@@ -54,7 +54,10 @@ pub fn measure_accuracy(scenario: Scenario, rule: Rule, windows: u32, setup: Set
     }
 
     let admitted = count_admitted(&cluster);
-    Accuracy { error: (admitted / expected - 1.0) * 100.0, peak: peak_usage(&cluster, rule) }
+    Accuracy {
+        error: (admitted / expected - 1.0) * 100.0,
+        peak: peak_usage(&cluster, rule),
+    }
 }
 
 /// Sends twice the limit to each node. Returns the highest usage, as a multiple of the limit.
@@ -75,7 +78,12 @@ pub fn measure_peak(condition: Condition, rule: Rule, nodes: usize, seed: u64) -
 }
 
 /// Sends twice as many requests to each node as a concurrency limit can serve.
-pub fn flood_concurrency(condition: Condition, rule: Rule, nodes: usize, seed: u64) -> ConcurrencyUse {
+pub fn flood_concurrency(
+    condition: Condition,
+    rule: Rule,
+    nodes: usize,
+    seed: u64,
+) -> ConcurrencyUse {
     let call = Call::permit(rule, REQUEST_DURATION);
     let mut cluster = condition.start(nodes, REQUEST_DURATION * FLOOD_ROUNDS, seed);
     flood(&mut cluster, call, REQUEST_DURATION, FLOOD_ROUNDS, seed);
@@ -102,7 +110,10 @@ fn flood(cluster: &mut Cluster, call: Call, round: Duration, rounds: u32, seed: 
 
 fn count_admitted(cluster: &Cluster) -> f64 {
     let outcomes = cluster.outcomes(key(0));
-    outcomes.iter().filter(|outcome| outcome.admitted_at.is_some()).count() as f64
+    outcomes
+        .iter()
+        .filter(|outcome| outcome.admitted_at.is_some())
+        .count() as f64
 }
 
 fn peak_usage(cluster: &Cluster, rule: Rule) -> f64 {

@@ -14,12 +14,20 @@ pub(super) struct SlidingLog {
 
 impl SlidingLog {
     pub(super) fn new(limit: u32, window: Duration) -> Self {
-        Self { limit: limit as usize, window, admitted: VecDeque::new() }
+        Self {
+            limit: limit as usize,
+            window,
+            admitted: VecDeque::new(),
+        }
     }
 
     /// Decides about a request, and returns true if it is admitted.
     pub(super) fn admit(&mut self, now: Duration) -> bool {
-        while self.admitted.front().is_some_and(|at| *at + self.window <= now) {
+        while self
+            .admitted
+            .front()
+            .is_some_and(|at| *at + self.window <= now)
+        {
             self.admitted.pop_front();
         }
         let fits = self.admitted.len() < self.limit;
@@ -51,7 +59,11 @@ pub fn peak_admitted(outcomes: &[Outcome]) -> u64 {
 /// Returns the usage by the admitted requests at one time.
 pub fn usage_at(outcomes: &[Outcome], now: Duration) -> u64 {
     let changes = list_changes(outcomes, |outcome| outcome.admitted_at);
-    let usage: i64 = changes.iter().filter(|change| change.at <= now).map(|change| change.by).sum();
+    let usage: i64 = changes
+        .iter()
+        .filter(|change| change.at <= now)
+        .map(|change| change.by)
+        .sum();
     usage.unsigned_abs()
 }
 
@@ -60,15 +72,26 @@ fn list_changes(outcomes: &[Outcome], begin: fn(&Outcome) -> Option<Duration>) -
     let mut changes = Vec::new();
     let mut count = |cost: u32, from: Duration, until: Duration| {
         if cost > 0 && from < until {
-            changes.push(Change { at: from, by: i64::from(cost) });
-            changes.push(Change { at: until, by: -i64::from(cost) });
+            changes.push(Change {
+                at: from,
+                by: i64::from(cost),
+            });
+            changes.push(Change {
+                at: until,
+                by: -i64::from(cost),
+            });
         }
     };
 
     for outcome in outcomes {
-        let Some(begins_at) = begin(outcome) else { continue };
+        let Some(begins_at) = begin(outcome) else {
+            continue;
+        };
         let request = outcome.call.request;
-        let expires_at = request.rule.window().map_or(Duration::MAX, |window| outcome.sent_at + window);
+        let expires_at = request
+            .rule
+            .window()
+            .map_or(Duration::MAX, |window| outcome.sent_at + window);
         let Some(hold) = outcome.call.hold else {
             count(request.cost, begins_at, expires_at);
             continue;

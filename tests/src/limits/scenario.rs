@@ -73,14 +73,20 @@ impl Scenario {
         nodes: usize,
         seed: u64,
     ) -> Vec<Arrival> {
-        let mut source = Source { rng: Rng::new(seed, 2), nodes, arrivals: Vec::new() };
+        let mut source = Source {
+            rng: Rng::new(seed, 2),
+            nodes,
+            arrivals: Vec::new(),
+        };
         let whole_run = Duration::ZERO..window * windows;
         let gap = window / limit;
 
         match self {
             Self::Uniform => source.poisson(whole_run, gap / 2, Source::any_node),
             Self::Zipf => source.poisson(whole_run, gap / 2, Source::zipf_node),
-            Self::Flood => source.poisson(whole_run, gap.div_f64(2.0 * nodes as f64), Source::any_node),
+            Self::Flood => {
+                source.poisson(whole_run, gap.div_f64(2.0 * nodes as f64), Source::any_node)
+            }
             Self::Moving => {
                 let mut at = Duration::ZERO;
                 let mut node = 0;
@@ -94,7 +100,11 @@ impl Scenario {
             Self::OnOff => {
                 let fifth = window / 5;
                 for number in (0..windows * 5).step_by(2) {
-                    source.poisson(fifth * number..fifth * (number + 1), gap / 3, Source::any_node);
+                    source.poisson(
+                        fifth * number..fifth * (number + 1),
+                        gap / 3,
+                        Source::any_node,
+                    );
                 }
             }
             Self::Cold => {
@@ -125,7 +135,12 @@ struct Source {
 
 impl Source {
     /// Adds the arrivals of a Poisson process.
-    fn poisson(&mut self, span: Range<Duration>, mean_gap: Duration, choose: impl Fn(&mut Self) -> usize) {
+    fn poisson(
+        &mut self,
+        span: Range<Duration>,
+        mean_gap: Duration,
+        choose: impl Fn(&mut Self) -> usize,
+    ) {
         let mut at = span.start;
         loop {
             at += mean_gap.mul_f64(self.fraction().recip().ln());

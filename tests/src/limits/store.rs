@@ -16,7 +16,9 @@ impl Store {
     /// Applies a report of the process `from`.
     pub(super) fn commit(&mut self, from: Process, report: Vec<UnstoredUsage>) {
         for unstored in report {
-            let counts = Arc::make_mut(&mut self.counts).entry(unstored.key).or_default();
+            let counts = Arc::make_mut(&mut self.counts)
+                .entry(unstored.key)
+                .or_default();
             for mut count in unstored.usage.counts {
                 if count.process == Process::LOCAL {
                     count.process = from;
@@ -32,7 +34,13 @@ impl Store {
 
     /// Passes this version to the limiter of a process.
     pub(super) fn install(&self, limiter: &Limiter, process: Process) {
-        limiter.set_store(View { store: self.clone(), process }, self.counts.keys().copied());
+        limiter.set_store(
+            View {
+                store: self.clone(),
+                process,
+            },
+            self.counts.keys().copied(),
+        );
     }
 }
 
@@ -44,7 +52,8 @@ struct View {
 
 impl UsageStore for View {
     fn get(&self, key: Key) -> Option<StoredUsage> {
-        let mut counts: Vec<ProcessCount> = self.store.counts.get(&key)?.values().copied().collect();
+        let mut counts: Vec<ProcessCount> =
+            self.store.counts.get(&key)?.values().copied().collect();
         for count in &mut counts {
             if count.process == self.process {
                 count.process = Process::LOCAL;

@@ -18,7 +18,10 @@ struct Scheduled<E> {
 
 impl<E> Timeline<E> {
     pub(super) fn new() -> Self {
-        Self { events: BinaryHeap::new(), scheduled: 0 }
+        Self {
+            events: BinaryHeap::new(),
+            scheduled: 0,
+        }
     }
 
     pub(super) fn schedule(&mut self, at: Duration, event: E) {

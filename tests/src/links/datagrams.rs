@@ -34,7 +34,9 @@ pub(super) fn relay(shared: &Arc<Shared>, socket: &UdpSocket, index: usize) {
 }
 
 fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender<Datagram>) {
-    socket.set_read_timeout(Some(CHECK_INTERVAL)).expect("the timeout is not zero");
+    socket
+        .set_read_timeout(Some(CHECK_INTERVAL))
+        .expect("the timeout is not zero");
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     for number in 0.. {
         let received = socket.recv_from(&mut buffer);
@@ -43,8 +45,12 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
             break;
         }
         // An error is a timeout, or an ICMP response because the node is stopped.
-        let Ok((length, from)) = received else { continue };
-        let Some(sender) = state.nodes.iter().position(|end| end.address == from) else { continue };
+        let Ok((length, from)) = received else {
+            continue;
+        };
+        let Some(sender) = state.nodes.iter().position(|end| end.address == from) else {
+            continue;
+        };
         let (link, to) = ([sender, index], state.nodes[index].address);
         if state.cut.contains(&(Protocol::Udp, link)) {
             continue;
@@ -65,7 +71,9 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
 fn deliver(socket: &UdpSocket, queued: &Receiver<Datagram>) {
     let mut in_transit = BinaryHeap::<Datagram>::new();
     loop {
-        let next = in_transit.peek().map(|Reverse((due, ..))| due.saturating_duration_since(Instant::now()));
+        let next = in_transit
+            .peek()
+            .map(|Reverse((due, ..))| due.saturating_duration_since(Instant::now()));
         if next.is_some_and(|wait| wait.is_zero()) {
             if let Some(Reverse((_, _, to, bytes))) = in_transit.pop() {
                 // Datagrams may be lost.

@@ -22,7 +22,11 @@ pub struct NetworkQuality {
 impl NetworkQuality {
     /// Returns the delay of one packet.
     fn delay(&self, rng: &mut Rng) -> Duration {
-        if self.delay_ms.is_empty() { Duration::ZERO } else { rng.ms(self.delay_ms.clone()) }
+        if self.delay_ms.is_empty() {
+            Duration::ZERO
+        } else {
+            rng.ms(self.delay_ms.clone())
+        }
     }
 
     /// Returns the delay of a datagram, or `None` if it is lost.
@@ -55,26 +59,55 @@ mod tests {
 
     #[test]
     fn datagrams_are_lost_and_delayed_as_configured() {
-        let (quality, mut rng) = (NetworkQuality { loss_percent: 30, delay_ms: 50..150 }, Rng::new(1, 0));
-        let arrived: Vec<Duration> = (0..10_000).filter_map(|_| quality.datagram_delay(&mut rng)).collect();
-        assert!((6_800..7_200).contains(&arrived.len()), "{} of 10,000", arrived.len());
+        let (quality, mut rng) = (
+            NetworkQuality {
+                loss_percent: 30,
+                delay_ms: 50..150,
+            },
+            Rng::new(1, 0),
+        );
+        let arrived: Vec<Duration> = (0..10_000)
+            .filter_map(|_| quality.datagram_delay(&mut rng))
+            .collect();
+        assert!(
+            (6_800..7_200).contains(&arrived.len()),
+            "{} of 10,000",
+            arrived.len()
+        );
         let range = Duration::from_millis(50)..Duration::from_millis(150);
         assert!(arrived.iter().all(|delay| range.contains(delay)));
     }
 
     #[test]
     fn lost_segments_are_retransmitted_with_doubling_delays() {
-        let (quality, mut rng) = (NetworkQuality { loss_percent: 30, delay_ms: 0..0 }, Rng::new(1, 0));
-        let delays: Vec<u128> = (0..10_000).map(|_| quality.segment_delay(&mut rng).as_millis()).collect();
+        let (quality, mut rng) = (
+            NetworkQuality {
+                loss_percent: 30,
+                delay_ms: 0..0,
+            },
+            Rng::new(1, 0),
+        );
+        let delays: Vec<u128> = (0..10_000)
+            .map(|_| quality.segment_delay(&mut rng).as_millis())
+            .collect();
         for (delay, most, least) in [(0, 7_200, 6_800), (200, 2_250, 1_950), (600, 730, 530)] {
             let times = delays.iter().filter(|found| **found == delay).count();
-            assert!((least..most).contains(&times), "{delay} ms: {times} of 10,000");
+            assert!(
+                (least..most).contains(&times),
+                "{delay} ms: {times} of 10,000"
+            );
         }
     }
 
     #[test]
     fn a_segment_arrives_even_if_all_packets_are_lost() {
-        let (quality, mut rng) = (NetworkQuality { loss_percent: 100, delay_ms: 0..0 }, Rng::new(1, 0));
+        let (quality, mut rng) = (
+            NetworkQuality {
+                loss_percent: 100,
+                delay_ms: 0..0,
+            },
+            Rng::new(1, 0),
+        );
         assert!(quality.segment_delay(&mut rng) > RETRANSMIT_AFTER_MAX / 2);
     }
 }

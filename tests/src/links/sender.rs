@@ -29,7 +29,9 @@ pub(super) fn connecting_node(nodes: &[NodeEnd], stream: &TcpStream) -> Option<u
     }
     let socket = format!("socket:[{}]", inode(from, to)?);
     let pid = |end: &NodeEnd| end.pid.as_ref().map(|pid| pid.load(Ordering::Relaxed));
-    nodes.iter().position(|end| pid(end).is_some_and(|pid| has_open(pid, &socket)))
+    nodes
+        .iter()
+        .position(|end| pid(end).is_some_and(|pid| has_open(pid, &socket)))
 }
 
 /// Returns the inode of the socket at `from` that is connected to `to`, from the table of TCP
@@ -48,7 +50,11 @@ fn inode(from: SocketAddr, to: SocketAddr) -> Option<String> {
 
 /// Returns true if this process has this socket open.
 fn has_open(pid: u32, socket: &str) -> bool {
-    let Ok(descriptors) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    let mut targets = descriptors.flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok());
+    let Ok(descriptors) = std::fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
+    let mut targets = descriptors
+        .flatten()
+        .filter_map(|entry| std::fs::read_link(entry.path()).ok());
     targets.any(|target| target == Path::new(socket))
 }

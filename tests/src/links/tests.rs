@@ -24,12 +24,19 @@ fn nodes() -> Nodes {
         links.add_relay(SocketAddr::from(([127, 0, 0, 1], 0)), address, None)
     });
     let relays = relays.collect();
-    Nodes { links, tcp, udp, relays }
+    Nodes {
+        links,
+        tcp,
+        udp,
+        relays,
+    }
 }
 
 impl Nodes {
     fn send(&self, from: usize, to: usize, text: &str) {
-        self.udp[from].send_to(text.as_bytes(), self.relays[to]).unwrap();
+        self.udp[from]
+            .send_to(text.as_bytes(), self.relays[to])
+            .unwrap();
     }
 
     fn receive(&self, at: usize) -> String {
@@ -94,7 +101,10 @@ fn connections_need_both_directions() {
     for link in [[0, 1], [1, 0]] {
         nodes.links.cut(link[0], link[1]);
         let client = TcpStream::connect(nodes.relays[1]).unwrap();
-        assert_eq!(nodes.tcp[1].accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+        assert_eq!(
+            nodes.tcp[1].accept().unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
         send(&client, "at last");
         nodes.links.restore(link[0], link[1]);
         let (server, _) = until("the connection is made", || nodes.tcp[1].accept().ok());
@@ -134,8 +144,13 @@ fn cutting_udp_does_not_affect_tcp() {
 #[test]
 fn quality_is_set_for_each_link_until_it_is_restored() {
     let nodes = nodes();
-    nodes.links.set_quality(&NetworkQuality { loss_percent: 100, delay_ms: 0..0 });
-    nodes.links.set_link_quality(Protocol::Udp, 2, 1, &NetworkQuality::default());
+    nodes.links.set_quality(&NetworkQuality {
+        loss_percent: 100,
+        delay_ms: 0..0,
+    });
+    nodes
+        .links
+        .set_link_quality(Protocol::Udp, 2, 1, &NetworkQuality::default());
     nodes.send(0, 1, "lost");
     nodes.send(2, 1, "from another");
     assert_eq!(nodes.receive(1), "from another");
@@ -151,7 +166,10 @@ fn datagrams_can_overtake_delayed_ones() {
         Protocol::Udp,
         0,
         1,
-        &NetworkQuality { loss_percent: 0, delay_ms: 1_000..1_001 },
+        &NetworkQuality {
+            loss_percent: 0,
+            delay_ms: 1_000..1_001,
+        },
     );
     nodes.send(0, 1, "slow");
     nodes.send(2, 1, "fast");
@@ -161,7 +179,10 @@ fn datagrams_can_overtake_delayed_ones() {
 #[test]
 fn a_stream_keeps_its_order_on_a_bad_link() {
     let nodes = nodes();
-    nodes.links.set_quality(&NetworkQuality { loss_percent: 20, delay_ms: 0..20 });
+    nodes.links.set_quality(&NetworkQuality {
+        loss_percent: 20,
+        delay_ms: 0..20,
+    });
     let (client, server) = nodes.connect();
     for number in 10..30 {
         send(&client, &number.to_string());
@@ -170,7 +191,12 @@ fn a_stream_keeps_its_order_on_a_bad_link() {
     for number in 10..99 {
         send(&client, &number.to_string());
     }
-    expect_text(&server, &(10..99).map(|number| number.to_string()).collect::<String>());
+    expect_text(
+        &server,
+        &(10..99)
+            .map(|number| number.to_string())
+            .collect::<String>(),
+    );
 }
 
 #[test]
@@ -178,6 +204,8 @@ fn dropping_the_links_stops_the_relays() {
     let Nodes { links, relays, .. } = nodes();
     drop(links);
     for relay in relays {
-        until("the relay has stopped", || TcpStream::connect(relay).is_err().then_some(()));
+        until("the relay has stopped", || {
+            TcpStream::connect(relay).is_err().then_some(())
+        });
     }
 }

@@ -44,12 +44,21 @@ pub(super) fn start(name: &str, behaviour: &Behaviour, log: &Log) -> SocketAddr 
     address
 }
 
-fn serve(name: &str, behaviour: &Behaviour, log: &Log, mut stream: BufReader<TcpStream>) -> io::Result<()> {
+fn serve(
+    name: &str,
+    behaviour: &Behaviour,
+    log: &Log,
+    mut stream: BufReader<TcpStream>,
+) -> io::Result<()> {
     while let Some(request) = read(name, &mut stream)? {
         let head_only = request.method == "HEAD";
-        log.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        log.lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(request);
         match behaviour.availability {
-            Availability::Alive => stream.get_mut().write_all(&answer(name, behaviour, head_only))?,
+            Availability::Alive => stream
+                .get_mut()
+                .write_all(&answer(name, behaviour, head_only))?,
             Availability::Silent => {}
             Availability::Broken | Availability::Dead => return Ok(()),
         }
@@ -74,11 +83,23 @@ fn read(name: &str, stream: &mut BufReader<TcpStream>) -> io::Result<Option<Requ
     loop {
         line.clear();
         stream.read_line(&mut line)?;
-        let Some((name, value)) = line.trim_end().split_once(':') else { break };
-        request.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+        let Some((name, value)) = line.trim_end().split_once(':') else {
+            break;
+        };
+        request
+            .headers
+            .push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
-    let length = request.headers.iter().find(|(name, _)| name == "content-length");
-    let mut body = vec![0; length.and_then(|(_, length)| length.parse().ok()).unwrap_or(0)];
+    let length = request
+        .headers
+        .iter()
+        .find(|(name, _)| name == "content-length");
+    let mut body = vec![
+        0;
+        length
+            .and_then(|(_, length)| length.parse().ok())
+            .unwrap_or(0)
+    ];
     stream.read_exact(&mut body)?;
     request.body = String::from_utf8_lossy(&body).into_owned();
     Ok(Some(request))
@@ -86,8 +107,11 @@ fn read(name: &str, stream: &mut BufReader<TcpStream>) -> io::Result<Option<Requ
 
 fn answer(name: &str, behaviour: &Behaviour, head_only: bool) -> Vec<u8> {
     let body = behaviour.body.as_deref().unwrap_or(name);
-    let mut head =
-        format!("HTTP/1.1 {} -\r\ncontent-length: {}\r\n", behaviour.status.unwrap_or(200), body.len());
+    let mut head = format!(
+        "HTTP/1.1 {} -\r\ncontent-length: {}\r\n",
+        behaviour.status.unwrap_or(200),
+        body.len()
+    );
     for (name, values) in &behaviour.headers {
         for value in values.as_slice() {
             head.push_str(&format!("{name}: {value}\r\n"));

@@ -17,7 +17,12 @@ pub(super) fn answer(expect: &Expect, answer: &Answer, secret: &[String]) -> Vec
     {
         differences.push(format!("the status is {}, not {status}", answer.status));
     }
-    headers("the answer", &expect.headers, &answer.headers, &mut differences);
+    headers(
+        "the answer",
+        &expect.headers,
+        &answer.headers,
+        &mut differences,
+    );
     let body = answer.decoded().unwrap_or_else(|error| {
         differences.push(format!("decoding the body failed: {error}"));
         Vec::new()
@@ -32,8 +37,12 @@ pub(super) fn answer(expect: &Expect, answer: &Answer, secret: &[String]) -> Vec
         problem(code, answer, &mut differences);
     }
     if answer.header("content-type") == Some("application/problem+json") {
-        let leaked = secret.iter().filter(|secret| body.contains(secret.as_str()));
-        differences.extend(leaked.map(|secret| format!("the problem document reveals {secret:?}: {body}")));
+        let leaked = secret
+            .iter()
+            .filter(|secret| body.contains(secret.as_str()));
+        differences.extend(
+            leaked.map(|secret| format!("the problem document reveals {secret:?}: {body}")),
+        );
     }
     differences
 }
@@ -53,14 +62,20 @@ fn problem(code: &str, answer: &Answer, differences: &mut Vec<String>) {
     ];
     for (field, wanted) in wanted {
         if document[field] != wanted {
-            differences.push(format!("the problem's {field} is {}, not {wanted}", document[field]));
+            differences.push(format!(
+                "the problem's {field} is {}, not {wanted}",
+                document[field]
+            ));
         }
     }
     if document["title"].as_str().is_none_or(str::is_empty) {
         differences.push("the problem has no title".to_owned());
     }
     if answer.header("content-type") != Some("application/problem+json") {
-        differences.push(format!("the problem has the content type {:?}", answer.header("content-type")));
+        differences.push(format!(
+            "the problem has the content type {:?}",
+            answer.header("content-type")
+        ));
     }
 }
 
@@ -82,7 +97,10 @@ pub(super) fn seen(wanted: &[ExpectedRequest], seen: &[Request]) -> Vec<String> 
             if let Some(wanted) = wanted
                 && wanted != have
             {
-                differences.push(format!("{} received the {what} {have:?}, not {wanted:?}", request.origin));
+                differences.push(format!(
+                    "{} received the {what} {have:?}, not {wanted:?}",
+                    request.origin
+                ));
             }
         }
         let place = format!("request to {}", request.origin);
@@ -98,9 +116,15 @@ pub(super) fn shares(wanted: &BTreeMap<String, Share>, seen: &[Request]) -> Vec<
         *counts.entry(request.origin.clone()).or_insert(0) += 1;
     }
     let count = |name: &String| counts.get(name).copied().unwrap_or(0);
-    let same = wanted.iter().all(|(name, share)| share.matches(count(name)))
+    let same = wanted
+        .iter()
+        .all(|(name, share)| share.matches(count(name)))
         && counts.keys().all(|name| wanted.contains_key(name));
-    if same { Vec::new() } else { vec![format!("the shares are {counts:?}, not {wanted:?}")] }
+    if same {
+        Vec::new()
+    } else {
+        vec![format!("the shares are {counts:?}, not {wanted:?}")]
+    }
 }
 
 fn headers(
@@ -111,11 +135,17 @@ fn headers(
 ) {
     for (name, wanted) in wanted {
         let lower = name.to_ascii_lowercase();
-        let have: Vec<&String> =
-            have.iter().filter(|(known, _)| *known == lower).map(|(_, value)| value).collect();
+        let have: Vec<&String> = have
+            .iter()
+            .filter(|(known, _)| *known == lower)
+            .map(|(_, value)| value)
+            .collect();
         let wanted = wanted.as_ref().map(Values::as_slice).unwrap_or_default();
         let same = have.len() == wanted.len()
-            && wanted.iter().zip(&have).all(|(wanted, have)| wanted == *have || wanted == ANY);
+            && wanted
+                .iter()
+                .zip(&have)
+                .all(|(wanted, have)| wanted == *have || wanted == ANY);
         if !same {
             differences.push(format!("{place}: {name} is {have:?}, not {wanted:?}"));
         }

@@ -14,7 +14,9 @@ pub struct ScenarioRunner {
 
 impl Default for ScenarioRunner {
     fn default() -> Self {
-        Self { cluster: Cluster::form(1) }
+        Self {
+            cluster: Cluster::form(1),
+        }
     }
 }
 
@@ -22,26 +24,45 @@ impl ScenarioRunner {
     /// Runs a scenario, and returns all differences from its expectations, by step.
     pub fn run(&self, scenario: &Scenario) -> Vec<String> {
         let mut keys = Vec::new();
-        let differences = self.run_with_keys(scenario, &mut keys).unwrap_or_else(|error| vec![error]);
+        let differences = self
+            .run_with_keys(scenario, &mut keys)
+            .unwrap_or_else(|error| vec![error]);
         for id in keys {
-            self.cluster.admin(0).must("DELETE", &format!("/v1/keys/{id}"), &Value::Null);
+            self.cluster
+                .admin(0)
+                .must("DELETE", &format!("/v1/keys/{id}"), &Value::Null);
         }
         differences
     }
 
-    fn run_with_keys(&self, scenario: &Scenario, keys: &mut Vec<String>) -> Result<Vec<String>, String> {
+    fn run_with_keys(
+        &self,
+        scenario: &Scenario,
+        keys: &mut Vec<String>,
+    ) -> Result<Vec<String>, String> {
         let log = actor::Log::default();
         let origins = scenario.origins.iter().map(|(name, behaviour)| {
-            (format!("<origin.{name}>"), actor::start(name, behaviour, &log).to_string())
+            (
+                format!("<origin.{name}>"),
+                actor::start(name, behaviour, &log).to_string(),
+            )
         });
         let mut values: Vec<(String, String)> = origins.collect();
         let secret: Vec<String> = values.iter().map(|(_, address)| address.clone()).collect();
         for (name, value) in &scenario.secrets {
-            self.cluster.admin(0).must("PUT", &format!("/v1/secrets/{name}"), &json!({"value": value}));
+            self.cluster.admin(0).must(
+                "PUT",
+                &format!("/v1/secrets/{name}"),
+                &json!({"value": value}),
+            );
         }
         self.apply(&scenario.with_values(&values)?.config, true)?;
         for (name, consumer) in &scenario.keys {
-            let key = self.cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": consumer}));
+            let key = self.cluster.admin(0).must(
+                "POST",
+                "/v1/keys?wait=all",
+                &json!({"consumer": consumer}),
+            );
             let text = |field: &str| key[field].as_str().unwrap_or_default().to_owned();
             values.push((format!("<key.{name}>"), text("key")));
             keys.push(text("id"));
@@ -50,11 +71,21 @@ impl ScenarioRunner {
         for (at, step) in scenario.with_values(&values)?.steps.iter().enumerate() {
             let (what, found) = match (&step.send, &step.apply) {
                 (Some(send), None) => (&send[..], self.send(send, step, &log, &secret)),
-                (None, Some(document)) => ("apply", self.apply(document, false).err().into_iter().collect()),
-                _ => ("?", vec!["a step needs either `send` or `apply`".to_owned()]),
+                (None, Some(document)) => (
+                    "apply",
+                    self.apply(document, false).err().into_iter().collect(),
+                ),
+                _ => (
+                    "?",
+                    vec!["a step needs either `send` or `apply`".to_owned()],
+                ),
             };
             let place = format!("step {} ({what})", at + 1);
-            differences.extend(found.into_iter().map(|difference| format!("{place}: {difference}")));
+            differences.extend(
+                found
+                    .into_iter()
+                    .map(|difference| format!("{place}: {difference}")),
+            );
         }
         Ok(differences)
     }
@@ -62,12 +93,17 @@ impl ScenarioRunner {
     /// Applies this document. With `prune`, everything else is deleted from the config.
     fn apply(&self, document: &Value, prune: bool) -> Result<(), String> {
         let body = json!({"document": document.to_string(), "prune": prune});
-        let answer = self.cluster.admin(0).ask("POST", "/v1/apply?wait=all", &body);
+        let answer = self
+            .cluster
+            .admin(0)
+            .ask("POST", "/v1/apply?wait=all", &body);
         let answer = answer.map_err(|error| error.to_string())?;
         let applied = answer.json();
         match (answer.status, &applied["lagging"]) {
             (200, Value::Null) => Ok(()),
-            (200, _) => Err(format!("the nodes have not installed the config in time: {applied}")),
+            (200, _) => Err(format!(
+                "the nodes have not installed the config in time: {applied}"
+            )),
             _ => Err(format!("the config was rejected: {applied}")),
         }
     }
@@ -78,7 +114,12 @@ impl ScenarioRunner {
         };
         let mut headers = vec![("host", step.host.as_str())];
         for (name, values) in &step.headers {
-            headers.extend(values.as_slice().iter().map(|value| (name.as_str(), value.as_str())));
+            headers.extend(
+                values
+                    .as_slice()
+                    .iter()
+                    .map(|value| (name.as_str(), value.as_str())),
+            );
         }
         let (mut differences, mut seen) = (Vec::new(), Vec::new());
         for _ in 0..step.times {

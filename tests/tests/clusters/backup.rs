@@ -28,7 +28,10 @@ const KEYS: [(&str, &str); 2] = [
 /// Returns whether a program succeeded, and its output.
 fn result(output: &Output) -> (bool, String) {
     let text = [&output.stdout[..], &output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&text).into_owned(),
+    )
 }
 
 fn backup(node: &Node, file: &Path, options: &[&str]) -> (bool, String) {
@@ -44,36 +47,59 @@ fn backup(node: &Node, file: &Path, options: &[&str]) -> (bool, String) {
 
 fn check(node: &Node, file: &Path, options: &[&str]) -> (bool, String) {
     let mut gwnode = Command::new(&node.program);
-    result(&gwnode.args(["restore", "--check"]).arg(file).args(options).output().expect("gwnode runs"))
+    result(
+        &gwnode
+            .args(["restore", "--check"])
+            .arg(file)
+            .args(options)
+            .output()
+            .expect("gwnode runs"),
+    )
 }
 
 #[test]
 fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
     let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
     let (node, file) = (&cluster.nodes[0], dir.path().join("backup"));
-    let route =
-        json!({"respond": {"status": 200}, "response": {"headers": {"set": {"authorization": "hush"}}}});
+    let route = json!({"respond": {"status": 200}, "response": {"headers": {"set": {"authorization": "hush"}}}});
     cluster.admin(0).must("PUT", "/v1/routes/orders", &route);
 
     let (done, text) = backup(node, &file, &[]);
     assert!(done && text.contains("NOT encrypted"), "{text}");
     let (is_valid, checked) = check(node, &file, &[]);
     assert!(is_valid, "{checked}");
-    for secret in
-        ["CA key: 1", "pepper of API keys: 1", "gossip keys: 1", "admin tokens, as digests: 1 (", " admin)"]
-    {
-        assert!(text.contains(secret) && checked.contains(secret), "{secret} in {text}{checked}");
+    for secret in [
+        "CA key: 1",
+        "pepper of API keys: 1",
+        "gossip keys: 1",
+        "admin tokens, as digests: 1 (",
+        " admin)",
+    ] {
+        assert!(
+            text.contains(secret) && checked.contains(secret),
+            "{secret} in {text}{checked}"
+        );
     }
     let credential = "credentials in the config: 1 (route orders)";
-    assert!(text.contains(credential) && checked.contains(credential), "{text}{checked}");
+    assert!(
+        text.contains(credential) && checked.contains(credential),
+        "{text}{checked}"
+    );
     assert!(!text.contains("hush") && !checked.contains("hush"));
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 
     let before = fs::read(&file).unwrap();
     let (done, text) = backup(node, &file, &[]);
     assert!(!done && text.contains("already exists"), "{text}");
     assert_eq!(fs::read(&file).unwrap(), before);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
+    assert_eq!(
+        fs::read_dir(dir.path()).unwrap().count(),
+        1,
+        "no temporary file is left"
+    );
 }
 
 #[test]
@@ -87,29 +113,68 @@ fn only_its_key_opens_an_encrypted_backup() {
         file.to_str().unwrap().to_owned()
     };
     let [first, second] = [0, 1].map(|at| write(&format!("key-{at}"), KEYS[at].1));
-    let (passphrase, wrong) = (write("passphrase", "correct horse\n"), write("wrong", "battery staple\n"));
+    let (passphrase, wrong) = (
+        write("passphrase", "correct horse\n"),
+        write("wrong", "battery staple\n"),
+    );
 
-    let (to_first, by_passphrase) = (dir.path().join("to-first"), dir.path().join("by-passphrase"));
+    let (to_first, by_passphrase) = (
+        dir.path().join("to-first"),
+        dir.path().join("by-passphrase"),
+    );
     let to_both = dir.path().join("to-both");
     for (file, options) in [
         (&to_first, &["--encrypt-to", KEYS[0].0][..]),
-        (&to_both, &["--encrypt-to", KEYS[0].0, "--encrypt-to", KEYS[1].0]),
+        (
+            &to_both,
+            &["--encrypt-to", KEYS[0].0, "--encrypt-to", KEYS[1].0],
+        ),
         (&by_passphrase, &["--passphrase-file", &passphrase]),
     ] {
         let (done, text) = backup(node, file, options);
-        assert!(done && text.contains("encrypted. It contains these secrets"), "{text}");
-        assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/v1\n"));
-        assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(
+            done && text.contains("encrypted. It contains these secrets"),
+            "{text}"
+        );
+        assert!(
+            fs::read(file)
+                .unwrap()
+                .starts_with(b"age-encryption.org/v1\n")
+        );
+        assert_eq!(
+            fs::metadata(file).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
     }
     for (file, options, expected) in [
         (&to_first, &["--identity", &first[..]][..], None),
-        (&to_first, &["--identity", &second], Some("no private key in")),
-        (&to_first, &[], Some("give the private key with --identity FILE")),
-        (&to_first, &["--passphrase-file", &passphrase], Some("give the private key with --identity FILE")),
+        (
+            &to_first,
+            &["--identity", &second],
+            Some("no private key in"),
+        ),
+        (
+            &to_first,
+            &[],
+            Some("give the private key with --identity FILE"),
+        ),
+        (
+            &to_first,
+            &["--passphrase-file", &passphrase],
+            Some("give the private key with --identity FILE"),
+        ),
         (&to_both, &["--identity", &second], None),
         (&by_passphrase, &["--passphrase-file", &passphrase], None),
-        (&by_passphrase, &["--passphrase-file", &wrong], Some("does not open")),
-        (&by_passphrase, &[], Some("give it with --passphrase-file FILE")),
+        (
+            &by_passphrase,
+            &["--passphrase-file", &wrong],
+            Some("does not open"),
+        ),
+        (
+            &by_passphrase,
+            &[],
+            Some("give it with --passphrase-file FILE"),
+        ),
     ] {
         let (is_valid, text) = check(node, file, options);
         assert_eq!(is_valid, expected.is_none(), "{text}");
@@ -129,7 +194,9 @@ fn only_its_key_opens_an_encrypted_backup() {
     }
 
     let restored = Cluster::restored_with(&by_passphrase, &["--passphrase-file", &passphrase]);
-    until("the restored node is the leader", || restored.admin(0).is_ready().then_some(()));
+    until("the restored node is the leader", || {
+        restored.admin(0).is_ready().then_some(())
+    });
     assert!(restored.admin(0).has_route("orders"));
 }
 
@@ -140,14 +207,26 @@ fn a_backup_is_not_written_if_it_cannot_be_encrypted_as_asked() {
     fs::write(&empty, "\n").unwrap();
     for (options, expected) in [
         (&["--encrypt-to", KEYS[0].1][..], "this is a private key"),
-        (&["--encrypt-to", "ssh-ed25519 AAAA"], "not a public key of age"),
-        (&["--passphrase-file", empty.to_str().unwrap()], "its first line is empty"),
+        (
+            &["--encrypt-to", "ssh-ed25519 AAAA"],
+            "not a public key of age",
+        ),
+        (
+            &["--passphrase-file", empty.to_str().unwrap()],
+            "its first line is empty",
+        ),
         (&["--passphrase-file", "/none"], "No such file"),
-        (&["--passphrase-file", "/none", "--encrypt-to", KEYS[0].0], "cannot be used with"),
+        (
+            &["--passphrase-file", "/none", "--encrypt-to", KEYS[0].0],
+            "cannot be used with",
+        ),
     ] {
         let (done, text) = backup(&cluster.nodes[0], &file, options);
         assert!(!done && text.contains(expected), "{text}");
-        assert!(!text.contains(KEYS[0].1), "a private key is never repeated: {text}");
+        assert!(
+            !text.contains(KEYS[0].1),
+            "a private key is never repeated: {text}"
+        );
         assert!(!file.exists());
     }
 }
@@ -164,26 +243,43 @@ fn a_node_does_not_start_after_an_interrupted_restore() {
     // A restore writes this file last.
     fs::remove_file(node.data.join("identity.json")).unwrap();
     assert!(node.try_start().is_err());
-    assert!(node.log_text().contains("If a restore has failed"), "{}", node.log_text());
+    assert!(
+        node.log_text().contains("If a restore has failed"),
+        "{}",
+        node.log_text()
+    );
 }
 
 /// Restarts a node with scheduled backups, of which it keeps two.
 fn schedule(node: &mut Node, folder: &Path, every: &str) {
     assert!(node.stop().success());
-    for (name, value) in
-        [("DIR", folder.to_str().unwrap()), ("ENCRYPT_TO", KEYS[0].0), ("EVERY", every), ("KEEP", "2")]
-    {
-        node.environment.insert(format!("PHALANX_BACKUP_{name}"), value.to_owned());
+    for (name, value) in [
+        ("DIR", folder.to_str().unwrap()),
+        ("ENCRYPT_TO", KEYS[0].0),
+        ("EVERY", every),
+        ("KEEP", "2"),
+    ] {
+        node.environment
+            .insert(format!("PHALANX_BACKUP_{name}"), value.to_owned());
     }
     node.start();
 }
 
 /// Returns the backups in a folder whose names begin with `prefix`, the oldest first.
 fn list_backups(folder: &Path, prefix: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|end| end == "age")).collect();
-    files.retain(|file| file.file_name().unwrap().to_str().unwrap().starts_with(prefix));
+    let paths = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let mut files: Vec<PathBuf> = paths
+        .filter(|path| path.extension().is_some_and(|end| end == "age"))
+        .collect();
+    files.retain(|file| {
+        file.file_name()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .starts_with(prefix)
+    });
     files.sort();
     files
 }
@@ -198,7 +294,9 @@ fn wait_for_two_backups(cluster: &Cluster, folder: &Path, prefix: &str) {
             (cluster.admin(0).put_route(&name, "10s").status == 200).then_some(())
         });
         until("there is a newer backup", || {
-            list_backups(folder, prefix).pop().filter(|file| *file != newest)
+            list_backups(folder, prefix)
+                .pop()
+                .filter(|file| *file != newest)
         });
     }
 }
@@ -207,7 +305,10 @@ fn wait_for_two_backups(cluster: &Cluster, folder: &Path, prefix: &str) {
 fn wait_for_backup_with(node: &Node, folder: &Path, key: &Path, text: &str) {
     until(&format!("a backup has {text}"), || {
         let newest = list_backups(folder, "").pop()?;
-        check(node, &newest, &["--identity", key.to_str().unwrap()]).1.contains(text).then_some(())
+        check(node, &newest, &["--identity", key.to_str().unwrap()])
+            .1
+            .contains(text)
+            .then_some(())
     });
 }
 
@@ -217,27 +318,43 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     let (folder, key) = (dir.path().join("backups"), dir.path().join("key"));
     fs::write(&key, KEYS[0].1).unwrap();
     schedule(&mut cluster.nodes[0], &folder, "1s");
-    until("the node is ready again", || cluster.admin(0).is_ready().then_some(()));
+    until("the node is ready again", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
     // `None` if no node has answered in time.
     let has_failed = |cluster: &Cluster| {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
-        let is_found = report["problems"].as_array()?.iter().any(|found| found["problem"] == "BackupFailed");
+        let is_found = report["problems"]
+            .as_array()?
+            .iter()
+            .any(|found| found["problem"] == "BackupFailed");
         report["nodes"].get(0).map(|_| is_found)
     };
-    until("the missing folder is reported", || has_failed(&cluster).filter(|failed| *failed));
+    until("the missing folder is reported", || {
+        has_failed(&cluster).filter(|failed| *failed)
+    });
 
     assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
-    until("the first node has the route", || cluster.admin(0).has_route("orders").then_some(()));
+    until("the first node has the route", || {
+        cluster.admin(0).has_route("orders").then_some(())
+    });
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     fs::create_dir(&folder).unwrap();
-    until("the problem is gone", || has_failed(&cluster).filter(|failed| !*failed));
+    until("the problem is gone", || {
+        has_failed(&cluster).filter(|failed| !*failed)
+    });
     let newest = &until("there is a backup", || list_backups(&folder, "").pop());
     cluster.nodes[0].kill();
 
-    assert_eq!(fs::metadata(newest).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(newest).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let restored = Cluster::restored_with(newest, &["--identity", key.to_str().unwrap()]);
-    until("the restored node is the leader", || restored.admin(0).is_ready().then_some(()));
+    until("the restored node is the leader", || {
+        restored.admin(0).is_ready().then_some(())
+    });
     assert!(restored.admin(0).has_route("orders"));
 }
 
@@ -248,17 +365,29 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
     fs::write(&key, KEYS[0].1).unwrap();
     assert_eq!(old.admin(0).put_route("orders", "10s").status, 200);
     schedule(&mut old.nodes[0], folder, "1s");
-    until("the node is ready again", || old.admin(0).is_ready().then_some(()));
+    until("the node is ready again", || {
+        old.admin(0).is_ready().then_some(())
+    });
     wait_for_backup_with(&old.nodes[0], folder, &key, " 1 admin tokens");
-    old.admin(0).must("POST", "/v1/tokens", &json!({"label": "ci", "role": "admin"}));
+    old.admin(0).must(
+        "POST",
+        "/v1/tokens",
+        &json!({"label": "ci", "role": "admin"}),
+    );
     wait_for_backup_with(&old.nodes[0], folder, &key, " 2 admin tokens");
     old.nodes[0].kill();
     let before = list_backups(folder, "");
 
     let mut new = Cluster::form(1);
     schedule(&mut new.nodes[0], folder, "1s");
-    until("the new node is ready", || new.admin(0).is_ready().then_some(()));
-    assert_eq!(list_backups(folder, ""), before, "an empty cluster writes no backup");
+    until("the new node is ready", || {
+        new.admin(0).is_ready().then_some(())
+    });
+    assert_eq!(
+        list_backups(folder, ""),
+        before,
+        "an empty cluster writes no backup"
+    );
     (0..2).for_each(|_| wait_for_two_backups(&new, folder, ""));
     assert!(before.iter().all(|file| file.exists()));
 }
@@ -267,16 +396,25 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
 /// has had the time to write one.
 #[test]
 fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
-    let (mut cluster, dir) = (Cluster::form_named(2, BTreeMap::new(), None), tempfile::tempdir().unwrap());
+    let (mut cluster, dir) = (
+        Cluster::form_named(2, BTreeMap::new(), None),
+        tempfile::tempdir().unwrap(),
+    );
     let (folder, first, second) = (dir.path(), "node1-", "node2-");
     assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
     schedule(&mut cluster.nodes[1], folder, "1s");
     schedule(&mut cluster.nodes[0], folder, "24h");
-    let only = until("the first node has a backup", || list_backups(folder, first).pop());
+    let only = until("the first node has a backup", || {
+        list_backups(folder, first).pop()
+    });
 
     schedule(&mut cluster.nodes[0], folder, "24h");
     until("the restarted node has found its backup", || {
-        let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).ok()?.body;
+        let metrics = cluster
+            .admin(0)
+            .ask("GET", "/metrics", &Value::Null)
+            .ok()?
+            .body;
         let metrics = String::from_utf8(metrics).unwrap();
         let time = metrics
             .lines()
@@ -289,12 +427,19 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
 
     schedule(&mut cluster.nodes[0], folder, "1s");
     until("the second node has left", || {
-        let _ = cluster.admin(1).ask("POST", "/v1/cluster/leave", &json!({}));
+        let _ = cluster
+            .admin(1)
+            .ask("POST", "/v1/cluster/leave", &json!({}));
         (cluster.admin(1).status()["removed"] == true).then_some(())
     });
     let newest_time = |prefix: &str| {
         let file = until("there is a backup", || list_backups(folder, prefix).pop());
-        file.to_str().unwrap().rsplit('-').nth(3).unwrap().to_owned()
+        file.to_str()
+            .unwrap()
+            .rsplit('-')
+            .nth(3)
+            .unwrap()
+            .to_owned()
     };
     wait_for_two_backups(&cluster, folder, first);
     let after_removal = newest_time(first);

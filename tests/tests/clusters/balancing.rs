@@ -13,18 +13,25 @@ use serde_json::{Value, json};
 fn node_with_dns(dns: &Dns) -> Cluster {
     let mut cluster = Cluster::form(1);
     let node = &mut cluster.nodes[0];
-    node.environment.insert("PHALANX_DNS_SERVERS".to_owned(), dns.address.to_string());
+    node.environment
+        .insert("PHALANX_DNS_SERVERS".to_owned(), dns.address.to_string());
     assert!(node.stop().success());
     node.start();
-    until("the node is the leader", || node.admin.is_ready().then_some(()));
+    until("the node is the leader", || {
+        node.admin.is_ready().then_some(())
+    });
     cluster
 }
 
 /// Routes all requests to this upstream.
 fn route_to(cluster: &Cluster, upstream: Value) {
-    let document = json!({"version": 1, "upstreams": {"u": upstream}, "routes": {"all": {"upstream": "u"}}});
-    let applied =
-        cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    let document =
+        json!({"version": 1, "upstreams": {"u": upstream}, "routes": {"all": {"upstream": "u"}}});
+    let applied = cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     assert_eq!(applied["lagging"], Value::Null, "{applied}");
 }
 
@@ -32,9 +39,16 @@ fn route_to(cluster: &Cluster, upstream: Value) {
 fn responding_origins(proxy: SocketAddr, origins: &[&Origin]) -> BTreeSet<usize> {
     let before: Vec<usize> = origins.iter().map(|origin| origin.served()).collect();
     for _ in 0..8 {
-        assert_eq!(http::get(proxy, "/", &[]).expect("the node responds").status, 200);
+        assert_eq!(
+            http::get(proxy, "/", &[])
+                .expect("the node responds")
+                .status,
+            200
+        );
     }
-    (0..origins.len()).filter(|at| origins[*at].served() > before[*at]).collect()
+    (0..origins.len())
+        .filter(|at| origins[*at].served() > before[*at])
+        .collect()
 }
 
 #[test]
@@ -42,7 +56,8 @@ fn changed_dns_records_are_used_without_delaying_requests() {
     // The origins have the same port at several addresses, like the pods of a Kubernetes service.
     let first = Origin::start();
     let port = first.address.port();
-    let at = |host: &str| Origin::start_on(SocketAddr::new(host.parse().expect("an address"), port));
+    let at =
+        |host: &str| Origin::start_on(SocketAddr::new(host.parse().expect("an address"), port));
     let (second, third) = (at("127.0.0.2"), at("127.0.0.3"));
     let origins = [&first, &second, &third];
     let dns = Dns::start();
@@ -51,13 +66,18 @@ fn changed_dns_records_are_used_without_delaying_requests() {
     dns.set_addresses("orders.test", &["127.0.0.1", "127.0.0.2"]);
 
     // The first request waits for the DNS response.
-    route_to(&cluster, json!({"targets": [{"address": format!("orders.test:{port}")}]}));
+    route_to(
+        &cluster,
+        json!({"targets": [{"address": format!("orders.test:{port}")}]}),
+    );
     assert_eq!(responding_origins(proxy, &origins), BTreeSet::from([0, 1]));
 
     // Without a DNS response, the known addresses stay in use.
     dns.silence(true);
     let queries = dns.queries();
-    until("the node has sent another query", || (dns.queries() > queries).then_some(()));
+    until("the node has sent another query", || {
+        (dns.queries() > queries).then_some(())
+    });
     assert_eq!(responding_origins(proxy, &origins), BTreeSet::from([0, 1]));
     dns.set_addresses("orders.test", &["127.0.0.2", "127.0.0.3"]);
     dns.silence(false);
@@ -66,9 +86,15 @@ fn changed_dns_records_are_used_without_delaying_requests() {
     });
 
     // A name that does not exist yet makes the upstream unavailable until it gets an address.
-    route_to(&cluster, json!({"targets": [{"address": format!("gone.test:{port}")}]}));
+    route_to(
+        &cluster,
+        json!({"targets": [{"address": format!("gone.test:{port}")}]}),
+    );
     let answer = http::get(proxy, "/", &[]).expect("the node answers");
-    assert_eq!((answer.status, &answer.json()["code"]), (503, &json!("unavailable")));
+    assert_eq!(
+        (answer.status, &answer.json()["code"]),
+        (503, &json!("unavailable"))
+    );
     dns.set_addresses("gone.test", &["127.0.0.3"]);
     until("the new name is used", || {
         (http::get(proxy, "/", &[]).expect("the node answers").status == 200).then_some(())
@@ -89,10 +115,24 @@ fn srv_records_set_hosts_ports_and_weights() {
     dns.set_addresses("pod.test", &["127.0.0.1"]);
     // A host with only an AAAA record. Many containers have no `::1`, so the address is IPv4-mapped.
     dns.set_addresses("six.test", &["::ffff:127.0.0.1"]);
-    dns.set("_http._tcp.orders.test", &[service(3, &heavy, "pod.test"), service(1, &light, "pod.test")]);
-    route_to(&cluster, json!({"targets": [{"address": "_http._tcp.orders.test"}]}));
+    dns.set(
+        "_http._tcp.orders.test",
+        &[
+            service(3, &heavy, "pod.test"),
+            service(1, &light, "pod.test"),
+        ],
+    );
+    route_to(
+        &cluster,
+        json!({"targets": [{"address": "_http._tcp.orders.test"}]}),
+    );
     for _ in 0..40 {
-        assert_eq!(http::get(cluster.nodes[0].proxy, "/", &[]).expect("the node answers").status, 200);
+        assert_eq!(
+            http::get(cluster.nodes[0].proxy, "/", &[])
+                .expect("the node answers")
+                .status,
+            200
+        );
     }
     assert_eq!((heavy.served(), light.served()), (30, 10));
 
@@ -115,7 +155,10 @@ fn send(
     let before: Vec<usize> = origins.iter().map(Origin::served).collect();
     let answer = http::get(cluster.nodes[index].proxy, target, headers).expect("the node answers");
     assert_eq!(answer.status, 200);
-    let cookie = answer.header("set-cookie").and_then(|set| set.split(';').next()).map(str::to_owned);
+    let cookie = answer
+        .header("set-cookie")
+        .and_then(|set| set.split(';').next())
+        .map(str::to_owned);
     let at = (0..origins.len()).find(|at| origins[*at].served() > before[*at]);
     (at.expect("an origin responds"), cookie)
 }
@@ -125,8 +168,10 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
     let cluster = Cluster::form(2);
     let origins = [Origin::start(), Origin::start(), Origin::start()];
     let apply = |attempts: u32, targets: &[Origin]| {
-        let targets: Vec<Value> =
-            targets.iter().map(|origin| json!({"address": origin.address.to_string()})).collect();
+        let targets: Vec<Value> = targets
+            .iter()
+            .map(|origin| json!({"address": origin.address.to_string()}))
+            .collect();
         let retry = json!({"attempts": attempts});
         let document = json!({
             "version": 1,
@@ -139,12 +184,17 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
                 "shop": {"match": [{"path": {"prefix": "/shop"}}], "upstream": "shop"},
             },
         });
-        cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+        cluster.admin(0).must(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document.to_string()}),
+        );
     };
     apply(2, &origins);
     // Enough users for each target to get some, with any secret of the hash function.
     let users: Vec<String> = (0..48).map(|user| format!("user-{user}")).collect();
-    let target_of = |index, user: &str| send(&cluster, index, &origins, "/carts", &[("x-user", user)]).0;
+    let target_of =
+        |index, user: &str| send(&cluster, index, &origins, "/carts", &[("x-user", user)]).0;
     let expected: Vec<usize> = users.iter().map(|user| target_of(0, user)).collect();
     assert!((0..3).all(|at| expected.contains(&at)), "{expected:?}");
     let mut cookies: [Option<String>; 3] = [None, None, None];
@@ -168,5 +218,8 @@ fn sticky_cookies_and_hashing_select_the_same_target_on_all_nodes() {
     }
     apply(2, &origins[..2]);
     let (at, cookie) = send(&cluster, 1, &origins, "/shop", &[("cookie", &cookies[2])]);
-    assert!(at < 2 && cookie.as_ref() == Some(&cookies[at]), "a cookie of a removed target is replaced");
+    assert!(
+        at < 2 && cookie.as_ref() == Some(&cookies[at]),
+        "a cookie of a removed target is replaced"
+    );
 }

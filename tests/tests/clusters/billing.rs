@@ -27,37 +27,76 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
             "closed": {"match": on("/closed"), "respond": {"status": 503}},
         },
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     let issued: Value =
         serde_json::from_str(&gwctl.must("key create --consumer acme --wait all -o json")).unwrap();
     let headers = [("x-api-key", issued["key"].as_str().unwrap())];
-    for path in ["/orders", "/orders", "/orders", "/orders", "/orders", "/broken", "/closed"] {
+    for path in [
+        "/orders", "/orders", "/orders", "/orders", "/orders", "/broken", "/closed",
+    ] {
         http::get(cluster.nodes[0].proxy, path, &headers).unwrap();
     }
     // The target responds, but not with JSON, so the response hook fails.
-    assert_eq!(http::get(cluster.nodes[0].proxy, "/text", &headers).unwrap().status, 502);
-    let ask = |path: &str| cluster.admin(0).must("GET", &format!("/v1/traffic{path}"), &Value::Null);
-    until("all requests are counted", || (ask("")["total"]["requests"] == 8).then_some(()));
+    assert_eq!(
+        http::get(cluster.nodes[0].proxy, "/text", &headers)
+            .unwrap()
+            .status,
+        502
+    );
+    let ask = |path: &str| {
+        cluster
+            .admin(0)
+            .must("GET", &format!("/v1/traffic{path}"), &Value::Null)
+    };
+    until("all requests are counted", || {
+        (ask("")["total"]["requests"] == 8).then_some(())
+    });
 
     let acme = json!({"consumer": "acme", "labels": {"customer": "=4711"}, "admitted": 2, "refused": 3, "failed": 2});
     let idle = json!({"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0});
     assert_eq!(ask("/admitted?since=1h")["items"], json!([acme, idle]));
-    gwctl.fails("usage --month 2001-01 -o csv", 8, "no node has statistics for this month");
+    gwctl.fails(
+        "usage --month 2001-01 -o csv",
+        8,
+        "no node has statistics for this month",
+    );
     for (options, row) in [
-        ("--consumer acme --by reason,policy", "rate_limited,plan,3".to_owned()),
+        (
+            "--consumer acme --by reason,policy",
+            "rate_limited,plan,3".to_owned(),
+        ),
         ("--route closed --by code", "(respond),1".to_owned()),
         ("--route broken --by upstream", "down,1,0,1,".to_owned()),
-        ("--route orders --by target", format!("{},up,2,0,0,", origin.address)),
+        (
+            "--route orders --by target",
+            format!("{},up,2,0,0,", origin.address),
+        ),
     ] {
         let printed = gwctl.must(&format!("traffic -o csv {options}"));
-        assert!(printed.lines().nth(1).is_some_and(|line| line.starts_with(&row)), "{options}: {printed}");
+        assert!(
+            printed
+                .lines()
+                .nth(1)
+                .is_some_and(|line| line.starts_with(&row)),
+            "{options}: {printed}"
+        );
         assert!(!printed.contains(",,,,"), "{options}: {printed}");
     }
-    for (filter, requests) in [("consumer=acme", 7), ("upstream=up", 3), ("consumer=acme&route=broken", 1)] {
+    for (filter, requests) in [
+        ("consumer=acme", 7),
+        ("upstream=up", 3),
+        ("consumer=acme&route=broken", 1),
+    ] {
         let series = ask(&format!("/series?{filter}"));
         let points = series["points"].as_array().unwrap().iter();
         assert_eq!(
-            points.map(|point| point["requests"].as_u64().unwrap()).sum::<u64>(),
+            points
+                .map(|point| point["requests"].as_u64().unwrap())
+                .sum::<u64>(),
             requests,
             "{filter}"
         );

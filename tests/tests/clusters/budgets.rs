@@ -35,7 +35,9 @@ fn form_cluster(node: &mut Node) {
 
 /// Returns the thread id of the first worker.
 fn find_worker(node: &Node) -> Option<String> {
-    let mut threads = fs::read_dir(format!("/proc/{}/task", node.pid()?)).ok()?.flatten();
+    let mut threads = fs::read_dir(format!("/proc/{}/task", node.pid()?))
+        .ok()?
+        .flatten();
     let worker = threads.find(|thread| {
         fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim() == "gateway-0")
     });
@@ -50,7 +52,9 @@ fn split_by_request(trace: &str) -> Vec<Vec<String>> {
             requests.push(Vec::new());
         }
         if let Some(calls) = requests.last_mut()
-            && !UNCOUNTED_CALLS.iter().any(|prefix| call.starts_with(prefix))
+            && !UNCOUNTED_CALLS
+                .iter()
+                .any(|prefix| call.starts_with(prefix))
         {
             calls.push(call.to_owned());
         }
@@ -62,8 +66,12 @@ fn split_by_request(trace: &str) -> Vec<Vec<String>> {
 /// Creates a node that runs under strace. Each thread gets a file in `dir`.
 fn create_traced_node(dir: &Path, io_uring: &str) -> Node {
     let mut node = Node::new(&gwnode(), dir.join("node"), None);
-    node.environment.insert("PHALANX_IO_URING".into(), io_uring.into());
-    node.use_strace(&["--output-separately", &format!("--output={}", dir.join("trace").display())]);
+    node.environment
+        .insert("PHALANX_IO_URING".into(), io_uring.into());
+    node.use_strace(&[
+        "--output-separately",
+        &format!("--output={}", dir.join("trace").display()),
+    ]);
     node
 }
 
@@ -72,7 +80,8 @@ fn create_traced_node(dir: &Path, io_uring: &str) -> Node {
 fn find_median_calls(dir: &Path, node: &Node, count: usize) -> Vec<String> {
     let file = dir.join(format!("trace.{}", find_worker(node).unwrap()));
     let mut requests = until("strace has logged a `recv` for each request", || {
-        Some(split_by_request(&fs::read_to_string(&file).ok()?)).filter(|found| found.len() == count)
+        Some(split_by_request(&fs::read_to_string(&file).ok()?))
+            .filter(|found| found.len() == count)
     });
     requests.sort_by_key(Vec::len);
     let calls = requests.swap_remove(count / 2);
@@ -89,7 +98,12 @@ fn trace_request(io_uring: &str) -> Vec<String> {
 
     let mut connection = None;
     for _ in 0..=REQUESTS {
-        assert_eq!(http::get_on(&mut connection, node.proxy, "/").unwrap().status, 200);
+        assert_eq!(
+            http::get_on(&mut connection, node.proxy, "/")
+                .unwrap()
+                .status,
+            200
+        );
     }
     find_median_calls(dir.path(), &node, REQUESTS)
 }
@@ -134,29 +148,42 @@ fn a_request_makes_few_system_calls_with_io_uring() {
 fn assert_bursts_within_budget(io_uring: &str) {
     let (dir, tls) = (tempfile::tempdir().unwrap(), free_port());
     let mut node = create_traced_node(dir.path(), io_uring);
-    node.environment.insert("PHALANX_PROXY_TLS".into(), tls.to_string());
+    node.environment
+        .insert("PHALANX_PROXY_TLS".into(), tls.to_string());
     form_cluster(&mut node);
     let made = rcgen::generate_simple_self_signed([http2_client::HOST.to_owned()]).unwrap();
     let certificate = json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
-    node.admin.must("PUT", "/v1/certificates/all?wait=all", &certificate);
+    node.admin
+        .must("PUT", "/v1/certificates/all?wait=all", &certificate);
     let route = json!({"respond": {"status": 200, "body": "x".repeat(BODY_BYTES)}});
     node.admin.must("PUT", "/v1/routes/all?wait=all", &route);
 
     // Plain requests separate the bursts in the trace.
     let mut plain = None;
-    let mut mark_trace = || assert_eq!(http::get_on(&mut plain, node.proxy, "/").unwrap().status, 200);
+    let mut mark_trace = || {
+        assert_eq!(
+            http::get_on(&mut plain, node.proxy, "/").unwrap().status,
+            200
+        )
+    };
     let mut client = Http2Client::connect(tls, made.cert.der().clone());
     let mut records = Vec::new();
     mark_trace();
     for _ in 0..BURSTS {
         let before = client.count_records();
         client.send_requests(BURST_REQUESTS);
-        assert_eq!(client.read_responses(BURST_REQUESTS), BURST_REQUESTS * BODY_BYTES);
+        assert_eq!(
+            client.read_responses(BURST_REQUESTS),
+            BURST_REQUESTS * BODY_BYTES
+        );
         records.push(client.count_records() - before);
         mark_trace();
     }
     records.sort_unstable();
-    let (records, calls) = (records[BURSTS / 2], find_median_calls(dir.path(), &node, BURSTS));
+    let (records, calls) = (
+        records[BURSTS / 2],
+        find_median_calls(dir.path(), &node, BURSTS),
+    );
     assert!(
         records <= BURST_RECORDS_MAX && calls.len() <= BURST_SYSTEM_CALLS_MAX,
         "{BURST_REQUESTS} responses need {records} TLS records and the system calls {calls:#?}. Collect the \
@@ -183,7 +210,10 @@ fn an_empty_node_needs_little_memory() {
     node.workers = 2;
     form_cluster(&mut node);
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))
+        .unwrap();
     let kib: u64 = line.trim_end_matches("kB").trim().parse().unwrap();
     println!("{kib} KiB of private memory");
     assert!(

@@ -7,11 +7,23 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Returns a line with the name, version and features of each crate that cargo would compile.
 fn resolve(options: &str) -> BTreeSet<String> {
     let mut tree = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    tree.args(["tree", "--locked", "--color", "never", "--prefix", "none", "--format", "{p} {f}"]);
-    let output = tree.args(options.split(' ')).current_dir(ROOT).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    tree.args([
+        "tree", "--locked", "--color", "never", "--prefix", "none", "--format", "{p} {f}",
+    ]);
+    let output = tree
+        .args(options.split(' '))
+        .current_dir(ROOT)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     // The mark is on a crate that was listed before.
-    let lines = String::from_utf8(output.stdout).unwrap().replace(" (*)", "");
+    let lines = String::from_utf8(output.stdout)
+        .unwrap()
+        .replace(" (*)", "");
     lines.lines().map(str::to_owned).collect()
 }
 
@@ -19,22 +31,32 @@ fn resolve(options: &str) -> BTreeSet<String> {
 fn dev_dependencies_add_no_feature_to_a_crate_of_the_demo() {
     let (demo, tests) = (resolve("--edges no-dev"), resolve("--workspace"));
     let changed: Vec<_> = demo.difference(&tests).collect();
-    assert!(changed.is_empty(), "add the features of the tests to gateway/testkit: {changed:#?}");
+    assert!(
+        changed.is_empty(),
+        "add the features of the tests to gateway/testkit: {changed:#?}"
+    );
 }
 
 #[test]
 fn the_profile_of_the_tests_changes_nothing() {
     for file in ["Cargo.toml", ".cargo/config.toml"] {
         let text = fs::read_to_string(format!("{ROOT}/{file}")).unwrap();
-        assert!(!text.contains("[profile.test"), "{file}: change the profile `dev` instead");
+        assert!(
+            !text.contains("[profile.test"),
+            "{file}: change the profile `dev` instead"
+        );
     }
 }
 
 #[test]
 fn a_release_has_no_test_clock() {
     let has_test_clock = |options: &str| {
-        resolve(options).iter().any(|line| line.starts_with("tokio ") && line.contains("test-util"))
+        resolve(options)
+            .iter()
+            .any(|line| line.starts_with("tokio ") && line.contains("test-util"))
     };
     assert!(has_test_clock("--package testkit --edges no-dev"));
-    assert!(!has_test_clock("--package gwnode --package ctl --edges no-dev"));
+    assert!(!has_test_clock(
+        "--package gwnode --package ctl --edges no-dev"
+    ));
 }

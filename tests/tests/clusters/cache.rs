@@ -96,7 +96,9 @@ fn page(proxy: SocketAddr, path: &str) -> String {
 
 fn apply(cluster: &Cluster, pages: &Pages) {
     let document = pages.document().to_string();
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+    cluster
+        .admin(0)
+        .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
 }
 
 #[test]
@@ -126,7 +128,9 @@ fn after_a_purge_no_node_serves_the_old_page_under_load() {
         .enumerate()
         {
             let version = pages.change();
-            let purged = cluster.admin(round % 3).must("POST", "/v1/cache/purge?wait=all", purge);
+            let purged = cluster
+                .admin(round % 3)
+                .must("POST", "/v1/cache/purge?wait=all", purge);
             assert_eq!(purged["number"], round + 1);
             for proxy in &proxies {
                 assert_eq!(page(*proxy, "/a/b"), version, "{purge}");
@@ -150,7 +154,11 @@ fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
         }
         drop(is_waiting);
         pages.change();
-        cluster.admin(0).must("POST", "/v1/cache/purge?wait=all", &json!({"tags": ["all"]}));
+        cluster.admin(0).must(
+            "POST",
+            "/v1/cache/purge?wait=all",
+            &json!({"tags": ["all"]}),
+        );
         let release = || {
             *pages.state.is_waiting.lock().unwrap() = false;
             pages.state.changed.notify_all();
@@ -159,7 +167,9 @@ fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
         assert_eq!(first.join().unwrap(), old);
         let second = scope.spawn(|| page(proxy, "/slow"));
         // The page is asked for again, although the response arrived after the purge.
-        until("the server gets the second request", || pages.state.is_waiting.lock().unwrap().then_some(()));
+        until("the server gets the second request", || {
+            pages.state.is_waiting.lock().unwrap().then_some(())
+        });
         release();
         assert_ne!(second.join().unwrap(), old);
     });
@@ -169,7 +179,10 @@ fn a_response_that_was_under_way_during_a_purge_does_not_come_back() {
 fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
     let (cluster, pages) = (Cluster::form_linked(3), Pages::start());
     apply(&cluster, &pages);
-    let (lost, others) = (cluster.others(cluster.leader())[0], cluster.proxies(&[0, 1, 2]));
+    let (lost, others) = (
+        cluster.others(cluster.leader())[0],
+        cluster.proxies(&[0, 1, 2]),
+    );
     let old = pages.change();
     assert!(others.iter().all(|proxy| page(*proxy, "/") == old));
     let new = pages.change();
@@ -177,14 +190,21 @@ fn a_node_that_was_cut_off_drops_what_was_purged_meanwhile() {
     let asked = cluster.others(lost)[0];
     let lost_id = cluster.admin(lost).id();
     let purge = json!({"urls": ["http://www.example/"]});
-    let purged = cluster.admin(asked).must("POST", "/v1/cache/purge?wait=all&timeout=1s", &purge);
+    let purged = cluster
+        .admin(asked)
+        .must("POST", "/v1/cache/purge?wait=all&timeout=1s", &purge);
     assert_eq!(purged["lagging"], json!([lost_id]));
     // It can't know of the purge, and can't purge anything itself.
     assert_eq!(page(others[lost], "/"), old);
-    let refused = cluster.admin(lost).ask("POST", "/v1/cache/purge?timeout=1s", &purge).unwrap();
+    let refused = cluster
+        .admin(lost)
+        .ask("POST", "/v1/cache/purge?timeout=1s", &purge)
+        .unwrap();
     assert!(matches!(refused.status, 503 | 504), "{refused:?}");
     cluster.heal();
-    until("the node hears of the purge", || (page(others[lost], "/") == new).then_some(()));
+    until("the node hears of the purge", || {
+        (page(others[lost], "/") == new).then_some(())
+    });
 }
 
 #[test]
@@ -197,9 +217,16 @@ fn a_change_by_a_client_removes_the_page_from_all_nodes() {
     let new = pages.change();
     assert!(proxies.iter().all(|proxy| page(*proxy, "/p") == old));
     let mut stream = http::connect(proxies[0]).unwrap();
-    assert_eq!(http::exchange(&mut stream, "PUT", "/p", &HOST, b"").unwrap().status, 200);
+    assert_eq!(
+        http::exchange(&mut stream, "PUT", "/p", &HOST, b"")
+            .unwrap()
+            .status,
+        200
+    );
     assert_eq!(page(proxies[0], "/p"), new);
-    until("the other node hears of the change", || (page(proxies[1], "/p") == new).then_some(()));
+    until("the other node hears of the change", || {
+        (page(proxies[1], "/p") == new).then_some(())
+    });
 }
 
 #[test]
@@ -213,12 +240,27 @@ fn gwctl_shows_what_is_stored_and_why_not() {
     assert!(gwctl.must(explain).contains("nothing is stored"));
     page(proxy, "/a?c=2");
     let stored = gwctl.must(explain);
-    assert!(stored.contains("www.example/a?c=2") && stored.contains("all, page"), "{stored}");
+    assert!(
+        stored.contains("www.example/a?c=2") && stored.contains("all, page"),
+        "{stored}"
+    );
     let stats = gwctl.json("cache stats");
-    assert_eq!(stats["nodes"].as_object().unwrap().values().next().unwrap()["pages"], 1, "{stats}");
+    assert_eq!(
+        stats["nodes"].as_object().unwrap().values().next().unwrap()["pages"],
+        1,
+        "{stats}"
+    );
     assert_eq!(gwctl.must("cache purge --tag page --wait all"), "purged\n");
     assert!(!gwctl.must(explain).contains("max-age"));
-    gwctl.fails("cache purge --route nothing", 3, "there is no route nothing");
-    gwctl.fails("cache purge --prefix www.example/a", 1, "must end with a slash");
+    gwctl.fails(
+        "cache purge --route nothing",
+        3,
+        "there is no route nothing",
+    );
+    gwctl.fails(
+        "cache purge --prefix www.example/a",
+        1,
+        "must end with a slash",
+    );
     gwctl.fails("cache purge --url ftp://x", 1, "write https or http");
 }

@@ -10,7 +10,11 @@ fn all_nodes_serve_a_route_written_through_a_follower() {
     cluster.route_to(&origin, follower);
     for node in &cluster.nodes {
         assert_eq!(http::get(node.proxy, "/x", &[]).unwrap().status, 200);
-        let read = node.admin.must("GET", "/v1/routes/all?consistency=linearizable", &Value::Null);
+        let read = node.admin.must(
+            "GET",
+            "/v1/routes/all?consistency=linearizable",
+            &Value::Null,
+        );
         assert_eq!(read["spec"]["upstream"], "origin");
     }
     assert_eq!(origin.served(), 3);
@@ -26,20 +30,40 @@ fn a_key_is_valid_on_all_nodes_until_it_is_revoked() {
         "consumers": {"acme": {}},
         "routes": {"private": {"policies": ["keys"], "respond": {"status": 200}}},
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-    let issued = cluster.admin(1).must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
-    let (id, key) = (issued["id"].as_str().unwrap(), issued["key"].as_str().unwrap());
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
+    let issued = cluster
+        .admin(1)
+        .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
+    let (id, key) = (
+        issued["id"].as_str().unwrap(),
+        issued["key"].as_str().unwrap(),
+    );
     let status_with = |index: usize, key: &str| {
-        http::get(cluster.nodes[index].proxy, "/", &[("x-api-key", key)]).unwrap().status
+        http::get(cluster.nodes[index].proxy, "/", &[("x-api-key", key)])
+            .unwrap()
+            .status
     };
     for index in 0..3 {
         assert_eq!(status_with(index, key), 200);
         assert_eq!(status_with(index, "gw_live_nonsense"), 401);
-        assert_eq!(http::get(cluster.nodes[index].proxy, "/", &[]).unwrap().status, 401);
+        assert_eq!(
+            http::get(cluster.nodes[index].proxy, "/", &[])
+                .unwrap()
+                .status,
+            401
+        );
     }
-    let shown = cluster.admin(2).must("GET", &format!("/v1/keys/{id}"), &Value::Null);
+    let shown = cluster
+        .admin(2)
+        .must("GET", &format!("/v1/keys/{id}"), &Value::Null);
     assert!(!shown.to_string().contains("digest"), "{shown}");
-    cluster.admin(2).must("DELETE", &format!("/v1/keys/{id}?wait=all"), &Value::Null);
+    cluster
+        .admin(2)
+        .must("DELETE", &format!("/v1/keys/{id}?wait=all"), &Value::Null);
     for index in 0..3 {
         assert_eq!(status_with(index, key), 401);
     }
@@ -52,21 +76,41 @@ fn a_wiped_node_can_only_join_as_a_new_member() {
     cluster.nodes[2].kill();
     std::fs::remove_dir_all(&cluster.nodes[2].data).unwrap();
     cluster.nodes[2].start();
-    assert_eq!(cluster.admin(2).ask("GET", "/readyz", &Value::Null).unwrap().status, 503);
+    assert_eq!(
+        cluster
+            .admin(2)
+            .ask("GET", "/readyz", &Value::Null)
+            .unwrap()
+            .status,
+        503
+    );
     let body = json!({"address": cluster.nodes[1].peer.to_string(), "token": cluster.token()});
-    let refused = cluster.admin(2).ask("POST", "/v1/cluster/join", &body).unwrap();
+    let refused = cluster
+        .admin(2)
+        .ask("POST", "/v1/cluster/join", &body)
+        .unwrap();
     assert_eq!(refused.status, 409, "{}", refused.json());
     assert!(
-        refused.json()["detail"].as_str().unwrap().contains("remove that node first"),
+        refused.json()["detail"]
+            .as_str()
+            .unwrap()
+            .contains("remove that node first"),
         "{}",
         refused.json()
     );
     // Removing a member twice is the same as removing it once.
     for _ in 0..2 {
-        cluster.admin(0).must("DELETE", &format!("/v1/cluster/members/{old_id}"), &Value::Null);
+        cluster.admin(0).must(
+            "DELETE",
+            &format!("/v1/cluster/members/{old_id}"),
+            &Value::Null,
+        );
     }
     let joined = cluster.admin(2).must("POST", "/v1/cluster/join", &body);
-    assert!(joined["node_id"].as_u64().unwrap() > old_id, "{joined} has no id above {old_id}");
+    assert!(
+        joined["node_id"].as_u64().unwrap() > old_id,
+        "{joined} has no id above {old_id}"
+    );
     until("the cluster tolerates a failure again", || {
         (cluster.admin(0).status()["tolerates"] == 1).then_some(())
     });
@@ -77,21 +121,38 @@ fn a_leader_can_leave_without_failed_requests() {
     let (cluster, origin) = (Cluster::form(3), Origin::start());
     cluster.route_to(&origin, 0);
     let first = cluster.leader();
-    cluster.admin((first + 1) % 3).must("POST", "/v1/cluster/transfer", &json!({}));
-    let leader =
-        until("another node is the leader", || Some(cluster.leader()).filter(|leader| *leader != first));
+    cluster
+        .admin((first + 1) % 3)
+        .must("POST", "/v1/cluster/transfer", &json!({}));
+    let leader = until("another node is the leader", || {
+        Some(cluster.leader()).filter(|leader| *leader != first)
+    });
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
     for _ in 0..2 {
-        cluster.admin(leader).must("POST", "/v1/cluster/leave", &json!({}));
+        cluster
+            .admin(leader)
+            .must("POST", "/v1/cluster/leave", &json!({}));
     }
     let others = cluster.others(leader);
     cluster.leader_among(&others);
     until("the cluster has two members", || {
-        let members = |index: &usize| cluster.admin(*index).status()["members"].as_array().map(Vec::len);
-        others.iter().all(|index| members(index) == Some(2)).then_some(())
+        let members = |index: &usize| {
+            cluster.admin(*index).status()["members"]
+                .as_array()
+                .map(Vec::len)
+        };
+        others
+            .iter()
+            .all(|index| members(index) == Some(2))
+            .then_some(())
     });
-    assert_eq!(cluster.admin(others[0]).put_route("after", "10s").status, 200);
-    until("the node is not ready for load balancers", || (!cluster.admin(leader).is_ready()).then_some(()));
+    assert_eq!(
+        cluster.admin(others[0]).put_route("after", "10s").status,
+        200
+    );
+    until("the node is not ready for load balancers", || {
+        (!cluster.admin(leader).is_ready()).then_some(())
+    });
     load.wait_for_requests(100);
     load.stop_without_failure();
 }
@@ -104,7 +165,11 @@ fn a_join_token_works_for_one_node() {
     let join = |cluster: &Cluster, index: usize, token: &str| {
         cluster
             .admin(index)
-            .ask("POST", "/v1/cluster/join", &json!({"address": address, "token": token}))
+            .ask(
+                "POST",
+                "/v1/cluster/join",
+                &json!({"address": address, "token": token}),
+            )
             .unwrap()
     };
     assert_eq!(join(&cluster, 1, "gwj1.nonsense").status, 400);
@@ -114,12 +179,32 @@ fn a_join_token_works_for_one_node() {
     cluster.add();
     let used_up = join(&cluster, 2, &token);
     assert_eq!(used_up.status, 401, "{}", used_up.json());
-    assert!(used_up.json()["detail"].as_str().unwrap().contains("used up"));
-    let short = cluster.admin(0).must("POST", "/v1/cluster/tokens", &json!({"ttl": "1ms"}));
+    assert!(
+        used_up.json()["detail"]
+            .as_str()
+            .unwrap()
+            .contains("used up")
+    );
+    let short = cluster
+        .admin(0)
+        .must("POST", "/v1/cluster/tokens", &json!({"ttl": "1ms"}));
     let expired = join(&cluster, 2, short["token"].as_str().unwrap());
     assert_eq!(expired.status, 401, "{}", expired.json());
-    assert!(expired.json()["detail"].as_str().unwrap().contains("expired"), "{}", expired.json());
-    assert_eq!(cluster.admin(0).status()["members"].as_array().unwrap().len(), 2);
+    assert!(
+        expired.json()["detail"]
+            .as_str()
+            .unwrap()
+            .contains("expired"),
+        "{}",
+        expired.json()
+    );
+    assert_eq!(
+        cluster.admin(0).status()["members"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -128,7 +213,12 @@ fn a_failed_join_changes_nothing() {
     let (token, address) = (cluster.token(), cluster.nodes[0].peer.to_string());
     let (other_program, unused) = (Origin::start().address.to_string(), "127.0.0.1:1");
     cluster.add();
-    let join = |body: Value| cluster.admin(1).ask("POST", "/v1/cluster/join", &body).unwrap();
+    let join = |body: Value| {
+        cluster
+            .admin(1)
+            .ask("POST", "/v1/cluster/join", &body)
+            .unwrap()
+    };
     for (what, body, status, message) in [
         (
             "the token of another cluster",
@@ -162,7 +252,10 @@ fn a_failed_join_changes_nothing() {
         ),
     ] {
         let refused = join(body);
-        let detail = refused.json()["detail"].as_str().unwrap_or_default().to_owned();
+        let detail = refused.json()["detail"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         assert_eq!(
             (refused.status, detail.contains(message)),
             (status, true),
@@ -170,10 +263,22 @@ fn a_failed_join_changes_nothing() {
             refused.status
         );
     }
-    assert_eq!(cluster.admin(0).status()["members"].as_array().unwrap().len(), 1);
-    assert_eq!(other.admin(0).status()["members"].as_array().unwrap().len(), 1);
+    assert_eq!(
+        cluster.admin(0).status()["members"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+    assert_eq!(
+        other.admin(0).status()["members"].as_array().unwrap().len(),
+        1
+    );
     // The node can still join, and the token is still valid.
-    assert_eq!(join(json!({"address": address, "token": token})).status, 201);
+    assert_eq!(
+        join(json!({"address": address, "token": token})).status,
+        201
+    );
 }
 
 #[test]
@@ -182,12 +287,19 @@ fn conflicting_edits_fail_and_retried_edits_are_applied_once() {
     let node = &cluster.nodes[0];
     let spec = |status: u16| json!({"respond": {"status": status}});
     let put = |headers: &[(&str, &str)], status: u16| {
-        node.admin.ask_with("PUT", "/v1/routes/a", headers, &spec(status)).unwrap()
+        node.admin
+            .ask_with("PUT", "/v1/routes/a", headers, &spec(status))
+            .unwrap()
     };
     assert_eq!(put(&[("if-none-match", "*")], 200).status, 200);
     assert_eq!(put(&[("if-none-match", "*")], 201).status, 412);
-    let etag =
-        node.admin.ask("GET", "/v1/routes/a", &Value::Null).unwrap().header("etag").unwrap().to_owned();
+    let etag = node
+        .admin
+        .ask("GET", "/v1/routes/a", &Value::Null)
+        .unwrap()
+        .header("etag")
+        .unwrap()
+        .to_owned();
     assert_eq!(put(&[("if-match", &etag)], 202).status, 200);
     assert_eq!(put(&[("if-match", &etag)], 203).status, 412);
     let first = put(&[("idempotency-key", "k")], 204).json();
@@ -196,11 +308,29 @@ fn conflicting_edits_fail_and_retried_edits_are_applied_once() {
     let second = put(&[("idempotency-key", "k")], 204).json();
     assert_eq!(first["revision"], second["revision"]);
     let reused = put(&[("idempotency-key", "k")], 206);
-    assert_eq!((reused.status, &reused.json()["code"]), (409, &json!("conflict")));
-    assert_eq!(node.admin.must("GET", "/v1/routes/a", &Value::Null)["spec"]["respond"]["status"], 205);
-    let invalid =
-        node.admin.ask("PUT", "/v1/routes/a", &json!({"respond": {"status": 7}, "colour": 1})).unwrap();
-    assert_eq!((invalid.status, &invalid.json()["code"]), (422, &json!("invalid")));
+    assert_eq!(
+        (reused.status, &reused.json()["code"]),
+        (409, &json!("conflict"))
+    );
+    assert_eq!(
+        node.admin.must("GET", "/v1/routes/a", &Value::Null)["spec"]["respond"]["status"],
+        205
+    );
+    let invalid = node
+        .admin
+        .ask(
+            "PUT",
+            "/v1/routes/a",
+            &json!({"respond": {"status": 7}, "colour": 1}),
+        )
+        .unwrap();
+    assert_eq!(
+        (invalid.status, &invalid.json()["code"]),
+        (422, &json!("invalid"))
+    );
     let unknown = node.admin.ask("GET", "/v1/routes/b", &Value::Null).unwrap();
-    assert_eq!((unknown.status, unknown.header("content-type")), (404, Some("application/problem+json")));
+    assert_eq!(
+        (unknown.status, unknown.header("content-type")),
+        (404, Some("application/problem+json"))
+    );
 }

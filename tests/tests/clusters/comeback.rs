@@ -12,19 +12,31 @@ const MONTH_S: i64 = 35 * 24 * 3600;
 fn wait_until_whole(cluster: &Cluster) {
     let is_listed = |status: &Value, node: &Node| {
         let members = status["members"].as_array()?;
-        let (peer, admin) = (json!(node.peer.to_string()), json!(node.admin_tls.to_string()));
-        members.iter().find(|member| member["address"] == peer && member["admin"] == admin).map(drop)
+        let (peer, admin) = (
+            json!(node.peer.to_string()),
+            json!(node.admin_tls.to_string()),
+        );
+        members
+            .iter()
+            .find(|member| member["address"] == peer && member["admin"] == admin)
+            .map(drop)
     };
-    until("all nodes see each other at their current addresses", || {
-        for node in &cluster.nodes {
-            let status = node.admin.status();
-            if !member::is_whole(&status, cluster.nodes.len()) {
-                return None;
+    until(
+        "all nodes see each other at their current addresses",
+        || {
+            for node in &cluster.nodes {
+                let status = node.admin.status();
+                if !member::is_whole(&status, cluster.nodes.len()) {
+                    return None;
+                }
+                cluster
+                    .nodes
+                    .iter()
+                    .try_for_each(|other| is_listed(&status, other))?;
             }
-            cluster.nodes.iter().try_for_each(|other| is_listed(&status, other))?;
-        }
-        Some(())
-    });
+            Some(())
+        },
+    );
 }
 
 fn kill_all(cluster: &mut Cluster) {
@@ -36,9 +48,18 @@ fn kill_all(cluster: &mut Cluster) {
 /// Writes through the first node, and waits until all nodes serve the change.
 fn assert_writable(cluster: &Cluster, name: &str) {
     let written = cluster.admin(0).put_route(name, "30s");
-    assert_eq!(written.status, 200, "{}", String::from_utf8_lossy(&written.body));
+    assert_eq!(
+        written.status,
+        200,
+        "{}",
+        String::from_utf8_lossy(&written.body)
+    );
     until("all nodes have the new route", || {
-        cluster.nodes.iter().all(|node| node.admin.has_route(name)).then_some(())
+        cluster
+            .nodes
+            .iter()
+            .all(|node| node.admin.has_route(name))
+            .then_some(())
     });
 }
 
@@ -90,7 +111,14 @@ fn one_command_reconnects_a_cluster_whose_nodes_all_moved() {
     }
     let socket = cluster.admin(0).socket().display().to_string();
     let addresses = [1, 2].map(|index| cluster.nodes[index].peer.to_string());
-    let output = cluster.gwctl(&["--socket", &socket, "cluster", "reconnect", &addresses[0], &addresses[1]]);
+    let output = cluster.gwctl(&[
+        "--socket",
+        &socket,
+        "cluster",
+        "reconnect",
+        &addresses[0],
+        &addresses[1],
+    ]);
     assert!(output.contains("These members responded"), "{output}");
     wait_until_whole(&cluster);
     assert_writable(&cluster, "reconnected");
@@ -103,7 +131,10 @@ fn a_cluster_works_again_after_a_month_and_with_wrong_clocks() {
     let mut cluster = Cluster::form(3);
     // The cluster is off for a month. Then it runs with clocks that differ, and finally with
     // correct ones.
-    for (round, clocks) in [[MONTH_S; 3], [MONTH_S, -7_200, 7_200], [0; 3]].into_iter().enumerate() {
+    for (round, clocks) in [[MONTH_S; 3], [MONTH_S, -7_200, 7_200], [0; 3]]
+        .into_iter()
+        .enumerate()
+    {
         kill_all(&mut cluster);
         for (node, ahead_s) in cluster.nodes.iter_mut().zip(clocks) {
             preload.load(node, ahead_s);
@@ -112,11 +143,16 @@ fn a_cluster_works_again_after_a_month_and_with_wrong_clocks() {
         wait_until_whole(&cluster);
         assert_writable(&cluster, &format!("round-{round}"));
         until("certificates are valid for the clocks", || {
-            let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).ok()?.as_millis();
+            let now_ms = std::time::SystemTime::now()
+                .duration_since(std::time::UNIX_EPOCH)
+                .ok()?
+                .as_millis();
             let is_valid = |(index, ahead_s): (usize, i64)| {
                 let status = cluster.admin(index).status();
                 let members = status["members"].as_array()?;
-                let own = members.iter().find(|member| member["id"] == status["node_id"])?;
+                let own = members
+                    .iter()
+                    .find(|member| member["id"] == status["node_id"])?;
                 let left_ms = i128::from(own["certificate_expires_at_ms"].as_u64()?)
                     - i128::try_from(now_ms).ok()?
                     - i128::from(ahead_s) * 1000;
@@ -152,21 +188,38 @@ fn a_node_removed_while_it_was_off_reports_that() {
     let mut cluster = Cluster::form(3);
     let removed = cluster.admin(2).id();
     cluster.nodes[2].kill();
-    cluster.admin(0).must("DELETE", &format!("/v1/cluster/members/{removed}"), &Value::Null);
+    cluster.admin(0).must(
+        "DELETE",
+        &format!("/v1/cluster/members/{removed}"),
+        &Value::Null,
+    );
     cluster.nodes[2].start();
-    until("the node knows that it was removed, and is not ready", || {
-        let ready = cluster.admin(2).ask("GET", "/readyz", &Value::Null).ok()?;
-        let text = String::from_utf8_lossy(&ready.body).into_owned();
-        (ready.status == 503 && text.contains("was removed from its cluster. With `join`")).then_some(())
-    });
+    until(
+        "the node knows that it was removed, and is not ready",
+        || {
+            let ready = cluster.admin(2).ask("GET", "/readyz", &Value::Null).ok()?;
+            let text = String::from_utf8_lossy(&ready.body).into_owned();
+            (ready.status == 503 && text.contains("was removed from its cluster. With `join`"))
+                .then_some(())
+        },
+    );
     assert_eq!(cluster.admin(2).status()["removed"], true);
-    until("the log says what to do", || cluster.nodes[2].log_text().find("empty its data directory"));
+    until("the log says what to do", || {
+        cluster.nodes[2].log_text().find("empty its data directory")
+    });
 
     // Joining with the old data directory fails at once, with the right advice.
     let request = json!({"address": cluster.nodes[0].peer.to_string(), "token": cluster.token()});
-    let refused = cluster.admin(2).ask("POST", "/v1/cluster/join", &request).unwrap();
+    let refused = cluster
+        .admin(2)
+        .ask("POST", "/v1/cluster/join", &request)
+        .unwrap();
     let text = String::from_utf8_lossy(&refused.body).into_owned();
-    assert!(refused.status == 409 && text.contains("empty its data directory"), "{} {text}", refused.status);
+    assert!(
+        refused.status == 409 && text.contains("empty its data directory"),
+        "{} {text}",
+        refused.status
+    );
 }
 
 #[test]
@@ -178,9 +231,17 @@ fn a_copy_of_a_member_stops_and_the_original_stays_healthy() {
     cluster.nodes[1].start();
     wait_until_whole(&cluster);
     assert!(!copy.run_until_exit().success());
-    assert!(copy.log_text().contains("another process already runs as node"), "{}", copy.log_text());
+    assert!(
+        copy.log_text()
+            .contains("another process already runs as node"),
+        "{}",
+        copy.log_text()
+    );
     until("the original knows of the copy", || {
-        cluster.nodes[1].log_text().contains("with the identity of this node").then_some(())
+        cluster.nodes[1]
+            .log_text()
+            .contains("with the identity of this node")
+            .then_some(())
     });
     wait_until_whole(&cluster);
     assert_writable(&cluster, "original");
@@ -196,18 +257,30 @@ fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
         ("PHALANX_JOIN_TOKEN_FILE", join.display().to_string()),
         ("PHALANX_ADMIN_TOKEN_FILE", admin.display().to_string()),
     ];
-    founder.environment.extend(set.map(|(name, value)| (name.to_owned(), value)));
+    founder
+        .environment
+        .extend(set.map(|(name, value)| (name.to_owned(), value)));
     founder.start();
     until("the cluster is formed", || join.exists().then_some(()));
     founder.kill();
     founder.start();
-    until("a restart with the data is fine", || founder.admin.is_ready().then_some(()));
+    until("a restart with the data is fine", || {
+        founder.admin.is_ready().then_some(())
+    });
     founder.kill();
     let token = std::fs::read(&admin).unwrap();
     std::fs::remove_dir_all(&founder.data).unwrap();
     assert!(!founder.run_until_exit().success());
-    assert!(founder.log_text().contains("has formed a cluster before"), "{}", founder.log_text());
-    assert_eq!(std::fs::read(&admin).unwrap(), token, "the admin token's file was overwritten");
+    assert!(
+        founder.log_text().contains("has formed a cluster before"),
+        "{}",
+        founder.log_text()
+    );
+    assert_eq!(
+        std::fs::read(&admin).unwrap(),
+        token,
+        "the admin token's file was overwritten"
+    );
 }
 
 #[test]
@@ -218,10 +291,25 @@ fn forming_a_cluster_on_a_slow_disk_shows_the_admin_token_to_the_next_call() {
     preload.load(&mut node, 0);
     node.start();
     preload.set_sync_time(Duration::from_millis(600));
-    let init = |timeout| node.admin.within(timeout).ask("POST", "/v1/cluster/init", &json!({}));
-    assert!(init(Duration::from_millis(300)).is_err(), "the disk is not slow");
-    let formed = until("the cluster is formed", || init(Duration::from_secs(60)).ok()).json();
-    assert!(formed["admin_token"].as_str().is_some_and(|token| !token.is_empty()), "{formed}");
+    let init = |timeout| {
+        node.admin
+            .within(timeout)
+            .ask("POST", "/v1/cluster/init", &json!({}))
+    };
+    assert!(
+        init(Duration::from_millis(300)).is_err(),
+        "the disk is not slow"
+    );
+    let formed = until("the cluster is formed", || {
+        init(Duration::from_secs(60)).ok()
+    })
+    .json();
+    assert!(
+        formed["admin_token"]
+            .as_str()
+            .is_some_and(|token| !token.is_empty()),
+        "{formed}"
+    );
     assert_eq!(init(Duration::from_secs(60)).unwrap().status, 409);
 }
 
@@ -237,14 +325,22 @@ fn a_node_that_starts_with_a_full_disk_serves_clients_and_recovers() {
     cluster.nodes[1].start_in_background();
     let proxy = cluster.nodes[1].proxy;
     let is_served = || http::get(proxy, "/before", &[]).is_ok_and(|answer| answer.status == 200);
-    until("clients are served from the last config", || is_served().then_some(()));
+    until("clients are served from the last config", || {
+        is_served().then_some(())
+    });
     let admin = cluster.admin(1).clone();
     let ask = |path| admin.ask("GET", path, &Value::Null).ok();
     let ready = until("load balancers can ask the node", || ask("/readyz"));
     assert_eq!(ready.status, 200);
-    assert!(std::net::TcpStream::connect(cluster.nodes[1].admin_tls).is_ok(), "the admin port is closed");
+    assert!(
+        std::net::TcpStream::connect(cluster.nodes[1].admin_tls).is_ok(),
+        "the admin port is closed"
+    );
     let refused = ask("/v1/routes").unwrap();
-    assert_eq!((refused.status, refused.json()["code"].as_str()), (503, Some("disk")));
+    assert_eq!(
+        (refused.status, refused.json()["code"].as_str()),
+        (503, Some("disk"))
+    );
     preload.set_full(false);
     wait_until_whole(&cluster);
     assert_writable(&cluster, "after");
@@ -257,8 +353,11 @@ fn a_write_that_waits_for_all_nodes_waits_for_one_that_restarts() {
     cluster.nodes[2].kill();
     let admin = cluster.admin(0).clone();
     let spec = json!({"match": [{"path": {"exact": "/x"}}], "respond": {"status": 200}});
-    let writing = std::thread::spawn(move || admin.must("PUT", "/v1/routes/x?wait=all&timeout=50s", &spec));
-    until("the change is made, and the write still waits", || cluster.admin(1).has_route("x").then_some(()));
+    let writing =
+        std::thread::spawn(move || admin.must("PUT", "/v1/routes/x?wait=all&timeout=50s", &spec));
+    until("the change is made, and the write still waits", || {
+        cluster.admin(1).has_route("x").then_some(())
+    });
     assert!(!writing.is_finished());
     cluster.nodes[2].start();
     let applied = writing.join().unwrap();

@@ -29,28 +29,55 @@ struct Console {
 impl Console {
     /// Opens the console with the first admin token and the addresses of all nodes.
     fn open(cluster: &Cluster, options: &[&str]) -> Self {
-        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.admin_tls.to_string()).collect();
+        let addresses: Vec<String> = cluster
+            .nodes
+            .iter()
+            .map(|node| node.admin_tls.to_string())
+            .collect();
         let mut child = cluster
             .gwctl_command()
             .env("PHALANX_ADDRESS", addresses.join(","))
-            .env("PHALANX_TOKEN", cluster.formed["admin_token"].as_str().unwrap())
-            .env("PHALANX_CA", cluster.formed["ca_certificate"].as_str().unwrap())
+            .env(
+                "PHALANX_TOKEN",
+                cluster.formed["admin_token"].as_str().unwrap(),
+            )
+            .env(
+                "PHALANX_CA",
+                cluster.formed["ca_certificate"].as_str().unwrap(),
+            )
             .args(["console", "--no-browser"])
             .args(options)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let place = line.trim().strip_prefix("http://").unwrap().strip_suffix("/console/").unwrap();
+        BufReader::new(child.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let place = line
+            .trim()
+            .strip_prefix("http://")
+            .unwrap()
+            .strip_suffix("/console/")
+            .unwrap();
         let (address, secret) = place.split_once('/').unwrap();
-        Self { child, address: address.parse().unwrap(), prefix: format!("/{secret}") }
+        Self {
+            child,
+            address: address.parse().unwrap(),
+            prefix: format!("/{secret}"),
+        }
     }
 
     fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> u16 {
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
         let mut connection = http::connect(self.address).unwrap();
-        http::exchange(&mut connection, method, path, headers, body.as_bytes()).unwrap().status
+        http::exchange(&mut connection, method, path, headers, body.as_bytes())
+            .unwrap()
+            .status
     }
 
     /// Sends a request as the page would.
@@ -79,15 +106,23 @@ pub(crate) fn connect_with_tls(
     is_browser: bool,
 ) -> std::io::Result<BufReader<StreamOwned<ClientConnection, TcpStream>>> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
+    roots
+        .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
+        .unwrap();
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     if is_browser {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     }
-    let session = ClientConnection::new(Arc::new(config), ServerName::try_from(host.to_owned()).unwrap());
-    Ok(BufReader::new(StreamOwned::new(session.unwrap(), TcpStream::connect(address)?)))
+    let session = ClientConnection::new(
+        Arc::new(config),
+        ServerName::try_from(host.to_owned()).unwrap(),
+    );
+    Ok(BufReader::new(StreamOwned::new(
+        session.unwrap(),
+        TcpStream::connect(address)?,
+    )))
 }
 
 /// Sends a request to an admin port, on a new connection.
@@ -97,22 +132,43 @@ fn over_tls(
     (method, path): (&str, &str),
     headers: &[(&str, &str)],
 ) -> std::io::Result<Answer> {
-    http::exchange(&mut connect_with_tls(port, is_browser)?, method, path, headers, &[])
+    http::exchange(
+        &mut connect_with_tls(port, is_browser)?,
+        method,
+        path,
+        headers,
+        &[],
+    )
 }
 
 #[test]
 fn gwctl_serves_only_its_own_page_and_with_read_only_the_rights_of_a_viewer() {
     let cluster = Cluster::form(1);
-    let (console, safe) = (Console::open(&cluster, &[]), Console::open(&cluster, &["--read-only"]));
+    let (console, safe) = (
+        Console::open(&cluster, &[]),
+        Console::open(&cluster, &["--read-only"]),
+    );
     let (own, nothing) = ("same-origin", Value::Null);
     assert_eq!(console.ask("GET", "/console/", "cross-site", &nothing), 200);
     assert_eq!(console.ask("GET", "/v1/cluster", own, &nothing), 200);
-    assert_eq!(console.ask("GET", "/v1/cluster", "cross-site", &nothing), 403);
+    assert_eq!(
+        console.ask("GET", "/v1/cluster", "cross-site", &nothing),
+        403
+    );
     assert_eq!(console.ask("POST", "/v1/session", own, &nothing), 403);
     // A web page that lets its own name point to this machine, or that guesses the path.
-    let (page, host) = (format!("{}/console/", console.prefix), console.address.to_string());
-    assert_eq!(console.send("GET", &page, &[("host", "evil.example")], &nothing), 421);
-    assert_eq!(console.send("GET", "/console/", &[("host", &host)], &nothing), 404);
+    let (page, host) = (
+        format!("{}/console/", console.prefix),
+        console.address.to_string(),
+    );
+    assert_eq!(
+        console.send("GET", &page, &[("host", "evil.example")], &nothing),
+        421
+    );
+    assert_eq!(
+        console.send("GET", "/console/", &[("host", &host)], &nothing),
+        404
+    );
 
     let apply = json!({"document": "{version: 1, consumers: {acme: {}}}"});
     for (method, path, body) in [
@@ -136,7 +192,9 @@ fn the_console_skips_a_removed_node() {
     let console = Console::open(&cluster, &[]);
     let read = || console.ask("GET", "/v1/routes", "same-origin", &Value::Null);
     assert_eq!(read(), 200);
-    cluster.admin(0).must("POST", "/v1/cluster/leave", &Value::Null);
+    cluster
+        .admin(0)
+        .must("POST", "/v1/cluster/leave", &Value::Null);
     assert_eq!(read(), 200);
 }
 
@@ -144,34 +202,93 @@ fn the_console_skips_a_removed_node() {
 fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
     let settings = [("PHALANX_ADMIN_CERTIFICATE".to_owned(), "public".to_owned())];
     let mut cluster = Cluster::form_of(gwnode(), settings.into(), 2);
-    let ca = cluster.formed["ca_certificate"].as_str().unwrap().to_owned();
+    let ca = cluster.formed["ca_certificate"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let ports = [cluster.nodes[0].admin_tls, cluster.nodes[1].admin_tls];
     let send = |node: usize, request: (&str, &str), headers: &[(&str, &str)]| {
-        over_tls((ports[node], &ports[node].ip().to_string(), &ca), true, request, headers).unwrap()
+        over_tls(
+            (ports[node], &ports[node].ip().to_string(), &ca),
+            true,
+            request,
+            headers,
+        )
+        .unwrap()
     };
     // The node does not wait for the body of an unauthenticated client.
-    assert_eq!(send(0, ("GET", "/v1/session"), &[("transfer-encoding", "chunked")]).status, 204);
-    let token = cluster.admin(0).must("POST", "/v1/tokens", &json!({"role": "viewer", "label": "ana"}));
+    assert_eq!(
+        send(
+            0,
+            ("GET", "/v1/session"),
+            &[("transfer-encoding", "chunked")]
+        )
+        .status,
+        204
+    );
+    let token = cluster.admin(0).must(
+        "POST",
+        "/v1/tokens",
+        &json!({"role": "viewer", "label": "ana"}),
+    );
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
     let login = until("the node knows the token", || {
-        Some(send(0, ("POST", "/v1/session"), &[("authorization", &bearer)]))
-            .filter(|login| login.status == 200)
+        Some(send(
+            0,
+            ("POST", "/v1/session"),
+            &[("authorization", &bearer)],
+        ))
+        .filter(|login| login.status == 200)
     });
-    let (cookie, attributes) = login.header("set-cookie").unwrap().split_once("; ").unwrap();
-    assert_eq!(attributes, "Max-Age=28800; Path=/; Secure; HttpOnly; SameSite=Strict");
-    let key = ("x-phalanx-session-key", login.header("x-phalanx-session-key").unwrap());
+    let (cookie, attributes) = login
+        .header("set-cookie")
+        .unwrap()
+        .split_once("; ")
+        .unwrap();
+    assert_eq!(
+        attributes,
+        "Max-Age=28800; Path=/; Secure; HttpOnly; SameSite=Strict"
+    );
+    let key = (
+        "x-phalanx-session-key",
+        login.header("x-phalanx-session-key").unwrap(),
+    );
     let status = |node, request, site| {
-        send(node, request, &[("cookie", cookie), key, ("sec-fetch-site", site)]).status
+        send(
+            node,
+            request,
+            &[("cookie", cookie), key, ("sec-fetch-site", site)],
+        )
+        .status
     };
     let (read, own) = (("GET", "/v1/routes"), "same-origin");
-    until("the other node accepts the cookie", || (status(1, read, own) == 200).then_some(()));
-    assert_eq!([status(0, read, "same-site"), status(0, read, "cross-site")], [401, 401]);
+    until("the other node accepts the cookie", || {
+        (status(1, read, own) == 200).then_some(())
+    });
+    assert_eq!(
+        [status(0, read, "same-site"), status(0, read, "cross-site")],
+        [401, 401]
+    );
     assert_eq!(status(0, ("GET", "/v1/tokens"), own), 403);
     // The target of a route for the same host gets the cookie, too.
-    assert_eq!(send(0, read, &[("cookie", cookie), ("sec-fetch-site", own)]).status, 401);
-    assert_eq!(status(0, ("POST", "/v1/session"), own), 401, "a cookie renews itself");
-    let limited = [("authorization", bearer.as_str()), ("x-phalanx-role", "viewer")];
-    assert_eq!(send(0, ("POST", "/v1/session"), &limited).status, 403, "a session can't be limited");
+    assert_eq!(
+        send(0, read, &[("cookie", cookie), ("sec-fetch-site", own)]).status,
+        401
+    );
+    assert_eq!(
+        status(0, ("POST", "/v1/session"), own),
+        401,
+        "a cookie renews itself"
+    );
+    let limited = [
+        ("authorization", bearer.as_str()),
+        ("x-phalanx-role", "viewer"),
+    ];
+    assert_eq!(
+        send(0, ("POST", "/v1/session"), &limited).status,
+        403,
+        "a session can't be limited"
+    );
 
     // Browsers get the newest public certificate for its host. gwctl offers no protocols, and does not.
     for _ in 0..2 {
@@ -182,18 +299,40 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
             "/v1/certificates/public?wait=all",
             &json!({"chain": chain, "key": key}),
         );
-        let page =
-            |is_browser| over_tls((ports[1], "gw.example", &chain), is_browser, ("GET", "/console/"), &[]);
-        assert!(page(true).unwrap().header("content-security-policy").is_some() && page(false).is_err());
+        let page = |is_browser| {
+            over_tls(
+                (ports[1], "gw.example", &chain),
+                is_browser,
+                ("GET", "/console/"),
+                &[],
+            )
+        };
+        assert!(
+            page(true)
+                .unwrap()
+                .header("content-security-policy")
+                .is_some()
+                && page(false).is_err()
+        );
         assert_eq!(status(1, read, own), 200);
     }
 
     cluster.nodes[1].kill();
-    cluster.nodes[1].environment.insert("PHALANX_CONSOLE".to_owned(), "off".to_owned());
+    cluster.nodes[1]
+        .environment
+        .insert("PHALANX_CONSOLE".to_owned(), "off".to_owned());
     cluster.nodes[1].start();
-    until("the node is ready", || cluster.admin(1).is_ready().then_some(()));
-    assert_eq!([status(1, ("GET", "/console/"), own), status(1, read, own)], [404, 401]);
-    assert_eq!(send(1, ("POST", "/v1/session"), &[("authorization", &bearer)]).status, 404);
+    until("the node is ready", || {
+        cluster.admin(1).is_ready().then_some(())
+    });
+    assert_eq!(
+        [status(1, ("GET", "/console/"), own), status(1, read, own)],
+        [404, 401]
+    );
+    assert_eq!(
+        send(1, ("POST", "/v1/session"), &[("authorization", &bearer)]).status,
+        404
+    );
 
     assert_eq!(status(0, read, own), 200);
     let path = format!("/v1/tokens/{}", token["id"].as_str().unwrap());
@@ -210,10 +349,17 @@ fn top_and_lists_show_the_traffic() {
     let route = |path: &str, status: u16| json!({"match": [{"path": {"prefix": path}}], "respond": {"status": status}});
     let routes = json!({"good": route("/good", 200), "bad": route("/bad", 500), "idle": route("/idle", 200)});
     let document = json!({"version": 1, "routes": routes}).to_string();
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+    cluster
+        .admin(0)
+        .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
     let socket = cluster.admin(0).socket().to_str().unwrap();
     let gwctl = |line: &str| {
-        cluster.gwctl(&["--socket", socket].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
+        cluster.gwctl(
+            &["--socket", socket]
+                .into_iter()
+                .chain(line.split(' '))
+                .collect::<Vec<_>>(),
+        )
     };
     let top = until("top shows both routes", || {
         for path in ["/good", "/good", "/bad"] {
@@ -223,16 +369,26 @@ fn top_and_lists_show_the_traffic() {
         (top["rows"][1]["name"] == "bad").then_some(top)
     });
     assert_eq!(
-        (top["rows"][1]["errors"].as_f64(), top["healthy_nodes"].as_u64()),
+        (
+            top["rows"][1]["errors"].as_f64(),
+            top["healthy_nodes"].as_u64()
+        ),
         (Some(1.0), Some(1)),
         "{top}"
     );
     assert!(gwctl("top nodes --once").contains("leader"));
     let names = |line: &str| {
         let text = gwctl(line);
-        text.lines().skip(1).filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+        text.lines()
+            .skip(1)
+            .filter_map(|line| line.split(' ').next())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
-    assert_eq!(names("route list --traffic 1h --sort -requests"), "good bad idle");
+    assert_eq!(
+        names("route list --traffic 1h --sort -requests"),
+        "good bad idle"
+    );
     assert_eq!(names("route list --traffic 1h -q errors>50"), "bad");
     assert_eq!(names("route list -q path:/I"), "idle");
 }
@@ -244,11 +400,18 @@ fn the_scripts_of_the_page_have_types_and_pass_their_unit_tests() {
     let unit_tests = format!("test --no-check {ROOT}/tests/browser/parts_test.js");
     for line in ["fmt --check", "lint", "check app.js", &unit_tests] {
         let mut deno = Command::new("deno");
-        deno.args(line.splitn(3, ' ')).current_dir(format!("{ROOT}/node/console"));
-        deno.env("DENO_DIR", cache.path()).env("NO_COLOR", "1").env("DENO_NO_UPDATE_CHECK", "1");
+        deno.args(line.splitn(3, ' '))
+            .current_dir(format!("{ROOT}/node/console"));
+        deno.env("DENO_DIR", cache.path())
+            .env("NO_COLOR", "1")
+            .env("DENO_NO_UPDATE_CHECK", "1");
         let output = deno.output().expect("deno is in PATH");
         let text = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "deno {line}: {}", String::from_utf8_lossy(&text));
+        assert!(
+            output.status.success(),
+            "deno {line}: {}",
+            String::from_utf8_lossy(&text)
+        );
     }
 }
 
@@ -274,7 +437,9 @@ fn single_sign_on_works_in_a_browser() {
         "client": {"id": "phalanx", "secret": "idp"},
         "grants": [{"when": "claims.sub == 'ana'", "role": "operator"}],
     });
-    cluster.admin(0).must("PUT", "/v1/secrets/idp", &json!({"value": "any"}));
+    cluster
+        .admin(0)
+        .must("PUT", "/v1/secrets/idp", &json!({"value": "any"}));
     cluster.admin(0).must("PUT", "/v1/sso/corp?wait=all", &sso);
     run_script(
         "sso.py",
@@ -285,7 +450,11 @@ fn single_sign_on_works_in_a_browser() {
 /// Runs the function `steps` of `tests/browser/console.py` against a new cluster.
 fn run_in_a_browser(steps: &str) {
     let (cluster, origin) = (Cluster::form(3), Origin::start());
-    let operator = cluster.admin(2).must("POST", "/v1/tokens", &json!({"role": "operator", "label": "ana"}));
+    let operator = cluster.admin(2).must(
+        "POST",
+        "/v1/tokens",
+        &json!({"role": "operator", "label": "ana"}),
+    );
     let console = Console::open(&cluster, &["--read-only"]);
     let last = &cluster.nodes[2];
     let description = json!({
@@ -305,7 +474,13 @@ fn run_in_a_browser(steps: &str) {
 /// Runs a script in `tests/browser`, with the description of a cluster as its argument.
 fn run_script(name: &str, description: &Value) {
     let mut python = Command::new("python3");
-    python.arg(format!("{ROOT}/tests/browser/{name}")).arg(description.to_string());
+    python
+        .arg(format!("{ROOT}/tests/browser/{name}"))
+        .arg(description.to_string());
     let output = python.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -13,12 +13,17 @@ use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, un
 /// Routes all requests to both origins with one command, and waits until all nodes have the route.
 fn route(containers: &Containers) {
     let targets = ["--to", "http://origin1:8080", "--to", "http://origin2:8080"];
-    let output = containers.gwctl(0, &[&["route", "add", "all", "--path", "/"][..], &targets].concat());
+    let output = containers.gwctl(
+        0,
+        &[&["route", "add", "all", "--path", "/"][..], &targets].concat(),
+    );
     assert_eq!(output.code, 0, "{output:?}");
     for index in 0..3 {
         let proxy = containers.proxy(index);
         until("the node has the route", || {
-            http::get(proxy, "/", &[]).ok().filter(|answer| answer.status == 200)
+            http::get(proxy, "/", &[])
+                .ok()
+                .filter(|answer| answer.status == 200)
         });
     }
 }
@@ -26,7 +31,10 @@ fn route(containers: &Containers) {
 /// Adds a route that responds with its own name.
 fn add(containers: &Containers, index: usize, name: &str) -> GwctlOutput {
     let (path, answer) = (format!("/{name}"), format!("200:{name}"));
-    containers.gwctl(index, &["route", "add", name, "--exact", &path, "--respond", &answer])
+    containers.gwctl(
+        index,
+        &["route", "add", name, "--exact", &path, "--respond", &answer],
+    )
 }
 
 fn serves(proxy: SocketAddr, name: &str) -> bool {
@@ -48,7 +56,11 @@ fn wait_until_all_serve(containers: &Containers, names: &[String]) {
 fn assert_none_failed(load: Load) {
     let (done, failures) = load.stop();
     let first = failures.first();
-    assert!(failures.is_empty(), "{} of {done} failed, the first: {first:?}", failures.len());
+    assert!(
+        failures.is_empty(),
+        "{} of {done} failed, the first: {first:?}",
+        failures.len()
+    );
 }
 
 /// Controls a thread that writes continuously. All nodes must serve the acknowledged writes in the
@@ -96,7 +108,10 @@ fn while_writing(
             }
             acknowledged
         });
-        let writer = Writer { stop: &stop, done: &done };
+        let writer = Writer {
+            stop: &stop,
+            done: &done,
+        };
         writer.wait_for_writes(3);
         during(&writer);
         drop(writer);
@@ -115,10 +130,18 @@ fn containers_form_a_cluster_and_one_command_adds_a_route() {
         until("both origins respond", || {
             let answer = http::get(proxy, "/x", &[]).expect("the node responds");
             assert_eq!(answer.status, 200);
-            seen.insert(answer.json()["origin"].as_str().expect("an origin's name").to_owned());
+            seen.insert(
+                answer.json()["origin"]
+                    .as_str()
+                    .expect("an origin's name")
+                    .to_owned(),
+            );
             (seen.len() == 2).then_some(())
         });
-        assert_eq!(seen, BTreeSet::from(["origin1".to_owned(), "origin2".to_owned()]));
+        assert_eq!(
+            seen,
+            BTreeSet::from(["origin1".to_owned(), "origin2".to_owned()])
+        );
     }
 }
 
@@ -130,7 +153,12 @@ fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns() {
     let leader = containers.leader_among(&[0, 1, 2]);
     let id = containers.status(leader)["node_id"].clone();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let load = Load::start(&others.map(|index| containers.proxy(index)), 4, 300, "/load");
+    let load = Load::start(
+        &others.map(|index| containers.proxy(index)),
+        4,
+        300,
+        "/load",
+    );
     let acknowledged = while_writing(&containers, others[0], "killed", |writer| {
         containers.kill(leader);
         writer.wait_for_writes(3);
@@ -149,15 +177,26 @@ fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns() {
 fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
     let containers = Containers::up();
     route(&containers);
-    let load = Load::start(&[0, 1, 2].map(|index| containers.proxy(index)), 4, 300, "/load");
+    let load = Load::start(
+        &[0, 1, 2].map(|index| containers.proxy(index)),
+        4,
+        300,
+        "/load",
+    );
     let mut acknowledged = Vec::new();
     for role in ["follower", "leader"] {
         let leader = containers.leader_among(&[0, 1, 2]);
-        let cut = if role == "leader" { leader } else { (leader + 1) % 3 };
+        let cut = if role == "leader" {
+            leader
+        } else {
+            (leader + 1) % 3
+        };
         let others = [(cut + 1) % 3, (cut + 2) % 3];
         acknowledged.extend(while_writing(&containers, others[0], role, |writer| {
             let (proxy, first) = (containers.proxy(cut), format!("{role}-0"));
-            until("the node has the first route", || serves(proxy, &first).then_some(()));
+            until("the node has the first route", || {
+                serves(proxy, &first).then_some(())
+            });
             containers.disconnect(cut);
             writer.wait_for_writes(3);
             containers.leader_among(&others);
@@ -185,7 +224,12 @@ fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
     route(&containers);
     let leader = containers.leader_among(&[0, 1, 2]);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let load = Load::start(&others.map(|index| containers.proxy(index)), 4, 300, "/load");
+    let load = Load::start(
+        &others.map(|index| containers.proxy(index)),
+        4,
+        300,
+        "/load",
+    );
     let acknowledged = while_writing(&containers, others[0], "frozen", |writer| {
         containers.pause(leader);
         writer.wait_for_writes(3);
@@ -200,8 +244,24 @@ fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
 
 /// Requests `url` with the options of docs/start/containers.md, and more retries for slow machines.
 fn curl(url: &str) {
-    let options = ["--connect-timeout", "1", "--retry", "30", "--retry-delay", "1", "--retry-all-errors"];
-    let checks = ["--fail", "--silent", "--show-error", "--max-time", "10", "--noproxy", "*"];
+    let options = [
+        "--connect-timeout",
+        "1",
+        "--retry",
+        "30",
+        "--retry-delay",
+        "1",
+        "--retry-all-errors",
+    ];
+    let checks = [
+        "--fail",
+        "--silent",
+        "--show-error",
+        "--max-time",
+        "10",
+        "--noproxy",
+        "*",
+    ];
     let body = must(Command::new("curl").args(options).args(checks).arg(url));
     assert!(body.contains("origin"), "{body}");
 }

@@ -6,7 +6,9 @@ use serde_json::Value;
 fn addresses(gwctl: &Gwctl) -> Vec<String> {
     let shown = gwctl.json("context show");
     let addresses = shown["addresses"].as_array().expect("a list").iter();
-    addresses.map(|address| address.as_str().expect("text").to_owned()).collect()
+    addresses
+        .map(|address| address.as_str().expect("text").to_owned())
+        .collect()
 }
 
 #[test]
@@ -16,7 +18,11 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
     cluster.join();
     cluster.join();
     gwctl.must("cluster status");
-    let mut members: Vec<String> = cluster.nodes.iter().map(|node| node.admin_tls.to_string()).collect();
+    let mut members: Vec<String> = cluster
+        .nodes
+        .iter()
+        .map(|node| node.admin_tls.to_string())
+        .collect();
     assert_eq!(addresses(&gwctl), members);
 
     cluster.nodes[0].kill();
@@ -24,12 +30,20 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
     let status = gwctl.json("cluster status");
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status}");
     members.swap(0, 1);
-    assert_eq!(addresses(&gwctl), members, "the node that answered is tried first from now on");
+    assert_eq!(
+        addresses(&gwctl),
+        members,
+        "the node that answered is tried first from now on"
+    );
 
     // A removal over the local socket drops the node's address, too.
     let removed = cluster.nodes[1].admin.id();
     cluster.nodes[0].start();
-    let socket = cluster.nodes[2].data.join("admin.sock").display().to_string();
+    let socket = cluster.nodes[2]
+        .data
+        .join("admin.sock")
+        .display()
+        .to_string();
     gwctl.must(&format!("--socket {socket} cluster remove {removed}"));
     let removed = cluster.nodes[1].admin_tls.to_string();
     assert!(!addresses(&gwctl).contains(&removed));
@@ -50,12 +64,20 @@ fn commands_skip_a_removed_node_that_still_runs() {
     cluster.join();
     let other = Gwctl::new(second.path());
     let token = gwctl.json("token create --role admin --label other");
-    assert_eq!(other.feed("context add", token["context"].as_str().unwrap()).code, 0);
+    assert_eq!(
+        other
+            .feed("context add", token["context"].as_str().unwrap())
+            .code,
+        0
+    );
     let [removed, member] = [0, 1].map(|node| cluster.nodes[node].admin_tls.to_string());
     assert_eq!(addresses(&other), [removed.as_str(), &member]);
 
     let printed = gwctl.must(&format!("cluster remove {}", cluster.nodes[0].admin.id()));
-    assert!(printed.contains("No second node") && printed.contains("cluster rotate-secrets"), "{printed}");
+    assert!(
+        printed.contains("No second node") && printed.contains("cluster rotate-secrets"),
+        "{printed}"
+    );
     assert_eq!(addresses(&gwctl), [member]);
 
     phalanx_tests::until("the node knows that it was removed", || {
@@ -63,7 +85,11 @@ fn commands_skip_a_removed_node_that_still_runs() {
     });
     other.must("consumer add acme");
     other.must("consumer get acme");
-    other.fails(&format!("--address {removed} consumer list"), 5, "was removed from its cluster");
+    other.fails(
+        &format!("--address {removed} consumer list"),
+        5,
+        "was removed from its cluster",
+    );
     other.must("cluster rotate-secrets");
 }
 
@@ -72,13 +98,30 @@ fn contexts_trust_the_new_ca_after_the_secrets_were_replaced() {
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let ((_cluster, gwctl), other) = (formed(first.path()), Gwctl::new(second.path()));
     let token = gwctl.json("token create --role viewer --label other");
-    assert_eq!(other.feed("context add", token["context"].as_str().unwrap()).code, 0);
+    assert_eq!(
+        other
+            .feed("context add", token["context"].as_str().unwrap())
+            .code,
+        0
+    );
 
     let replaced = gwctl.json("cluster rotate-secrets");
     gwctl.must("cluster status");
     let refused = other.run("cluster status");
-    assert!(refused.code != 0 && refused.err.contains("gwctl context trust"), "{}", refused.err);
-    assert_eq!(other.feed("context trust -", replaced["ca_certificate"].as_str().unwrap()).code, 0);
+    assert!(
+        refused.code != 0 && refused.err.contains("gwctl context trust"),
+        "{}",
+        refused.err
+    );
+    assert_eq!(
+        other
+            .feed(
+                "context trust -",
+                replaced["ca_certificate"].as_str().unwrap()
+            )
+            .code,
+        0
+    );
     other.must("cluster status");
 }
 
@@ -87,19 +130,37 @@ fn a_second_administrator_needs_one_line() {
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (cluster, gwctl) = formed(first.path());
     let printed = gwctl.must("token create --role viewer --label second");
-    let command = printed.lines().find(|line| line.ends_with("| gwctl context add")).expect("a command");
-    let line = command.strip_prefix("echo ").and_then(|rest| rest.split(' ').next()).expect("a line");
+    let command = printed
+        .lines()
+        .find(|line| line.ends_with("| gwctl context add"))
+        .expect("a command");
+    let line = command
+        .strip_prefix("echo ")
+        .and_then(|rest| rest.split(' ').next())
+        .expect("a line");
 
     let other = Gwctl::new(second.path());
     let added = other.feed("context add", line);
     assert_eq!(added.code, 0, "{}{}", added.out, added.err);
     other.must("cluster status");
     other.fails("consumer add acme", 7, "this needs the role operator");
-    assert_eq!(other.feed("context add", line).code, 4, "a context is never replaced by accident");
+    assert_eq!(
+        other.feed("context add", line).code,
+        4,
+        "a context is never replaced by accident"
+    );
     assert_eq!(other.feed("context add more", "gwc1.AAAA").code, 2);
 
     // On the other machine, nodes may have other addresses, such as published ports of containers.
-    assert_eq!(other.feed("context add elsewhere --address 127.0.0.1:1,localhost:2", line).code, 0);
+    assert_eq!(
+        other
+            .feed(
+                "context add elsewhere --address 127.0.0.1:1,localhost:2",
+                line
+            )
+            .code,
+        0
+    );
     assert_eq!(
         other.json("context show elsewhere")["addresses"],
         Value::from(vec!["127.0.0.1:1", "localhost:2"])
@@ -109,7 +170,10 @@ fn a_second_administrator_needs_one_line() {
     let ca = second.path().join("ca.pem");
     std::fs::write(&ca, gwctl.must("cluster ca")).unwrap();
     let address = cluster.nodes[0].admin_tls;
-    let parts = format!("context add parts --address {address} --ca {} --token-file -", ca.display());
+    let parts = format!(
+        "context add parts --address {address} --ca {} --token-file -",
+        ca.display()
+    );
     let token = cluster.formed["admin_token"].as_str().expect("a token");
     assert_eq!(other.feed(&parts, token).code, 0);
     other.must("--context parts consumer add acme");
@@ -118,28 +182,55 @@ fn a_second_administrator_needs_one_line() {
         2,
         "missing: --address HOST:PORT, --token-file FILE",
     );
-    assert_eq!(other.json("context list")["items"], Value::from(vec!["default", "elsewhere", "parts"]));
+    assert_eq!(
+        other.json("context list")["items"],
+        Value::from(vec!["default", "elsewhere", "parts"])
+    );
 }
 
 #[test]
 fn the_printed_join_command_works_as_printed() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());
-    let under_sudo = gwctl.command("cluster token create").env("SUDO_USER", "ana").output().unwrap();
+    let under_sudo = gwctl
+        .command("cluster token create")
+        .env("SUDO_USER", "ana")
+        .output()
+        .unwrap();
     let under_sudo = String::from_utf8_lossy(&under_sudo.stdout);
-    assert!(under_sudo.contains(" | sudo gwctl cluster join "), "{under_sudo}");
+    assert!(
+        under_sudo.contains(" | sudo gwctl cluster join "),
+        "{under_sudo}"
+    );
     let printed = gwctl.must("cluster token create");
-    let command = printed.lines().find(|line| line.starts_with("echo ")).expect("a command").to_owned();
+    let command = printed
+        .lines()
+        .find(|line| line.starts_with("echo "))
+        .expect("a command")
+        .to_owned();
     // Only the data directory differs, because both nodes are on this machine.
     let old = cluster.nodes[0].data.display().to_string();
     let data = cluster.add().data.display().to_string();
     assert!(command.ends_with(&format!("--data {old}")), "{command}");
-    let (token, join) = command.strip_prefix("echo ").unwrap().split_once(" | gwctl ").unwrap();
+    let (token, join) = command
+        .strip_prefix("echo ")
+        .unwrap()
+        .split_once(" | gwctl ")
+        .unwrap();
     let joined = gwctl.feed(&join.replace(&old, &data), token);
     assert_eq!(joined.code, 0, "{}{}", joined.out, joined.err);
-    assert_eq!(addresses(&gwctl).len(), 2, "the context learns the new node");
+    assert_eq!(
+        addresses(&gwctl).len(),
+        2,
+        "the context learns the new node"
+    );
     let again = gwctl.feed(&join.replace(&old, &data), token);
-    assert!(again.code == 0 && again.out.contains("was already a member"), "{}{}", again.out, again.err);
+    assert!(
+        again.code == 0 && again.out.contains("was already a member"),
+        "{}{}",
+        again.out,
+        again.err
+    );
 }
 
 #[test]
@@ -147,20 +238,37 @@ fn a_token_is_cleaned_and_checked_wherever_it_comes_from() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
     let token = cluster.formed["admin_token"].as_str().unwrap();
-    let with_variable =
-        |value: String| gwctl.command("cluster status").env("PHALANX_TOKEN", value).output().unwrap();
+    let with_variable = |value: String| {
+        gwctl
+            .command("cluster status")
+            .env("PHALANX_TOKEN", value)
+            .output()
+            .unwrap()
+    };
     assert!(with_variable(format!("{token}\n")).status.success());
     let refused = with_variable(format!("Bearer {token}"));
     let error = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(2), "{error}");
-    assert!(error.contains("PHALANX_TOKEN: character 7 is a space") && !error.contains(token), "{error}");
+    assert!(
+        error.contains("PHALANX_TOKEN: character 7 is a space") && !error.contains(token),
+        "{error}"
+    );
 
     let (file, from_windows) = (dir.path().join("token"), format!("\u{feff}{token}\r\n"));
     std::fs::write(&file, &from_windows).unwrap();
     gwctl.must(&format!("cluster status --token-file {}", file.display()));
-    assert_eq!(gwctl.feed("cluster status --token-file -", &from_windows).code, 0);
+    assert_eq!(
+        gwctl
+            .feed("cluster status --token-file -", &from_windows)
+            .code,
+        0
+    );
 
     let contexts = std::fs::read_to_string(&gwctl.contexts).unwrap();
-    std::fs::write(&gwctl.contexts, contexts.replace(token, &format!("{token}\\n"))).unwrap();
+    std::fs::write(
+        &gwctl.contexts,
+        contexts.replace(token, &format!("{token}\\n")),
+    )
+    .unwrap();
     gwctl.must("cluster status");
 }

@@ -19,7 +19,11 @@ fn time_of_day_s() -> i64 {
 
 /// Returns a time zone whose day does not end within 12 hours. Kamchatka is always at UTC+12.
 fn zone_far_from_midnight() -> &'static str {
-    if time_of_day_s() < 12 * HOUR_S { "UTC" } else { "Asia/Kamchatka" }
+    if time_of_day_s() < 12 * HOUR_S {
+        "UTC"
+    } else {
+        "Asia/Kamchatka"
+    }
 }
 
 /// Applies both limits, and one for each node. The quota counts the days of `time_zone`.
@@ -39,17 +43,29 @@ fn apply_limits(cluster: &Cluster, time_zone: &str) -> [String; 2] {
         },
         "routes": {"quota": route("quota"), "rate": route("rate"), "local": route("local")},
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     ["acme", "shop"].map(|consumer| {
-        let issued = cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": consumer}));
-        issued["key"].as_str().expect("the response has the key").to_owned()
+        let issued =
+            cluster
+                .admin(0)
+                .must("POST", "/v1/keys?wait=all", &json!({"consumer": consumer}));
+        issued["key"]
+            .as_str()
+            .expect("the response has the key")
+            .to_owned()
     })
 }
 
 /// Sends requests through a node, and returns how many were admitted.
 fn admits(cluster: &Cluster, index: usize, (path, key): (&str, &str), times: u64) -> u64 {
-    let send =
-        || http::get(cluster.nodes[index].proxy, path, &[("x-api-key", key)]).expect("the node responds");
+    let send = || {
+        http::get(cluster.nodes[index].proxy, path, &[("x-api-key", key)])
+            .expect("the node responds")
+    };
     let statuses = (0..times).map(|_| send().status);
     statuses
         .inspect(|status| assert!([200, 429].contains(status), "{status}"))
@@ -73,33 +89,49 @@ fn use_up(cluster: &Cluster, index: usize, client: (&str, &str), count: u64) {
 fn assert_left(cluster: &Cluster, client: (&str, &str), expected: u64) -> u64 {
     let (mut admitted, mut refused) = (0, 0);
     until("all nodes refuse requests", || {
-        let now: u64 = (0..cluster.nodes.len()).map(|index| admits(cluster, index, client, 1)).sum();
+        let now: u64 = (0..cluster.nodes.len())
+            .map(|index| admits(cluster, index, client, 1))
+            .sum();
         admitted += now;
         refused = if now == 0 { refused + 1 } else { 0 };
         (refused >= 10).then_some(())
     });
     // Each node may admit the last request at the same time.
-    assert!(admitted.abs_diff(expected) <= 3, "{}: {admitted} instead of {expected}", client.0);
+    assert!(
+        admitted.abs_diff(expected) <= 3,
+        "{}: {admitted} instead of {expected}",
+        client.0
+    );
     admitted
 }
 
 fn wait_until_ready(cluster: &Cluster) {
     for index in 0..cluster.nodes.len() {
         until("the node is ready, and reaches the others", || {
-            let limits = cluster.admin(index).ask("GET", "/v1/limits", &Value::Null).ok()?.json();
-            (limits["nodes"] == cluster.nodes.len() && cluster.admin(index).is_ready()).then_some(())
+            let limits = cluster
+                .admin(index)
+                .ask("GET", "/v1/limits", &Value::Null)
+                .ok()?
+                .json();
+            (limits["nodes"] == cluster.nodes.len() && cluster.admin(index).is_ready())
+                .then_some(())
         });
     }
 }
 
 /// Returns the quota of the consumer `acme`.
 fn usage(cluster: &Cluster) -> Value {
-    cluster.admin(0).must("GET", "/v1/usage?consumer=acme", &Value::Null)["items"][0].clone()
+    cluster
+        .admin(0)
+        .must("GET", "/v1/usage?consumer=acme", &Value::Null)["items"][0]
+        .clone()
 }
 
 /// Waits until the Raft log has this usage. Before that, a killed node can lose its last counts.
 fn wait_until_committed(cluster: &Cluster, used: u64) {
-    until("the usage is committed", || (usage(cluster)["replicated"] == used).then_some(()));
+    until("the usage is committed", || {
+        (usage(cluster)["replicated"] == used).then_some(())
+    });
 }
 
 #[test]
@@ -117,13 +149,20 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     let [key, _] = apply_limits(&cluster, "UTC");
     let (clients, leader) = (PATHS.map(|path| (path, key.as_str())), cluster.leader());
     let follower = cluster.others(leader)[0];
-    clients.iter().for_each(|client| use_up(&cluster, follower, *client, 10));
+    clients
+        .iter()
+        .for_each(|client| use_up(&cluster, follower, *client, 10));
 
     // The leader's clock is in the next day: first unnoticed, and then for long.
     preload.set_clock(&cluster.nodes[leader], right_s + 9 * HOUR_S);
-    clients.iter().for_each(|client| use_up(&cluster, leader, *client, 5));
+    clients
+        .iter()
+        .for_each(|client| use_up(&cluster, leader, *client, 5));
     until("the leader has compared the clocks", || {
-        cluster.nodes[leader].log_text().contains("another member differ").then_some(())
+        cluster.nodes[leader]
+            .log_text()
+            .contains("another member differ")
+            .then_some(())
     });
     let mut used = 15 + clients.map(|client| assert_left(&cluster, client, LIMIT - 15))[0];
     wait_until_committed(&cluster, used);
@@ -140,9 +179,16 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     }
 
     // The day ends.
-    cluster.nodes.iter().for_each(|node| preload.set_clock(node, right_s + 9 * HOUR_S));
-    until("the node is in the next day", || (usage(&cluster)["over"] == true).then_some(()));
-    until("the quota is there again", || (admits(&cluster, 0, clients[0], 1) == 1).then_some(()));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| preload.set_clock(node, right_s + 9 * HOUR_S));
+    until("the node is in the next day", || {
+        (usage(&cluster)["over"] == true).then_some(())
+    });
+    until("the quota is there again", || {
+        (admits(&cluster, 0, clients[0], 1) == 1).then_some(())
+    });
     until("both days are shown", || {
         let shown = usage(&cluster);
         (shown["used"] == 1 && shown["previous"] == used).then_some(())
@@ -159,16 +205,29 @@ fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
     wait_until_ready(&cluster);
     let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
     let clients = PATHS.map(|path| (path, key.as_str()));
-    clients.iter().for_each(|client| assert_eq!(admits(&cluster, 0, *client, 2 * LIMIT), LIMIT));
+    clients
+        .iter()
+        .for_each(|client| assert_eq!(admits(&cluster, 0, *client, 2 * LIMIT), LIMIT));
     for ahead_s in [400 * DAY_S, -3 * DAY_S] {
         // A wrong clock is in another period of the quota. Under the rate limit, requests keep
         // their age.
         for (ahead_s, expected) in [(ahead_s, [1, 0]), (0, [0, 0])] {
-            let steps = || cluster.nodes[0].log_text().matches("has changed the time").count();
+            let steps = || {
+                cluster.nodes[0]
+                    .log_text()
+                    .matches("has changed the time")
+                    .count()
+            };
             let before = steps();
             preload.set_clock(&cluster.nodes[0], ahead_s);
-            until("the node follows its clock", || (steps() > before).then_some(()));
-            assert_eq!(clients.map(|client| admits(&cluster, 0, client, 1)), expected, "{ahead_s} s");
+            until("the node follows its clock", || {
+                (steps() > before).then_some(())
+            });
+            assert_eq!(
+                clients.map(|client| admits(&cluster, 0, client, 1)),
+                expected,
+                "{ahead_s} s"
+            );
         }
     }
 }
@@ -183,7 +242,10 @@ fn long_rate_limits_survive_restarts() {
     assert_eq!(admits(&cluster, 0, local, 20), 20);
 
     // Nobody is left to ask, so each node reads its own counts.
-    cluster.nodes.iter_mut().for_each(|node| assert!(node.stop().success()));
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| assert!(node.stop().success()));
     cluster.nodes.iter_mut().for_each(|node| node.start());
     wait_until_ready(&cluster);
     assert_eq!(admits(&cluster, 0, local, 20), LIMIT - 20);
@@ -205,7 +267,9 @@ fn every_node_finds_the_limits_of_a_consumer_that_only_one_node_has_served() {
     wait_until_ready(&cluster);
     use_up(&cluster, 0, (PATHS[1], &acme), 20);
     until("another node shows the consumer", || {
-        let report = cluster.admin(1).must("GET", "/v1/limits?consumer=acme", &Value::Null);
+        let report = cluster
+            .admin(1)
+            .must("GET", "/v1/limits?consumer=acme", &Value::Null);
         (report["items"][0]["by"] == "consumer acme").then_some(())
     });
 }
@@ -215,17 +279,35 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
     let mut cluster = Cluster::form(3);
     let [acme, shop] = apply_limits(&cluster, zone_far_from_midnight());
     wait_until_ready(&cluster);
-    let socket = cluster.admin(1).socket().to_str().expect("the path is UTF-8").to_owned();
+    let socket = cluster
+        .admin(1)
+        .socket()
+        .to_str()
+        .expect("the path is UTF-8")
+        .to_owned();
     for (path, command) in PATHS.into_iter().zip(["usage", "limits"]) {
         assert_left(&cluster, (path, &shop), LIMIT);
         assert_left(&cluster, (path, &acme), LIMIT);
         // The usage need not be in the Raft log yet.
-        let printed =
-            cluster.gwctl(&["--socket", &socket, command, "reset", "--consumer", "acme", "-m", "ticket"]);
-        assert!(printed.contains("consumer acme") && printed.ends_with("reset 1 key\n"), "{printed}");
+        let printed = cluster.gwctl(&[
+            "--socket",
+            &socket,
+            command,
+            "reset",
+            "--consumer",
+            "acme",
+            "-m",
+            "ticket",
+        ]);
+        assert!(
+            printed.contains("consumer acme") && printed.ends_with("reset 1 key\n"),
+            "{printed}"
+        );
         (0..3).for_each(|index| use_up(&cluster, index, (path, &acme), 4));
     }
-    until("only the new requests are committed", || (usage(&cluster)["replicated"] == 12).then_some(()));
+    until("only the new requests are committed", || {
+        (usage(&cluster)["replicated"] == 12).then_some(())
+    });
     assert!(cluster.nodes[2].stop().success());
     cluster.nodes[2].start();
     wait_until_ready(&cluster);
@@ -233,9 +315,26 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
         assert_left(&cluster, (path, &acme), LIMIT - 12);
         assert_left(&cluster, (path, &shop), 0);
     }
-    let audit = cluster.admin(0).must("GET", "/v1/audit", &Value::Null).to_string();
-    assert!(audit.contains("quota (consumer acme)") && audit.contains("ticket"), "{audit}");
-    for (body, status) in [(json!({"policy": "quota"}), 400), (json!({"consumer": "nobody"}), 404)] {
-        assert_eq!(cluster.admin(0).ask("POST", "/v1/usage/reset", &body).unwrap().status, status, "{body}");
+    let audit = cluster
+        .admin(0)
+        .must("GET", "/v1/audit", &Value::Null)
+        .to_string();
+    assert!(
+        audit.contains("quota (consumer acme)") && audit.contains("ticket"),
+        "{audit}"
+    );
+    for (body, status) in [
+        (json!({"policy": "quota"}), 400),
+        (json!({"consumer": "nobody"}), 404),
+    ] {
+        assert_eq!(
+            cluster
+                .admin(0)
+                .ask("POST", "/v1/usage/reset", &body)
+                .unwrap()
+                .status,
+            status,
+            "{body}"
+        );
     }
 }

@@ -29,25 +29,51 @@ fn the_demo_feeds_its_canary_and_reverts_the_guarded_change_that_it_prints() {
     let dir = tempfile::tempdir().unwrap();
     let (contexts, printed) = (dir.path().join("contexts.toml"), dir.path().join("printed"));
     let mut start = Command::new("unshare");
-    start.args(["--map-root-user", "--net", "sh", "-c", r#"ip link set lo up && exec "$0" demo"#]);
-    start.arg(gwnode()).env("PHALANX_CONTEXT", &contexts).stdout(File::create(&printed).unwrap());
+    start.args([
+        "--map-root-user",
+        "--net",
+        "sh",
+        "-c",
+        r#"ip link set lo up && exec "$0" demo"#,
+    ]);
+    start
+        .arg(gwnode())
+        .env("PHALANX_CONTEXT", &contexts)
+        .stdout(File::create(&printed).unwrap());
     let mut demo = Demo(start.spawn().unwrap());
     let text = until("the demo prints its commands", || {
         assert_eq!(demo.0.try_wait().unwrap(), None, "the demo has ended");
-        fs::read_to_string(&printed).ok().filter(|text| text.contains("Ctrl-C ends it"))
+        fs::read_to_string(&printed)
+            .ok()
+            .filter(|text| text.contains("Ctrl-C ends it"))
     });
     let pid = demo.0.id().to_string();
     let run = |program: &Path, words: &[&str]| {
         let mut enter = Command::new("nsenter");
-        enter.args(["--target", &pid, "--user", "--net", "--preserve-credentials"]);
-        enter.arg(program).args(words).env("PHALANX_CONTEXT", &contexts).output().unwrap()
+        enter.args([
+            "--target",
+            &pid,
+            "--user",
+            "--net",
+            "--preserve-credentials",
+        ]);
+        enter
+            .arg(program)
+            .args(words)
+            .env("PHALANX_CONTEXT", &contexts)
+            .output()
+            .unwrap()
     };
     let gwctl = |words: &[&str]| {
-        let output = run(&gwnode().with_file_name("gwctl"), &[words, &["-o", "json"]].concat());
+        let output = run(
+            &gwnode().with_file_name("gwctl"),
+            &[words, &["-o", "json"]].concat(),
+        );
         serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()
     };
     until("the guard has a baseline", || {
-        (gwctl(&["traffic", "--route", "orders"])["total"]["requests"].as_u64()? >= 100).then_some(())
+        (gwctl(&["traffic", "--route", "orders"])["total"]["requests"].as_u64()? >= 100)
+            .then_some(())
     });
     until("both sides of the canary get requests", || {
         let status = gwctl(&["rollout", "status"]);
@@ -58,5 +84,8 @@ fn the_demo_feeds_its_canary_and_reverts_the_guarded_change_that_it_prints() {
     let guarded = text.lines().find(|line| line.contains("--guard")).unwrap();
     let output = run(Path::new("sh"), &["-c", guarded]);
     assert_eq!(output.status.code(), Some(9), "{output:?}");
-    assert_ne!(gwctl(&["rollout", "status"])["canaries"][0]["state"], "failed");
+    assert_ne!(
+        gwctl(&["rollout", "status"])["canaries"][0]["state"],
+        "failed"
+    );
 }

@@ -26,16 +26,25 @@ fn route_to_name(cluster: &Cluster, port: u16, mut upstream: Value) {
     if upstream["dns_refresh"].is_null() {
         upstream["dns_refresh"] = json!("1h");
     }
-    let document = json!({"version": 1, "upstreams": {"u": upstream}, "routes": {"all": {"upstream": "u"}}});
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    let document =
+        json!({"version": 1, "upstreams": {"u": upstream}, "routes": {"all": {"upstream": "u"}}});
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
 }
 
 fn status(cluster: &Cluster, index: usize) -> u16 {
-    http::get(cluster.nodes[index].proxy, "/", &[]).expect("the node responds").status
+    http::get(cluster.nodes[index].proxy, "/", &[])
+        .expect("the node responds")
+        .status
 }
 
 fn until_served(cluster: &Cluster) {
-    until("the target responds", || (status(cluster, 0) == 200).then_some(()));
+    until("the target responds", || {
+        (status(cluster, 0) == 200).then_some(())
+    });
 }
 
 #[test]
@@ -43,7 +52,9 @@ fn a_refused_connection_causes_a_lookup() {
     let ((dns, cluster), origin) = (start(), Origin::start());
     dns.set_addresses("web.test", &["127.0.0.2"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
-    until("the old address refuses", || (status(&cluster, 0) == 502).then_some(()));
+    until("the old address refuses", || {
+        (status(&cluster, 0) == 502).then_some(())
+    });
     dns.set_addresses("web.test", &["127.0.0.1"]);
     until_served(&cluster);
 }
@@ -54,10 +65,18 @@ fn a_failed_health_check_causes_a_lookup() {
     let old = Origin::start_on(SocketAddr::from(([127, 0, 0, 2], origin.address.port())));
     dns.set_addresses("web.test", &["127.0.0.2"]);
     let active = json!({"http": {"statuses": ["4xx"]}, "interval": "1s", "timeout": "500ms"});
-    route_to_name(&cluster, origin.address.port(), json!({"health": {"active": active}}));
-    until("the old address is checked", || (old.served() > 0).then_some(()));
+    route_to_name(
+        &cluster,
+        origin.address.port(),
+        json!({"health": {"active": active}}),
+    );
+    until("the old address is checked", || {
+        (old.served() > 0).then_some(())
+    });
     dns.set_addresses("web.test", &["127.0.0.1"]);
-    until("the new address is checked", || (origin.served() > 0).then_some(()));
+    until("the new address is checked", || {
+        (origin.served() > 0).then_some(())
+    });
 }
 
 #[test]
@@ -66,17 +85,26 @@ fn a_request_does_not_wait_for_a_host_that_is_gone() {
     let address = SocketAddr::from(([127, 0, 0, 2], origin.address.port()));
     let old = TcpListener::bind(address).unwrap();
     dns.set_addresses("web.test", &["127.0.0.2"]);
-    route_to_name(&cluster, address.port(), json!({"timeout": {"response": "1h"}}));
+    route_to_name(
+        &cluster,
+        address.port(),
+        json!({"timeout": {"response": "1h"}}),
+    );
     let proxy = cluster.nodes[0].proxy;
     let _open = thread::scope(|scope| {
         let first = scope.spawn(|| {
             until("the old host responds", || {
-                http::get(proxy, "/", &[]).ok().filter(|answer| answer.status == 200).map(drop)
+                http::get(proxy, "/", &[])
+                    .ok()
+                    .filter(|answer| answer.status == 200)
+                    .map(drop)
             })
         });
         let (mut stream, _) = old.accept().unwrap();
         assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+            .unwrap();
         first.join().unwrap();
         stream
     });
@@ -96,7 +124,11 @@ fn an_added_address_is_found_before_the_ttl_expires() {
     route_to_name(&cluster, origin.address.port(), json!({}));
     until_served(&cluster);
     dns.set_addresses("web.test", &["127.0.0.1", "127.0.0.2"]);
-    route_to_name(&cluster, origin.address.port(), json!({"dns_refresh": "1s"}));
+    route_to_name(
+        &cluster,
+        origin.address.port(),
+        json!({"dns_refresh": "1s"}),
+    );
     until("the added address gets requests", || {
         (status(&cluster, 0) == 200 && added.served() > 0).then_some(())
     });
@@ -107,16 +139,26 @@ fn restarted_and_new_nodes_have_addresses_while_the_dns_is_down() {
     let ((dns, mut cluster), origin) = (start(), Origin::start());
     dns.set_addresses("web.test", &["127.0.0.1"]);
     route_to_name(&cluster, origin.address.port(), json!({}));
-    until("the answer is stored", || cluster.nodes[0].data.join("dns-answers").exists().then_some(()));
+    until("the answer is stored", || {
+        cluster.nodes[0]
+            .data
+            .join("dns-answers")
+            .exists()
+            .then_some(())
+    });
     dns.silence(true);
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
-    until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+    until("the node is ready", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
     assert_eq!(status(&cluster, 0), 200);
 
     cluster.leader();
     cluster.join();
-    until("the new node has asked the first one", || (status(&cluster, 1) == 200).then_some(()));
+    until("the new node has asked the first one", || {
+        (status(&cluster, 1) == 200).then_some(())
+    });
 }
 
 #[test]
@@ -130,20 +172,38 @@ fn no_name_is_resolved_by_the_c_library() {
     let node = cluster.add();
     let request = json!({"address": address, "token": token, "advertise": by_name(node.peer)});
     node.admin.must("POST", "/v1/cluster/join", &request);
-    until("the new node is ready", || cluster.admin(1).is_ready().then_some(()));
+    until("the new node is ready", || {
+        cluster.admin(1).is_ready().then_some(())
+    });
 
     let authority = by_name(free_port());
-    let spec = json!({"hosts": ["a.example"], "acme": {"directory": format!("https://{authority}/dir")}});
+    let spec =
+        json!({"hosts": ["a.example"], "acme": {"directory": format!("https://{authority}/dir")}});
     cluster.admin(0).must("PUT", "/v1/certificates/shop", &spec);
     until("the order fails", || {
-        let problems = cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string();
+        let problems = cluster
+            .admin(0)
+            .must("GET", "/v1/problems", &Value::Null)
+            .to_string();
         problems.find(&format!("can't connect to {authority}"))
     });
 
     let mut gwctl = cluster.gwctl_command();
-    gwctl.env("LD_PRELOAD", library).env("PHALANX_ADDRESS", by_name(cluster.nodes[0].admin_tls));
-    gwctl.env("PHALANX_CA", cluster.formed["ca_certificate"].as_str().unwrap());
-    gwctl.env("PHALANX_TOKEN", cluster.formed["admin_token"].as_str().unwrap());
+    gwctl
+        .env("LD_PRELOAD", library)
+        .env("PHALANX_ADDRESS", by_name(cluster.nodes[0].admin_tls));
+    gwctl.env(
+        "PHALANX_CA",
+        cluster.formed["ca_certificate"].as_str().unwrap(),
+    );
+    gwctl.env(
+        "PHALANX_TOKEN",
+        cluster.formed["admin_token"].as_str().unwrap(),
+    );
     let output = gwctl.args(["route", "list"]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

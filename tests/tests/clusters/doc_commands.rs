@@ -34,9 +34,22 @@ impl Reader {
         let dir = TempDir::new().unwrap();
         let certified = rcgen::generate_simple_self_signed(["api.example".to_owned()]).unwrap();
         fs::write(dir.path().join("fullchain.pem"), certified.cert.pem()).unwrap();
-        fs::write(dir.path().join("privkey.pem"), certified.signing_key.serialize_pem()).unwrap();
-        fs::write(dir.path().join(".curlrc"), "write-out = \"status %{http_code}\"\n").unwrap();
-        let mut reader = Self { replacements: Vec::new(), serve: None, others: Vec::new(), dir };
+        fs::write(
+            dir.path().join("privkey.pem"),
+            certified.signing_key.serialize_pem(),
+        )
+        .unwrap();
+        fs::write(
+            dir.path().join(".curlrc"),
+            "write-out = \"status %{http_code}\"\n",
+        )
+        .unwrap();
+        let mut reader = Self {
+            replacements: Vec::new(),
+            serve: None,
+            others: Vec::new(),
+            dir,
+        };
         fs::create_dir(reader.second_dir()).unwrap();
         // This one comes first, because other replacements can begin with the same text.
         reader.replace("127.0.0.1:3000", &free_port().to_string());
@@ -68,25 +81,48 @@ impl Reader {
     }
 
     fn translate(&self, text: &str) -> String {
-        self.replacements.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
+        self.replacements
+            .iter()
+            .fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
     }
 
     fn shell(&self, line: &str) -> Command {
-        let path = format!("{}:{}", gwnode().parent().unwrap().display(), env::var("PATH").unwrap());
+        let path = format!(
+            "{}:{}",
+            gwnode().parent().unwrap().display(),
+            env::var("PATH").unwrap()
+        );
         let mut shell = Command::new("sh");
-        let is_on_second =
-            ["gwnode run ", "gwctl cluster join ", "gwctl --socket "].iter().any(|part| line.contains(part));
-        shell.current_dir(if is_on_second { self.second_dir() } else { self.dir.path().to_owned() });
-        shell.arg("-c").arg(self.translate(line)).stdin(Stdio::null());
-        shell.env("PATH", path).env("HOME", self.dir.path()).env("no_proxy", "*");
-        shell.env("CURL_HOME", self.dir.path()).env("PHALANX_CONTEXT", self.dir.path().join("contexts.toml"));
+        let is_on_second = ["gwnode run ", "gwctl cluster join ", "gwctl --socket "]
+            .iter()
+            .any(|part| line.contains(part));
+        shell.current_dir(if is_on_second {
+            self.second_dir()
+        } else {
+            self.dir.path().to_owned()
+        });
+        shell
+            .arg("-c")
+            .arg(self.translate(line))
+            .stdin(Stdio::null());
+        shell
+            .env("PATH", path)
+            .env("HOME", self.dir.path())
+            .env("no_proxy", "*");
+        shell
+            .env("CURL_HOME", self.dir.path())
+            .env("PHALANX_CONTEXT", self.dir.path().join("contexts.toml"));
         shell
     }
 
     /// Starts a process on a machine. The ports that the pages leave at their defaults are replaced.
     fn spawn(&self, line: &str, host: &str) -> Child {
         let mut shell = self.shell(&format!("exec {line}"));
-        for (variable, port) in [("PHALANX_PEER", 7000), ("PHALANX_PROXY", 8080), ("PHALANX_ADMIN", 9000)] {
+        for (variable, port) in [
+            ("PHALANX_PEER", 7000),
+            ("PHALANX_PROXY", 8080),
+            ("PHALANX_ADMIN", 9000),
+        ] {
             shell.env(variable, self.translate(&format!("{host}:{port}")));
         }
         shell.env("PHALANX_WORKERS", "1").spawn().unwrap()
@@ -102,7 +138,10 @@ impl Reader {
         fs::write(&log, "").unwrap();
         self.serve = Some(self.spawn(&format!("{line} > serve.log 2>&1"), "10.0.0.1"));
         until("the node serves the file", || {
-            fs::read_to_string(&log).ok()?.contains("Listening on").then_some(())
+            fs::read_to_string(&log)
+                .ok()?
+                .contains("Listening on")
+                .then_some(())
         });
     }
 
@@ -110,25 +149,38 @@ impl Reader {
         self.replace("0.0.0.0:8443", &free_port().to_string());
         self.others.push(self.spawn(line, "10.0.0.2"));
         let admin = self.second_node();
-        until("the node responds", || admin.ask("GET", "/healthz", &Value::Null).ok());
+        until("the node responds", || {
+            admin.ask("GET", "/healthz", &Value::Null).ok()
+        });
     }
 
     /// Repeats a request until it gets the status in the line's comment, or else 200.
     fn request(&self, line: &str) {
-        let comment = line.split_once(" # ").and_then(|(_, comment)| comment.get(..3)?.parse::<u16>().ok());
+        let comment = line
+            .split_once(" # ")
+            .and_then(|(_, comment)| comment.get(..3)?.parse::<u16>().ok());
         let expected = format!("status {}", comment.unwrap_or(200));
         until(&format!("`{line}` gets {expected}"), || {
-            self.shell(line).output().unwrap().stdout.ends_with(expected.as_bytes()).then_some(())
+            self.shell(line)
+                .output()
+                .unwrap()
+                .stdout
+                .ends_with(expected.as_bytes())
+                .then_some(())
         });
     }
 
     /// Runs a command that must succeed, and remembers the credentials that it prints.
     fn run(&mut self, line: &str) {
         let output = self.shell(line).output().unwrap();
-        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "{line}: {printed}");
         for (prefix, placeholder) in [("gwj1", "gwj1…"), ("gw_live_", "KEY")] {
-            if let Some(credential) = printed.split_whitespace().find(|word| word.starts_with(prefix)) {
+            if let Some(credential) = printed
+                .split_whitespace()
+                .find(|word| word.starts_with(prefix))
+            {
                 self.replace(placeholder, credential);
             }
         }

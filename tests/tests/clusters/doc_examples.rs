@@ -26,14 +26,23 @@ pub(crate) struct Block<'a> {
 pub(crate) fn blocks(page: &str) -> Vec<Block<'_>> {
     let (mut blocks, mut lines) = (Vec::new(), page.lines().enumerate());
     while let Some((index, line)) = lines.next() {
-        let Some(language) = line.trim().strip_prefix("```") else { continue };
+        let Some(language) = line.trim().strip_prefix("```") else {
+            continue;
+        };
         let indent = line.len() - line.trim_start().len();
         let mut text = String::new();
-        for (_, inner) in lines.by_ref().take_while(|(_, inner)| inner.trim() != "```") {
+        for (_, inner) in lines
+            .by_ref()
+            .take_while(|(_, inner)| inner.trim() != "```")
+        {
             text.push_str(inner.get(indent..).unwrap_or_default());
             text.push('\n');
         }
-        blocks.push(Block { line: index + 1, language, text });
+        blocks.push(Block {
+            line: index + 1,
+            language,
+            text,
+        });
     }
     blocks
 }
@@ -42,8 +51,11 @@ pub(crate) fn blocks(page: &str) -> Vec<Block<'_>> {
 /// in `may_lack` are no errors.
 fn plan(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> {
     let plan = gwctl.feed("plan -f -", document);
-    let is_allowed =
-        |error: &str| may_lack.iter().any(|kind| error.contains(&format!(": there is no {kind} ")));
+    let is_allowed = |error: &str| {
+        may_lack
+            .iter()
+            .any(|kind| error.contains(&format!(": there is no {kind} ")))
+    };
     let mut errors = plan.err.lines().filter(|line| line.starts_with("  - "));
     if plan.code == 0 || is_allowed(&plan.err) && errors.all(is_allowed) {
         Ok(())
@@ -56,9 +68,17 @@ fn plan(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> 
 fn plan_and_check(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> {
     let file = gwctl.contexts.with_file_name("example.yaml");
     fs::write(&file, document).unwrap();
-    let checked = Command::new(gwnode()).args(["check", "-f"]).arg(&file).output().unwrap();
+    let checked = Command::new(gwnode())
+        .args(["check", "-f"])
+        .arg(&file)
+        .output()
+        .unwrap();
     let planned = plan(gwctl, document, may_lack);
-    assert_eq!(checked.status.success(), planned.is_ok(), "{document}\n{checked:?}\n{planned:?}");
+    assert_eq!(
+        checked.status.success(),
+        planned.is_ok(),
+        "{document}\n{checked:?}\n{planned:?}"
+    );
     planned
 }
 
@@ -67,18 +87,39 @@ fn check(gwctl: &Gwctl, block: &Block<'_>) -> Option<Result<(), String>> {
     /// The objects that a document can't contain, because commands store them.
     const STORED: [&str; 4] = ["secret", "schema", "rule set", "certificate"];
     /// A part may leave out any object that it refers to.
-    const ANY: [&str; 8] =
-        ["secret", "schema", "rule set", "certificate", "upstream", "policy", "group", "consumer"];
-    const KINDS: [&str; 5] = ["upstreams:", "policies:", "groups:", "routes:", "tcp_routes:"];
+    const ANY: [&str; 8] = [
+        "secret",
+        "schema",
+        "rule set",
+        "certificate",
+        "upstream",
+        "policy",
+        "group",
+        "consumer",
+    ];
+    const KINDS: [&str; 5] = [
+        "upstreams:",
+        "policies:",
+        "groups:",
+        "routes:",
+        "tcp_routes:",
+    ];
     let text = block.text.as_str();
-    let first = text.lines().find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
+    let first = text
+        .lines()
+        .find(|line| !line.is_empty() && !line.starts_with('#'))
+        .unwrap_or_default();
     let has_version = first.starts_with("version: 1");
     // Alerts of Prometheus are in groups, too. A text with an ellipsis is shortened, and one with
     // `!value` needs other files.
-    let is_config = !["\n  - name:", "…", "!value "].iter().any(|mark| text.contains(mark));
+    let is_config = !["\n  - name:", "…", "!value "]
+        .iter()
+        .any(|mark| text.contains(mark));
     match block.language {
         "yaml" if has_version => Some(plan_and_check(gwctl, text, &STORED)),
-        "yaml" => Some(Err("begin the block with `version: 1`, or mark it `yaml,part`".to_owned())),
+        "yaml" => Some(Err(
+            "begin the block with `version: 1`, or mark it `yaml,part`".to_owned(),
+        )),
         "yaml,part" if is_config && has_version => Some(plan(gwctl, text, &ANY)),
         "yaml,part" if is_config && KINDS.iter().any(|kind| text.starts_with(kind)) => {
             Some(plan(gwctl, &format!("version: 1\n{text}"), &ANY))
@@ -93,14 +134,25 @@ fn config_examples_in_the_docs_are_accepted() {
     let (_cluster, gwctl) = formed(dir.path());
     let read = |page: &str| fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
     let summary = read("docs/SUMMARY.md");
-    let links = summary.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-    let pages = links.filter(|link| !link.starts_with("adr/")).map(|link| format!("docs/{link}"));
+    let links = summary
+        .split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next());
+    let pages = links
+        .filter(|link| !link.starts_with("adr/"))
+        .map(|link| format!("docs/{link}"));
     let (mut count, mut refused) = (0, Vec::new());
     for page in pages.chain(["README.md".to_owned()]) {
         for block in blocks(&read(&page)) {
-            let Some(result) = check(&gwctl, &block) else { continue };
+            let Some(result) = check(&gwctl, &block) else {
+                continue;
+            };
             count += 1;
-            refused.extend(result.err().map(|error| format!("{page}:{}: {error}", block.line)));
+            refused.extend(
+                result
+                    .err()
+                    .map(|error| format!("{page}:{}: {error}", block.line)),
+            );
         }
     }
     assert!(count > 30, "only {count} examples found");
@@ -112,11 +164,23 @@ fn invalid_examples_are_found() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
     for (language, text, is_valid) in [
-        ("yaml", "# A comment\nversion: 1\npolicies: {a: {type: basic, users: {secret: a}}}", true),
+        (
+            "yaml",
+            "# A comment\nversion: 1\npolicies: {a: {type: basic, users: {secret: a}}}",
+            true,
+        ),
         ("yaml", "routes: {a: {respond: {status: 200}}}", false),
-        ("yaml", "version: 1\nroutes: {a: {upstream: missing}}", false),
+        (
+            "yaml",
+            "version: 1\nroutes: {a: {upstream: missing}}",
+            false,
+        ),
         ("yaml,part", "routes: {a: {upstream: missing}}", true),
-        ("yaml,part", "routes: {a: {upstream: missing, typo: 1}}", false),
+        (
+            "yaml,part",
+            "routes: {a: {upstream: missing, typo: 1}}",
+            false,
+        ),
     ] {
         let page = format!("```{language}\n{text}\n```\n");
         let result = check(&gwctl, &blocks(&page)[0]).unwrap();

@@ -40,14 +40,23 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the `#fragment` of a heading, as on GitHub and in mdBook.
 fn anchor(heading: &str) -> String {
-    let characters = heading.trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    characters.collect::<String>().to_lowercase().replace(' ', "-")
+    let characters = heading
+        .trim()
+        .chars()
+        .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    characters
+        .collect::<String>()
+        .to_lowercase()
+        .replace(' ', "-")
 }
 
 /// The targets of a page's links, without links to other sites.
 fn links(text: &str) -> Vec<&str> {
     let targets = prose(text).flat_map(|line| line.split("](").skip(1));
-    targets.filter_map(|rest| rest.split(')').next()).filter(|link| !link.contains("://")).collect()
+    targets
+        .filter_map(|rest| rest.split(')').next())
+        .filter(|link| !link.contains("://"))
+        .collect()
 }
 
 /// Removes `x/..` from a path.
@@ -72,7 +81,8 @@ fn problem(page: &Path, link: &str) -> Option<String> {
     };
     if page.starts_with("docs") && !target.starts_with("docs") {
         return Some(
-            "leaves docs/, so it would be broken on the site: name the file without a link".to_owned(),
+            "leaves docs/, so it would be broken on the site: name the file without a link"
+                .to_owned(),
         );
     }
     let full = Path::new(ROOT).join(&target);
@@ -97,7 +107,9 @@ fn every_link_leads_to_a_file_and_a_heading() {
     for page in &pages {
         let text = fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
         for link in links(&text) {
-            broken.extend(problem(page, link).map(|why| format!("{}: ({link}) {why}", page.display())));
+            broken.extend(
+                problem(page, link).map(|why| format!("{}: ({link}) {why}", page.display())),
+            );
         }
     }
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
@@ -106,7 +118,10 @@ fn every_link_leads_to_a_file_and_a_heading() {
 #[test]
 fn every_page_of_docs_is_in_the_table_of_contents() {
     let summary = fs::read_to_string(Path::new(ROOT).join("docs/SUMMARY.md")).unwrap();
-    let listed: BTreeSet<PathBuf> = links(&summary).iter().map(|link| Path::new("docs").join(link)).collect();
+    let listed: BTreeSet<PathBuf> = links(&summary)
+        .iter()
+        .map(|link| Path::new("docs").join(link))
+        .collect();
     let mut pages = BTreeSet::new();
     find_files(Path::new("docs"), ".md", &mut pages).unwrap();
     pages.remove(Path::new("docs/SUMMARY.md"));
@@ -119,7 +134,12 @@ fn broken_links_are_found() {
     let page = Path::new("docs/README.md");
     assert_eq!(problem(page, "start/demo.md"), None);
     assert_eq!(problem(page, "start/cluster.md#add-two-nodes"), None);
-    for link in ["start/none.md", "start/cluster.md#none", "#none", "../README.md"] {
+    for link in [
+        "start/none.md",
+        "start/cluster.md#none",
+        "#none",
+        "../README.md",
+    ] {
         assert!(problem(page, link).is_some(), "{link}");
     }
 }
@@ -134,12 +154,17 @@ fn source_files_that_the_docs_name_exist() {
     let mut missing = Vec::new();
     for page in &pages {
         let text = fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
-        let names =
-            text.split('`').filter(|name| name.ends_with(".rs") && !name.contains(char::is_whitespace));
+        let names = text
+            .split('`')
+            .filter(|name| name.ends_with(".rs") && !name.contains(char::is_whitespace));
         let unknown = names.filter(|name| !sources.iter().any(|source| source.ends_with(name)));
         missing.extend(unknown.map(|name| format!("{}: {name}", page.display())));
     }
-    assert!(missing.is_empty(), "these files don't exist:\n{}", missing.join("\n"));
+    assert!(
+        missing.is_empty(),
+        "these files don't exist:\n{}",
+        missing.join("\n")
+    );
 }
 
 #[test]
@@ -151,20 +176,36 @@ fn every_decision_has_a_status_and_is_in_the_index() {
     pages.remove(Path::new("docs/adr/README.md"));
     for page in pages {
         let name = page.file_name().unwrap().to_str().unwrap();
-        assert!(links(&index).contains(&name), "docs/adr/README.md lacks {name}");
+        assert!(
+            links(&index).contains(&name),
+            "docs/adr/README.md lacks {name}"
+        );
         let text = read(&page);
-        let status = text.split("\n\n").nth(1).and_then(|first| first.strip_prefix("**Status:** "));
-        let is_known = |status: &str| status.starts_with("accepted") || status.starts_with("replaced by [");
-        assert!(status.is_some_and(is_known), "{name} must begin with its status");
+        let status = text
+            .split("\n\n")
+            .nth(1)
+            .and_then(|first| first.strip_prefix("**Status:** "));
+        let is_known =
+            |status: &str| status.starts_with("accepted") || status.starts_with("replaced by [");
+        assert!(
+            status.is_some_and(is_known),
+            "{name} must begin with its status"
+        );
     }
 }
 
 /// True if the line names a release file or an image tag of another version than `version`.
 fn names_another_release(line: &str, version: &str) -> bool {
-    let suffixes = line.split("phalanx").skip(1).filter_map(|rest| rest.strip_prefix(['-', '_', ':']));
-    let numbers = suffixes.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit() && c != '.').next());
+    let suffixes = line
+        .split("phalanx")
+        .skip(1)
+        .filter_map(|rest| rest.strip_prefix(['-', '_', ':']));
+    let numbers =
+        suffixes.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit() && c != '.').next());
     // A number without a dot is a pod or a port, as in `phalanx-0` and `phalanx:9000`.
-    numbers.map(|number| number.trim_matches('.')).any(|number| number.contains('.') && number != version)
+    numbers
+        .map(|number| number.trim_matches('.'))
+        .any(|number| number.contains('.') && number != version)
 }
 
 #[test]
@@ -202,8 +243,16 @@ fn names_of_other_releases_are_found() {
         assert!(!names_another_release(line, "1.2.3"), "{line}");
         assert!(names_another_release(line, "1.2.30"), "{line}");
     }
-    assert!(names_another_release("docker tag phalanx:1.2.3 phalanx:1.2.2", "1.2.3"));
-    for line in ["phalanx-0.phalanx:9000", "phalanx:dev", "phalanx_old.deb", "From 0.1.0 to 0.2.0"] {
+    assert!(names_another_release(
+        "docker tag phalanx:1.2.3 phalanx:1.2.2",
+        "1.2.3"
+    ));
+    for line in [
+        "phalanx-0.phalanx:9000",
+        "phalanx:dev",
+        "phalanx_old.deb",
+        "From 0.1.0 to 0.2.0",
+    ] {
         assert!(!names_another_release(line, "1.2.3"), "{line}");
     }
 }

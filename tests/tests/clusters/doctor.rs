@@ -9,12 +9,24 @@ use serde_json::{Value, json};
 /// the tests may be full or slow, which is no matter of these tests.
 fn problems(cluster: &Cluster) -> (Vec<String>, Value) {
     let mut report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
-    let of_machine = |found: &Value| found["problem"] == "DiskFull" || found["problem"] == "DiskSlow";
-    report["problems"].as_array_mut().unwrap().retain(|found| !of_machine(found));
+    let of_machine =
+        |found: &Value| found["problem"] == "DiskFull" || found["problem"] == "DiskSlow";
+    report["problems"]
+        .as_array_mut()
+        .unwrap()
+        .retain(|found| !of_machine(found));
     // A crash stays in the report after it has ended.
-    let found =
-        report["problems"].as_array().unwrap().iter().filter(|found| found["problem"] != "NodeCrashed");
-    (found.map(|found| found["problem"].as_str().unwrap().to_owned()).collect(), report)
+    let found = report["problems"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|found| found["problem"] != "NodeCrashed");
+    (
+        found
+            .map(|found| found["problem"].as_str().unwrap().to_owned())
+            .collect(),
+        report,
+    )
 }
 
 fn until_found(cluster: &Cluster, wanted: &[&str]) -> Value {
@@ -27,36 +39,65 @@ fn until_found(cluster: &Cluster, wanted: &[&str]) -> Value {
 #[test]
 fn problems_are_found_and_gone_after_the_cure() {
     // As many connections as every system allows.
-    let usual = [("PHALANX_CONNECTIONS_MAX", "100")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let (mut cluster, origin) = (Cluster::form_of(gwnode(), usual.clone().into(), 3), Origin::start());
+    let usual = [("PHALANX_CONNECTIONS_MAX", "100")]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let (mut cluster, origin) = (
+        Cluster::form_of(gwnode(), usual.clone().into(), 3),
+        Origin::start(),
+    );
     cluster.route_to(&origin, 0);
     let report = until_found(&cluster, &[]);
     assert_eq!(report["nodes"].as_array().unwrap().len(), 3, "{report}");
 
     // A target that refuses connections.
     let dead = phalanx_tests::node::free_port().to_string();
-    let active = json!({"http": {"path": "/"}, "interval": "250ms", "timeout": "250ms", "unhealthy": 2});
+    let active =
+        json!({"http": {"path": "/"}, "interval": "250ms", "timeout": "250ms", "unhealthy": 2});
     let spec = json!({
         "targets": [{"address": origin.address.to_string()}, {"address": dead}], "health": {"active": active},
     });
     let changed = cluster.admin(0).must("PUT", "/v1/upstreams/origin", &spec);
     let report = until_found(&cluster, &["TargetsOut"]);
     let (found, revision) = (&report["problems"][0], &changed["revision"]);
-    assert!(found["what"].as_str().unwrap().starts_with("1 of 2 targets of upstream origin is unavailable"));
-    assert!(found["next"].as_str().unwrap().ends_with(&format!("gwctl revert {revision}")), "{report}");
-    cluster.admin(0).must("POST", "/v1/revert", &json!({"revision": revision}));
+    assert!(
+        found["what"]
+            .as_str()
+            .unwrap()
+            .starts_with("1 of 2 targets of upstream origin is unavailable")
+    );
+    assert!(
+        found["next"]
+            .as_str()
+            .unwrap()
+            .ends_with(&format!("gwctl revert {revision}")),
+        "{report}"
+    );
+    cluster
+        .admin(0)
+        .must("POST", "/v1/revert", &json!({"revision": revision}));
     until_found(&cluster, &[]);
 
     // A node with other settings, some of which its system can't provide.
-    let settings = [("PHALANX_HEADERS_MAX", "50"), ("PHALANX_CONNECTIONS_MAX", "16777216")];
+    let settings = [
+        ("PHALANX_HEADERS_MAX", "50"),
+        ("PHALANX_CONNECTIONS_MAX", "16777216"),
+    ];
     let node = &mut cluster.nodes[1];
     assert!(node.stop().success());
-    node.environment = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    node.environment = settings
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
     node.start();
     let report = until_found(&cluster, &["FewFiles", "SettingsDiffer"]);
     let id = cluster.admin(1).id();
     assert_eq!(report["problems"][0]["nodes"], json!([id]), "{report}");
-    assert!(report["problems"][1]["what"].as_str().unwrap().contains("headers_max"), "{report}");
+    assert!(
+        report["problems"][1]["what"]
+            .as_str()
+            .unwrap()
+            .contains("headers_max"),
+        "{report}"
+    );
     let node = &mut cluster.nodes[1];
     assert!(node.stop().success());
     node.environment = usual.into();
@@ -75,7 +116,9 @@ fn problems_are_found_and_gone_after_the_cure() {
 fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
     let mut cluster = Cluster::form(1);
     let has_crashed = |cluster: &Cluster| {
-        until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+        until("the node is ready", || {
+            cluster.admin(0).is_ready().then_some(())
+        });
         problems(cluster).1.to_string().contains("NodeCrashed")
     };
     assert!(!has_crashed(&cluster));
@@ -97,42 +140,59 @@ fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
 #[test]
 fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
     let dead = phalanx_tests::node::free_port().to_string();
-    let settings = [("PHALANX_CONNECTIONS_MAX", "100"), ("PHALANX_DNS_SERVERS", dead.as_str())];
+    let settings = [
+        ("PHALANX_CONNECTIONS_MAX", "100"),
+        ("PHALANX_DNS_SERVERS", dead.as_str()),
+    ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let cluster = Cluster::form_of(gwnode(), settings.into(), 1);
     let put = |path: &str, spec: Value| drop(cluster.admin(0).must("PUT", path, &spec));
-    put("/v1/upstreams/web", json!({"targets": [{"address": "web.example:80"}]}));
+    put(
+        "/v1/upstreams/web",
+        json!({"targets": [{"address": "web.example:80"}]}),
+    );
     put(
         "/v1/policies/tokens",
         json!({"type": "jwt", "issuer": format!("http://{dead}"), "audience": ["api"]}),
     );
-    put("/v1/routes/web", json!({"hosts": ["a.example"], "upstream": "web"}));
+    put(
+        "/v1/routes/web",
+        json!({"hosts": ["a.example"], "upstream": "web"}),
+    );
     put(
         "/v1/routes/api",
         json!({"hosts": ["b.example"], "policies": ["tokens"], "respond": {"status": 200}}),
     );
-    for (kind, route, cause) in
-        [("NameUnresolved", "web", "the name server fails"), ("ProviderDown", "api", "can't connect to")]
-    {
+    for (kind, route, cause) in [
+        ("NameUnresolved", "web", "the name server fails"),
+        ("ProviderDown", "api", "can't connect to"),
+    ] {
         let found = until(&format!("the doctor finds {kind} for {route}"), || {
             let report = problems(&cluster).1;
             let mut all = report["problems"].as_array()?.iter();
-            all.find(|found| found["problem"] == kind && found["routes"] == json!([route])).cloned()
+            all.find(|found| found["problem"] == kind && found["routes"] == json!([route]))
+                .cloned()
         });
         assert!(found["what"].as_str().unwrap().contains(cause), "{found}");
-        assert!(found["severity"] == "critical" && found["revision"].is_null(), "{found}");
+        assert!(
+            found["severity"] == "critical" && found["revision"].is_null(),
+            "{found}"
+        );
     }
 }
 
 #[test]
 fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     let usual = [("PHALANX_CONNECTIONS_MAX".to_owned(), "100".to_owned())];
-    let (mut cluster, dir) =
-        (Cluster::form_of(gwnode(), usual.clone().into(), 2), tempfile::tempdir().unwrap());
+    let (mut cluster, dir) = (
+        Cluster::form_of(gwnode(), usual.clone().into(), 2),
+        tempfile::tempdir().unwrap(),
+    );
     let mut params = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
     params.not_after = (SystemTime::now() + Duration::from_secs(7 * 86_400)).into();
     let key = rcgen::KeyPair::generate().unwrap();
-    let [chain_file, key_file] = ["chain", "key"].map(|name| dir.path().join(name).display().to_string());
+    let [chain_file, key_file] =
+        ["chain", "key"].map(|name| dir.path().join(name).display().to_string());
     std::fs::write(&chain_file, params.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(&key_file, key.serialize_pem()).unwrap();
     let socket = cluster.admin(0).socket().display().to_string();
@@ -148,10 +208,15 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
         &key_file,
     ]);
     until_found(&cluster, &["CertificateEnds", "FewVoters"]);
-    cluster.admin(0).must("DELETE", "/v1/certificates/shop", &Value::Null);
+    cluster
+        .admin(0)
+        .must("DELETE", "/v1/certificates/shop", &Value::Null);
     let report = until_found(&cluster, &["FewVoters"]);
     let mut all = report["problems"].as_array().unwrap().iter();
-    assert!(all.all(|found| found["since_ms"] != 0 && found["nodes"][0].is_u64()), "{report}");
+    assert!(
+        all.all(|found| found["since_ms"] != 0 && found["nodes"][0].is_u64()),
+        "{report}"
+    );
 
     cluster.nodes[1].kill();
     Preload::build(dir.path()).load(&mut cluster.nodes[1], 3_600);
@@ -160,13 +225,22 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
 
     cluster.nodes[1].kill();
     until("the doctor misses the majority", || {
-        problems(&cluster).0.contains(&"NoQuorum".to_owned()).then_some(())
+        problems(&cluster)
+            .0
+            .contains(&"NoQuorum".to_owned())
+            .then_some(())
     });
-    until("the status shows the dead node as a voter without a phase", || {
-        let status = cluster.admin(0).status();
-        let dead = status["members"].as_array()?.iter().find(|member| member["health"] == "down")?;
-        (dead["role"] == "voter" && dead["phase"] == "").then_some(())
-    });
+    until(
+        "the status shows the dead node as a voter without a phase",
+        || {
+            let status = cluster.admin(0).status();
+            let dead = status["members"]
+                .as_array()?
+                .iter()
+                .find(|member| member["health"] == "down")?;
+            (dead["role"] == "voter" && dead["phase"] == "").then_some(())
+        },
+    );
     cluster.nodes[1].environment = usual.into();
     cluster.nodes[1].start();
     until_found(&cluster, &["FewVoters"]);
@@ -178,15 +252,23 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
     let preload = Preload::build(dir.path());
     cluster.nodes[0].kill();
     preload.load(&mut cluster.nodes[0], 0);
-    cluster.nodes[0].environment.insert("PHALANX_TEST_SILENCE_S".into(), "5".into());
+    cluster.nodes[0]
+        .environment
+        .insert("PHALANX_TEST_SILENCE_S".into(), "5".into());
     cluster.nodes[0].start();
-    until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+    until("the node is ready", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
     let lost = cluster.admin(2).id().to_string();
     cluster.nodes[2].kill();
     cluster.links().cut_protocol(Protocol::Udp, 1, 0);
     let subjects = |kind: &str| -> Vec<Value> {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
-        let found = report["problems"].as_array().unwrap().iter().filter(|found| found["problem"] == kind);
+        let found = report["problems"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|found| found["problem"] == kind);
         found.map(|found| found["subject"].clone()).collect()
     };
 
@@ -194,13 +276,23 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
     let mut batch = 0;
     until("the doctor finds the slow disk", || {
         batch += 1;
-        (0..20).for_each(|number| drop(cluster.admin(0).put_route(&format!("r{batch}-{number}"), "10s")));
+        (0..20).for_each(|number| {
+            drop(
+                cluster
+                    .admin(0)
+                    .put_route(&format!("r{batch}-{number}"), "10s"),
+            )
+        });
         preload.set_sync_time(Duration::ZERO);
         subjects("DiskSlow").pop()
     });
 
     let blocked = json!(cluster.admin(1).id().to_string());
-    until("the doctor tells a lost node from blocked datagrams", || {
-        (subjects("NodeDown") == [json!(lost)] && subjects("LimitsCutOff").contains(&blocked)).then_some(())
-    });
+    until(
+        "the doctor tells a lost node from blocked datagrams",
+        || {
+            (subjects("NodeDown") == [json!(lost)] && subjects("LimitsCutOff").contains(&blocked))
+                .then_some(())
+        },
+    );
 }

@@ -15,7 +15,10 @@ const SECRET: &str = "a-credential-that-no-file-may-reveal";
 /// Returns all files below a directory, with their content.
 fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
         if path.is_dir() {
             found.extend(files(&path));
         } else if let Ok(content) = fs::read(&path) {
@@ -31,7 +34,12 @@ fn revealing(node: &Node) -> Vec<PathBuf> {
     let mut needles = Vec::new();
     for text in [SECRET, "BEGIN PRIVATE KEY"] {
         needles.push(text.to_owned());
-        needles.push(text.bytes().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat());
+        needles.push(
+            text.bytes()
+                .map(|byte| format!("{byte:02x}"))
+                .collect::<Vec<_>>()
+                .concat(),
+        );
         needles.extend((0..3).map(|skip| STANDARD.encode(&text[skip..skip + 15])));
     }
     let has_needle = |bytes: &[u8]| {
@@ -39,7 +47,8 @@ fn revealing(node: &Node) -> Vec<PathBuf> {
         needles.iter().any(|needle| text.contains(needle.as_str()))
     };
     let reveals = |bytes: &[u8]| {
-        let frames = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&[0x28, 0xb5, 0x2f, 0xfd]));
+        let frames =
+            (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&[0x28, 0xb5, 0x2f, 0xfd]));
         let mut unpacked = frames.map(|at| {
             let mut plain = Vec::new();
             // Other bytes follow the frame.
@@ -48,7 +57,11 @@ fn revealing(node: &Node) -> Vec<PathBuf> {
         });
         has_needle(bytes) || unpacked.any(|plain| has_needle(&plain))
     };
-    files(&node.data).into_iter().filter(|(_, bytes)| reveals(bytes)).map(|(path, _)| path).collect()
+    files(&node.data)
+        .into_iter()
+        .filter(|(_, bytes)| reveals(bytes))
+        .map(|(path, _)| path)
+        .collect()
 }
 
 fn put_secret(node: &Node, name: &str) {
@@ -56,20 +69,39 @@ fn put_secret(node: &Node, name: &str) {
         "match": [{"path": {"exact": format!("/{name}")}}],
         "respond": {"status": 200}, "response": {"headers": {"set": {"authorization": SECRET}}},
     });
-    node.admin.must("PUT", &format!("/v1/routes/{name}"), &route);
+    node.admin
+        .must("PUT", &format!("/v1/routes/{name}"), &route);
 }
 
 /// Writes a key file with a line for each digit, for the next start of the node.
 fn set_key(node: &mut Node, file: &Path, digits: &[&str]) {
-    fs::write(file, digits.iter().map(|digit| digit.repeat(64) + "\n").collect::<String>()).unwrap();
-    node.environment.insert("PHALANX_DATA_KEY_FILE".to_owned(), file.display().to_string());
+    fs::write(
+        file,
+        digits
+            .iter()
+            .map(|digit| digit.repeat(64) + "\n")
+            .collect::<String>(),
+    )
+    .unwrap();
+    node.environment.insert(
+        "PHALANX_DATA_KEY_FILE".to_owned(),
+        file.display().to_string(),
+    );
 }
 
 fn assert_refused(node: &mut Node, code: i32, reason: &str) {
     let (before, logged) = (files(&node.data), node.log_text().len());
-    assert_eq!(node.run_until_exit().code(), Some(code), "{}", node.log_text());
+    assert_eq!(
+        node.run_until_exit().code(),
+        Some(code),
+        "{}",
+        node.log_text()
+    );
     let log = node.log_text().split_off(logged);
-    assert!(log.contains(reason) && !log.contains("can't be trusted"), "{log}");
+    assert!(
+        log.contains(reason) && !log.contains("can't be trusted"),
+        "{log}"
+    );
     assert!(files(&node.data) == before, "a file has changed");
 }
 
@@ -79,10 +111,15 @@ fn join_encrypted(cluster: &mut Cluster, credentials: &Path) {
     let node = cluster.add();
     assert!(node.stop().success());
     fs::write(credentials.join("data-key"), "f".repeat(64)).unwrap();
-    node.environment.insert("CREDENTIALS_DIRECTORY".to_owned(), credentials.display().to_string());
+    node.environment.insert(
+        "CREDENTIALS_DIRECTORY".to_owned(),
+        credentials.display().to_string(),
+    );
     node.start();
     node.admin.must("POST", "/v1/cluster/join", &join);
-    until("the new node has the config", || node.admin.has_route("second").then_some(()));
+    until("the new node has the config", || {
+        node.admin.has_route("second").then_some(())
+    });
 }
 
 #[test]
@@ -93,11 +130,18 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
     assert!(first.nodes[0].stop().success());
     // A restored node has a snapshot, and sends it to each node that joins.
     let mut cluster = Cluster::restored(&first.nodes[0].data);
-    until("the restored node leads", || cluster.admin(0).is_ready().then_some(()));
+    until("the restored node leads", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
     put_secret(&cluster.nodes[0], "second");
     let plain = revealing(&cluster.nodes[0]);
     for name in ["identity.json", "snapshots", "log"] {
-        assert!(plain.iter().any(|path| path.starts_with(cluster.nodes[0].data.join(name))), "{name}");
+        assert!(
+            plain
+                .iter()
+                .any(|path| path.starts_with(cluster.nodes[0].data.join(name))),
+            "{name}"
+        );
     }
 
     let node = &mut cluster.nodes[0];
@@ -110,9 +154,14 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
     // The snapshot is sent between nodes with different keys, and to a node without one.
     join_encrypted(&mut cluster, keys.path());
     cluster.join();
-    until("the plain node has the config", || cluster.admin(2).has_route("third").then_some(()));
+    until("the plain node has the config", || {
+        cluster.admin(2).has_route("third").then_some(())
+    });
     until("the doctor reports the node without a key", || {
-        let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string();
+        let report = cluster
+            .admin(0)
+            .must("GET", "/v1/problems", &Value::Null)
+            .to_string();
         (report.contains("SettingsDiffer") && report.contains("data_key_file")).then_some(())
     });
     for node in &mut cluster.nodes[..2] {
@@ -147,7 +196,9 @@ fn a_data_key_hides_all_secrets_and_a_wrong_one_changes_nothing() {
     assert!(output.status.success(), "{output:?}");
     set_key(&mut restored, &key, &["3"]);
     restored.start();
-    until("the restored node has the config", || restored.admin.has_route("third").then_some(()));
+    until("the restored node has the config", || {
+        restored.admin.has_route("third").then_some(())
+    });
     assert_eq!(revealing(&restored), Vec::<PathBuf>::new());
 
     // A backup is restored without a key.

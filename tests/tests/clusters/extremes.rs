@@ -5,13 +5,26 @@ use phalanx_tests::{Admin, Cluster};
 use serde_json::{Map, Value, json};
 
 const DURATIONS: [&str; 5] = ["0ms", "1ms", "36500d", "400000d", "18446744073709551615ms"];
-const NUMBERS: [&str; 5] = ["-1", "0", "4294967295", "9223372036854775807", "18446744073709551615"];
+const NUMBERS: [&str; 5] = [
+    "-1",
+    "0",
+    "4294967295",
+    "9223372036854775807",
+    "18446744073709551615",
+];
 
 /// Sends a request, and returns its status.
 fn status(admin: &Admin, method: &str, target: &str, body: &Value) -> u16 {
     let call = format!("{method} {target} {:.200}", body.to_string());
-    let answer = admin.ask(method, target, body).unwrap_or_else(|error| panic!("{call}: {error}"));
-    assert_ne!(answer.status, 500, "{call}: {}", String::from_utf8_lossy(&answer.body));
+    let answer = admin
+        .ask(method, target, body)
+        .unwrap_or_else(|error| panic!("{call}: {error}"));
+    assert_ne!(
+        answer.status,
+        500,
+        "{call}: {}",
+        String::from_utf8_lossy(&answer.body)
+    );
     answer.status
 }
 
@@ -46,7 +59,12 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
             ] {
                 // With an unknown parameter, the request would not reach the handler.
                 let query: Vec<&str> = query.split('&').filter(takes).collect();
-                status(admin, "GET", &format!("{path}?{}", query.join("&")), &Value::Null);
+                status(
+                    admin,
+                    "GET",
+                    &format!("{path}?{}", query.join("&")),
+                    &Value::Null,
+                );
             }
         }
     }
@@ -56,14 +74,25 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
         for (target, body) in [
             ("/v1/keys", json!({"consumer": "a", "ttl": duration})),
             (rotation.as_str(), json!({"overlap": duration})),
-            ("/v1/tokens", json!({"role": "viewer", "label": "a", "ttl": duration})),
+            (
+                "/v1/tokens",
+                json!({"role": "viewer", "label": "a", "ttl": duration}),
+            ),
             ("/v1/cluster/tokens", json!({"ttl": duration})),
-            ("/v1/revocations", json!({"issuer": "a", "tokens": {"subject": "a"}, "ttl": duration})),
+            (
+                "/v1/revocations",
+                json!({"issuer": "a", "tokens": {"subject": "a"}, "ttl": duration}),
+            ),
         ] {
             status(admin, "POST", target, &body);
         }
         for option in ["timeout", "confirm_within"] {
-            status(admin, "PUT", &format!("/v1/consumers/a?wait=all&{option}={duration}"), &json!({}));
+            status(
+                admin,
+                "PUT",
+                &format!("/v1/consumers/a?wait=all&{option}={duration}"),
+                &json!({}),
+            );
         }
     }
     for revision in [0, u64::MAX] {
@@ -77,9 +106,18 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
 fn huge_and_deep_objects_are_refused_or_installed() {
     let cluster = Cluster::form(1);
     let admin = cluster.admin(0);
-    let put = |target: &str, body: Value| status(admin, "PUT", &format!("/v1/{target}?wait=all"), &body);
-    let headers: Map<String, Value> = (0..25_000).map(|number| (format!("h{number}"), json!("v"))).collect();
-    assert_eq!(put("routes/a", json!({"respond": {"status": 200, "headers": headers}})), 422);
+    let put =
+        |target: &str, body: Value| status(admin, "PUT", &format!("/v1/{target}?wait=all"), &body);
+    let headers: Map<String, Value> = (0..25_000)
+        .map(|number| (format!("h{number}"), json!("v")))
+        .collect();
+    assert_eq!(
+        put(
+            "routes/a",
+            json!({"respond": {"status": 200, "headers": headers}})
+        ),
+        422
+    );
     let lists = json!({"hosts": vec!["a"; 500], "match": vec![json!({}); 15_000]});
     assert_eq!(put("routes/a", lists), 422);
     // The deepest regular expression that is allowed, a deeper one, and both in a deep expression.
@@ -89,12 +127,22 @@ fn huge_and_deep_objects_are_refused_or_installed() {
         assert_eq!(put("rule_sets/a", json!({"files": {"a.conf": rule}})), want);
         let except = [json!({"rules": [2], "target": format!("ARGS:/{regex}/")})];
         assert_eq!(
-            put("policies/a", json!({"type": "waf", "rules": "a", "shadow": false, "except": except})),
+            put(
+                "policies/a",
+                json!({"type": "waf", "rules": "a", "shadow": false, "except": except})
+            ),
             want
         );
-        let when = format!("{}request.path.matches('{regex}'){}", "string(".repeat(58), ")".repeat(58));
+        let when = format!(
+            "{}request.path.matches('{regex}'){}",
+            "string(".repeat(58),
+            ")".repeat(58)
+        );
         let deny = [json!({"when": format!("{when} == 'a'")})];
-        assert_eq!(put("policies/b", json!({"type": "authorize", "deny": deny})), want);
+        assert_eq!(
+            put("policies/b", json!({"type": "authorize", "deny": deny})),
+            want
+        );
         let matches = [json!({"query": {"a": {"regex": regex}}})];
         let route = json!({"match": matches, "policies": ["a", "b"], "respond": {"status": 200}});
         assert_eq!(put("routes/a", route), want);

@@ -12,7 +12,10 @@ fn killing_the_leader_fails_no_requests_and_neither_loses_nor_repeats_writes() {
     let leader = cluster.leader();
     let others = cluster.others(leader);
     let load = Load::start(&cluster.proxies(&others), 4, 2_000, "/load");
-    let writers = Writers::start(&[cluster.admin(others[0]).clone(), cluster.admin(others[1]).clone()]);
+    let writers = Writers::start(&[
+        cluster.admin(others[0]).clone(),
+        cluster.admin(others[1]).clone(),
+    ]);
     writers.wait_for_writes(20);
     cluster.nodes[leader].kill();
     let new = cluster.leader_among(&others);
@@ -23,7 +26,9 @@ fn killing_the_leader_fails_no_requests_and_neither_loses_nor_repeats_writes() {
     // The killed node catches up.
     assert_eq!(cluster.admin(new).put_route("after", "10s").status, 200);
     cluster.nodes[leader].start();
-    until("the killed node has the newest route", || cluster.admin(leader).has_route("after").then_some(()));
+    until("the killed node has the newest route", || {
+        cluster.admin(leader).has_route("after").then_some(())
+    });
 }
 
 #[test]
@@ -38,15 +43,30 @@ fn a_paused_leader_returns_no_stale_reads_and_follows_the_new_leader() {
     assert_eq!(cluster.admin(new).put_route("newer", "10s").status, 200);
     // The request is sent while the node is paused, so before the node can hear of the new leader.
     let paused = cluster.admin(leader).clone();
-    let read = || paused.ask("GET", "/v1/routes/newer?consistency=linearizable", &Value::Null).unwrap();
+    let read = || {
+        paused
+            .ask(
+                "GET",
+                "/v1/routes/newer?consistency=linearizable",
+                &Value::Null,
+            )
+            .unwrap()
+    };
     let response = thread::scope(|scope| {
         let reading = scope.spawn(read);
         load.wait_for_requests(100);
         cluster.nodes[leader].resume();
         reading.join().unwrap()
     });
-    assert!(matches!(response.status, 200 | 503), "{} {}", response.status, response.json());
-    until("the node follows the new leader", || (read().status == 200).then_some(()));
+    assert!(
+        matches!(response.status, 200 | 503),
+        "{} {}",
+        response.status,
+        response.json()
+    );
+    until("the node follows the new leader", || {
+        (read().status == 200).then_some(())
+    });
     until("the node accepts writes again", || {
         (cluster.admin(leader).put_route("newest", "10s").status == 200).then_some(())
     });
@@ -70,11 +90,24 @@ fn a_single_restarted_node_serves_clients_and_rejects_writes() {
     }
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[1].start();
-    assert_eq!(http::get(cluster.nodes[1].proxy, "/x", &[]).unwrap().status, 200);
-    assert_eq!(http::get(cluster.nodes[1].proxy, "/last", &[]).unwrap().status, 418);
-    until("the node has loaded its cluster state", || cluster.admin(1).status()["node_id"].as_u64());
+    assert_eq!(
+        http::get(cluster.nodes[1].proxy, "/x", &[]).unwrap().status,
+        200
+    );
+    assert_eq!(
+        http::get(cluster.nodes[1].proxy, "/last", &[])
+            .unwrap()
+            .status,
+        418
+    );
+    until("the node has loaded its cluster state", || {
+        cluster.admin(1).status()["node_id"].as_u64()
+    });
     let refused = cluster.admin(1).put_route("new", "2s");
-    assert_eq!((refused.status, &refused.json()["code"]), (503, &json!("no_quorum")));
+    assert_eq!(
+        (refused.status, &refused.json()["code"]),
+        (503, &json!("no_quorum"))
+    );
     written.unchanged.push("new".to_owned());
     cluster.nodes[0].start();
     cluster.leader_among(&[0, 1]);
@@ -89,11 +122,14 @@ fn a_node_serves_requests_during_the_shutdown_delay() {
     let node = &mut cluster.nodes[0];
     assert!(node.stop().success());
     // The delay is too long to wait for, so a second SIGTERM ends it.
-    node.environment.insert("PHALANX_SHUTDOWN_DELAY".to_owned(), "10m".to_owned());
+    node.environment
+        .insert("PHALANX_SHUTDOWN_DELAY".to_owned(), "10m".to_owned());
     node.start();
     until("the node is ready", || node.admin.is_ready().then_some(()));
     node.terminate();
-    until("the node reports that it is not ready", || (!node.admin.is_ready()).then_some(()));
+    until("the node reports that it is not ready", || {
+        (!node.admin.is_ready()).then_some(())
+    });
     assert_eq!(http::get(node.proxy, "/new", &[]).unwrap().status, 200);
     node.terminate();
     assert!(node.wait_for_exit().success());
@@ -107,10 +143,15 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
     for index in 0..3 {
         let proxy = cluster.nodes[index].proxy;
         let in_flight = thread::spawn(move || http::get(proxy, origin::HELD, &[]));
-        until("the request is in flight", || (origin.held() == 1).then_some(()));
+        until("the request is in flight", || {
+            (origin.held() == 1).then_some(())
+        });
         cluster.nodes[index].terminate();
         until("the node reports that it is not ready", || {
-            let answer = cluster.admin(index).ask("GET", "/readyz", &Value::Null).unwrap();
+            let answer = cluster
+                .admin(index)
+                .ask("GET", "/readyz", &Value::Null)
+                .unwrap();
             (answer.status == 503).then_some(())
         });
         load.wait_for_requests(100);
@@ -133,7 +174,13 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
 fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
     let mut cluster = Cluster::form(3);
     for n in 0..20 {
-        assert_eq!(cluster.admin(0).put_route(&format!("route-{n}"), "10s").status, 200);
+        assert_eq!(
+            cluster
+                .admin(0)
+                .put_route(&format!("route-{n}"), "10s")
+                .status,
+            200
+        );
     }
     let id = cluster.admin(2).id();
     cluster.nodes[2].kill();
@@ -141,22 +188,33 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
     flip_the_middle(&file);
     assert_eq!(cluster.nodes[2].run_until_exit().code(), Some(78));
     let log = cluster.nodes[2].log_text();
-    assert!(log.contains(file.to_str().unwrap()), "the log does not name the file: {log}");
+    assert!(
+        log.contains(file.to_str().unwrap()),
+        "the log does not name the file: {log}"
+    );
     for step in [
         "gwctl cluster remove ID",
         "move the data directory away",
         "gwctl cluster join HOST:PORT --token-file FILE",
     ] {
-        assert!(log.contains(step), "the log does not contain the step {step:?}: {log}");
+        assert!(
+            log.contains(step),
+            "the log does not contain the step {step:?}: {log}"
+        );
     }
     // Follow these steps.
-    let (healthy, data) = (cluster.nodes[0].data.join("admin.sock"), cluster.nodes[2].data.clone());
+    let (healthy, data) = (
+        cluster.nodes[0].data.join("admin.sock"),
+        cluster.nodes[2].data.clone(),
+    );
     let (healthy, here) = (healthy.to_str().unwrap(), data.to_str().unwrap());
     cluster.gwctl(&["--socket", healthy, "cluster", "remove", &id.to_string()]);
     std::fs::rename(&data, data.with_extension("damaged")).unwrap();
     cluster.nodes[2].start();
     let (address, token) = (cluster.nodes[1].peer.to_string(), cluster.token());
-    cluster.gwctl(&["cluster", "join", &address, "--token", &token, "--data", here]);
+    cluster.gwctl(&[
+        "cluster", "join", &address, "--token", &token, "--data", here,
+    ]);
     let status = cluster.admin(2).status();
     assert!(status["node_id"].as_u64().unwrap() > id, "{status}");
     assert_eq!(status["members"].as_array().unwrap().len(), 3);
@@ -169,8 +227,13 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
 /// Inverts the middle third of the used part of a file. The end of the file may be unused zeros.
 fn flip_the_middle(file: &std::path::Path) {
     let mut bytes = std::fs::read(file).expect("read the file");
-    let used = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty");
-    bytes[used / 3..used * 2 / 3].iter_mut().for_each(|byte| *byte = !*byte);
+    let used = bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .expect("the file is not empty");
+    bytes[used / 3..used * 2 / 3]
+        .iter_mut()
+        .for_each(|byte| *byte = !*byte);
     std::fs::write(file, bytes).expect("write the file");
 }
 
@@ -181,7 +244,9 @@ fn a_missing_store_is_rebuilt_from_the_log() {
     cluster.nodes[0].kill();
     std::fs::remove_dir_all(cluster.nodes[0].data.join("store")).unwrap();
     cluster.nodes[0].start();
-    until("the node is the leader again", || cluster.admin(0).is_ready().then_some(()));
+    until("the node is the leader again", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
     assert_eq!(cluster.admin(0).routes().1.len(), 1);
     assert_eq!(cluster.admin(0).put_route("b", "10s").status, 200);
 }
@@ -196,5 +261,8 @@ fn a_node_with_a_damaged_high_water_file_does_not_start_and_names_the_file() {
     std::fs::write(&file, vec![0x55; usize::try_from(length).unwrap()]).unwrap();
     assert_eq!(cluster.nodes[0].run_until_exit().code(), Some(78));
     let log = cluster.nodes[0].log_text();
-    assert!(log.contains("high-water") && log.contains("gwctl cluster join"), "{log}");
+    assert!(
+        log.contains("high-water") && log.contains("gwctl cluster join"),
+        "{log}"
+    );
 }

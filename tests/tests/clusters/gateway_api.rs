@@ -22,7 +22,11 @@ const REGISTRY: &str = "registries:
 fn check_generated_objects_belong_to_the_controller(world: &World) {
     let (site, name) = (&world.site, "k8s.prod.shop.orders.http-0");
     site.fails(&format!("route delete {name}"), 1, "k8s.");
-    site.fails(&format!("route set {name} --set upstream=legacy"), 1, "k8s.");
+    site.fails(
+        &format!("route set {name} --set upstream=legacy"),
+        1,
+        "k8s.",
+    );
     let exported = site.must("export");
     assert!(!exported.contains("k8s."), "{exported}");
     site.feed("apply -f - --prune --wait all", &exported);
@@ -40,7 +44,8 @@ fn check_generated_objects_belong_to_the_controller(world: &World) {
 
 fn check_controller_waits_during_a_freeze(world: &World) {
     let site = &world.site;
-    site.admin().must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
+    site.admin()
+        .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
     let revision = site.revision();
     world.put_plain_route("frozen");
     // Targets still change. That also gives the controller the time to see the route.
@@ -53,7 +58,8 @@ fn check_controller_waits_during_a_freeze(world: &World) {
     site.wait_for_status("late.example", 503);
     site.assert_status("frozen.example", 404);
     assert_eq!(site.revision(), revision);
-    site.admin().must("DELETE", "/v1/cluster/freeze", &Value::Null);
+    site.admin()
+        .must("DELETE", "/v1/cluster/freeze", &Value::Null);
     world.wait_for_condition("HTTPRoute shop/frozen", "Programmed=True");
     site.assert_status("frozen.example", 200);
 }
@@ -66,16 +72,26 @@ fn check_new_leader_catches_up(world: &mut World) {
     let writes = world.api.status_writes("HTTPRoute");
     world.api.delete("HTTPRoute shop/deleted");
     world.site.cluster.nodes[leader].kill();
-    world.site.cluster.leader_among(&world.site.cluster.others(leader));
+    world
+        .site
+        .cluster
+        .leader_among(&world.site.cluster.others(leader));
     world.site.cluster.nodes[leader].start();
     // Neither the new leader nor the restarted node needs the API server.
-    wait_for("the node is ready", || world.site.cluster.admin(leader).is_ready(), |is_ready| *is_ready);
+    wait_for(
+        "the node is ready",
+        || world.site.cluster.admin(leader).is_ready(),
+        |is_ready| *is_ready,
+    );
     world.site.assert_status("deleted.example", 200);
 
     world.relay.reset(Mode::Forward);
     world.site.wait_for_status("deleted.example", 404);
     // With a second status to wait for, the writes for the first translation are done.
-    world.put_gateway("third", &json!([{"name": "http", "protocol": "HTTP", "port": 81}]));
+    world.put_gateway(
+        "third",
+        &json!([{"name": "http", "protocol": "HTTP", "port": 81}]),
+    );
     world.wait_for_listener("third", "http", "Accepted=False");
     assert_eq!(world.site.revision(), revision + 1);
     assert_eq!(world.api.status_writes("HTTPRoute"), writes);
@@ -84,23 +100,39 @@ fn check_new_leader_catches_up(world: &mut World) {
 fn check_nothing_is_deleted_without_a_class(world: &World) {
     let revision = world.site.revision();
     world.api.delete("GatewayClass phalanx");
-    world.site.wait_for_problem("RegistryDown", &["prod", "GatewayClass", "CRDs"]);
+    world
+        .site
+        .wait_for_problem("RegistryDown", &["prod", "GatewayClass", "CRDs"]);
     world.site.assert_status("orders.example/api", 200);
     assert_eq!(world.site.revision(), revision);
-    world.api.apply("GatewayClass phalanx", json!({"spec": {"controllerName": CONTROLLER}}));
+    world.api.apply(
+        "GatewayClass phalanx",
+        json!({"spec": {"controllerName": CONTROLLER}}),
+    );
     world.site.wait_for_no_problem("RegistryDown");
 }
 
 fn check_removal(world: &World) {
     let site = &world.site;
     site.fails("registry delete prod", 1, "gateway_api");
-    let planned = site.feed("plan -f - -o json", "version: 1\nregistries: {prod: {type: kubernetes}}\n");
-    for result in [planned, site.must("registry set prod --remove gateway_api -o json")] {
-        assert!(result.contains("registry prod loses gateway_api"), "{result}");
+    let planned = site.feed(
+        "plan -f - -o json",
+        "version: 1\nregistries: {prod: {type: kubernetes}}\n",
+    );
+    for result in [
+        planned,
+        site.must("registry set prod --remove gateway_api -o json"),
+    ] {
+        assert!(
+            result.contains("registry prod loses gateway_api"),
+            "{result}"
+        );
     }
     for kind in ["route", "upstream", "certificate"] {
         let list = || site.must(&format!("{kind} list"));
-        wait_for(&format!("no generated {kind} is left"), list, |listed| !listed.contains("k8s."));
+        wait_for(&format!("no generated {kind} is left"), list, |listed| {
+            !listed.contains("k8s.")
+        });
     }
     site.wait_for_status("orders.example/api", 404);
     site.must("registry delete prod");
@@ -109,23 +141,26 @@ fn check_removal(world: &World) {
 #[test]
 #[ignore = "needs kube-apiserver, etcd, ip and user namespaces: run `cargo xtask test`"]
 fn the_config_and_the_status_follow_the_objects_in_kubernetes() {
-    in_own_network("gateway_api::the_config_and_the_status_follow_the_objects_in_kubernetes", || {
-        let mut world = World::start();
-        world.site.apply(REGISTRY);
-        routes::check_first_route(&world);
-        routes::check_grpc_route(&world);
-        routes::check_bad_backends_heal(&world);
-        routes::check_invalid_rules_block_nothing(&world);
-        routes::check_objects_from_gwctl(&world);
-        routes::check_listeners_never_share_a_host(&world);
-        routes::check_other_controllers_are_left_alone(&world);
-        tls::check_certificates(&world);
-        tls::check_backend_tls(&world);
-        tls::check_passthrough(&world);
-        check_generated_objects_belong_to_the_controller(&world);
-        check_controller_waits_during_a_freeze(&world);
-        check_new_leader_catches_up(&mut world);
-        check_nothing_is_deleted_without_a_class(&world);
-        check_removal(&world);
-    });
+    in_own_network(
+        "gateway_api::the_config_and_the_status_follow_the_objects_in_kubernetes",
+        || {
+            let mut world = World::start();
+            world.site.apply(REGISTRY);
+            routes::check_first_route(&world);
+            routes::check_grpc_route(&world);
+            routes::check_bad_backends_heal(&world);
+            routes::check_invalid_rules_block_nothing(&world);
+            routes::check_objects_from_gwctl(&world);
+            routes::check_listeners_never_share_a_host(&world);
+            routes::check_other_controllers_are_left_alone(&world);
+            tls::check_certificates(&world);
+            tls::check_backend_tls(&world);
+            tls::check_passthrough(&world);
+            check_generated_objects_belong_to_the_controller(&world);
+            check_controller_waits_during_a_freeze(&world);
+            check_new_leader_catches_up(&mut world);
+            check_nothing_is_deleted_without_a_class(&world);
+            check_removal(&world);
+        },
+    );
 }

@@ -8,7 +8,10 @@ fn routes_and_keys_work_as_added() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
     let (origin, proxy) = (Origin::start(), cluster.nodes[0].proxy);
-    gwctl.must(&format!("route add orders --path /orders --to http://{} --wait all", origin.address));
+    gwctl.must(&format!(
+        "route add orders --path /orders --to http://{} --wait all",
+        origin.address
+    ));
     assert_eq!(http::get(proxy, "/orders/7", &[]).unwrap().status, 200);
     assert_eq!(http::get(proxy, "/other", &[]).unwrap().status, 404);
     let output = gwctl.must("route explain GET http://api.example/orders/7");
@@ -24,13 +27,29 @@ fn routes_and_keys_work_as_added() {
     gwctl.must("route add private --path /private --policy keys --upstream orders --wait all");
     assert_eq!(http::get(proxy, "/private", &[]).unwrap().status, 401);
     let output = gwctl.must("route explain GET http://api.example/private");
-    assert!(output.contains("private -> refused by the policy keys with 401 (key_missing)"), "{output}");
+    assert!(
+        output.contains("private -> refused by the policy keys with 401 (key_missing)"),
+        "{output}"
+    );
     let issued = gwctl.json("key create --consumer acme --ttl 1h --wait all");
-    let (id, key) = (issued["id"].as_str().unwrap(), issued["key"].as_str().unwrap());
-    assert_eq!(http::get(proxy, "/private", &[("x-api-key", key)]).unwrap().status, 200);
+    let (id, key) = (
+        issued["id"].as_str().unwrap(),
+        issued["key"].as_str().unwrap(),
+    );
+    assert_eq!(
+        http::get(proxy, "/private", &[("x-api-key", key)])
+            .unwrap()
+            .status,
+        200
+    );
     assert!(!gwctl.must("key list").contains(key));
     gwctl.must(&format!("key delete {id} --wait all"));
-    assert_eq!(http::get(proxy, "/private", &[("x-api-key", key)]).unwrap().status, 401);
+    assert_eq!(
+        http::get(proxy, "/private", &[("x-api-key", key)])
+            .unwrap()
+            .status,
+        401
+    );
     gwctl.fails(&format!("key delete {id}"), 3, "there is no key");
 }
 
@@ -46,7 +65,8 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
     assert_eq!(plan["steps"][0]["verb"], "create");
     for dry in ["plan", "apply --dry-run"] {
         let output = gwctl.must(&format!("{dry} -f {file}"));
-        let want = "create route a\n  + respond.status: 200\n1 to change at revision 0: 1 to create\n";
+        let want =
+            "create route a\n  + respond.status: 200\n1 to change at revision 0: 1 to create\n";
         assert_eq!(output, want, "{dry}");
     }
 
@@ -65,10 +85,19 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
     for format in ["yaml", "json"] {
         let exported = gwctl.must(&format!("export -o {format}"));
         let again = gwctl.feed("apply -f - --prune", &exported);
-        assert!(again.code == 0 && again.out.contains("Nothing to change"), "{}{}", again.out, again.err);
+        assert!(
+            again.code == 0 && again.out.contains("Nothing to change"),
+            "{}{}",
+            again.out,
+            again.err
+        );
     }
     let wrong = gwctl.feed("apply -f -", "version: 1\nroutes: {b: {upstream: none}}\n");
-    assert!(wrong.code == 1 && wrong.err.contains("routes.b.upstream"), "{}", wrong.err);
+    assert!(
+        wrong.code == 1 && wrong.err.contains("routes.b.upstream"),
+        "{}",
+        wrong.err
+    );
 
     // A plan has the warnings of the change, also if that changes only an upstream.
     let upstream = |protocol: &str| {
@@ -78,11 +107,17 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
     };
     let web = "policies: {web: {type: grpc-web}}\nroutes: {a: {policies: [web], upstream: u}}\n";
     let working = gwctl.feed("apply -f -", &(upstream("http2") + web));
-    assert!(working.code == 0 && !working.err.contains("warning"), "{}", working.err);
+    assert!(
+        working.code == 0 && !working.err.contains("warning"),
+        "{}",
+        working.err
+    );
     for command in ["plan -f -", "apply -f -"] {
         let output = gwctl.feed(command, &upstream("http1"));
         assert!(
-            output.err.contains("warning: route a: policy web needs HTTP/2"),
+            output
+                .err
+                .contains("warning: route a: policy web needs HTTP/2"),
             "{command}: {}",
             output.err
         );
@@ -94,12 +129,21 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());
     let made = gwctl.json("cluster token create --ttl 1h --uses 1");
-    let (address, token) = (made["address"].as_str().unwrap(), made["token"].as_str().unwrap());
+    let (address, token) = (
+        made["address"].as_str().unwrap(),
+        made["token"].as_str().unwrap(),
+    );
     let data = cluster.add().data.display().to_string();
     until("the second node responds", || {
-        cluster.nodes[1].admin.ask("GET", "/healthz", &Value::Null).is_ok().then_some(())
+        cluster.nodes[1]
+            .admin
+            .ask("GET", "/healthz", &Value::Null)
+            .is_ok()
+            .then_some(())
     });
-    gwctl.must(&format!("cluster join {address} --token {token} --data {data}"));
+    gwctl.must(&format!(
+        "cluster join {address} --token {token} --data {data}"
+    ));
     let status = gwctl.json("cluster status");
     assert_eq!(status["members"].as_array().unwrap().len(), 2, "{status}");
     let id = cluster.nodes[1].admin.id();
@@ -111,10 +155,18 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
         let status = gwctl.run(&format!("--socket {data}/admin.sock cluster status"));
         (status.code == 5 && status.out.contains("REMOVED")).then_some(())
     });
-    gwctl.fails(&format!("--socket {data}/admin.sock consumer add acme"), 5, "removed");
+    gwctl.fails(
+        &format!("--socket {data}/admin.sock consumer add acme"),
+        5,
+        "removed",
+    );
 
     gwctl.fails("route list --token wrong", 7, "token");
-    gwctl.fails("--address 127.0.0.1:1 route list", 5, "no node can be reached");
+    gwctl.fails(
+        "--address 127.0.0.1:1 route list",
+        5,
+        "no node can be reached",
+    );
     gwctl.fails("--context none route list", 3, "there is no context");
     gwctl.fails("apply -f /nonexistent", 2, "/nonexistent");
     gwctl.fails("upstream add u --to ftp://a", 2, "http and https");
@@ -128,7 +180,12 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
 fn a_timer_can_copy_a_secret_from_a_vault() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
-    let copy = |value: &str| (gwctl.feed("secret set llm-key", value).code, gwctl.must("secret list"));
+    let copy = |value: &str| {
+        (
+            gwctl.feed("secret set llm-key", value).code,
+            gwctl.must("secret list"),
+        )
+    };
     let (code, first) = copy("sk-1");
     assert_eq!(code, 0);
     // The list has the revision of the last change. A failed `vault` prints nothing.

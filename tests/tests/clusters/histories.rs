@@ -25,7 +25,12 @@ fn operations_are_linearizable_while_leaders_are_killed_and_paused() {
     recording.wait_for_operations(OPERATIONS);
     let history = recording.stop();
     let violations = history::judge(&history);
-    assert!(violations.is_empty(), "{} violations: {:#?}", violations.len(), &violations[..1]);
+    assert!(
+        violations.is_empty(),
+        "{} violations: {:#?}",
+        violations.len(),
+        &violations[..1]
+    );
 }
 
 /// Returns the violations found if the clients have this fault, while a follower is isolated.

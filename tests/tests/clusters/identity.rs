@@ -6,7 +6,11 @@ use phalanx_tests::{Cluster, Origin, http};
 use serde_json::{Value, json};
 
 fn apply(cluster: &Cluster, document: &Value) {
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
 }
 
 #[test]
@@ -14,7 +18,9 @@ fn secrets_appear_nowhere() {
     const PLANTED: &str = "planted-7f3a9c";
     let (cluster, origin) = (Cluster::form(1), Origin::start());
     let admin = cluster.admin(0);
-    let refused = admin.ask("PUT", "/v1/secrets/idp", &json!(PLANTED)).unwrap();
+    let refused = admin
+        .ask("PUT", "/v1/secrets/idp", &json!(PLANTED))
+        .unwrap();
     assert_eq!(refused.status, 400);
     let stored = admin.must("PUT", "/v1/secrets/idp", &json!({"value": PLANTED}));
     let client = json!({"id": "gw", "secret": "idp"});
@@ -33,7 +39,12 @@ fn secrets_appear_nowhere() {
         "routes": {"r": {"policies": ["opaque"], "upstream": "u"}},
     });
     apply(&cluster, &document);
-    let answer = http::get(cluster.nodes[0].proxy, "/", &[("authorization", "Bearer x")]).unwrap();
+    let answer = http::get(
+        cluster.nodes[0].proxy,
+        "/",
+        &[("authorization", "Bearer x")],
+    )
+    .unwrap();
     assert_eq!(answer.status, 503);
     let mut shown = vec![
         stored.to_string(),
@@ -63,7 +74,11 @@ fn secrets_appear_nowhere() {
     let (node, folder) = (&cluster.nodes[0], tempfile::tempdir().unwrap());
     let backup = folder.path().join("backup");
     let mut write = Command::new(node.program.with_file_name("gwctl"));
-    write.arg("--socket").arg(node.data.join("admin.sock")).args(["cluster", "backup"]).arg(&backup);
+    write
+        .arg("--socket")
+        .arg(node.data.join("admin.sock"))
+        .args(["cluster", "backup"])
+        .arg(&backup);
     let mut check = Command::new(&node.program);
     check.args(["restore", "--check"]).arg(&backup);
     for mut command in [write, check] {
@@ -92,50 +107,95 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
     });
     apply(&cluster, &document);
     let issue = || {
-        let issued = cluster.admin(1).must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
-        let (id, key) = (issued["id"].as_str().unwrap(), issued["key"].as_str().unwrap());
+        let issued =
+            cluster
+                .admin(1)
+                .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
+        let (id, key) = (
+            issued["id"].as_str().unwrap(),
+            issued["key"].as_str().unwrap(),
+        );
         let form = format!("grant_type=client_credentials&client_id=acme&client_secret={key}");
         // The cluster creates the first signing key right after the policy.
         let token = phalanx_tests::until("the issuer has a key", || {
             let mut stream = http::connect(cluster.nodes[2].proxy).unwrap();
             let host = [("host", "api.example")];
-            let granted = http::exchange(&mut stream, "POST", "/.auth/tokens/token", &host, form.as_bytes());
+            let granted = http::exchange(
+                &mut stream,
+                "POST",
+                "/.auth/tokens/token",
+                &host,
+                form.as_bytes(),
+            );
             Some(granted.unwrap().json()["access_token"].as_str()?.to_owned())
         });
         (id.to_owned(), format!("Bearer {token}"))
     };
     let statuses = |token: &str| -> Vec<u16> {
-        let send = |node: &phalanx_tests::Node| http::get(node.proxy, "/", &[("authorization", token)]);
-        cluster.nodes.iter().map(|node| send(node).unwrap().status).collect()
+        let send =
+            |node: &phalanx_tests::Node| http::get(node.proxy, "/", &[("authorization", token)]);
+        cluster
+            .nodes
+            .iter()
+            .map(|node| send(node).unwrap().status)
+            .collect()
     };
     let ((id, revoked), (_, kept)) = (issue(), issue());
-    assert_eq!((statuses(&revoked), statuses(&kept)), (vec![200; 3], vec![200; 3]));
-    cluster.admin(0).must("DELETE", &format!("/v1/keys/{id}?wait=all"), &Value::Null);
-    assert_eq!((statuses(&revoked), statuses(&kept)), (vec![401; 3], vec![200; 3]));
+    assert_eq!(
+        (statuses(&revoked), statuses(&kept)),
+        (vec![200; 3], vec![200; 3])
+    );
+    cluster
+        .admin(0)
+        .must("DELETE", &format!("/v1/keys/{id}?wait=all"), &Value::Null);
+    assert_eq!(
+        (statuses(&revoked), statuses(&kept)),
+        (vec![401; 3], vec![200; 3])
+    );
 
-    cluster.admin(1).must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
-    phalanx_tests::until("all nodes refuse the token", || (statuses(&kept) == [401; 3]).then_some(()));
+    cluster
+        .admin(1)
+        .must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
+    phalanx_tests::until("all nodes refuse the token", || {
+        (statuses(&kept) == [401; 3]).then_some(())
+    });
     let (_, new) = issue();
-    phalanx_tests::until("all nodes accept a new token", || (statuses(&new) == [200; 3]).then_some(()));
+    phalanx_tests::until("all nodes accept a new token", || {
+        (statuses(&new) == [200; 3]).then_some(())
+    });
 }
 
 #[test]
 fn a_revocation_needs_an_issuer_that_a_policy_has() {
     let (cluster, issuer) = (Cluster::form(1), "http://127.0.0.1:9/shop");
     let policy = json!({"type": "jwt", "issuer": issuer, "audience": ["a"]});
-    apply(&cluster, &json!({"version": 1, "policies": {"staff": policy}}));
+    apply(
+        &cluster,
+        &json!({"version": 1, "policies": {"staff": policy}}),
+    );
     let admin = cluster.admin(0);
     let revoke = |issuer: &str| {
         let request = json!({"issuer": issuer, "tokens": {"subject": "7f"}});
-        admin.ask("POST", "/v1/revocations?wait=all", &request).unwrap()
+        admin
+            .ask("POST", "/v1/revocations?wait=all", &request)
+            .unwrap()
     };
     let mistyped = revoke(&format!("{issuer}/"));
     assert_eq!(mistyped.status, 400);
-    assert!(mistyped.json()["detail"].as_str().unwrap().ends_with(&format!("one of these: {issuer}")));
+    assert!(
+        mistyped.json()["detail"]
+            .as_str()
+            .unwrap()
+            .ends_with(&format!("one of these: {issuer}"))
+    );
     assert_eq!((revoke(issuer).status, revoke("staff").status), (201, 201));
     let listed = admin.must("GET", "/v1/revocations", &Value::Null);
-    let issuers: Vec<_> =
-        listed["items"].as_array().unwrap().iter().map(|one| &one["spec"]["issuer"]).collect();
+    let issuers: Vec<_> = listed["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|one| &one["spec"]["issuer"])
+        .collect();
     assert_eq!(issuers, [issuer, issuer]);
 }
 
@@ -149,15 +209,30 @@ fn every_node_knows_when_a_key_was_last_used() {
         "routes": {"r": {"policies": ["keys"], "respond": {"status": 200}}},
     });
     apply(&cluster, &document);
-    let issue = || cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
+    let issue = || {
+        cluster
+            .admin(0)
+            .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}))
+    };
     let (used, unused) = (issue(), issue());
     let key = [("x-api-key", used["key"].as_str().unwrap())];
-    assert_eq!(http::get(cluster.nodes[1].proxy, "/", &key).unwrap().status, 200);
-    let list = |cluster: &Cluster| cluster.admin(0).must("GET", "/v1/keys?last_use=true", &Value::Null);
+    assert_eq!(
+        http::get(cluster.nodes[1].proxy, "/", &key).unwrap().status,
+        200
+    );
+    let list = |cluster: &Cluster| {
+        cluster
+            .admin(0)
+            .must("GET", "/v1/keys?last_use=true", &Value::Null)
+    };
     let listed = list(&cluster);
     for key in listed["items"].as_array().unwrap() {
         let fields = ["last_used_s", "unused_since_s"].map(|field| key["spec"][field].is_u64());
-        assert_eq!(fields, [key["name"] == used["id"], key["name"] == unused["id"]], "{listed}");
+        assert_eq!(
+            fields,
+            [key["name"] == used["id"], key["name"] == unused["id"]],
+            "{listed}"
+        );
     }
     assert!(listed.get("silent").is_none(), "{listed}");
     let killed = cluster.admin(1).id();

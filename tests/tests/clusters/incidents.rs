@@ -16,8 +16,12 @@ fn send_traffic(proxies: Vec<SocketAddr>, paths: &'static [&str]) -> mpsc::Sende
     let (sender, stopped) = mpsc::channel();
     thread::spawn(move || {
         for proxy in proxies.iter().cycle() {
-            paths.iter().for_each(|path| drop(http::get(*proxy, path, &[])));
-            if stopped.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Disconnected) {
+            paths
+                .iter()
+                .for_each(|path| drop(http::get(*proxy, path, &[])));
+            if stopped.recv_timeout(Duration::from_millis(100))
+                == Err(mpsc::RecvTimeoutError::Disconnected)
+            {
                 return;
             }
         }
@@ -28,7 +32,10 @@ fn send_traffic(proxies: Vec<SocketAddr>, paths: &'static [&str]) -> mpsc::Sende
 /// Answers the request on the next connection with this status.
 fn respond(listener: &TcpListener, status: &str) {
     let mut stream = BufReader::new(listener.accept().unwrap().0);
-    (&mut stream).lines().map_while(Result::ok).find(String::is_empty);
+    (&mut stream)
+        .lines()
+        .map_while(Result::ok)
+        .find(String::is_empty);
     let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     stream.get_mut().write_all(response.as_bytes()).unwrap();
 }
@@ -39,14 +46,22 @@ fn problem_of(cluster: &Cluster, route: &str, is_wanted: impl Fn(&Value) -> bool
     until(&format!("a problem names {route}"), || {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
         let problems = report["problems"].as_array()?;
-        let texts: Vec<String> = problems.iter().map(|found| found["what"].to_string()).collect();
+        let texts: Vec<String> = problems
+            .iter()
+            .map(|found| found["what"].to_string())
+            .collect();
         if texts != printed {
             println!("waiting for {route}: {}", texts.join("\n  "));
             printed = texts;
         }
-        let names_route = |found: &&Value| found["impact"].is_object() && found["routes"] == json!([route]);
+        let names_route =
+            |found: &&Value| found["impact"].is_object() && found["routes"] == json!([route]);
         let is_slow = |found: &Value| found["what"].to_string().contains("slow responses");
-        problems.iter().filter(names_route).find(|found| !is_slow(found) && is_wanted(found)).cloned()
+        problems
+            .iter()
+            .filter(names_route)
+            .find(|found| !is_slow(found) && is_wanted(found))
+            .cloned()
     })
 }
 
@@ -64,8 +79,7 @@ fn simultaneous_incidents_each_have_their_own_cause() {
             respond(&broken, "500 Internal Server Error");
         }
     });
-    let route =
-        |path: &str, upstream: &str| json!({"match": [{"path": {"prefix": path}}], "upstream": upstream});
+    let route = |path: &str, upstream: &str| json!({"match": [{"path": {"prefix": path}}], "upstream": upstream});
     let upstream = |address: SocketAddr| json!({"targets": [{"address": address.to_string()}]});
     let document = json!({
         "version": 1,
@@ -79,9 +93,15 @@ fn simultaneous_incidents_each_have_their_own_cause() {
             "half": route("/half", "pair"),
         },
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-    let _traffic =
-        send_traffic(cluster.proxies(&[0, 1]), &["/shop", "/old", "/pay", "/half", "/wp-login.php"]);
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
+    let _traffic = send_traffic(
+        cluster.proxies(&[0, 1]),
+        &["/shop", "/old", "/pay", "/half", "/wp-login.php"],
+    );
     // These requests are the baseline.
     (0..150).for_each(|_| respond(&payments, "200 OK"));
     drop(payments);
@@ -94,22 +114,37 @@ fn simultaneous_incidents_each_have_their_own_cause() {
 
     let lockout = problem_of(&cluster, "shop", |_| true);
     let what = lockout["what"].as_str().unwrap();
-    assert!(what.starts_with("shop: refusals (401 key_missing) rose from "), "{lockout}");
+    assert!(
+        what.starts_with("shop: refusals (401 key_missing) rose from "),
+        "{lockout}"
+    );
     assert!(what.ends_with("(\"oops\")"), "{lockout}");
-    assert_eq!((&lockout["revision"], &lockout["severity"]), (&locked, &json!("critical")));
+    assert_eq!(
+        (&lockout["revision"], &lockout["severity"]),
+        (&locked, &json!("critical"))
+    );
     let lost = problem_of(&cluster, "old", |_| true);
     assert_eq!(lost["revision"], moved);
-    assert!(lost["impact"]["usual"].as_f64() < Some(0.1), "the scanner is not part of the route: {lost}");
+    assert!(
+        lost["impact"]["usual"].as_f64() < Some(0.1),
+        "the scanner is not part of the route: {lost}"
+    );
     let outage = problem_of(&cluster, "pay", |found| found["problem"] == "TargetsOut");
-    assert_eq!((&outage["subject"], &outage["revision"]), (&json!("payments"), &Value::Null));
+    assert_eq!(
+        (&outage["subject"], &outage["revision"]),
+        (&json!("payments"), &Value::Null)
+    );
     let outlier = format!("they come from target {broken_address} of upstream pair");
-    problem_of(&cluster, "half", |found| found["what"].as_str().unwrap().contains(&outlier));
+    problem_of(&cluster, "half", |found| {
+        found["what"].as_str().unwrap().contains(&outlier)
+    });
     assert!(gwctl.must("traffic").contains("shop: refusals"));
 
     change("route set shop --remove policies --yes");
     let ended = problem_of(&cluster, "shop", |found| found["ended_ms"].is_u64());
     assert!(
-        ended["impact"]["peak"].as_f64() > Some(0.9) && ended["impact"]["share"].as_f64() < Some(0.5),
+        ended["impact"]["peak"].as_f64() > Some(0.9)
+            && ended["impact"]["share"].as_f64() < Some(0.5),
         "{ended}"
     );
 }

@@ -17,14 +17,18 @@ impl Installation {
         let secret = dir.path().join("secret");
         std::fs::write(&secret, "0123456789abcdef0123456789abcdef\n").unwrap();
         let program: PathBuf = phalanx_tests::cluster::gwnode();
-        let mut nodes: Vec<Node> =
-            (0..count).map(|at| Node::new(&program, dir.path().join(format!("node{at}")), None)).collect();
+        let mut nodes: Vec<Node> = (0..count)
+            .map(|at| Node::new(&program, dir.path().join(format!("node{at}")), None))
+            .collect();
         let first: Vec<String> = nodes.iter().map(|node| node.peer.to_string()).collect();
         for node in &mut nodes {
             node.environment.extend([
                 ("PHALANX_BOOTSTRAP".to_owned(), "auto".to_owned()),
                 ("PHALANX_JOIN".to_owned(), first.join(",")),
-                ("PHALANX_JOIN_SECRET_FILE".to_owned(), secret.display().to_string()),
+                (
+                    "PHALANX_JOIN_SECRET_FILE".to_owned(),
+                    secret.display().to_string(),
+                ),
             ]);
         }
         Self { nodes, dir }
@@ -33,14 +37,26 @@ impl Installation {
     /// The ids of the members, according to this node.
     fn members(&self, index: usize) -> Vec<u64> {
         let status = self.nodes[index].admin.status();
-        status["members"].as_array().unwrap().iter().map(|member| member["id"].as_u64().unwrap()).collect()
+        status["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|member| member["id"].as_u64().unwrap())
+            .collect()
     }
 
     /// How many members vote, according to this node.
     fn voters(&self, index: usize) -> usize {
-        let Ok(status) = self.nodes[index].admin.ask("GET", "/v1/cluster", &Value::Null) else { return 0 };
+        let Ok(status) = self.nodes[index]
+            .admin
+            .ask("GET", "/v1/cluster", &Value::Null)
+        else {
+            return 0;
+        };
         let votes = |member: &&Value| member["role"] == "voter" || member["role"] == "leader";
-        status.json()["members"].as_array().map_or(0, |members| members.iter().filter(votes).count())
+        status.json()["members"]
+            .as_array()
+            .map_or(0, |members| members.iter().filter(votes).count())
     }
 }
 
@@ -48,13 +64,22 @@ impl Installation {
 fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
     let mut installed = Installation::new(3);
     // All at the same time, as a group of virtual machines.
-    installed.nodes.iter_mut().for_each(Node::start_in_background);
-    until("all nodes are in one cluster", || (0..3).all(|at| installed.voters(at) == 3).then_some(()));
+    installed
+        .nodes
+        .iter_mut()
+        .for_each(Node::start_in_background);
+    until("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 3).then_some(())
+    });
 
     // An administrator of the machine needs no context.
     let gwctl = Gwctl::new(installed.dir.path());
     let data = installed.dir.path().join("node0");
-    let output = gwctl.command("cluster status").env("PHALANX_DATA", data).output().unwrap();
+    let output = gwctl
+        .command("cluster status")
+        .env("PHALANX_DATA", data)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
 
     // The first node loses its disk. It must rejoin, and not form another cluster.
@@ -62,7 +87,9 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
     installed.nodes[0].kill();
     std::fs::remove_dir_all(installed.dir.path().join("node0")).unwrap();
     installed.nodes[0].start_in_background();
-    until("the first node has joined the others", || (installed.voters(0) == 3).then_some(()));
+    until("the first node has joined the others", || {
+        (installed.voters(0) == 3).then_some(())
+    });
     assert_eq!(installed.members(0), installed.members(1));
     assert!(!installed.members(1).contains(&lost));
 }
@@ -71,26 +98,48 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
 fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     let mut installed = Installation::new(3);
     for node in &mut installed.nodes {
-        let settings = [("CLUSTER_SIZE", "2"), ("REMOVE_AFTER", "5s"), ("PROMOTE_AFTER", "200ms")];
-        node.environment.extend(settings.map(|(name, value)| (format!("PHALANX_{name}"), value.to_owned())));
+        let settings = [
+            ("CLUSTER_SIZE", "2"),
+            ("REMOVE_AFTER", "5s"),
+            ("PROMOTE_AFTER", "200ms"),
+        ];
+        node.environment
+            .extend(settings.map(|(name, value)| (format!("PHALANX_{name}"), value.to_owned())));
     }
-    installed.nodes[2].environment.insert("PHALANX_MAY_VOTE".to_owned(), "off".to_owned());
+    installed.nodes[2]
+        .environment
+        .insert("PHALANX_MAY_VOTE".to_owned(), "off".to_owned());
     let binary = installed.dir.path().join("gwnode");
-    let copied = std::process::Command::new("cp").arg(&installed.nodes[2].program).arg(&binary).status();
+    let copied = std::process::Command::new("cp")
+        .arg(&installed.nodes[2].program)
+        .arg(&binary)
+        .status();
     assert!(copied.unwrap().success());
     installed.nodes[2].program.clone_from(&binary);
-    installed.nodes.iter_mut().for_each(Node::start_in_background);
-    until("all nodes are in one cluster", || (0..3).all(|at| installed.voters(at) == 2).then_some(()));
+    installed
+        .nodes
+        .iter_mut()
+        .for_each(Node::start_in_background);
+    until("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 2).then_some(())
+    });
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].kill();
-    until("the leader has removed the node", || (installed.members(0).len() == 2).then_some(()));
+    until("the leader has removed the node", || {
+        (installed.members(0).len() == 2).then_some(())
+    });
 
     // The node learns of its removal at its start, and needs no supervisor.
     installed.nodes[2].start_in_background();
     let wait_for_rejoin = |old: u64| {
         until("the node has joined again", || {
-            let is_new = installed.dir.path().join(format!("node2/removed-{old}")).is_dir();
-            (is_new && installed.voters(2) == 2 && installed.nodes[2].admin.is_ready()).then_some(())
+            let is_new = installed
+                .dir
+                .path()
+                .join(format!("node2/removed-{old}"))
+                .is_dir();
+            (is_new && installed.voters(2) == 2 && installed.nodes[2].admin.is_ready())
+                .then_some(())
         });
         assert_ne!(installed.nodes[2].admin.id(), old);
         until("the node knows that the config is empty", || {
@@ -103,7 +152,9 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     std::fs::remove_file(binary).unwrap();
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].pause();
-    until("the leader has removed the node", || (!installed.members(0).contains(&removed)).then_some(()));
+    until("the leader has removed the node", || {
+        (!installed.members(0).contains(&removed)).then_some(())
+    });
     installed.nodes[2].resume();
     wait_for_rejoin(removed);
 }
@@ -112,22 +163,41 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
 fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
     let mut installed = Installation::new(3);
     for node in &mut installed.nodes {
-        node.environment.insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
+        node.environment
+            .insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
         node.start_in_background();
     }
-    until("all nodes are in one cluster", || (0..3).all(|at| installed.voters(at) == 3).then_some(()));
+    until("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 3).then_some(())
+    });
     installed.nodes[..2].iter_mut().for_each(Node::kill);
-    let before = installed.nodes[0].log_text().matches("is in no cluster yet").count();
+    let before = installed.nodes[0]
+        .log_text()
+        .matches("is in no cluster yet")
+        .count();
     for at in [1, 0] {
         std::fs::remove_dir_all(installed.dir.path().join(format!("node{at}"))).unwrap();
         installed.nodes[at].start_in_background();
     }
-    until("the first node has found the second one twice, and still waits", || {
-        (installed.nodes[0].log_text().matches("is in no cluster yet").count() >= before + 2).then_some(())
-    });
+    until(
+        "the first node has found the second one twice, and still waits",
+        || {
+            (installed.nodes[0]
+                .log_text()
+                .matches("is in no cluster yet")
+                .count()
+                >= before + 2)
+                .then_some(())
+        },
+    );
     assert!(!installed.nodes[0].admin.is_ready());
     // Only a node that has the config knows that no route matches.
-    assert_eq!(http::get(installed.nodes[0].proxy, "/", &[]).unwrap().status, 503);
+    assert_eq!(
+        http::get(installed.nodes[0].proxy, "/", &[])
+            .unwrap()
+            .status,
+        503
+    );
 }
 
 #[test]
@@ -135,19 +205,27 @@ fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
     let mut installed = Installation::new(2);
     let first = installed.nodes[0].peer.to_string();
     for node in &mut installed.nodes {
-        node.environment.insert("PHALANX_JOIN".to_owned(), first.clone());
-        node.environment.insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
+        node.environment
+            .insert("PHALANX_JOIN".to_owned(), first.clone());
+        node.environment
+            .insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
         node.start_in_background();
     }
-    until("both nodes vote", || (0..2).all(|at| installed.voters(at) == 2).then_some(()));
+    until("both nodes vote", || {
+        (0..2).all(|at| installed.voters(at) == 2).then_some(())
+    });
     let target = format!("/v1/cluster/members/{}", installed.nodes[0].admin.id());
-    installed.nodes[1].admin.must("DELETE", &target, &Value::Null);
+    installed.nodes[1]
+        .admin
+        .must("DELETE", &target, &Value::Null);
     installed.nodes[0].kill();
     std::fs::remove_dir_all(installed.dir.path().join("node0")).unwrap();
 
     // No address in `join` leads to a member, and the new node alone is a majority of them.
     installed.nodes[0].start_in_background();
-    until("the new node has joined", || (0..2).all(|at| installed.voters(at) == 2).then_some(()));
+    until("the new node has joined", || {
+        (0..2).all(|at| installed.voters(at) == 2).then_some(())
+    });
     assert_eq!(installed.members(0), installed.members(1));
 }
 
@@ -156,13 +234,22 @@ fn another_secret_is_refused() {
     let (installed, mut cluster) = (Installation::new(1), Cluster::form(1));
     let mut stranger = installed.nodes.into_iter().next().unwrap();
     let (other, peer) = (free_port(), cluster.nodes[0].peer);
-    stranger.environment.insert("PHALANX_JOIN".to_owned(), format!("{other},{peer}"));
+    stranger
+        .environment
+        .insert("PHALANX_JOIN".to_owned(), format!("{other},{peer}"));
     stranger.start();
     until("the member has refused the stranger", || {
-        stranger.log_text().contains("token is unknown").then_some(())
+        stranger
+            .log_text()
+            .contains("token is unknown")
+            .then_some(())
     });
     assert_eq!(
-        cluster.nodes.remove(0).admin.must("GET", "/v1/cluster", &json!(null))["members"]
+        cluster
+            .nodes
+            .remove(0)
+            .admin
+            .must("GET", "/v1/cluster", &json!(null))["members"]
             .as_array()
             .unwrap()
             .len(),

@@ -7,7 +7,9 @@ use serde_json::json;
 #[test]
 #[ignore = "needs strace"]
 fn without_io_uring_on_is_an_error_and_auto_falls_back() {
-    ["io_uring_setup", "io_uring_enter"].into_iter().for_each(start_without);
+    ["io_uring_setup", "io_uring_enter"]
+        .into_iter()
+        .for_each(start_without);
 }
 
 fn start_without(system_call: &str) {
@@ -20,16 +22,22 @@ fn start_without(system_call: &str) {
         "--output=/dev/null",
     ]);
 
-    node.environment.insert("PHALANX_IO_URING".into(), "on".into());
+    node.environment
+        .insert("PHALANX_IO_URING".into(), "on".into());
     assert!(node.try_start().is_err_and(|status| !status.success()));
     let log = node.log_text();
-    assert!(log.contains("io_uring is not available: Operation not permitted"), "{log}");
+    assert!(
+        log.contains("io_uring is not available: Operation not permitted"),
+        "{log}"
+    );
     assert!(log.contains("set io_uring to auto"), "{log}");
 
-    node.environment.insert("PHALANX_IO_URING".into(), "auto".into());
+    node.environment
+        .insert("PHALANX_IO_URING".into(), "auto".into());
     node.start();
     until("the node logs why it uses epoll", || {
-        let is_reason = |line: &str| line.contains("using epoll alone") && line.contains("not permitted");
+        let is_reason =
+            |line: &str| line.contains("using epoll alone") && line.contains("not permitted");
         node.log_text().lines().any(is_reason).then_some(())
     });
     http::get(node.proxy, "/", &[]).expect("the node responds to clients");
@@ -46,7 +54,8 @@ fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
         "--inject=io_uring_enter:error=EIO:when=3+",
         "--output=/dev/null",
     ]);
-    node.environment.insert("PHALANX_IO_URING".into(), "on".into());
+    node.environment
+        .insert("PHALANX_IO_URING".into(), "on".into());
     node.start();
     node.admin.must("POST", "/v1/cluster/init", &json!({}));
     until("the node is ready", || node.admin.is_ready().then_some(()));
@@ -54,7 +63,16 @@ fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
 
     let mut connection = None;
     for _ in 0..3 {
-        assert_eq!(http::get_on(&mut connection, node.proxy, "/").unwrap().status, 200);
+        assert_eq!(
+            http::get_on(&mut connection, node.proxy, "/")
+                .unwrap()
+                .status,
+            200
+        );
     }
-    until("the node logs the failure", || node.log_text().contains("io_uring has failed").then_some(()));
+    until("the node logs the failure", || {
+        node.log_text()
+            .contains("io_uring has failed")
+            .then_some(())
+    });
 }

@@ -31,18 +31,28 @@ fn apply_config(cluster: &Cluster, origin: &Origin) -> (String, String) {
             "other": {"upstream": "origin"},
         },
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-    let key = cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
+    let key = cluster
+        .admin(0)
+        .must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}));
     let text = |field: &str| key[field].as_str().expect("a text").to_owned();
     (text("key"), text("id"))
 }
 
 fn status(proxy: SocketAddr, path: &str, key: &str) -> u16 {
-    http::get(proxy, path, &[("x-api-key", key)]).expect("the node responds").status
+    http::get(proxy, path, &[("x-api-key", key)])
+        .expect("the node responds")
+        .status
 }
 
 fn revoke(cluster: &Cluster, index: usize, id: &str) {
-    cluster.admin(index).must("DELETE", &format!("/v1/keys/{id}"), &Value::Null);
+    cluster
+        .admin(index)
+        .must("DELETE", &format!("/v1/keys/{id}"), &Value::Null);
 }
 
 #[test]
@@ -57,29 +67,46 @@ fn an_isolated_node_rejects_requests_only_where_configured() {
     cluster.leader_among(&others);
     revoke(&cluster, others[0], &id);
     for other in &others {
-        let refused = || (status(cluster.nodes[*other].proxy, "/closed", &key) == 401).then_some(());
+        let refused =
+            || (status(cluster.nodes[*other].proxy, "/closed", &key) == 401).then_some(());
         until("the connected nodes reject the key", refused);
     }
     until("the lease of the isolated node has expired", || {
         (status(proxy, "/closed", &key) == 503).then_some(())
     });
     // Other routes still work, as promise 5 demands.
-    assert_eq!([status(proxy, "/open", &key), status(proxy, "/other", "")], [200, 200]);
+    assert_eq!(
+        [status(proxy, "/open", &key), status(proxy, "/other", "")],
+        [200, 200]
+    );
     let report = cluster.admin(isolated).status();
-    assert!(report["confirmed_ms"].as_u64().is_some_and(|ms| ms >= 5_000), "{report}");
+    assert!(
+        report["confirmed_ms"]
+            .as_u64()
+            .is_some_and(|ms| ms >= 5_000),
+        "{report}"
+    );
 
     // After a restart the node has no lease either, because it may have been off for a long time.
     cluster.nodes[isolated].kill();
     cluster.nodes[isolated].start();
     let proxy = cluster.nodes[isolated].proxy;
-    assert_eq!([status(proxy, "/closed", &key), status(proxy, "/open", &key)], [503, 200]);
+    assert_eq!(
+        [status(proxy, "/closed", &key), status(proxy, "/open", &key)],
+        [503, 200]
+    );
     // A load balancer may send requests for the other routes, even while the node is isolated.
-    until("the node is ready", || cluster.admin(isolated).is_ready().then_some(()));
+    until("the node is ready", || {
+        cluster.admin(isolated).is_ready().then_some(())
+    });
     cluster.heal();
     let first = until("the node has a lease again", || {
         Some(status(proxy, "/closed", &key)).filter(|status| *status != 503)
     });
-    assert_eq!(first, 401, "the first response with a lease rejects the key");
+    assert_eq!(
+        first, 401,
+        "the first response with a lease rejects the key"
+    );
     assert_eq!(status(proxy, "/open", &key), 401);
 }
 
@@ -93,11 +120,15 @@ fn a_paused_node_checks_its_lease_before_it_responds() {
     cluster.nodes[paused].pause();
     let since = Instant::now();
     revoke(&cluster, cluster.others(paused)[0], &id);
-    until("the lease has expired", || (since.elapsed() > LEASE).then_some(()));
+    until("the lease has expired", || {
+        (since.elapsed() > LEASE).then_some(())
+    });
     // The request waits in the socket buffer when the process resumes, so the node reads it before
     // any message of the others.
     let request = thread::spawn(move || status(proxy, "/closed", &key));
-    until("the request is sent", || (since.elapsed() > LEASE + Duration::from_millis(300)).then_some(()));
+    until("the request is sent", || {
+        (since.elapsed() > LEASE + Duration::from_millis(300)).then_some(())
+    });
     cluster.nodes[paused].resume();
     let status = request.join().expect("the thread does not panic");
     assert!([401, 503].contains(&status), "{status}");

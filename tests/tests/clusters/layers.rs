@@ -32,10 +32,33 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("waf-engine", &[]),
     (
         "gateway-core",
-        &["base", "expression", "formats", "limits", "model", "panics", "resolver", "send-batch", "traffic"],
+        &[
+            "base",
+            "expression",
+            "formats",
+            "limits",
+            "model",
+            "panics",
+            "resolver",
+            "send-batch",
+            "traffic",
+        ],
     ),
-    ("upstream", &["base", "gateway-core", "limits", "model", "panics", "resolver"]),
-    ("policy", &["base", "expression", "gateway-core", "model", "panics"]),
+    (
+        "upstream",
+        &[
+            "base",
+            "gateway-core",
+            "limits",
+            "model",
+            "panics",
+            "resolver",
+        ],
+    ),
+    (
+        "policy",
+        &["base", "expression", "gateway-core", "model", "panics"],
+    ),
     (
         "gateway-proxy",
         &[
@@ -53,18 +76,59 @@ const LAYERS: &[(&str, &[&str])] = &[
             "upstream",
         ],
     ),
-    ("testkit", &["base", "gateway-proxy", "gateway-core", "model", "policy"]),
-    ("policies-auth", &["base", "expression", "model", "panics", "policy"]),
-    ("policies-cache", &["base", "expression", "model", "panics", "policy", "cache-engine"]),
+    (
+        "testkit",
+        &["base", "gateway-proxy", "gateway-core", "model", "policy"],
+    ),
+    (
+        "policies-auth",
+        &["base", "expression", "model", "panics", "policy"],
+    ),
+    (
+        "policies-cache",
+        &[
+            "base",
+            "expression",
+            "model",
+            "panics",
+            "policy",
+            "cache-engine",
+        ],
+    ),
     ("policies-ext-proc", &["model", "panics", "policy"]),
-    ("policies-http", &["base", "expression", "model", "panics", "policy"]),
-    ("policies-limits", &["base", "expression", "model", "panics", "policy", "limits"]),
+    (
+        "policies-http",
+        &["base", "expression", "model", "panics", "policy"],
+    ),
+    (
+        "policies-limits",
+        &["base", "expression", "model", "panics", "policy", "limits"],
+    ),
     ("policies-signature", &["model", "policy"]),
     (
         "policies-transform",
-        &["base", "expression", "model", "panics", "policy", "contract", "formats", "transcode"],
+        &[
+            "base",
+            "expression",
+            "model",
+            "panics",
+            "policy",
+            "contract",
+            "formats",
+            "transcode",
+        ],
     ),
-    ("policies-waf", &["base", "expression", "model", "panics", "policy", "waf-engine"]),
+    (
+        "policies-waf",
+        &[
+            "base",
+            "expression",
+            "model",
+            "panics",
+            "policy",
+            "waf-engine",
+        ],
+    ),
     (
         "policies-standard",
         &[
@@ -85,10 +149,43 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("send-batch", &[]),
     ("panics", &["base"]),
     ("resolver", &[]),
-    ("raft", &["base", "cluster-proto", "journal", "model", "panics", "resolver"]),
+    (
+        "raft",
+        &[
+            "base",
+            "cluster-proto",
+            "journal",
+            "model",
+            "panics",
+            "resolver",
+        ],
+    ),
     ("announcer", &["base", "floating"]),
-    ("discovery", &["base", "gateway-core", "kubernetes", "model", "panics", "resolver", "upstream"]),
-    ("ctl", &["backup-keys", "base", "model-files", "import", "model", "resolver", "waf-engine", "yaml"]),
+    (
+        "discovery",
+        &[
+            "base",
+            "gateway-core",
+            "kubernetes",
+            "model",
+            "panics",
+            "resolver",
+            "upstream",
+        ],
+    ),
+    (
+        "ctl",
+        &[
+            "backup-keys",
+            "base",
+            "model-files",
+            "import",
+            "model",
+            "resolver",
+            "waf-engine",
+            "yaml",
+        ],
+    ),
     (
         "node",
         &[
@@ -112,7 +209,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("gwnode", &["node", "policies-standard"]),
-    ("webhook-policy", &["model", "node", "policies-standard", "policy"]),
+    (
+        "webhook-policy",
+        &["model", "node", "policies-standard", "policy"],
+    ),
     ("tests", &["limits", "yaml"]),
     ("chaos", &["tests"]),
     ("xtask", &["send-batch"]),
@@ -174,7 +274,17 @@ const OWNED: [(&str, &[&str]); 10] = [
     ("kube", &["discovery"]),
     ("hickory-resolver", &["resolver"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
-    ("prost", &["cluster-proto", "fuzz", "journal", "policies-ext-proc", "raft", "traffic"]),
+    (
+        "prost",
+        &[
+            "cluster-proto",
+            "fuzz",
+            "journal",
+            "policies-ext-proc",
+            "raft",
+            "traffic",
+        ],
+    ),
     // `waf-engine` only implements the traits with which quick-xml reads. A test below checks that.
     (
         "tokio",
@@ -211,18 +321,26 @@ fn violations(uses: &Uses) -> Vec<String> {
     let mut violations = Vec::new();
     for (krate, used) in uses {
         let Some((_, may)) = LAYERS.iter().find(|(name, _)| name == krate) else {
-            violations
-                .push(format!("{krate} has no layer: give it one here and in docs/inside/architecture.md"));
+            violations.push(format!(
+                "{krate} has no layer: give it one here and in docs/inside/architecture.md"
+            ));
             continue;
         };
         for other in used {
             let ours = LAYERS.iter().any(|(name, _)| name == other);
             if ours && !may.contains(&other.as_str()) {
-                violations.push(format!("{krate} uses {other}, which is not in a layer below"));
+                violations.push(format!(
+                    "{krate} uses {other}, which is not in a layer below"
+                ));
             }
-            let owners = OWNED.iter().find(|(name, _)| name == other).map(|(_, owners)| *owners);
+            let owners = OWNED
+                .iter()
+                .find(|(name, _)| name == other)
+                .map(|(_, owners)| *owners);
             if owners.is_some_and(|owners| !owners.contains(&krate.as_str())) {
-                violations.push(format!("{krate} uses {other}, which only other crates may use"));
+                violations.push(format!(
+                    "{krate} uses {other}, which only other crates may use"
+                ));
             }
         }
     }
@@ -231,14 +349,25 @@ fn violations(uses: &Uses) -> Vec<String> {
 
 fn packages() -> Vec<Package> {
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
-    MetadataCommand::new().manifest_path(manifest).no_deps().exec().unwrap().packages
+    MetadataCommand::new()
+        .manifest_path(manifest)
+        .no_deps()
+        .exec()
+        .unwrap()
+        .packages
 }
 
 #[test]
 fn every_crate_keeps_to_its_layer() {
     let dependencies = |package: &Package| {
-        let normal = package.dependencies.iter().filter(|used| used.kind == DependencyKind::Normal);
-        (package.name.to_string(), normal.map(|used| used.name.to_string()).collect())
+        let normal = package
+            .dependencies
+            .iter()
+            .filter(|used| used.kind == DependencyKind::Normal);
+        (
+            package.name.to_string(),
+            normal.map(|used| used.name.to_string()).collect(),
+        )
     };
     let uses: Uses = packages().iter().map(dependencies).collect();
     assert_eq!(uses.len(), LAYERS.len());
@@ -247,9 +376,13 @@ fn every_crate_keeps_to_its_layer() {
 
 #[test]
 fn built_in_policies_may_use_only_the_interface_that_users_have() {
-    for (krate, may) in LAYERS.iter().filter(|(name, _)| name.starts_with("policies-")) {
+    for (krate, may) in LAYERS
+        .iter()
+        .filter(|(name, _)| name.starts_with("policies-"))
+    {
         assert!(
-            !may.iter().any(|other| ["gateway-proxy", "gateway-core", "upstream"].contains(other)),
+            !may.iter()
+                .any(|other| ["gateway-proxy", "gateway-core", "upstream"].contains(other)),
             "{krate}"
         );
     }
@@ -257,8 +390,9 @@ fn built_in_policies_may_use_only_the_interface_that_users_have() {
 
 #[test]
 fn a_dependency_on_a_higher_layer_is_found() {
-    let uses =
-        |krate: &str, other: &str| Uses::from([(krate.to_owned(), BTreeSet::from([other.to_owned()]))]);
+    let uses = |krate: &str, other: &str| {
+        Uses::from([(krate.to_owned(), BTreeSet::from([other.to_owned()]))])
+    };
     assert_eq!(violations(&uses("gateway-proxy", "model")).len(), 0);
     for (krate, other) in [
         ("gateway-proxy", "raft"),
@@ -267,7 +401,11 @@ fn a_dependency_on_a_higher_layer_is_found() {
         ("ctl", "tonic"),
         ("new", "model"),
     ] {
-        assert_eq!(violations(&uses(krate, other)).len(), 1, "{krate} -> {other}");
+        assert_eq!(
+            violations(&uses(krate, other)).len(),
+            1,
+            "{krate} -> {other}"
+        );
     }
 }
 
@@ -280,13 +418,23 @@ fn lines_with(text: &str, path: &Path) -> Vec<String> {
             .collect();
     }
     let source = fs::read_to_string(path).unwrap_or_default();
-    source.lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+    source
+        .lines()
+        .filter(|line| line.contains(text))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
 fn the_firewall_uses_no_runtime_and_no_sockets() {
-    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../policies/waf/engine/src"));
-    assert_eq!(lines_with("tokio", sources), ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]);
+    let sources = Path::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../policies/waf/engine/src"
+    ));
+    assert_eq!(
+        lines_with("tokio", sources),
+        ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]
+    );
 }
 
 fn imports_of_crate(root: &Path) -> BTreeSet<Import> {
@@ -303,7 +451,10 @@ fn no_crate_has_a_circle_between_its_top_level_modules() {
             }
         }
     }
-    assert!(report.is_empty(), "these imports form circles; move shared items below their users:{report}");
+    assert!(
+        report.is_empty(),
+        "these imports form circles; move shared items below their users:{report}"
+    );
 }
 
 #[test]
@@ -313,9 +464,15 @@ fn a_circle_is_found_through_any_kind_of_path() {
             "pub use a::A; mod a {{ use crate::b::B; }} mod b {{ {code} }} mod c {{ use crate::A; }}"
         );
         let imports = imports::find(&source, Path::new(""));
-        imports::in_circles(&imports).iter().map(ToString::to_string).collect::<Vec<_>>()
+        imports::in_circles(&imports)
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(circle("use crate::A;"), ["a -> b: a uses crate::b::B", "b -> a: b uses crate::A"]);
+    assert_eq!(
+        circle("use crate::A;"),
+        ["a -> b: a uses crate::b::B", "b -> a: b uses crate::A"]
+    );
     for (code, imports) in [
         ("use super::{a::A as Other};", 2),
         ("mod inner { fn f(_: super::super::A) {} }", 2),
@@ -330,26 +487,51 @@ fn a_circle_is_found_through_any_kind_of_path() {
 }
 
 /// The layers of the package `gateway-proxy`, from top to bottom. A layer uses only the layers below it.
-const GATEWAY_LAYERS: &[&str] = &["gateway", "server", "proxy", "settings", "plan", "test_faults"];
+const GATEWAY_LAYERS: &[&str] = &[
+    "gateway",
+    "server",
+    "proxy",
+    "settings",
+    "plan",
+    "test_faults",
+];
 
 /// Returns the imports that do not lead to a lower layer. Fuzzing may use all layers.
 fn upward_imports(imports: &BTreeSet<Import>) -> Vec<String> {
     let level = |module: &str| GATEWAY_LAYERS.iter().position(|layer| *layer == module);
     let is_allowed = |import: &Import| {
         import.from == "fuzzing"
-            || level(&import.from).zip(level(&import.to)).is_some_and(|(from, to)| from < to)
+            || level(&import.from)
+                .zip(level(&import.to))
+                .is_some_and(|(from, to)| from < to)
     };
-    imports.iter().filter(|import| !is_allowed(import)).map(ToString::to_string).collect()
+    imports
+        .iter()
+        .filter(|import| !is_allowed(import))
+        .map(ToString::to_string)
+        .collect()
 }
 
 #[test]
 fn layers_of_the_data_plane_use_only_layers_below_them() {
-    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/proxy/src/lib.rs"));
-    assert_eq!(upward_imports(&imports_of_crate(root)), Vec::<String>::new());
+    let root = Path::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../gateway/proxy/src/lib.rs"
+    ));
+    assert_eq!(
+        upward_imports(&imports_of_crate(root)),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
 fn an_import_from_a_higher_layer_is_found() {
-    let imports = imports::find("mod proxy { use crate::{plan::Plan, server::Server}; }", Path::new(""));
-    assert_eq!(upward_imports(&imports), ["proxy -> server: proxy uses crate::server::Server"]);
+    let imports = imports::find(
+        "mod proxy { use crate::{plan::Plan, server::Server}; }",
+        Path::new(""),
+    );
+    assert_eq!(
+        upward_imports(&imports),
+        ["proxy -> server: proxy uses crate::server::Server"]
+    );
 }

@@ -27,27 +27,56 @@ fn registrar(cluster: &Cluster, dir: &TempDir) -> String {
 fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else() {
     let (mut cluster, origin, dir) = (Cluster::form(3), Origin::start(), TempDir::new().unwrap());
     let (gwctl, address) = (Gwctl::new(dir.path()), origin.address);
-    let upstream = json!({"targets": [{"registered": ["127.0.0.0/8"]}], "timeout": {"response": "5m"}});
+    let upstream =
+        json!({"targets": [{"registered": ["127.0.0.0/8"]}], "timeout": {"response": "5m"}});
     let document = json!({
         "version": 1, "upstreams": {"jobs": upstream, "other": upstream}, "routes": {"all": {"upstream": "jobs"}},
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-    cluster.admin(0).must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
+    cluster
+        .admin(0)
+        .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
     let host = registrar(&cluster, &dir);
     gwctl.fails(&format!("{host} route list"), 7, "registrar");
-    gwctl.fails(&format!("{host} upstream register other {address}"), 7, "registrar");
-    gwctl.fails(&format!("{host} upstream register jobs 192.0.2.1:80"), 1, "registered");
-    gwctl.fails(&format!("{host} upstream register jobs localhost:80"), 1, "IP address");
+    gwctl.fails(
+        &format!("{host} upstream register other {address}"),
+        7,
+        "registrar",
+    );
+    gwctl.fails(
+        &format!("{host} upstream register jobs 192.0.2.1:80"),
+        1,
+        "registered",
+    );
+    gwctl.fails(
+        &format!("{host} upstream register jobs localhost:80"),
+        1,
+        "IP address",
+    );
 
     let register = format!("{host} upstream register jobs {address} --ttl 6s --timeout 5m");
     let mut running = gwctl.command(&register).spawn().unwrap();
     let proxy = cluster.nodes[2].proxy;
-    until("the target gets requests", || (http::get(proxy, "/", &[]).unwrap().status == 200).then_some(()));
+    until("the target gets requests", || {
+        (http::get(proxy, "/", &[]).unwrap().status == 200).then_some(())
+    });
     let request = std::thread::spawn(move || http::get(proxy, HELD, &[]).unwrap().status);
-    until("the request has arrived", || (origin.held() == 1).then_some(()));
+    until("the request has arrived", || {
+        (origin.held() == 1).then_some(())
+    });
     kill_process(Pid::from_child(&running), Signal::TERM).unwrap();
-    until("no target is left", || (http::get(proxy, "/", &[]).unwrap().status == 503).then_some(()));
-    gwctl.fails(&format!("{host} upstream deregister jobs {address} --timeout 3s"), 6, "not idle");
+    until("no target is left", || {
+        (http::get(proxy, "/", &[]).unwrap().status == 503).then_some(())
+    });
+    gwctl.fails(
+        &format!("{host} upstream deregister jobs {address} --timeout 3s"),
+        6,
+        "not idle",
+    );
     assert!(running.try_wait().unwrap().is_none());
     origin.release();
     assert_eq!(request.join().unwrap(), 200);
@@ -56,10 +85,16 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     // A lease expires while another host renews, and the other one survives a restart and a backup.
     let silent = SocketAddr::from(([127, 0, 0, 1], 1));
     let put = |target: SocketAddr, ttl: &str| {
-        cluster.admin(1).must("PUT", &format!("/v1/upstreams/jobs/targets/{target}"), &json!({"ttl": ttl}));
+        cluster.admin(1).must(
+            "PUT",
+            &format!("/v1/upstreams/jobs/targets/{target}"),
+            &json!({"ttl": ttl}),
+        );
     };
     put(silent, "4s");
-    until("the silent host is listed", || has_target(&cluster, 1, silent).then_some(()));
+    until("the silent host is listed", || {
+        has_target(&cluster, 1, silent).then_some(())
+    });
     until("its lease has expired", || {
         put(address, "1h");
         (!has_target(&cluster, 1, silent)).then_some(())
@@ -67,7 +102,9 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     cluster.nodes[2].kill();
     cluster.nodes[2].start();
     let proxy = cluster.nodes[2].proxy;
-    until("the node has the target", || (http::get(proxy, "/", &[]).ok()?.status == 200).then_some(()));
+    until("the node has the target", || {
+        (http::get(proxy, "/", &[]).ok()?.status == 200).then_some(())
+    });
     cluster.leader();
     let backup = dir.path().join("backup");
     gwctl.must(&format!(
@@ -76,18 +113,30 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
         backup.display()
     ));
     let restored = Cluster::restored(&backup);
-    until("the restored node leads", || restored.admin(0).is_ready().then_some(()));
+    until("the restored node leads", || {
+        restored.admin(0).is_ready().then_some(())
+    });
     assert!(has_target(&restored, 0, address) && !has_target(&restored, 0, silent));
 }
 
 #[test]
 fn register_does_not_try_to_deregister_if_it_has_reached_no_node() {
     let (cluster, dir) = (Cluster::form(1), TempDir::new().unwrap());
-    let host = registrar(&cluster, &dir).replace(&cluster.nodes[0].admin_tls.to_string(), "127.0.0.1:1");
+    let host =
+        registrar(&cluster, &dir).replace(&cluster.nodes[0].admin_tls.to_string(), "127.0.0.1:1");
     let register = format!("{host} upstream register jobs 127.0.0.1:80");
-    let mut running = Gwctl::new(dir.path()).command(&register).stderr(Stdio::piped()).spawn().unwrap();
+    let mut running = Gwctl::new(dir.path())
+        .command(&register)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     // Its first error shows that it handles signals.
-    running.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    running
+        .stderr
+        .as_mut()
+        .unwrap()
+        .read_exact(&mut [0])
+        .unwrap();
     kill_process(Pid::from_child(&running), Signal::TERM).unwrap();
     let output = running.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(5), "{output:?}");

@@ -32,9 +32,16 @@ pub(crate) fn assert_always_served(
 
             let run = format!("{condition:?}, {nodes} nodes, seed {seed}");
             let sent = peak_sent(&cluster.outcomes(key(0)));
-            assert!((1..=rule.limit().into()).contains(&sent), "{run}: the client has used {sent}");
+            assert!(
+                (1..=rule.limit().into()).contains(&sent),
+                "{run}: the client has used {sent}"
+            );
             assert_eq!(cluster.count(key(0), Status::Waiting), 0, "{run}");
-            assert_eq!(cluster.evictions() > 0, condition == Condition::FullTables, "{run}");
+            assert_eq!(
+                cluster.evictions() > 0,
+                condition == Condition::FullTables,
+                "{run}"
+            );
 
             let refused = cluster.count(key(0), Status::Refused);
             if refused > 0 {
@@ -98,7 +105,11 @@ fn a_quota_is_always_served_to_its_last_request() {
 fn a_steady_overload_gets_within_two_percent_of_the_exact_reference() {
     for nodes in [3, 10, 25] {
         for scenario in Scenario::OVERLOADS {
-            for (rule, windows) in [(per_minute(10), 20), (per_second(100), 8), (per_second(1_000), 4)] {
+            for (rule, windows) in [
+                (per_minute(10), 20),
+                (per_second(100), 8),
+                (per_second(1_000), 4),
+            ] {
                 let accuracy = measure_accuracy(scenario, rule, windows, Setup::new(nodes, 1));
                 let run = format!("{scenario:?}, {nodes} nodes, {rule:?}: {accuracy:?}");
                 assert!(accuracy.error.abs() <= 2.0, "{run}");
@@ -138,7 +149,11 @@ fn each_side_of_a_partition_admits_the_limit_once() {
 #[test]
 fn long_windows_and_quotas_keep_their_counts_through_restarts_and_clock_steps() {
     for rule in [rate(100, HOUR), quota(100)] {
-        for condition in [Condition::Restarts, Condition::Crashes, Condition::ClockSteps] {
+        for condition in [
+            Condition::Restarts,
+            Condition::Crashes,
+            Condition::ClockSteps,
+        ] {
             let mut cluster = condition.start(3, MINUTE, 1);
             for number in 0..600 {
                 cluster.send_anywhere_at(MINUTE / 600 * number, Call::charge(rule, 1));
@@ -146,7 +161,10 @@ fn long_windows_and_quotas_keep_their_counts_through_restarts_and_clock_steps() 
             cluster.run_until(MINUTE);
 
             let served = cluster.count(key(0), Status::Served);
-            assert!((100..=102).contains(&served), "{condition:?}, {rule:?}: {served}");
+            assert!(
+                (100..=102).contains(&served),
+                "{condition:?}, {rule:?}: {served}"
+            );
         }
     }
 }
@@ -169,9 +187,17 @@ fn long_windows_and_quotas_keep_their_counts_if_all_nodes_restart_at_once() {
 
 /// For three minutes, client 0 sends twice its limit to three nodes in turn. Meanwhile `others`
 /// send this many requests each. The tables hold 2,000 keys.
-fn overload_beside_other_keys(rule: Rule, other_rule: Rule, others: u32, requests_each: u32) -> Cluster {
+fn overload_beside_other_keys(
+    rule: Rule,
+    other_rule: Rule,
+    others: u32,
+    requests_each: u32,
+) -> Cluster {
     let length = 3 * MINUTE;
-    let mut cluster = Cluster::new(Setup { keys: 2_000, ..Setup::new(3, 1) });
+    let mut cluster = Cluster::new(Setup {
+        keys: 2_000,
+        ..Setup::new(3, 1)
+    });
     let other_requests = others * requests_each;
     for number in 0..other_requests {
         let call = Call::charge(other_rule, 1).by_client(u64::from(1 + number % others));
@@ -180,7 +206,11 @@ fn overload_beside_other_keys(rule: Rule, other_rule: Rule, others: u32, request
 
     let requests = 3 * 2 * rule.limit();
     for number in 0..requests {
-        cluster.send_at(length / requests * number, number as usize % 3, Call::charge(rule, 1));
+        cluster.send_at(
+            length / requests * number,
+            number as usize % 3,
+            Call::charge(rule, 1),
+        );
     }
     cluster.run_until(length);
     cluster
@@ -225,7 +255,10 @@ fn assert_converged(cluster: &mut Cluster, clients: u64, usage: u64) {
     cluster.run_for(10 * SECOND);
     for client in 0..clients {
         let known = cluster.known_usage(key(client));
-        assert!(known.iter().all(|known| *known == usage), "client {client}: {known:?}");
+        assert!(
+            known.iter().all(|known| *known == usage),
+            "client {client}: {known:?}"
+        );
     }
     assert_silent(cluster);
 }
@@ -270,7 +303,10 @@ fn counts_converge_after_a_partition() {
     // A node keeps its last 4,096 pushes.
     for clients in [50, 5_000] {
         for fault in [Fault::Isolate(0), Fault::BlockUdp] {
-            let mut cluster = Cluster::new(Setup { keys: 10_000, ..Setup::new(3, 1) });
+            let mut cluster = Cluster::new(Setup {
+                keys: 10_000,
+                ..Setup::new(3, 1)
+            });
             cluster.inject(fault);
             for node in 0..2 {
                 send_one_each(&mut cluster, node, rate(5, HOUR), clients);
@@ -294,7 +330,10 @@ fn counts_converge_after_a_partition_that_no_node_has_noticed() {
 #[test]
 fn a_new_node_learns_all_counts() {
     for clients in [50, 5_000] {
-        let mut cluster = Cluster::new(Setup { keys: 10_000, ..Setup::new(3, 1) });
+        let mut cluster = Cluster::new(Setup {
+            keys: 10_000,
+            ..Setup::new(3, 1)
+        });
         cluster.inject(Fault::Kill(2));
         send_one_each(&mut cluster, 0, rate(5, HOUR), clients);
 

@@ -33,7 +33,11 @@ impl Provider {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
         let address = listener.local_addr().unwrap();
-        let provider = Arc::new(Self { address, key, refreshes: AtomicUsize::new(0) });
+        let provider = Arc::new(Self {
+            address,
+            key,
+            refreshes: AtomicUsize::new(0),
+        });
         let serving = provider.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -52,7 +56,10 @@ impl Provider {
     pub(crate) fn sign(&self, claims: &Value) -> String {
         let head = json!({"alg": "ES256", "kid": "k", "typ": "JWT"}).to_string();
         let message = format!("{}.{}", encode(head), encode(claims.to_string()));
-        let signature = self.key.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
+        let signature = self
+            .key
+            .sign(&SystemRandom::new(), message.as_bytes())
+            .unwrap();
         format!("{message}.{}", encode(signature))
     }
 
@@ -71,8 +78,13 @@ impl Provider {
                 .map_or(0, |(_, rest)| rest.lines().next().unwrap().parse().unwrap());
             let mut form = vec![0; length];
             stream.read_exact(&mut form).unwrap();
-            let body = self.answer(&head, std::str::from_utf8(&form).unwrap()).to_string();
-            let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            let body = self
+                .answer(&head, std::str::from_utf8(&form).unwrap())
+                .to_string();
+            let answer = format!(
+                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
             stream.get_mut().write_all(answer.as_bytes()).unwrap();
         }
     }
@@ -89,7 +101,10 @@ impl Provider {
             let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
             return json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "k", "x": encode(x), "y": encode(y)}]});
         }
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let now_s = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         let mut claims = json!({
             "iss": issuer, "aud": "shop", "sub": "7f", "email": "ann@shop.example", "iat": now_s, "exp": now_s + 60
         });
@@ -114,7 +129,8 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 
 /// Returns a parameter of a query or form whose value needs no decoding.
 pub(crate) fn parameter<'t>(text: &'t str, name: &str) -> Option<&'t str> {
-    text.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    text.split(['?', '&'])
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// A browser that is logged in.
@@ -125,13 +141,24 @@ struct Browser {
 impl Browser {
     /// Sends a request to a node. Stores the cookies of the response if it is a redirect.
     fn send(&mut self, node: SocketAddr, path: &str, mode: &str) -> http::Answer {
-        let cookies: Vec<String> =
-            self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let cookies: Vec<String> = self
+            .cookies
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         let cookies = cookies.join("; ");
-        let headers = [("host", "shop.example"), ("sec-fetch-mode", mode), ("cookie", &cookies)];
+        let headers = [
+            ("host", "shop.example"),
+            ("sec-fetch-mode", mode),
+            ("cookie", &cookies),
+        ];
         let answer = http::get(node, path, &headers).unwrap();
         if answer.status == 303 {
-            for (_, cookie) in answer.headers.iter().filter(|(name, _)| name == "set-cookie") {
+            for (_, cookie) in answer
+                .headers
+                .iter()
+                .filter(|(name, _)| name == "set-cookie")
+            {
                 let (name, value) = cookie.split(';').next().unwrap().split_once('=').unwrap();
                 self.cookies.insert(name.to_owned(), value.to_owned());
             }
@@ -140,12 +167,19 @@ impl Browser {
     }
 
     fn log_in(provider: &Provider, node: SocketAddr) -> Self {
-        let mut browser = Self { cookies: BTreeMap::new() };
+        let mut browser = Self {
+            cookies: BTreeMap::new(),
+        };
         let answer = browser.send(node, "/", "navigate");
         assert_eq!(answer.status, 303);
         let to_provider = answer.header("location").unwrap().to_owned();
-        let (nonce, state) = ["nonce", "state"].map(|name| parameter(&to_provider, name).unwrap()).into();
-        let callback = format!("/.auth/shop/callback?code={nonce}&state={state}&iss={}", provider.issuer());
+        let (nonce, state) = ["nonce", "state"]
+            .map(|name| parameter(&to_provider, name).unwrap())
+            .into();
+        let callback = format!(
+            "/.auth/shop/callback?code={nonce}&state={state}&iss={}",
+            provider.issuer()
+        );
         assert_eq!(browser.send(node, &callback, "navigate").status, 303);
         browser
     }
@@ -164,17 +198,30 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
         }},
         "routes": {"pages": {"policies": ["shop"], "respond": {"status": 200}}},
     });
-    admin.must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    admin.must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     let nodes = cluster.proxies(&[0, 1, 2]);
     for node in &nodes {
         // `wait=all` includes the first key for sessions.
-        assert_eq!(Browser { cookies: BTreeMap::new() }.send(*node, "/", "navigate").status, 303);
+        assert_eq!(
+            Browser {
+                cookies: BTreeMap::new()
+            }
+            .send(*node, "/", "navigate")
+            .status,
+            303
+        );
     }
     let mut browser = Browser::log_in(&provider, nodes[0]);
 
     // Many providers end the session if they see a refresh token twice.
     let requests = nodes.iter().cycle().take(300).copied().map(|node| {
-        let mut tab = Browser { cookies: browser.cookies.clone() };
+        let mut tab = Browser {
+            cookies: browser.cookies.clone(),
+        };
         thread::spawn(move || tab.send(node, "/", "cors").status)
     });
     let requests: Vec<_> = requests.collect();
@@ -186,16 +233,39 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     // A freeze refuses only changes that can give access.
     admin.must("PUT", "/v1/consumers/acme", &json!({}));
     let key = admin.must("POST", "/v1/keys", &json!({"consumer": "acme"}));
-    admin.must("PUT", "/v1/policies/blocked", &json!({"type": "ip", "deny": ["192.0.2.1"]}));
+    admin.must(
+        "PUT",
+        "/v1/policies/blocked",
+        &json!({"type": "ip", "deny": ["192.0.2.1"]}),
+    );
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
-    admin.must("PUT", "/v1/policies/blocked", &json!({"type": "ip", "deny": ["192.0.2.1", "192.0.2.2"]}));
-    admin.must("DELETE", &format!("/v1/keys/{}", key["id"].as_str().unwrap()), &Value::Null);
+    admin.must(
+        "PUT",
+        "/v1/policies/blocked",
+        &json!({"type": "ip", "deny": ["192.0.2.1", "192.0.2.2"]}),
+    );
+    admin.must(
+        "DELETE",
+        &format!("/v1/keys/{}", key["id"].as_str().unwrap()),
+        &Value::Null,
+    );
     admin.must("PUT", "/v1/consumers/acme", &json!({"disabled": true}));
-    assert_eq!(admin.ask("PUT", "/v1/consumers/acme", &json!({})).unwrap().status, 503);
+    assert_eq!(
+        admin
+            .ask("PUT", "/v1/consumers/acme", &json!({}))
+            .unwrap()
+            .status,
+        503
+    );
 
     let cookies = browser.cookies.clone();
     // The provider has no page for logouts, so the gateway shows one.
-    assert_eq!(browser.send(nodes[1], "/.auth/shop/logout", "navigate").status, 200);
+    assert_eq!(
+        browser
+            .send(nodes[1], "/.auth/shop/logout", "navigate")
+            .status,
+        200
+    );
     let mut copy = Browser { cookies };
     for node in nodes {
         until("the node refuses a copy of the cookies", || {

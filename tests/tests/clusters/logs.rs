@@ -25,8 +25,19 @@ fn full_pipe(path: &Path) -> File {
 }
 
 fn metric(node: &Node, name: &str) -> u64 {
-    let metrics = String::from_utf8(node.admin.ask("GET", "/metrics", &Value::Null).unwrap().body).unwrap();
-    metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().parse().unwrap()
+    let metrics = String::from_utf8(
+        node.admin
+            .ask("GET", "/metrics", &Value::Null)
+            .unwrap()
+            .body,
+    )
+    .unwrap();
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 /// Sends requests until lines of this log are dropped.
@@ -43,7 +54,10 @@ fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
     cluster.route_to(&origin, 0);
     let node = &mut cluster.nodes[0];
     assert!(node.stop().success());
-    assert!(node.log_text().trim_end().ends_with("stopped"), "the last line is written");
+    assert!(
+        node.log_text().trim_end().ends_with("stopped"),
+        "the last line is written"
+    );
 
     let log = node.data.with_extension("log");
     let _pipe = full_pipe(&log);
@@ -68,12 +82,17 @@ fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
 
 #[test]
 fn an_access_log_in_a_named_pipe_gets_lines_once_it_has_a_reader() {
-    let (mut cluster, origin, dir) = (Cluster::form(1), Origin::start(), tempfile::tempdir().unwrap());
+    let (mut cluster, origin, dir) = (
+        Cluster::form(1),
+        Origin::start(),
+        tempfile::tempdir().unwrap(),
+    );
     cluster.route_to(&origin, 0);
     let (node, path) = (&mut cluster.nodes[0], dir.path().join("access"));
     node.kill();
     make_pipe(&path);
-    node.environment.insert("PHALANX_ACCESS_LOG".to_owned(), path.display().to_string());
+    node.environment
+        .insert("PHALANX_ACCESS_LOG".to_owned(), path.display().to_string());
     node.start_in_background();
     until("the node is ready", || node.admin.is_ready().then_some(()));
     request_until_dropped(node, "phalanx_access_log_dropped_total");

@@ -6,11 +6,29 @@ use serde_json::{Value, json};
 
 /// The chosen names, each with the synonyms that no field, flag or command may have.
 const NAMES: [(&str, &[&str]); 12] = [
-    ("max", &["max_size", "max_bytes", "max_body", "max_body_size", "size_max"]),
+    (
+        "max",
+        &[
+            "max_size",
+            "max_bytes",
+            "max_body",
+            "max_body_size",
+            "size_max",
+        ],
+    ),
     ("timeout.request", &["total", "total_timeout", "deadline"]),
     ("on_partition", &["on_isolation"]),
     ("partition_after", &["isolation_after"]),
-    ("ttl", &["good", "expires_in", "valid_for", "cache_for", "time_to_live"]),
+    (
+        "ttl",
+        &[
+            "good",
+            "expires_in",
+            "valid_for",
+            "cache_for",
+            "time_to_live",
+        ],
+    ),
     ("negative_ttl", &["bad"]),
     ("shadow", &["monitor", "observe", "detect_only"]),
     ("when", &["if", "condition"]),
@@ -23,32 +41,47 @@ const NAMES: [(&str, &[&str]); 12] = [
 /// Returns the name to use instead of `name`, if `name` is a synonym.
 fn chosen_name(name: &str) -> Option<&'static str> {
     let name = name.trim_start_matches('-').replace('-', "_");
-    NAMES.iter().find(|(_, synonyms)| synonyms.contains(&name.as_str())).map(|(chosen, _)| *chosen)
+    NAMES
+        .iter()
+        .find(|(_, synonyms)| synonyms.contains(&name.as_str()))
+        .map(|(chosen, _)| *chosen)
 }
 
 /// Returns true if the name's last word is in `words`.
 fn ends_with(name: &str, words: &[&str]) -> bool {
-    name.rsplit(['_', '-']).next().is_some_and(|last| words.contains(&last))
+    name.rsplit(['_', '-'])
+        .next()
+        .is_some_and(|last| words.contains(&last))
 }
 
 fn is_duration(name: &str) -> bool {
-    ends_with(name, &["ttl", "lifetime", "timeout", "interval", "within", "since"])
+    ends_with(
+        name,
+        &["ttl", "lifetime", "timeout", "interval", "within", "since"],
+    )
 }
 
 fn is_size(name: &str) -> bool {
-    name.contains("bytes") || ends_with(name, &["memory", "disk", "buffer", "spool"]) || name == "min_size"
+    name.contains("bytes")
+        || ends_with(name, &["memory", "disk", "buffer", "spool"])
+        || name == "min_size"
 }
 
 /// Returns true if the schema, or one of its alternatives, has a pattern that contains `part`.
 fn has_pattern(schema: &Value, part: &str) -> bool {
     let mut alternatives = schema["anyOf"].as_array().into_iter().flatten();
-    schema["pattern"].as_str().is_some_and(|pattern| pattern.contains(part))
+    schema["pattern"]
+        .as_str()
+        .is_some_and(|pattern| pattern.contains(part))
         || alternatives.any(|alternative| has_pattern(alternative, part))
 }
 
 /// Returns the rule that a field breaks. `parent` is the enclosing field or type.
 fn broken_field_rule(parent: &str, name: &str, schema: &Value) -> Option<String> {
-    let (duration, size) = (has_pattern(schema, "ms|s|m|h|d"), has_pattern(schema, "KiB"));
+    let (duration, size) = (
+        has_pattern(schema, "ms|s|m|h|d"),
+        has_pattern(schema, "KiB"),
+    );
     let is_object = schema.get("properties").is_some() || schema.to_string().contains("$ref");
     let rule = match name {
         "for" if duration => "an expiry is `ttl`",
@@ -81,7 +114,10 @@ fn check_fields(parent: &str, schema: &Value, errors: &mut Vec<String>) -> usize
                 }
             }
             (_, Value::Array(parts)) => {
-                count += parts.iter().map(|part| check_fields(parent, part, errors)).sum::<usize>();
+                count += parts
+                    .iter()
+                    .map(|part| check_fields(parent, part, errors))
+                    .sum::<usize>();
             }
             _ => count += check_fields(parent, value, errors),
         }
@@ -92,7 +128,9 @@ fn check_fields(parent: &str, schema: &Value, errors: &mut Vec<String>) -> usize
 /// Returns the rule that a flag breaks. `value` is its placeholder in the help text.
 fn broken_flag_rule(command: &str, flag: &str, value: &str) -> Option<String> {
     let rule = match flag {
-        "--for" if command != "tap" && value != "<SHARE>" => "an expiry is --ttl, and a deadline is --within",
+        "--for" if command != "tap" && value != "<SHARE>" => {
+            "an expiry is --ttl, and a deadline is --within"
+        }
         _ if is_duration(flag) && value != "<DURATION>" => "its value must be a <DURATION>",
         _ if is_size(flag) && value != "<SIZE>" => "its value must be a <SIZE>",
         _ => return chosen_name(flag).map(|chosen| format!("write {chosen}")),
@@ -102,7 +140,11 @@ fn broken_flag_rule(command: &str, flag: &str, value: &str) -> Option<String> {
 
 /// Checks the flags of a command and of all its subcommands. Returns their number.
 fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize {
-    let output = Command::new(binary).args(command.split_whitespace()).arg("-h").output().unwrap();
+    let output = Command::new(binary)
+        .args(command.split_whitespace())
+        .arg("-h")
+        .output()
+        .unwrap();
     let help = String::from_utf8(output.stdout).unwrap();
     let (mut count, mut heading) = (0, "");
     for line in help.lines() {
@@ -111,9 +153,17 @@ fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize 
             continue;
         };
         // Descriptions continue in lines with more indentation.
-        let mut words = entry.split_whitespace().skip_while(|word| word.len() == 3 && word.ends_with(','));
-        let (name, value) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        if heading.to_lowercase().ends_with("commands:") && !entry.starts_with(' ') && name != "help" {
+        let mut words = entry
+            .split_whitespace()
+            .skip_while(|word| word.len() == 3 && word.ends_with(','));
+        let (name, value) = (
+            words.next().unwrap_or_default(),
+            words.next().unwrap_or_default(),
+        );
+        if heading.to_lowercase().ends_with("commands:")
+            && !entry.starts_with(' ')
+            && name != "help"
+        {
             // `gwctl top` is not a verb for objects.
             let chosen = chosen_name(name).filter(|_| !command.is_empty());
             errors.extend(chosen.map(|chosen| format!("{command} {name}: write {chosen}")));
@@ -130,8 +180,15 @@ fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize 
 #[test]
 fn all_fields_of_the_config_use_the_chosen_forms() {
     let mut errors = Vec::new();
-    let count = check_fields("", &serde_json::from_str(phalanx_tests::schema::TEXT).unwrap(), &mut errors);
-    assert!(count > 400 && errors.is_empty(), "{count} fields: {errors:#?}");
+    let count = check_fields(
+        "",
+        &serde_json::from_str(phalanx_tests::schema::TEXT).unwrap(),
+        &mut errors,
+    );
+    assert!(
+        count > 400 && errors.is_empty(),
+        "{count} fields: {errors:#?}"
+    );
 }
 
 #[test]
@@ -140,7 +197,11 @@ fn all_commands_and_flags_use_the_chosen_forms() {
     for binary in [gwnode.with_file_name("gwctl"), gwnode] {
         let mut errors = Vec::new();
         let count = check_flags(&binary, "", &mut errors);
-        assert!(count > 100 && errors.is_empty(), "{count} flags of {}: {errors:#?}", binary.display());
+        assert!(
+            count > 100 && errors.is_empty(),
+            "{count} flags of {}: {errors:#?}",
+            binary.display()
+        );
     }
 }
 
@@ -154,7 +215,11 @@ fn synonyms_and_other_notations_are_found() {
     let mut errors = Vec::new();
     check_fields("", &schema, &mut errors);
     assert_eq!(errors.len(), 4, "{errors:#?}");
-    for (flag, value) in [("--top", "<N>"), ("--for", "<DURATION>"), ("--head-bytes-max", "<N>")] {
+    for (flag, value) in [
+        ("--top", "<N>"),
+        ("--for", "<DURATION>"),
+        ("--head-bytes-max", "<N>"),
+    ] {
         assert!(broken_flag_rule("run", flag, value).is_some(), "{flag}");
     }
 }

@@ -20,9 +20,14 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
     gwctl.must("policy add keys --type api-key --set in.header=x-api-key");
-    gwctl.must("route add orders --host a.example --path /orders --to http://10.0.0.1:80 --protocol http2");
+    gwctl.must(
+        "route add orders --host a.example --path /orders --to http://10.0.0.1:80 --protocol http2",
+    );
     let output = gwctl.must("route set orders --policy keys --set timeout.request=5s");
-    assert!(output.contains("  + policies: [keys]\n  + timeout.request: 5s\n"), "{output}");
+    assert!(
+        output.contains("  + policies: [keys]\n  + timeout.request: 5s\n"),
+        "{output}"
+    );
     let route = gwctl.json("route get orders");
     let want = json!({
         "hosts": ["a.example"], "match": [{"path": {"prefix": "/orders"}}], "policies": ["keys"],
@@ -33,16 +38,27 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     // `--to` changes the upstream together with the route, and keeps its other fields.
     gwctl.must("upstream set orders --health-path /healthz");
     let output = gwctl.must("route set orders --to http://10.0.0.1:80 --to http://10.0.0.2:80");
-    assert!(output.contains("  + targets[10.0.0.2:80]: {address: 10.0.0.2:80}\n"), "{output}");
+    assert!(
+        output.contains("  + targets[10.0.0.2:80]: {address: 10.0.0.2:80}\n"),
+        "{output}"
+    );
     let upstream = gwctl.json("upstream get orders");
     assert_eq!(upstream["spec"]["protocol"], "http2");
-    assert_eq!(upstream["spec"]["health"]["active"]["http"]["path"], "/healthz");
+    assert_eq!(
+        upstream["spec"]["health"]["active"]["http"]["path"],
+        "/healthz"
+    );
 
     // The output of `get` can be set, but not after another change.
     for format in ["yaml", "json"] {
         let shown = gwctl.must(&format!("route get orders -o {format}"));
         let same = gwctl.feed("route set orders -f -", &shown);
-        assert!(same.code == 0 && same.out.contains("Nothing to change"), "{}{}", same.out, same.err);
+        assert!(
+            same.code == 0 && same.out.contains("Nothing to change"),
+            "{}{}",
+            same.out,
+            same.err
+        );
         gwctl.must(&format!("route set orders --host {format}.example"));
         let late = gwctl.feed("route set orders -f -", &shown);
         assert_eq!(late.code, 4, "{}{}", late.out, late.err);
@@ -50,13 +66,26 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
         assert_eq!(copy.code, 0, "{}{}", copy.out, copy.err);
     }
     let changed = route["changed"].to_string();
-    gwctl.fails(&format!("route set orders --host b --if-match {changed}"), 4, &format!("not {changed}"));
-    gwctl.fails("route set orders --remove hosts=json.example", 2, "the last value of hosts");
+    gwctl.fails(
+        &format!("route set orders --host b --if-match {changed}"),
+        4,
+        &format!("not {changed}"),
+    );
+    gwctl.fails(
+        "route set orders --remove hosts=json.example",
+        2,
+        "the last value of hosts",
+    );
     let list = gwctl.must("route list");
-    assert!(list.contains("orders  json.example") && list.contains("/orders"), "{list}");
+    assert!(
+        list.contains("orders  json.example") && list.contains("/orders"),
+        "{list}"
+    );
 
     gwctl.must("policy add staff --type body-limit --set max=1MiB");
-    gwctl.must("requirement add internal --policy staff --policy keys --for json.example/orders/admin");
+    gwctl.must(
+        "requirement add internal --policy staff --policy keys --for json.example/orders/admin",
+    );
     let list = gwctl.must("route list --filter policy=staff");
     assert!(list.contains("  keys, staff (partly required)  "), "{list}");
     gwctl.must("requirement set internal --for /orders");
@@ -66,14 +95,24 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     // Each command that opens a way around a requirement warns of it.
     gwctl.must("route add shop --to http://10.0.1.11:8080");
     for (command, request) in [
-        ("requirement add admin --policy keys --for api.example/admin", "GET any.invalid/admin (route shop"),
-        ("route add www --host www.example --to http://10.0.1.11:8080", "GET www.example/admin (route www"),
+        (
+            "requirement add admin --policy keys --for api.example/admin",
+            "GET any.invalid/admin (route shop",
+        ),
+        (
+            "route add www --host www.example --to http://10.0.1.11:8080",
+            "GET www.example/admin (route www",
+        ),
     ] {
         let warnings = gwctl.run(command).err;
         assert!(warnings.contains(request), "{command}: {warnings}");
     }
     let closed = gwctl.run("requirement set admin --for */admin");
-    assert!(closed.code == 0 && !closed.err.contains("reaches"), "{}", closed.err);
+    assert!(
+        closed.code == 0 && !closed.err.contains("reaches"),
+        "{}",
+        closed.err
+    );
 }
 
 #[test]
@@ -99,7 +138,11 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     ] {
         gwctl.fails(command, 2, "loses the policy keys");
     }
-    gwctl.fails("route add books --host books.example --respond 200", 4, "already exists");
+    gwctl.fails(
+        "route add books --host books.example --respond 200",
+        4,
+        "already exists",
+    );
     assert_eq!(gwctl.json("export"), before);
 
     gwctl.must("route set books --add policies=small");
@@ -107,7 +150,10 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     assert!(named.contains("books loses the policy keys"), "{named}");
     gwctl.must("route set books --policy keys");
     let confirmed = gwctl.must("route set books --policy small --yes");
-    assert!(confirmed.contains("books loses the policy keys"), "{confirmed}");
+    assert!(
+        confirmed.contains("books loses the policy keys"),
+        "{confirmed}"
+    );
 }
 
 #[test]
@@ -125,7 +171,11 @@ fn a_mistyped_name_creates_nothing() {
     ];
     for (kind, options) in kinds {
         gwctl.must(&format!("{kind} add contoso {options}"));
-        gwctl.fails(&format!("{kind} set contosso {options}"), 3, "did you mean contoso?");
+        gwctl.fails(
+            &format!("{kind} set contosso {options}"),
+            3,
+            "did you mean contoso?",
+        );
     }
     let before = gwctl.json("export");
     for (kind, options) in [
@@ -135,16 +185,30 @@ fn a_mistyped_name_creates_nothing() {
         ("floating-ip", "--ip 192.0.2.100"),
         ("certificate", "--acme --host a.example"),
     ] {
-        gwctl.fails(&format!("{kind} set contosso {options}"), 3, &format!("gwctl {kind} add contosso"));
+        gwctl.fails(
+            &format!("{kind} set contosso {options}"),
+            3,
+            &format!("gwctl {kind} add contosso"),
+        );
     }
     gwctl.fails("key create --consumer contosso", 3, "did you mean contoso?");
-    gwctl.fails("consumer set contoso --group contosso", 1, "did you mean contoso?");
-    let copy = gwctl.feed("route set contosso -f -", &gwctl.must("route get contoso -o yaml"));
+    gwctl.fails(
+        "consumer set contoso --group contosso",
+        1,
+        "did you mean contoso?",
+    );
+    let copy = gwctl.feed(
+        "route set contosso -f -",
+        &gwctl.must("route get contoso -o yaml"),
+    );
     assert_eq!(copy.code, 3, "{copy:?}");
     assert_eq!(gwctl.json("export"), before);
 
     let whole = gwctl.feed("consumer set acme -f -", "disabled: true");
-    assert!(whole.code == 0 && whole.out.contains("create consumer acme"), "{whole:?}");
+    assert!(
+        whole.code == 0 && whole.out.contains("create consumer acme"),
+        "{whole:?}"
+    );
 }
 
 #[test]
@@ -156,12 +220,21 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
     let auth = "{type: api-key}";
     // The objects to which the examples refer.
     for (kind, others) in [
-        ("route", format!("upstreams: {{shop: {pool}, shop-v2: {pool}}}\npolicies: {{keys: {auth}}}")),
+        (
+            "route",
+            format!("upstreams: {{shop: {pool}, shop-v2: {pool}}}\npolicies: {{keys: {auth}}}"),
+        ),
         ("tcp-route", format!("upstreams: {{db-new: {pool}}}")),
         ("upstream", String::new()),
-        ("policy", "routes: {orders: {respond: {status: 200}}}".to_owned()),
+        (
+            "policy",
+            "routes: {orders: {respond: {status: 200}}}".to_owned(),
+        ),
         ("group", format!("policies: {{per-client: {limit}}}")),
-        ("requirement", format!("policies: {{shield: {{type: body-limit, max: 1MiB}}, staff: {auth}}}")),
+        (
+            "requirement",
+            format!("policies: {{shield: {{type: body-limit, max: 1MiB}}, staff: {auth}}}"),
+        ),
         ("floating-ip", String::new()),
         // The last kind, because its examples create a key, which can't be pruned.
         ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
@@ -177,16 +250,29 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
 /// Runs the examples in the help of a command. None may drop a protection, or share a limit.
 fn run_examples(gwctl: &Gwctl, command: &str) {
     let help = gwctl.must(&format!("{command} --help"));
-    let examples: Vec<&str> = help.lines().skip(1).take_while(|line| !line.is_empty()).collect();
+    let examples: Vec<&str> = help
+        .lines()
+        .skip(1)
+        .take_while(|line| !line.is_empty())
+        .collect();
     assert!(!examples.is_empty(), "{help}");
     let program = gwctl.command("");
-    let path = Path::new(program.get_program()).parent().expect("the program is in a folder").display();
+    let path = Path::new(program.get_program())
+        .parent()
+        .expect("the program is in a folder")
+        .display();
     for example in examples {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("PATH={path}:$PATH; {example}")]);
-        let ran = shell.env("PHALANX_CONTEXT", &gwctl.contexts).output().expect("sh runs");
-        let text = String::from_utf8([ran.stdout, ran.stderr].concat()).expect("the output is UTF-8");
-        let is_harmful = ["a protection", "has no `by`"].iter().any(|harm| text.contains(harm));
+        let ran = shell
+            .env("PHALANX_CONTEXT", &gwctl.contexts)
+            .output()
+            .expect("sh runs");
+        let text =
+            String::from_utf8([ran.stdout, ran.stderr].concat()).expect("the output is UTF-8");
+        let is_harmful = ["a protection", "has no `by`"]
+            .iter()
+            .any(|harm| text.contains(harm));
         assert!(ran.status.success() && !is_harmful, "{example}: {text}");
     }
 }
@@ -203,7 +289,11 @@ fn the_limit_in_the_help_counts_each_consumer_separately() {
         gwctl.must(&format!("consumer add {consumer}"));
         let issued = gwctl.json(&format!("key create --consumer {consumer} --wait all"));
         let headers = [("x-api-key", issued["key"].as_str().unwrap())];
-        let status = || http::get(cluster.nodes[0].proxy, "/", &headers).unwrap().status;
+        let status = || {
+            http::get(cluster.nodes[0].proxy, "/", &headers)
+                .unwrap()
+                .status
+        };
         assert_eq!(status(), 200, "{consumer}");
         until("the limit is used up", || (status() == 429).then_some(()));
     }
@@ -221,10 +311,18 @@ fn a_shell_completes_names_of_existing_objects() {
         command.env("GWCTL_COMPLETE", "fish");
         let answer = command.args(words).output().expect("gwctl runs");
         let text = String::from_utf8(answer.stdout).expect("names are UTF-8");
-        text.lines().map(|line| line.split('\t').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+        text.lines()
+            .map(|line| line.split('\t').next().unwrap_or_default().to_owned())
+            .collect::<Vec<_>>()
     };
-    assert_eq!(complete(&["upstream", "get", "or"]), ["orders", "orders-v2"]);
-    assert_eq!(complete(&["route", "add", "a", "--upstream", "s"]), ["shop"]);
+    assert_eq!(
+        complete(&["upstream", "get", "or"]),
+        ["orders", "orders-v2"]
+    );
+    assert_eq!(
+        complete(&["route", "add", "a", "--upstream", "s"]),
+        ["shop"]
+    );
     assert!(!complete(&["--context", "none", "upstream", "get", ""]).contains(&"shop".to_owned()));
 }
 
@@ -238,11 +336,17 @@ fn concurrent_changes_by_flags_all_survive() {
     std::thread::scope(|scope| {
         for port in ports {
             let gwctl = &gwctl;
-            scope.spawn(move || gwctl.must(&format!("upstream set shop --add targets=10.0.0.1:{port}")));
+            scope.spawn(move || {
+                gwctl.must(&format!("upstream set shop --add targets=10.0.0.1:{port}"))
+            });
         }
     });
     let shop = gwctl.json("upstream get shop");
-    assert_eq!(shop["spec"]["targets"].as_array().unwrap().len(), 1 + ports.len(), "{shop}");
+    assert_eq!(
+        shop["spec"]["targets"].as_array().unwrap().len(),
+        1 + ports.len(),
+        "{shop}"
+    );
 }
 
 #[test]
@@ -258,19 +362,39 @@ fn an_object_can_be_edited_and_invalid_text_is_saved() {
         edited.err
     );
     let same = gwctl.edit("edit route a", &editor(dir.path(), "s/hello/bye/"));
-    assert!(same.code == 0 && same.out.contains("Nothing was changed"), "{}{}", same.out, same.err);
+    assert!(
+        same.code == 0 && same.out.contains("Nothing was changed"),
+        "{}{}",
+        same.out,
+        same.err
+    );
 
-    let wrong = gwctl.edit("edit route a", &editor(dir.path(), "s/status: 200/status: 999/"));
-    assert!(wrong.code == 1 && wrong.err.contains("routes.a.respond.status"), "{}", wrong.err);
-    let (_, again) = wrong.err.split_once("run `gwctl ").expect("the hint has a command");
+    let wrong = gwctl.edit(
+        "edit route a",
+        &editor(dir.path(), "s/status: 200/status: 999/"),
+    );
+    assert!(
+        wrong.code == 1 && wrong.err.contains("routes.a.respond.status"),
+        "{}",
+        wrong.err
+    );
+    let (_, again) = wrong
+        .err
+        .split_once("run `gwctl ")
+        .expect("the hint has a command");
     let again = again.split('`').next().unwrap();
-    let file =
-        again.split_whitespace().find(|word| word.ends_with(".yaml")).expect("the command names the file");
+    let file = again
+        .split_whitespace()
+        .find(|word| word.ends_with(".yaml"))
+        .expect("the command names the file");
     let text = std::fs::read_to_string(file).expect("the text was saved");
     std::fs::write(file, text.replace("999", "201")).unwrap();
     gwctl.must(again);
     std::fs::remove_file(file).unwrap();
-    assert_eq!(gwctl.json("route get a")["spec"]["respond"], json!({"status": 201, "body": "bye"}));
+    assert_eq!(
+        gwctl.json("route get a")["spec"]["respond"],
+        json!({"status": 201, "body": "bye"})
+    );
 
     // Another user changes the route during the edit.
     let rival = format!(
@@ -279,9 +403,18 @@ fn an_object_can_be_edited_and_invalid_text_is_saved() {
         gwctl.command("").get_program().display()
     );
     let late = gwctl.edit("edit route a", &rival);
-    assert!(late.code == 4 && late.err.contains("another user has changed"), "{}{}", late.out, late.err);
-    let file =
-        late.err.split_whitespace().find(|word| word.ends_with(".yaml:")).unwrap().trim_end_matches(':');
+    assert!(
+        late.code == 4 && late.err.contains("another user has changed"),
+        "{}{}",
+        late.out,
+        late.err
+    );
+    let file = late
+        .err
+        .split_whitespace()
+        .find(|word| word.ends_with(".yaml:"))
+        .unwrap()
+        .trim_end_matches(':');
     std::fs::remove_file(file).unwrap();
     gwctl.fails("edit route none", 3, "there is no route none");
 }

@@ -23,7 +23,9 @@ fn wait_until_writable(cluster: &Cluster, written: &mut Written, index: usize) {
     let mut n = 0;
     until("a write succeeds again", || {
         n += 1;
-        written.write(cluster.admin(index), format!("after-{n}"), "10s").then_some(())
+        written
+            .write(cluster.admin(index), format!("after-{n}"), "10s")
+            .then_some(())
     });
 }
 
@@ -42,15 +44,27 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
     assert!(written.write(cluster.admin(index), "before".to_owned(), "10s"));
     cut();
     let alone = cluster.admin(index).clone();
-    let reading =
-        thread::spawn(move || alone.ask("GET", "/v1/routes/before?consistency=linearizable", &Value::Null));
+    let reading = thread::spawn(move || {
+        alone.ask(
+            "GET",
+            "/v1/routes/before?consistency=linearizable",
+            &Value::Null,
+        )
+    });
     assert_writes_fail(cluster, &mut written, index);
     cluster.leader_among(&others);
     for n in 0..5 {
-        assert!(written.write(cluster.admin(others[n % 2]), format!("meanwhile-{n}"), "10s"));
+        assert!(written.write(
+            cluster.admin(others[n % 2]),
+            format!("meanwhile-{n}"),
+            "10s"
+        ));
     }
     assert!(!cluster.admin(index).has_route("meanwhile-4"));
-    let read = reading.join().expect("the thread does not panic").expect("the node responds");
+    let read = reading
+        .join()
+        .expect("the thread does not panic")
+        .expect("the node responds");
     assert_eq!(
         (read.status, &read.json()["code"]),
         (503, &json!("no_quorum")),
@@ -58,7 +72,9 @@ fn test_partition(cluster: &Cluster, index: usize, cut: impl FnOnce()) {
     );
     load.wait_for_requests(300);
     cluster.heal();
-    until("the reconnected node serves the newest route", || get_route(cluster, index, "meanwhile-4"));
+    until("the reconnected node serves the newest route", || {
+        get_route(cluster, index, "meanwhile-4")
+    });
     wait_until_writable(cluster, &mut written, index);
     load.wait_for_requests(300);
     load.stop_without_failure();
@@ -102,8 +118,9 @@ fn a_follower_that_is_isolated_together_with_the_leader_reports_no_quorum() {
     let cluster = Cluster::form_linked(5);
     let leader = cluster.leader();
     let others = cluster.others(leader);
-    for (inside, outside) in
-        [leader, others[0]].into_iter().flat_map(|at| others[1..].iter().map(move |to| (at, *to)))
+    for (inside, outside) in [leader, others[0]]
+        .into_iter()
+        .flat_map(|at| others[1..].iter().map(move |to| (at, *to)))
     {
         cluster.cut(inside, outside);
         cluster.cut(outside, inside);
@@ -119,7 +136,10 @@ fn a_leader_that_receives_nothing_is_replaced() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();
     test_partition(&cluster, leader, || {
-        cluster.others(leader).into_iter().for_each(|other| cluster.cut(other, leader))
+        cluster
+            .others(leader)
+            .into_iter()
+            .for_each(|other| cluster.cut(other, leader))
     });
 }
 
@@ -133,15 +153,21 @@ fn isolated_nodes_serve_clients_and_reject_writes() {
     for (index, written) in refused.iter_mut().enumerate() {
         assert_writes_fail(&cluster, written, index);
     }
-    until("each node reports that it has no quorum and reaches no other node", || {
-        let is_isolated = |index: usize| {
-            let status = cluster.admin(index).status();
-            let members = status["members"].as_array()?;
-            let missing = members.iter().filter(|member| member["health"] != "healthy").count();
-            (status["quorum"] == json!(false) && missing == 2).then_some(())
-        };
-        (0..3).map(is_isolated).collect::<Option<Vec<()>>>()
-    });
+    until(
+        "each node reports that it has no quorum and reaches no other node",
+        || {
+            let is_isolated = |index: usize| {
+                let status = cluster.admin(index).status();
+                let members = status["members"].as_array()?;
+                let missing = members
+                    .iter()
+                    .filter(|member| member["health"] != "healthy")
+                    .count();
+                (status["quorum"] == json!(false) && missing == 2).then_some(())
+            };
+            (0..3).map(is_isolated).collect::<Option<Vec<()>>>()
+        },
+    );
     load.wait_for_requests(300);
     cluster.heal();
     let leader = cluster.leader();

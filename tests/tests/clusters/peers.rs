@@ -29,16 +29,23 @@ struct Peers {
 impl Peers {
     /// Starts the services, and a node with these routes.
     fn start(routes: &Value) -> Self {
-        let mut services =
-            python("services.py").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut services = python("services.py")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut line = String::new();
-        BufReader::new(services.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let addresses: Value = serde_json::from_str(&line).expect("the services print their addresses");
+        BufReader::new(services.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let addresses: Value =
+            serde_json::from_str(&line).expect("the services print their addresses");
         let environment = [("PHALANX_HTTP2_PLAIN".to_owned(), "on".to_owned())].into();
         let cluster = Cluster::form_of(gwnode(), environment, 1);
-        let files =
-            json!({"shop.proto": include_str!("../../peers/protos/shop.proto"), "buf.yaml": "version: v2"});
-        cluster.admin(0).must("PUT", "/v1/schemas/shop", &json!({"files": files}));
+        let files = json!({"shop.proto": include_str!("../../peers/protos/shop.proto"), "buf.yaml": "version: v2"});
+        cluster
+            .admin(0)
+            .must("PUT", "/v1/schemas/shop", &json!({"files": files}));
         let targets = |name: &str| json!([{"address": addresses[name]}]);
         let words = |version: &str| {
             json!({
@@ -64,7 +71,11 @@ impl Peers {
             },
             "routes": routes,
         });
-        cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+        cluster.admin(0).must(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document.to_string()}),
+        );
         Self { services, cluster }
     }
 
@@ -78,7 +89,11 @@ impl Peers {
     fn assert_get(&self, target: &str, status: u16, text: &str) {
         let answer = self.send("GET", target, &[], "");
         let body = String::from_utf8_lossy(&answer.body);
-        assert!(answer.status == status && body.contains(text), "{target}: {} {body:.500}", answer.status);
+        assert!(
+            answer.status == status && body.contains(text),
+            "{target}: {} {body:.500}",
+            answer.status
+        );
     }
 }
 
@@ -106,26 +121,51 @@ fn grpcio_serves_json_clients_and_grpc_clients_on_one_route() {
             200,
             r#"{"text":"a/b:c","ids":[1,2],"not":{"text":"a b"}}"#,
         ),
-        ("/search?since=2026-01-31T12:00:00Z&readMask=text,ids", 200, r#"00Z","readMask":"text,ids""#),
+        (
+            "/search?since=2026-01-31T12:00:00Z&readMask=text,ids",
+            200,
+            r#"00Z","readMask":"text,ids""#,
+        ),
     ] {
         peers.assert_get(target, status, text);
     }
-    let events =
-        peers.send("GET", "/items?count=1", &[("accept", "text/event-stream"), ("grpc-encoding", "x")], "");
+    let events = peers.send(
+        "GET",
+        "/items?count=1",
+        &[("accept", "text/event-stream"), ("grpc-encoding", "x")],
+        "",
+    );
     assert_eq!(events.body, b"data: {\"id\":\"1\"}\n\n");
     assert_eq!(
-        peers.send("POST", "/items", &[], r#"[{"price": 2}, {"price": 3}]"#).json(),
+        peers
+            .send("POST", "/items", &[], r#"[{"price": 2}, {"price": 3}]"#)
+            .json(),
         json!({"price": 5})
     );
     // A helper thread converts large messages.
     let large = json!({"text": "x".repeat(100_000)});
-    assert!(peers.send("POST", "/search", &[], &large.to_string()).json() == large);
+    assert!(
+        peers
+            .send("POST", "/search", &[], &large.to_string())
+            .json()
+            == large
+    );
 
-    let client = python("grpc_client.py").arg(peers.cluster.nodes[0].proxy.to_string()).output().unwrap();
-    assert!(client.status.success(), "{}", String::from_utf8_lossy(&client.stderr));
+    let client = python("grpc_client.py")
+        .arg(peers.cluster.nodes[0].proxy.to_string())
+        .output()
+        .unwrap();
+    assert!(
+        client.status.success(),
+        "{}",
+        String::from_utf8_lossy(&client.stderr)
+    );
     let services = ["grpc.reflection.v1alpha.ServerReflection", "shop.Shop"];
     let found: Value = serde_json::from_slice(&client.stdout).unwrap();
-    assert_eq!(found, json!({"services": services, "ids": [1, 2, 3], "price": 5}));
+    assert_eq!(
+        found,
+        json!({"services": services, "ids": [1, 2, 3], "price": 5})
+    );
 }
 
 #[test]
@@ -144,7 +184,14 @@ fn spyne_serves_json_clients_in_both_versions_of_soap() {
     // Clients can't call other operations with envelopes of their own.
     let envelope = r#"<e:Envelope xmlns:e="http://schemas.xmlsoap.org/soap/envelope/">
         <e:Body><Reset xmlns="urn:numbers"/></e:Body></e:Envelope>"#;
-    let send = |kind| peers.send("POST", "/soap11?number=1", &[("content-type", kind)], envelope);
+    let send = |kind| {
+        peers.send(
+            "POST",
+            "/soap11?number=1",
+            &[("content-type", kind)],
+            envelope,
+        )
+    };
     assert_eq!(send("text/xml").json(), json!({"words": "one"}));
     assert_eq!(send("text/plain").status, 415);
 }
@@ -168,13 +215,25 @@ fn steps_of_a_composition_call_grpc_and_soap_services() {
     );
     let page = peers.send("GET", "/7", &[], "");
     let list = [json!({"id": "1"}), json!({"id": "2"})];
-    let expected =
-        json!({"item": {"id": "7", "price": 12}, "words": {"words": "seven"}, "gone": null, "list": list});
-    assert_eq!((page.json(), page.header("incomplete-parts")), (expected, None));
+    let expected = json!({"item": {"id": "7", "price": 12}, "words": {"words": "seven"}, "gone": null, "list": list});
+    assert_eq!(
+        (page.json(), page.header("incomplete-parts")),
+        (expected, None)
+    );
     // Errors count with their status, also at the end of a stream.
     peers.assert_get("/77", 404, r#""step":"item""#);
     peers.assert_get("/1", 403, r#""step":"list""#);
     let socket = peers.cluster.admin(0).socket().display().to_string();
-    let tried = peers.cluster.gwctl(&["--socket", &socket, "route", "try", "GET", "http://a.example/7"]);
-    assert!(tried.contains(r#""list":[{"id":"1"},{"id":"2"}]"#) && tried.contains("not text"), "{tried}");
+    let tried = peers.cluster.gwctl(&[
+        "--socket",
+        &socket,
+        "route",
+        "try",
+        "GET",
+        "http://a.example/7",
+    ]);
+    assert!(
+        tried.contains(r#""list":[{"id":"1"},{"id":"2"}]"#) && tried.contains("not text"),
+        "{tried}"
+    );
 }

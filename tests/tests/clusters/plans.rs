@@ -13,11 +13,14 @@ fn shares_are_right_across_nodes() {
     let (mut cluster, gwctl) = formed(dir.path());
     cluster.join();
     let document = json!({"version": 1, "routes": {"all": route("/", &[])}}).to_string();
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+    cluster
+        .admin(0)
+        .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
     // The nodes get different paths, one after the other.
     for (node, name, count) in [(0, "a", 1_000), (1, "a", 400), (1, "b", 500), (0, "c", 100)] {
         for number in 0..count {
-            let answer = http::get(cluster.nodes[node].proxy, &format!("/{name}/{number}"), &[]).unwrap();
+            let answer =
+                http::get(cluster.nodes[node].proxy, &format!("/{name}/{number}"), &[]).unwrap();
             assert_eq!(answer.status, 200);
         }
     }
@@ -28,9 +31,16 @@ fn shares_are_right_across_nodes() {
         let planned = gwctl.json(&format!("plan -f {}", file.display()));
         let is_right = |(at, (to, share)): (usize, (&str, f64))| {
             let reroute = &planned["reroutes"][at];
-            reroute["to"] == to && reroute["share"].as_f64().is_some_and(|have| (have - share).abs() < 0.05)
+            reroute["to"] == to
+                && reroute["share"]
+                    .as_f64()
+                    .is_some_and(|have| (have - share).abs() < 0.05)
         };
-        [("a", 0.7), ("b", 0.25), ("c", 0.05)].into_iter().enumerate().all(is_right).then_some(())
+        [("a", 0.7), ("b", 0.25), ("c", 0.05)]
+            .into_iter()
+            .enumerate()
+            .all(is_right)
+            .then_some(())
     });
 }
 
@@ -39,10 +49,15 @@ fn plans_name_paths_that_lose_their_protection_before_anybody_calls_them() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
     let document = |routes: Value| {
-        json!({"version": 1, "policies": {"keys": {"type": "api-key"}}, "routes": routes}).to_string()
+        json!({"version": 1, "policies": {"keys": {"type": "api-key"}}, "routes": routes})
+            .to_string()
     };
     let apply = |routes: Value| {
-        cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document(routes)}))
+        cluster.admin(0).must(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document(routes)}),
+        )
     };
     let first = apply(json!({"all": route("/", &[])}));
     let second = apply(json!({"pay": route("/pay", &["keys"])}));
@@ -54,14 +69,25 @@ fn plans_name_paths_that_lose_their_protection_before_anybody_calls_them() {
     assert!(planned.contains(line), "{planned}");
 
     let examples = ["GET /pay", "GET /pay/{id}"];
-    let expected =
-        json!([{"from": "pay", "to": "all", "policies": ["keys"], "share": 0.0, "examples": examples}]);
+    let expected = json!([{"from": "pay", "to": "all", "policies": ["keys"], "share": 0.0, "examples": examples}]);
     for (method, path, body) in [
         ("DELETE", "/v1/routes/pay?dry_run=true", Value::Null),
-        ("POST", "/v1/revert", json!({"revision": second["revision"], "dry_run": true})),
-        ("POST", "/v1/rollback", json!({"revision": first["revision"], "dry_run": true})),
+        (
+            "POST",
+            "/v1/revert",
+            json!({"revision": second["revision"], "dry_run": true}),
+        ),
+        (
+            "POST",
+            "/v1/rollback",
+            json!({"revision": first["revision"], "dry_run": true}),
+        ),
     ] {
-        assert_eq!(cluster.admin(0).must(method, path, &body)["unprotected"], expected, "{path}");
+        assert_eq!(
+            cluster.admin(0).must(method, path, &body)["unprotected"],
+            expected,
+            "{path}"
+        );
     }
 }
 
@@ -81,16 +107,30 @@ fn every_write_names_the_requests_that_lose_a_protection() {
     for (command, input, routes) in [
         ("apply -f -", document(&[]), "pay"),
         ("route set pay -f -", route("/pay", &[]).to_string(), "pay"),
-        ("route add cards --path /pay/cards --respond 200", String::new(), "pay -> cards"),
+        (
+            "route add cards --path /pay/cards --respond 200",
+            String::new(),
+            "pay -> cards",
+        ),
         ("route delete pay", String::new(), "pay -> all"),
         ("policy set keys --set shadow=true", String::new(), "pay"),
         ("requirement delete staff", String::new(), "all"),
-        ("route set pay --path /new --guard 1h --detach --yes", String::new(), "pay -> all"),
+        (
+            "route set pay --path /new --guard 1h --detach --yes",
+            String::new(),
+            "pay -> all",
+        ),
     ] {
         let reset = gwctl.feed("apply --prune --wait all -f -", &document(&["keys"]));
-        assert!(reset.code == 0 && !reset.out.contains("protection"), "{reset:?}");
+        assert!(
+            reset.code == 0 && !reset.out.contains("protection"),
+            "{reset:?}"
+        );
         let ran = gwctl.feed(command, &input);
         let line = format!("\n  {routes} loses the policy keys: ");
-        assert!(ran.code == 0 && ran.out.contains(&line), "{command}: {ran:?}");
+        assert!(
+            ran.code == 0 && ran.out.contains(&line),
+            "{command}: {ran:?}"
+        );
     }
 }

@@ -17,21 +17,36 @@ fn apply_quota(cluster: &Cluster, requests: u64) {
         }},
         "routes": {"all": {"policies": ["monthly"], "respond": {"status": 200}}},
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
 }
 
 /// Sends requests of this tenant through a node, and returns how many were admitted.
 fn admits(cluster: &Cluster, index: usize, tenant: &str, times: u64) -> u64 {
     let proxy = cluster.nodes[index].proxy;
-    let send = || http::get(proxy, "/", &[("x-tenant", tenant)]).expect("the node responds").status;
+    let send = || {
+        http::get(proxy, "/", &[("x-tenant", tenant)])
+            .expect("the node responds")
+            .status
+    };
     (0..times).map(|_| u64::from(send() == 200)).sum()
 }
 
 /// Returns the usage of this tenant as reported by a node.
 fn usage(cluster: &Cluster, index: usize, tenant: &str) -> Option<Value> {
-    let usage = cluster.admin(index).ask("GET", "/v1/usage?policy=monthly", &Value::Null).ok()?.json();
+    let usage = cluster
+        .admin(index)
+        .ask("GET", "/v1/usage?policy=monthly", &Value::Null)
+        .ok()?
+        .json();
     let items = usage["items"].as_array()?;
-    items.iter().find(|item| item["by"] == format!("x-tenant {tenant}")).cloned()
+    items
+        .iter()
+        .find(|item| item["by"] == format!("x-tenant {tenant}"))
+        .cloned()
 }
 
 fn committed_usage(cluster: &Cluster, index: usize, tenant: &str) -> Option<u64> {
@@ -46,7 +61,11 @@ fn wait_for_usage(cluster: &Cluster, index: usize, tenant: &str, expected: u64) 
 
 fn wait_until_connected(cluster: &Cluster, index: usize) {
     until("the node reaches the others", || {
-        let limits = cluster.admin(index).ask("GET", "/v1/limits", &Value::Null).ok()?.json();
+        let limits = cluster
+            .admin(index)
+            .ask("GET", "/v1/limits", &Value::Null)
+            .ok()?
+            .json();
         (limits["nodes"] == 3).then_some(())
     });
 }
@@ -62,7 +81,10 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     assert_eq!(admits(&cluster, 1, "b", 5), 5);
     (0..3).for_each(|index| wait_for_usage(&cluster, index, "a", 30));
     let shown = usage(&cluster, 1, "a").expect("the tenant has a usage");
-    assert_eq!((&shown["requests"], &shown["used"]), (&json!(QUOTA), &json!(30)));
+    assert_eq!(
+        (&shown["requests"], &shown["used"]),
+        (&json!(QUOTA), &json!(30))
+    );
     assert_eq!(shown["nodes"].as_array().map(Vec::len), Some(3), "{shown}");
 
     // A restarted node continues to count.
@@ -90,18 +112,32 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
         (refused >= 20).then_some(())
     });
     assert!((18..=22).contains(&left), "{left}");
-    let answer = http::get(cluster.nodes[1].proxy, "/", &[("x-tenant", "a")]).expect("the node responds");
-    let after = answer.header("retry-after").and_then(|text| text.parse::<u64>().ok()).expect("a number");
-    assert!(answer.status == 429 && after <= 31 * 86_400 + 3_600, "{answer:?}");
+    let answer =
+        http::get(cluster.nodes[1].proxy, "/", &[("x-tenant", "a")]).expect("the node responds");
+    let after = answer
+        .header("retry-after")
+        .and_then(|text| text.parse::<u64>().ok())
+        .expect("a number");
+    assert!(
+        answer.status == 429 && after <= 31 * 86_400 + 3_600,
+        "{answer:?}"
+    );
 
     // A larger quota takes effect immediately. The other tenant still has the rest of its quota.
     apply_quota(&cluster, QUOTA + 10);
     let more = admits(&cluster, 1, "a", 30) + admits(&cluster, 2, "a", 30);
     assert!((8..=12).contains(&more), "{more}");
     assert_eq!(admits(&cluster, 0, "b", 5), 5);
-    let socket = cluster.admin(1).socket().to_str().expect("the path is UTF-8");
+    let socket = cluster
+        .admin(1)
+        .socket()
+        .to_str()
+        .expect("the path is UTF-8");
     let shown = cluster.gwctl(&["--socket", socket, "usage", "--policy", "monthly"]);
-    assert!(shown.contains("x-tenant b") && shown.contains("2 of 2 keys"), "{shown}");
+    assert!(
+        shown.contains("x-tenant b") && shown.contains("2 of 2 keys"),
+        "{shown}"
+    );
 }
 
 #[test]
@@ -114,13 +150,22 @@ fn the_others_report_the_usage_of_a_dead_node() {
         (admits(&cluster, 0, "a", 1) == 0).then_some(())
     });
     cluster.nodes[2].kill();
-    let is_committed =
-        |cluster: &Cluster| committed_usage(cluster, 0, "a").filter(|usage| *usage >= admitted).map(drop);
-    until("the usage at the dead node is committed", || is_committed(&cluster));
+    let is_committed = |cluster: &Cluster| {
+        committed_usage(cluster, 0, "a")
+            .filter(|usage| *usage >= admitted)
+            .map(drop)
+    };
+    until("the usage at the dead node is committed", || {
+        is_committed(&cluster)
+    });
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
-    until("the usage is known after a restart", || is_committed(&cluster));
-    until("the restarted node rejects requests", || (admits(&cluster, 0, "a", 1) == 0).then_some(()));
+    until("the usage is known after a restart", || {
+        is_committed(&cluster)
+    });
+    until("the restarted node rejects requests", || {
+        (admits(&cluster, 0, "a", 1) == 0).then_some(())
+    });
 }
 
 #[test]
@@ -132,7 +177,11 @@ fn a_refunded_request_never_uses_up_the_quota_at_another_node() {
         "policies": {"once": {"type": "quota", "limit": {"requests": 1, "per": "month"}}},
         "routes": {"all": {"policies": ["once"], "upstream": "dead"}},
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     (0..3).for_each(|index| wait_until_connected(&cluster, index));
 
     for node in cluster.nodes.iter().cycle().take(60) {

@@ -21,12 +21,20 @@ fn apply_limit(cluster: &Cluster, requests: u32, more: &Value) {
             "free": {"match": [{"path": {"exact": "/free"}}], "respond": {"status": 200}},
         },
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
 }
 
 /// Sends requests through a node, and returns how many were admitted.
 fn admits(cluster: &Cluster, index: usize, times: u32) -> u32 {
-    let send = || http::get(cluster.nodes[index].proxy, "/", &[]).expect("the node responds").status;
+    let send = || {
+        http::get(cluster.nodes[index].proxy, "/", &[])
+            .expect("the node responds")
+            .status
+    };
     (0..times)
         .map(|_| match send() {
             200 => 1,
@@ -60,7 +68,10 @@ fn about(requests: u32) -> std::ops::RangeInclusive<u32> {
 fn connected_nodes(cluster: &Cluster, index: usize) -> (u64, bool) {
     let limits = cluster.admin(index).ask("GET", "/v1/limits", &Value::Null);
     let limits = limits.map(|answer| answer.json()).unwrap_or_default();
-    (limits["nodes"].as_u64().unwrap_or_default(), limits["partitioned"] == true)
+    (
+        limits["nodes"].as_u64().unwrap_or_default(),
+        limits["partitioned"] == true,
+    )
 }
 
 fn wait_until_connected(cluster: &Cluster) {
@@ -76,7 +87,9 @@ fn wait_until_connected(cluster: &Cluster) {
 fn wait_for_count(cluster: &Cluster, admitted: u32) {
     for index in 0..cluster.nodes.len() {
         until("the node knows all admitted requests", || {
-            let used = cluster.admin(index).must("GET", "/v1/limits?limit=1", &Value::Null);
+            let used = cluster
+                .admin(index)
+                .must("GET", "/v1/limits?limit=1", &Value::Null);
             (used["items"][0]["admitted"] == admitted).then_some(())
         });
     }
@@ -90,24 +103,56 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     let admitted = use_up_limit(&cluster, &[0, 1, 2]);
     assert!(about(LIMIT).contains(&admitted), "{admitted}");
     let answer = http::get(cluster.nodes[1].proxy, "/", &[]).expect("the node responds");
-    assert_eq!(answer.json()["type"], "https://iana.org/assignments/http-problem-types#quota-exceeded");
+    assert_eq!(
+        answer.json()["type"],
+        "https://iana.org/assignments/http-problem-types#quota-exceeded"
+    );
     assert_eq!(answer.json()["violated-policies"], json!(["all"]));
-    assert_eq!(answer.header("ratelimit-policy"), Some(format!("\"all\";q={LIMIT};w=86400").as_str()));
+    assert_eq!(
+        answer.header("ratelimit-policy"),
+        Some(format!("\"all\";q={LIMIT};w=86400").as_str())
+    );
 
-    let socket = cluster.admin(1).socket().to_str().expect("the path is UTF-8");
+    let socket = cluster
+        .admin(1)
+        .socket()
+        .to_str()
+        .expect("the path is UTF-8");
     let shown = cluster.gwctl(&["--socket", socket, "limits", "--policy", "all"]);
-    assert!(shown.contains("90 in 1d") && shown.contains("3 nodes share the limits"), "{shown}");
-    let used = cluster.admin(2).must("GET", "/v1/limits?limit=1", &Value::Null);
+    assert!(
+        shown.contains("90 in 1d") && shown.contains("3 nodes share the limits"),
+        "{shown}"
+    );
+    let used = cluster
+        .admin(2)
+        .must("GET", "/v1/limits?limit=1", &Value::Null);
     let item = &used["items"][0];
-    assert_eq!((&item["policy"], &item["admitted"]), (&json!("all"), &json!(admitted)));
+    assert_eq!(
+        (&item["policy"], &item["admitted"]),
+        (&json!("all"), &json!(admitted))
+    );
     assert_eq!(item["remaining"], json!(LIMIT.saturating_sub(admitted)));
-    let by_node: Vec<u64> = (0..3).filter_map(|at| item["nodes"][at]["admitted"].as_u64()).collect();
-    assert_eq!((by_node.len(), by_node.iter().sum::<u64>()), (3, u64::from(admitted)), "{used}");
+    let by_node: Vec<u64> = (0..3)
+        .filter_map(|at| item["nodes"][at]["admitted"].as_u64())
+        .collect();
+    assert_eq!(
+        (by_node.len(), by_node.iter().sum::<u64>()),
+        (3, u64::from(admitted)),
+        "{used}"
+    );
 
     // Other changes of the config keep the counters. A higher limit admits only the difference.
-    cluster.admin(0).must("PUT", "/v1/policies/other?wait=all", &json!({"type": "ip", "deny": ["10.0.0.1"]}));
+    cluster.admin(0).must(
+        "PUT",
+        "/v1/policies/other?wait=all",
+        &json!({"type": "ip", "deny": ["10.0.0.1"]}),
+    );
     assert!((0..3).map(|index| admits(&cluster, index, 3)).sum::<u32>() <= 2);
-    apply_limit(&cluster, LIMIT + 10, &json!({"refusal": {"detail": "more"}}));
+    apply_limit(
+        &cluster,
+        LIMIT + 10,
+        &json!({"refusal": {"detail": "more"}}),
+    );
     let more = use_up_limit(&cluster, &[0, 1, 2]);
     assert!(about(10).contains(&more), "{more}");
 
@@ -115,10 +160,16 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     cluster.nodes[1].kill();
     cluster.nodes[1].start();
     until("the restarted node and the others reach each other", || {
-        (0..3).all(|index| connected_nodes(&cluster, index) == (3, false)).then_some(())
+        (0..3)
+            .all(|index| connected_nodes(&cluster, index) == (3, false))
+            .then_some(())
     });
     assert!(admits(&cluster, 0, 5) + admits(&cluster, 2, 5) <= 2);
-    let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).expect("the node responds").body;
+    let metrics = cluster
+        .admin(0)
+        .ask("GET", "/metrics", &Value::Null)
+        .expect("the node responds")
+        .body;
     let metrics = String::from_utf8_lossy(&metrics).into_owned();
     for line in [
         "phalanx_rate_limit_nodes 3",
@@ -152,7 +203,12 @@ fn each_side_of_a_partition_admits_the_whole_limit() {
     wait_for_count(&cluster, LIMIT + by_others);
     assert!(use_up_limit(&cluster, &[0, 1, 2]) <= 2);
     // Routes without a limit are not affected.
-    assert_eq!(http::get(cluster.nodes[2].proxy, "/free", &[]).expect("the node responds").status, 200);
+    assert_eq!(
+        http::get(cluster.nodes[2].proxy, "/free", &[])
+            .expect("the node responds")
+            .status,
+        200
+    );
 }
 
 #[test]
@@ -171,7 +227,10 @@ fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
         admitted.push(use_up_limit(&cluster, &[index]));
     }
     // In its first seconds, a node also asks the others for their counts over TCP.
-    assert!(admitted[0] == LIMIT && admitted.iter().all(|count| *count <= LIMIT), "{admitted:?}");
+    assert!(
+        admitted[0] == LIMIT && admitted.iter().all(|count| *count <= LIMIT),
+        "{admitted:?}"
+    );
     let total: u32 = admitted.iter().sum();
 
     // Raft still works, so the config can be changed.
@@ -194,12 +253,17 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
         ("month", "quota", 300, "month"),
     ] {
         let limit = json!({"requests": requests, "per": per});
-        document["policies"][name] = json!({"type": kind, "by": {"header": "x-client"}, "limit": limit});
+        document["policies"][name] =
+            json!({"type": kind, "by": {"header": "x-client"}, "limit": limit});
         let path = json!({"exact": format!("/{name}")});
         document["routes"][name] =
             json!({"match": [{"path": path}], "policies": [name], "respond": {"status": 200}});
     }
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     wait_until_connected(&cluster);
 
     let proxies = [0, 1, 2].map(|index| cluster.nodes[index].proxy);
@@ -209,7 +273,11 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
     };
     for path in ["/day", "/month"] {
         for request in 0..120 {
-            assert_eq!(status(request % 3, path, "ann"), 200, "request {request} for {path}");
+            assert_eq!(
+                status(request % 3, path, "ann"),
+                200,
+                "request {request} for {path}"
+            );
         }
     }
 
@@ -218,29 +286,43 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
     until("the node notices that it is isolated", || {
         (connected_nodes(&cluster, 0) == (1, true)).then_some(())
     });
-    let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).expect("the node responds").body;
+    let metrics = cluster
+        .admin(0)
+        .ask("GET", "/metrics", &Value::Null)
+        .expect("the node responds")
+        .body;
     assert!(String::from_utf8_lossy(&metrics).contains("phalanx_rate_limit_isolated 1"));
 
     for client in ["ann", "bob"] {
         assert_eq!(status(0, "/second", client), 200);
-        assert_eq!([(); 3].map(|()| status(0, "/minute", client)), [200, 200, 429]);
+        assert_eq!(
+            [(); 3].map(|()| status(0, "/minute", client)),
+            [200, 200, 429]
+        );
     }
     for path in ["/day", "/month"] {
         for request in 120..300 {
             assert_eq!(status(0, path, "ann"), 200, "request {request} for {path}");
         }
-        until("the limit still applies", || (status(0, path, "ann") == 429).then_some(()));
+        until("the limit still applies", || {
+            (status(0, path, "ann") == 429).then_some(())
+        });
     }
 }
 
 #[test]
 fn on_partition_share_is_refused_with_what_to_write_instead() {
     let cluster = Cluster::form(1);
-    let policy =
-        json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": "share"});
-    let answer = cluster.admin(0).ask("PUT", "/v1/policies/old", &policy).expect("the node responds");
+    let policy = json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": "share"});
+    let answer = cluster
+        .admin(0)
+        .ask("PUT", "/v1/policies/old", &policy)
+        .expect("the node responds");
     let problem = answer.json().to_string();
-    assert!(problem.contains("was removed in version 0.3.0: remove this field"), "{problem}");
+    assert!(
+        problem.contains("was removed in version 0.3.0: remove this field"),
+        "{problem}"
+    );
 }
 
 #[test]
@@ -256,19 +338,24 @@ fn an_isolated_node_rejects_requests_with_on_partition_deny() {
         (connected_nodes(&cluster, 0) == (1, true)).then_some(())
     });
     let answer = http::get(cluster.nodes[0].proxy, "/", &[]).expect("the node responds");
-    assert_eq!((answer.status, &answer.json()["code"]), (503, &json!("unavailable")));
+    assert_eq!(
+        (answer.status, &answer.json()["code"]),
+        (503, &json!("unavailable"))
+    );
     cluster.nodes[1].resume();
     cluster.nodes[2].resume();
     wait_until_connected(&cluster);
-    assert_eq!(admits(&cluster, 0, 1) + admits(&cluster, 1, 1) + admits(&cluster, 2, 1), 3);
+    assert_eq!(
+        admits(&cluster, 0, 1) + admits(&cluster, 1, 1) + admits(&cluster, 2, 1),
+        3
+    );
 }
 
 #[test]
 fn invented_keys_refuse_nobody_and_harm_no_other_policy() {
     let small_table = [("PHALANX_RATE_LIMIT_KEYS".to_owned(), "1000".to_owned())];
     let cluster = Cluster::form_of(gwnode(), small_table.into(), 3);
-    let limit =
-        json!({"type": "rate-limit", "by": {"header": "x-user"}, "limit": {"requests": 5, "per": "1d"}});
+    let limit = json!({"type": "rate-limit", "by": {"header": "x-user"}, "limit": {"requests": 5, "per": "1d"}});
     let document = json!({
         "version": 1,
         "policies": {"visitors": limit, "logins": limit},
@@ -277,7 +364,11 @@ fn invented_keys_refuse_nobody_and_harm_no_other_policy() {
             "visit": {"match": [{"path": {"exact": "/visit"}}], "policies": ["visitors"], "respond": {"status": 200}},
         },
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     wait_until_connected(&cluster);
     assert_eq!(admits(&cluster, 0, 1), 1);
 
@@ -288,9 +379,14 @@ fn invented_keys_refuse_nobody_and_harm_no_other_policy() {
     }
     until("the doctor names the policy with too many keys", || {
         let report = cluster.admin(1).must("GET", "/v1/problems", &Value::Null);
-        let found =
-            report["problems"].as_array()?.iter().find(|found| found["problem"] == "LimitKeysFull")?;
-        found["what"].as_str()?.ends_with("policy visitors").then_some(())
+        let found = report["problems"]
+            .as_array()?
+            .iter()
+            .find(|found| found["problem"] == "LimitKeysFull")?;
+        found["what"]
+            .as_str()?
+            .ends_with("policy visitors")
+            .then_some(())
     });
     assert_eq!(admits(&cluster, 1, 10), 4);
 }

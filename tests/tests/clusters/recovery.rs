@@ -23,15 +23,22 @@ fn restore(cluster: &mut Cluster, index: usize) {
     let restored = node.restore(&old);
     assert!(restored.status.success(), "{restored:?}");
     node.start();
-    until("the restored node is the leader", || node.admin.is_ready().then_some(()));
+    until("the restored node is the leader", || {
+        node.admin.is_ready().then_some(())
+    });
     let socket = node.admin.socket().display().to_string();
     cluster.gwctl(&["--socket", &socket, "cluster", "rotate-secrets"]);
 }
 
 /// Returns a new join token of this node's cluster, and the address of the node.
 fn invite(cluster: &Cluster, index: usize) -> (String, String) {
-    let made = cluster.admin(index).must("POST", "/v1/cluster/tokens", &json!({}));
-    (made["token"].as_str().unwrap().to_owned(), cluster.nodes[index].peer.to_string())
+    let made = cluster
+        .admin(index)
+        .must("POST", "/v1/cluster/tokens", &json!({}));
+    (
+        made["token"].as_str().unwrap().to_owned(),
+        cluster.nodes[index].peer.to_string(),
+    )
 }
 
 /// Runs `gwctl cluster join` on a node, which restarts itself.
@@ -39,7 +46,11 @@ fn move_node(cluster: &mut Cluster, index: usize, restored: usize) {
     let (token, address) = invite(cluster, restored);
     let mut command = cluster.gwctl_command();
     command.args(["cluster", "join", &address, "--token", &token]);
-    let joined = command.arg("--data").arg(&cluster.nodes[index].data).output().unwrap();
+    let joined = command
+        .arg("--data")
+        .arg(&cluster.nodes[index].data)
+        .output()
+        .unwrap();
     assert!(joined.status.success(), "{joined:?}");
     until("the node serves again", || {
         let status = http::get(cluster.nodes[index].proxy, "/", &[]).ok()?.status;
@@ -52,27 +63,49 @@ fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     let (mut cluster, origin) = (Cluster::form(5), Origin::start());
     cluster.route_to(&origin, 0);
     let status = cluster.admin(0).status();
-    let voters: Vec<usize> = (0..5).filter(|at| status["members"][*at]["role"] != "non-voter").collect();
+    let voters: Vec<usize> = (0..5)
+        .filter(|at| status["members"][*at]["role"] != "non-voter")
+        .collect();
     let (lost, first) = (&voters[..=voters.len() / 2], voters[voters.len() - 1]);
-    let others: Vec<usize> = (0..5).filter(|at| !lost.contains(at) && *at != first).collect();
+    let others: Vec<usize> = (0..5)
+        .filter(|at| !lost.contains(at) && *at != first)
+        .collect();
     for index in lost {
         cluster.nodes[*index].kill();
     }
     until("the doctor names the recipe and the newest node", || {
-        let report = cluster.admin(first).must("GET", "/v1/problems", &Value::Null).to_string();
+        let report = cluster
+            .admin(first)
+            .must("GET", "/v1/problems", &Value::Null)
+            .to_string();
         let has_advice = report.contains("recovery.md") && report.contains("has the newest config");
         (has_advice && !report.contains("cluster remove")).then_some(())
     });
 
     under_load(&mut cluster, &others, |cluster| restore(cluster, first));
     for index in &others {
-        let serving: Vec<usize> = others.iter().copied().filter(|at| at != index).chain([first]).collect();
-        let old_data = cluster.nodes[*index].data.join(format!("removed-{}", cluster.admin(*index).id()));
-        under_load(&mut cluster, &serving, |cluster| move_node(cluster, *index, first));
+        let serving: Vec<usize> = others
+            .iter()
+            .copied()
+            .filter(|at| at != index)
+            .chain([first])
+            .collect();
+        let old_data = cluster.nodes[*index]
+            .data
+            .join(format!("removed-{}", cluster.admin(*index).id()));
+        under_load(&mut cluster, &serving, |cluster| {
+            move_node(cluster, *index, first)
+        });
         assert!(old_data.join("identity.json").exists());
     }
     assert_eq!(cluster.admin(others[0]).put_route("new", "10s").status, 200);
-    assert_eq!(cluster.admin(first).status()["members"].as_array().unwrap().len(), others.len() + 1);
+    assert_eq!(
+        cluster.admin(first).status()["members"]
+            .as_array()
+            .unwrap()
+            .len(),
+        others.len() + 1
+    );
 
     // The lost voters return. A change on their local socket must not get lost in a move.
     for index in lost {
@@ -82,10 +115,20 @@ fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     until("the old voters accept a change", || {
         (returned.put_route("old", "10s").status == 200).then_some(())
     });
-    until("the node has the change", || returned.has_route("old").then_some(()));
-    let refused =
-        returned.ask("POST", "/v1/cluster/join", &json!({"address": address, "token": token})).unwrap();
+    until("the node has the change", || {
+        returned.has_route("old").then_some(())
+    });
+    let refused = returned
+        .ask(
+            "POST",
+            "/v1/cluster/join",
+            &json!({"address": address, "token": token}),
+        )
+        .unwrap();
     let reason = String::from_utf8_lossy(&refused.body);
-    assert!(refused.status == 409 && reason.contains("may lack changes of this node"), "{reason}");
+    assert!(
+        refused.status == 409 && reason.contains("may lack changes of this node"),
+        "{reason}"
+    );
     assert!(!returned.has_route("new") && !cluster.admin(first).has_route("old"));
 }

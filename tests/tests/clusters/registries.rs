@@ -50,17 +50,27 @@ fn check_states_of_endpoints(site: &Site, api: &ApiServer) {
     let (ready, leaving, starting) = (start_pod(), start_pod(), start_pod());
     let endpoints = [
         endpoint(&ready, &json!({})),
-        endpoint(&leaving, &json!({"ready": false, "serving": true, "terminating": true})),
+        endpoint(
+            &leaving,
+            &json!({"ready": false, "serving": true, "terminating": true}),
+        ),
         endpoint(&starting, &json!({"ready": false})),
     ];
-    let states =
-        [(ready.address, "in_use"), (leaving.address, "terminating"), (starting.address, "not_ready")];
+    let states = [
+        (ready.address, "in_use"),
+        (leaving.address, "terminating"),
+        (starting.address, "not_ready"),
+    ];
     api.put_slice("shop/orders", 0, 8080, &endpoints);
     site.wait_for_targets("orders", &states);
     site.assert_served_by("orders.example", &[&ready]);
-    let listed: Value = serde_json::from_str(&site.must("targets --upstream orders -o json")).unwrap();
+    let listed: Value =
+        serde_json::from_str(&site.must("targets --upstream orders -o json")).unwrap();
     for item in listed["items"].as_array().unwrap() {
-        assert!(item["source"] == "kubernetes" && item["zone"] == "east-1", "{item}");
+        assert!(
+            item["source"] == "kubernetes" && item["zone"] == "east-1",
+            "{item}"
+        );
     }
 
     api.put_slice("shop/orders", 0, 8080, &endpoints[1..]);
@@ -77,19 +87,41 @@ fn check_states_of_endpoints(site: &Site, api: &ApiServer) {
 fn check_slices_and_drains(site: &Site, api: &ApiServer) {
     let (first, second) = (start_pod(), Origin::start_on(pod_address(8081)));
     api.put_endpoints("shop/orders", &[first.address]);
-    api.put_slice("shop/orders", 1, 8080, &[endpoint(&first, &json!({"ready": true}))]);
-    api.put_slice("shop/orders", 2, 8081, &[endpoint(&second, &json!({"ready": true}))]);
-    site.wait_for_targets("orders", &[(first.address, "in_use"), (second.address, "in_use")]);
+    api.put_slice(
+        "shop/orders",
+        1,
+        8080,
+        &[endpoint(&first, &json!({"ready": true}))],
+    );
+    api.put_slice(
+        "shop/orders",
+        2,
+        8081,
+        &[endpoint(&second, &json!({"ready": true}))],
+    );
+    site.wait_for_targets(
+        "orders",
+        &[(first.address, "in_use"), (second.address, "in_use")],
+    );
 
     site.fails("upstream drain orders 10.99.9.9:8080", 3, "10.99.9.9");
     site.must(&format!("upstream drain orders {}", first.address));
-    site.wait_for_targets("orders", &[(first.address, "drained"), (second.address, "in_use")]);
+    site.wait_for_targets(
+        "orders",
+        &[(first.address, "drained"), (second.address, "in_use")],
+    );
     site.assert_served_by("orders.example", &[&second]);
 
     // A request in flight finishes at a removed target.
     let proxy = site.proxies()[0];
-    let request = thread::spawn(move || send(proxy, "GET", &format!("orders.example{HELD}")).unwrap().status);
-    until("the request has arrived", || (second.held() == 1).then_some(()));
+    let request = thread::spawn(move || {
+        send(proxy, "GET", &format!("orders.example{HELD}"))
+            .unwrap()
+            .status
+    });
+    until("the request has arrived", || {
+        (second.held() == 1).then_some(())
+    });
     api.delete("EndpointSlice shop/orders-2");
     site.wait_for_status("orders.example", 503);
     second.release();
@@ -122,19 +154,28 @@ fn check_empty_answers_are_held(site: &Site, api: &ApiServer) {
     api.put_endpoints("shop/orders", &[pod.address]);
     site.wait_for_no_problem("TargetsHeld");
 
-    site.apply("upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: htp}]}}");
+    site.apply(
+        "upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: htp}]}}",
+    );
     site.wait_for_problem("NameUnresolved", &["upstream brief", "ports: http"]);
-    site.apply("upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: http}]}}");
+    site.apply(
+        "upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: http}]}}",
+    );
     site.wait_for_no_problem("NameUnresolved");
 }
 
 fn check_tags_and_checks_of_consul(site: &Site, consul: &Consul) {
-    let (passing, warning, critical, untagged) = (start_pod(), start_pod(), start_pod(), start_pod());
+    let (passing, warning, critical, untagged) =
+        (start_pod(), start_pod(), start_pod(), start_pod());
     consul.register("billing", untagged.address, &["v2"], "passing");
     consul.register("billing", passing.address, &["eu", "v2", "more"], "passing");
     consul.register("billing", warning.address, &["eu", "v2"], "warning");
     consul.register("billing", critical.address, &["eu", "v2"], "critical");
-    let states = [(passing.address, "in_use"), (warning.address, "in_use"), (critical.address, "not_ready")];
+    let states = [
+        (passing.address, "in_use"),
+        (warning.address, "in_use"),
+        (critical.address, "not_ready"),
+    ];
     site.wait_for_targets("billing", &states);
     site.assert_served_by("billing.example", &[&passing, &warning]);
 
@@ -149,15 +190,18 @@ fn check_tags_and_checks_of_consul(site: &Site, consul: &Consul) {
 #[test]
 #[ignore = "needs kube-apiserver, etcd, consul, ip and user namespaces: run `cargo xtask test`"]
 fn targets_follow_their_registry_and_stay_while_it_fails() {
-    in_own_network("registries::targets_follow_their_registry_and_stay_while_it_fails", || {
-        let (site, api, consul) = (Site::form(1), ApiServer::start(), Consul::start());
-        add_registries(&site, &api, &consul, [api_server::ADDRESS, consul::ADDRESS]);
-        check_states_of_endpoints(&site, &api);
-        check_slices_and_drains(&site, &api);
-        check_empty_answers_are_held(&site, &api);
-        check_tags_and_checks_of_consul(&site, &consul);
-        outages::check_last_targets_stay(&site, &api, &consul);
-    });
+    in_own_network(
+        "registries::targets_follow_their_registry_and_stay_while_it_fails",
+        || {
+            let (site, api, consul) = (Site::form(1), ApiServer::start(), Consul::start());
+            add_registries(&site, &api, &consul, [api_server::ADDRESS, consul::ADDRESS]);
+            check_states_of_endpoints(&site, &api);
+            check_slices_and_drains(&site, &api);
+            check_empty_answers_are_held(&site, &api);
+            check_tags_and_checks_of_consul(&site, &consul);
+            outages::check_last_targets_stay(&site, &api, &consul);
+        },
+    );
 }
 
 /// Sends POST requests, which the gateway must not repeat, to both upstreams on all nodes.
@@ -168,7 +212,12 @@ fn start_posts(site: &Site) -> Load {
             other => Err(format!("{url} on {proxy}: {other:?}")),
         }) as Client
     };
-    let clients = |proxy| [client(proxy, "orders.example"), client(proxy, "billing.example")];
+    let clients = |proxy| {
+        [
+            client(proxy, "orders.example"),
+            client(proxy, "billing.example"),
+        ]
+    };
     Load::start_clients(site.proxies().into_iter().flat_map(clients).collect(), 60)
 }
 
@@ -177,9 +226,14 @@ fn replace_pods(site: &Site, api: &ApiServer, consul: &Consul, old: &[Origin]) -
     let pods: Vec<Origin> = (0..3).map(|_| start_pod()).collect();
     let addresses: Vec<SocketAddr> = pods.iter().map(|pod| pod.address).collect();
     api.put_endpoints("shop/orders", &addresses);
-    addresses.iter().for_each(|address| consul.register("billing", *address, &["v2", "eu"], "passing"));
+    addresses
+        .iter()
+        .for_each(|address| consul.register("billing", *address, &["v2", "eu"], "passing"));
     old.iter().for_each(|pod| consul.deregister(pod.address));
-    let states: Vec<_> = addresses.iter().map(|address| (*address, "in_use")).collect();
+    let states: Vec<_> = addresses
+        .iter()
+        .map(|address| (*address, "in_use"))
+        .collect();
     site.wait_for_targets("orders", &states);
     site.wait_for_targets("billing", &states);
     pods
@@ -188,13 +242,18 @@ fn replace_pods(site: &Site, api: &ApiServer, consul: &Consul, old: &[Origin]) -
 /// Replaces all pods three times during a freeze. Returns the last pods.
 fn check_replacements(site: &Site, api: &ApiServer, consul: &Consul) -> Vec<Origin> {
     let mut pods = replace_pods(site, api, consul, &[]);
-    site.admin().must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
+    site.admin()
+        .must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
     let (revision, load) = (site.revision(), start_posts(site));
     for _ in 0..3 {
         let new = replace_pods(site, api, consul, &pods);
         let served: Vec<usize> = pods.iter().map(Origin::served).collect();
         load.wait_for_requests(30);
-        assert_eq!(pods.iter().map(Origin::served).collect::<Vec<_>>(), served, "old pods get requests");
+        assert_eq!(
+            pods.iter().map(Origin::served).collect::<Vec<_>>(),
+            served,
+            "old pods get requests"
+        );
         pods = new;
     }
     load.stop_without_failure();
@@ -205,21 +264,32 @@ fn check_replacements(site: &Site, api: &ApiServer, consul: &Consul) -> Vec<Orig
 /// Kills all nodes, and starts them again. The last node has lost its stored targets.
 fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
     for node in &site.cluster.nodes {
-        until("the node has stored the last targets of both services", || {
-            let stored = fs::read(node.data.join(STORED_TARGETS[0])).ok()?;
-            let stored = String::from_utf8_lossy(&stored);
-            let count = |pod: &Origin| stored.matches(&pod.address.to_string()).count();
-            pods.iter().all(|pod| count(pod) >= 2).then_some(())
-        });
+        until(
+            "the node has stored the last targets of both services",
+            || {
+                let stored = fs::read(node.data.join(STORED_TARGETS[0])).ok()?;
+                let stored = String::from_utf8_lossy(&stored);
+                let count = |pod: &Origin| stored.matches(&pod.address.to_string()).count();
+                pods.iter().all(|pod| count(pod) >= 2).then_some(())
+            },
+        );
     }
     site.cluster.nodes.iter_mut().for_each(|node| node.kill());
     let files = STORED_TARGETS.map(|name| site.cluster.nodes[2].data.join(name));
-    files.iter().filter(|file| file.exists()).for_each(|file| fs::remove_file(file).unwrap());
+    files
+        .iter()
+        .filter(|file| file.exists())
+        .for_each(|file| fs::remove_file(file).unwrap());
     site.cluster.nodes.iter_mut().for_each(|node| node.start());
     for node in &site.cluster.nodes {
         until("the node is ready", || node.admin.is_ready().then_some(()));
         for url in ["orders.example", "billing.example"] {
-            assert_eq!(send(node.proxy, "POST", url).unwrap().status, 200, "{url} on {}", node.proxy);
+            assert_eq!(
+                send(node.proxy, "POST", url).unwrap().status,
+                200,
+                "{url} on {}",
+                node.proxy
+            );
         }
     }
 }
@@ -227,15 +297,18 @@ fn check_start_without_registries(site: &mut Site, pods: &[Origin]) {
 #[test]
 #[ignore = "needs kube-apiserver, etcd, consul, ip and user namespaces: run `cargo xtask test`"]
 fn no_request_fails_when_pods_change_or_nodes_start_without_registries() {
-    in_own_network("registries::no_request_fails_when_pods_change_or_nodes_start_without_registries", || {
-        let (mut site, api, consul) = (Site::form(3), ApiServer::start(), Consul::start());
-        let relays = [api_server::ADDRESS, consul::ADDRESS].map(Relay::start);
-        add_registries(&site, &api, &consul, [relays[0].address, relays[1].address]);
-        let pods = check_replacements(&site, &api, &consul);
+    in_own_network(
+        "registries::no_request_fails_when_pods_change_or_nodes_start_without_registries",
+        || {
+            let (mut site, api, consul) = (Site::form(3), ApiServer::start(), Consul::start());
+            let relays = [api_server::ADDRESS, consul::ADDRESS].map(Relay::start);
+            add_registries(&site, &api, &consul, [relays[0].address, relays[1].address]);
+            let pods = check_replacements(&site, &api, &consul);
 
-        relays.iter().for_each(|relay| relay.reset(Mode::Cut));
-        check_start_without_registries(&mut site, &pods);
-        relays.iter().for_each(|relay| relay.reset(Mode::Forward));
-        replace_pods(&site, &api, &consul, &pods);
-    });
+            relays.iter().for_each(|relay| relay.reset(Mode::Cut));
+            check_start_without_registries(&mut site, &pods);
+            relays.iter().for_each(|relay| relay.reset(Mode::Forward));
+            replace_pods(&site, &api, &consul, &pods);
+        },
+    );
 }

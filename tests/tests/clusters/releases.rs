@@ -24,18 +24,30 @@ fn unpack(folder: &Path, name: &str) -> TempDir {
     let text = fs::read_to_string(folder.join(format!("{name}.tar.gz.base64"))).unwrap();
     let archive = STANDARD.decode(text.lines().collect::<String>()).unwrap();
     fs::write(dir.path().join("archive"), archive).unwrap();
-    let tar = Command::new("tar").args(["-xzf", "archive"]).current_dir(dir.path()).status();
-    assert!(tar.unwrap().success(), "can't unpack {name} of {}", folder.display());
+    let tar = Command::new("tar")
+        .args(["-xzf", "archive"])
+        .current_dir(dir.path())
+        .status();
+    assert!(
+        tar.unwrap().success(),
+        "can't unpack {name} of {}",
+        folder.display()
+    );
     dir
 }
 
 /// Unpacks the archive with this name of each release into a temporary directory.
 fn unpack_all(name: &str) -> Vec<TempDir> {
     let entries = fs::read_dir(RELEASES).unwrap();
-    let releases: Vec<PathBuf> =
-        entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
+    let releases: Vec<PathBuf> = entries
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_dir())
+        .collect();
     assert!(!releases.is_empty(), "tests/releases contains no release");
-    releases.iter().map(|release| unpack(release, name)).collect()
+    releases
+        .iter()
+        .map(|release| unpack(release, name))
+        .collect()
 }
 
 fn read_json(file: &Path) -> Value {
@@ -59,7 +71,12 @@ impl Recorded {
         let now_s = i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
         let ahead_s = expected["at_s"].as_i64().unwrap() + 60 - now_s;
         Preload::build(dir.path()).load(&mut node, ahead_s.min(0));
-        Self { node, gwctl: Gwctl::new(dir.path()), expected, dir }
+        Self {
+            node,
+            gwctl: Gwctl::new(dir.path()),
+            expected,
+            dir,
+        }
     }
 
     /// Creates a node whose data directory is restored from the backup in `dir`.
@@ -68,18 +85,29 @@ impl Recorded {
         let node = &recorded.node;
         let restored = Command::new(&node.program)
             .args(["restore", "backup", "--data", "restored"])
-            .args(["--peer", &node.peer.to_string(), "--admin", &node.admin_tls.to_string()])
+            .args([
+                "--peer",
+                &node.peer.to_string(),
+                "--admin",
+                &node.admin_tls.to_string(),
+            ])
             .envs(&node.environment)
             .current_dir(recorded.dir.path())
             .output()
             .unwrap();
-        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        assert!(
+            restored.status.success(),
+            "{}",
+            String::from_utf8_lossy(&restored.stderr)
+        );
         recorded
     }
 
     fn start(&mut self) {
         self.node.start();
-        until("the node is ready", || self.node.admin.is_ready().then_some(()));
+        until("the node is ready", || {
+            self.node.admin.is_ready().then_some(())
+        });
     }
 
     /// Prepends the node's socket to the arguments of `gwctl`.
@@ -107,20 +135,30 @@ impl Recorded {
             (read("usage --consumer acme")["items"][0]["used"] == *requests).then_some(())
         });
         until("the statistics have the recorded requests", || {
-            (read("traffic --route orders --since 1d")["total"]["requests"] == *requests).then_some(())
+            (read("traffic --route orders --since 1d")["total"]["requests"] == *requests)
+                .then_some(())
         });
         let history = read("history");
         let changes = history["items"].as_array().unwrap();
-        assert!(changes.iter().any(|change| change["message"] == "served"), "{history}");
+        assert!(
+            changes.iter().any(|change| change["message"] == "served"),
+            "{history}"
+        );
     }
 
     /// Checks that the config is unchanged, and that this build still accepts it as a document.
     fn check_config(&self) {
-        let (exported, recorded) = (self.gwctl.json(&self.on_socket("export")), &self.expected["config"]);
+        let (exported, recorded) = (
+            self.gwctl.json(&self.on_socket("export")),
+            &self.expected["config"],
+        );
         for (kind, objects) in recorded.as_object().unwrap() {
             assert_eq!(exported[kind], *objects, "{kind}");
         }
-        let plan = self.gwctl.feed(&self.on_socket("plan --exit-code -f -"), &recorded.to_string());
+        let plan = self.gwctl.feed(
+            &self.on_socket("plan --exit-code -f -"),
+            &recorded.to_string(),
+        );
         assert_eq!(plan.code, 0, "{plan:?}");
     }
 
@@ -128,16 +166,28 @@ impl Recorded {
     fn check_credentials(&self) {
         let text = |name: &str| self.expected[name].as_str().unwrap();
         let basic = format!("Basic {}", STANDARD.encode("ana:open-sesame"));
-        for (path, header) in
-            [("/orders", ("x-api-key", text("key"))), ("/staff", ("authorization", basic.as_str()))]
-        {
-            assert_eq!(http::get(self.node.proxy, path, &[header]).unwrap().status, 200, "{path}");
-            assert_eq!(http::get(self.node.proxy, path, &[]).unwrap().status, 401, "{path}");
+        for (path, header) in [
+            ("/orders", ("x-api-key", text("key"))),
+            ("/staff", ("authorization", basic.as_str())),
+        ] {
+            assert_eq!(
+                http::get(self.node.proxy, path, &[header]).unwrap().status,
+                200,
+                "{path}"
+            );
+            assert_eq!(
+                http::get(self.node.proxy, path, &[]).unwrap().status,
+                401,
+                "{path}"
+            );
         }
         let ca = self.dir.path().join("ca.pem");
         fs::write(&ca, text("ca")).unwrap();
         let (address, token) = (self.node.admin_tls, text("token"));
-        let line = format!("--address {address} --token {token} --ca {} certificate list", ca.display());
+        let line = format!(
+            "--address {address} --token {token} --ca {} certificate list",
+            ca.display()
+        );
         until("the admin token can list the certificate", || {
             self.gwctl.run(&line).out.contains("CN=a1").then_some(())
         });
@@ -156,11 +206,17 @@ fn a_node_starts_from_the_encrypted_data_directory_of_each_release() {
     let mut releases = unpack_all("cluster");
     // Version 0.1.0 had no encryption.
     releases.retain(|dir| dir.path().join("encrypted/wrapped-key").exists());
-    assert!(!releases.is_empty(), "no release has an encrypted data directory");
+    assert!(
+        !releases.is_empty(),
+        "no release has an encrypted data directory"
+    );
     for dir in releases {
         let key = dir.path().join("data-key").display().to_string();
         let mut recorded = Recorded::new(dir, "encrypted");
-        recorded.node.subcommand.extend(["--data-key-file".to_owned(), key]);
+        recorded
+            .node
+            .subcommand
+            .extend(["--data-key-file".to_owned(), key]);
         recorded.check();
     }
 }

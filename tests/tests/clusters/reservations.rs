@@ -25,7 +25,11 @@ fn per_day(limit: u32) -> Rule {
 fn spend(cluster: &mut Cluster, node: usize, rule: Rule, cost: u32) -> Status {
     cluster.send(node, Call::reservation(rule, cost, cost, Duration::ZERO));
     cluster.run_for(SECOND);
-    cluster.outcomes(key(0)).last().expect("a request was sent").status
+    cluster
+        .outcomes(key(0))
+        .last()
+        .expect("a request was sent")
+        .status
 }
 
 #[test]
@@ -66,7 +70,10 @@ fn parallel_reservations_are_always_served_to_the_end_of_a_quota() {
             let call = Call::reservation(rule, 400, 100, 600 * MILLISECOND);
             cluster.send_anywhere_at(500 * MILLISECOND * number, call);
         }
-        cluster.send_anywhere_at(19 * SECOND, Call::reservation(rule, 1_900, 1_900, Duration::ZERO));
+        cluster.send_anywhere_at(
+            19 * SECOND,
+            Call::reservation(rule, 1_900, 1_900, Duration::ZERO),
+        );
     });
 }
 
@@ -104,27 +111,50 @@ fn no_request_waits_for_more_than_two_exchange_timeouts() {
         }
         cluster.run_until(5 * SECOND);
 
-        let longest = cluster.outcomes(key(0)).iter().map(Outcome::wait).max().unwrap();
-        assert!(longest <= 2 * EXCHANGE_TIMEOUT, "{condition:?}: {longest:?}");
+        let longest = cluster
+            .outcomes(key(0))
+            .iter()
+            .map(Outcome::wait)
+            .max()
+            .unwrap();
+        assert!(
+            longest <= 2 * EXCHANGE_TIMEOUT,
+            "{condition:?}: {longest:?}"
+        );
     }
 }
 
 #[test]
 fn a_cold_burst_on_all_nodes_gets_exactly_the_budget() {
-    let runs =
-        [(3, quota(8_000), 400), (3, per_day(8_000), 400), (10, quota(8_000), 400), (3, per_day(12), 2)];
+    let runs = [
+        (3, quota(8_000), 400),
+        (3, per_day(8_000), 400),
+        (10, quota(8_000), 400),
+        (3, per_day(12), 2),
+    ];
     for seed in 0..30 {
         for (nodes, rule, cost) in runs {
             let mut cluster = Cluster::new(Setup::new(nodes, seed));
             for number in 0..90 {
-                cluster.send(number % nodes, Call::reservation(rule, cost, cost, Duration::ZERO));
+                cluster.send(
+                    number % nodes,
+                    Call::reservation(rule, cost, cost, Duration::ZERO),
+                );
                 cluster.run_for(Duration::from_micros(seed * 10));
             }
             cluster.run_for(SECOND);
 
             let expected = (rule.limit() / cost) as usize;
-            assert_eq!(cluster.count(key(0), Status::Served), expected, "seed {seed}, {rule:?}");
-            assert_eq!(spend(&mut cluster, 0, rule, cost), Status::Refused, "seed {seed}, {rule:?}");
+            assert_eq!(
+                cluster.count(key(0), Status::Served),
+                expected,
+                "seed {seed}, {rule:?}"
+            );
+            assert_eq!(
+                spend(&mut cluster, 0, rule, cost),
+                Status::Refused,
+                "seed {seed}, {rule:?}"
+            );
         }
     }
 }
@@ -152,12 +182,20 @@ fn reservations_stay_within_the_limit_while_all_nodes_reply() {
             let peak = peak_admitted(&outcomes);
             // Requests that share an entry expire with the first one. Only the short window gets
             // that far.
-            let expired_early = if rule == per_second(100_000) { 100_000 / 32 } else { 0 };
+            let expired_early = if rule == per_second(100_000) {
+                100_000 / 32
+            } else {
+                0
+            };
             assert!(peak <= 100_000 + expired_early, "{run}: {peak}");
 
             // Every refund can be used again.
             let rest = 100_000 - u32::try_from(usage_at(&outcomes, cluster.now())).unwrap();
-            assert_eq!(spend(&mut cluster, 0, rule, rest), Status::Served, "{run}: {rest} are left");
+            assert_eq!(
+                spend(&mut cluster, 0, rule, rest),
+                Status::Served,
+                "{run}: {rest} are left"
+            );
         }
     }
 }
@@ -168,10 +206,18 @@ fn a_refund_reaches_a_node_that_has_refused_a_request_because_of_the_reservation
         let mut cluster = Cluster::new(Setup::new(3, 1));
         cluster.send(0, Call::reservation(rule, 9_000, 0, 2 * SECOND));
         cluster.run_for(SECOND);
-        assert_eq!(spend(&mut cluster, 1, rule, 995_000), Status::Refused, "{rule:?}");
+        assert_eq!(
+            spend(&mut cluster, 1, rule, 995_000),
+            Status::Refused,
+            "{rule:?}"
+        );
 
         cluster.run_for(SECOND);
-        assert_eq!(spend(&mut cluster, 1, rule, 995_000), Status::Served, "{rule:?}");
+        assert_eq!(
+            spend(&mut cluster, 1, rule, 995_000),
+            Status::Served,
+            "{rule:?}"
+        );
     }
 }
 
@@ -179,12 +225,19 @@ fn a_refund_reaches_a_node_that_has_refused_a_request_because_of_the_reservation
 fn far_from_the_limit_few_reservations_wait() {
     let mut cluster = Cluster::new(Setup::new(3, 1));
     for number in 0..300 {
-        cluster.send(number % 3, Call::reservation(quota(1_000_000), 4_000, 300, 100 * MILLISECOND));
+        cluster.send(
+            number % 3,
+            Call::reservation(quota(1_000_000), 4_000, 300, 100 * MILLISECOND),
+        );
         cluster.run_for(20 * MILLISECOND);
     }
     cluster.run_for(SECOND);
 
-    let waits = cluster.outcomes(key(0)).iter().filter(|outcome| !outcome.wait().is_zero()).count();
+    let waits = cluster
+        .outcomes(key(0))
+        .iter()
+        .filter(|outcome| !outcome.wait().is_zero())
+        .count();
     assert_eq!(cluster.count(key(0), Status::Served), 300);
     assert!(waits <= 9, "{waits} requests have waited");
 }
@@ -194,10 +247,16 @@ fn a_flooded_concurrency_limit_is_used_well_and_not_exceeded_by_much() {
     for (nodes, limit) in [(3, 1), (3, 10), (3, 100), (10, 10), (25, 4)] {
         let used = flood_concurrency(Condition::Healthy, concurrency(limit), nodes, 1);
         assert!(used.mean >= 0.8, "{nodes} nodes, limit {limit}: {used:?}");
-        assert!(used.later_peak <= 1.0, "{nodes} nodes, limit {limit}: {used:?}");
+        assert!(
+            used.later_peak <= 1.0,
+            "{nodes} nodes, limit {limit}: {used:?}"
+        );
 
         // At the beginning, each node may admit a request before it hears of the others.
         let peak_max = 1.0 + nodes as f64 / f64::from(limit);
-        assert!(used.peak <= peak_max, "{nodes} nodes, limit {limit}: {used:?}");
+        assert!(
+            used.peak <= peak_max,
+            "{nodes} nodes, limit {limit}: {used:?}"
+        );
     }
 }

@@ -20,20 +20,32 @@ struct Target {
 
 impl Target {
     fn start(program: &Path, name: &str) -> Self {
-        let mut target = Self { name: name.to_owned(), address: free_port(), child: None };
+        let mut target = Self {
+            name: name.to_owned(),
+            address: free_port(),
+            child: None,
+        };
         target.start_again(program);
         target
     }
 
     fn start_again(&mut self, program: &Path) {
         let child = Command::new(program)
-            .args(["origin", "--name", &self.name, "--listen", &self.address.to_string()])
+            .args([
+                "origin",
+                "--name",
+                &self.name,
+                "--listen",
+                &self.address.to_string(),
+            ])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
         self.child = Some(child.expect("gwnode starts"));
-        until("the target responds", || http::get(self.address, "/", &[]).ok());
+        until("the target responds", || {
+            http::get(self.address, "/", &[]).ok()
+        });
     }
 
     fn kill(&mut self) {
@@ -54,7 +66,10 @@ impl Drop for Target {
 /// Runs gwctl on the first node.
 fn gwctl(cluster: &Cluster, words: &str) -> String {
     let socket = cluster.admin(0).socket().display().to_string();
-    let words: Vec<&str> = ["--socket", &socket].into_iter().chain(words.split(' ')).collect();
+    let words: Vec<&str> = ["--socket", &socket]
+        .into_iter()
+        .chain(words.split(' '))
+        .collect();
     cluster.gwctl(&words)
 }
 
@@ -70,21 +85,34 @@ fn apply(cluster: &Cluster, document: &Value) {
 /// Sends a request, and returns the name of the target that responded.
 fn responding_target(proxy: SocketAddr) -> String {
     let answer = http::get(proxy, "/", &[]).expect("the node responds");
-    assert_eq!(answer.status, 200, "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(
+        answer.status,
+        200,
+        "{}",
+        String::from_utf8_lossy(&answer.body)
+    );
     answer.json()["origin"].as_str().expect("a name").to_owned()
 }
 
 fn metric(cluster: &Cluster, name: &str) -> f64 {
-    let answer = cluster.admin(0).ask("GET", "/metrics", &Value::Null).expect("the node responds");
+    let answer = cluster
+        .admin(0)
+        .ask("GET", "/metrics", &Value::Null)
+        .expect("the node responds");
     let text = String::from_utf8_lossy(&answer.body).into_owned();
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or_default()
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+        .unwrap_or_default()
 }
 
 #[test]
 fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     let cluster = Cluster::form(1);
     let program = cluster.nodes[0].program.clone();
-    let (mut dying, staying) = (Target::start(&program, "dying"), Target::start(&program, "staying"));
+    let (mut dying, staying) = (
+        Target::start(&program, "dying"),
+        Target::start(&program, "staying"),
+    );
     let to = format!("--to {} --to {}", dying.address, staying.address);
     gwctl(
         &cluster,
@@ -94,28 +122,43 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
     let proxy = cluster.nodes[0].proxy;
-    until("both targets respond", || (responding_target(proxy) != responding_target(proxy)).then_some(()));
+    until("both targets respond", || {
+        (responding_target(proxy) != responding_target(proxy)).then_some(())
+    });
 
     let load = Load::start(&[proxy], 2, 100, "/");
     dying.kill();
-    until("the target is ejected, and gwctl reports the reason", || {
-        let output = gwctl(&cluster, "targets");
-        (output.contains("ejected for") && output.contains("could not connect")).then_some(())
-    });
+    until(
+        "the target is ejected, and gwctl reports the reason",
+        || {
+            let output = gwctl(&cluster, "targets");
+            (output.contains("ejected for") && output.contains("could not connect")).then_some(())
+        },
+    );
     for _ in 0..10 {
         assert_eq!(responding_target(proxy), "staying");
     }
     // Requests in flight at the target were reset, and later ones could not connect.
     let retried = ["connect", "reset"].map(|reason| {
-        metric(&cluster, &format!("phalanx_upstream_retries_total{{upstream=\"u\",reason=\"{reason}\"}}"))
+        metric(
+            &cluster,
+            &format!("phalanx_upstream_retries_total{{upstream=\"u\",reason=\"{reason}\"}}"),
+        )
     });
-    assert!(retried[0] >= 1.0 && retried[0] + retried[1] >= 3.0, "{retried:?}");
+    assert!(
+        retried[0] >= 1.0 && retried[0] + retried[1] >= 3.0,
+        "{retried:?}"
+    );
     assert!(metric(&cluster, "phalanx_upstream_ejections_total{upstream=\"u\"}") >= 1.0);
 
     dying.start_again(&program);
-    until("the target responds again", || (responding_target(proxy) == "dying").then_some(()));
+    until("the target responds again", || {
+        (responding_target(proxy) == "dying").then_some(())
+    });
     until("gwctl reports that the target is healthy", || {
-        gwctl(&cluster, "targets").contains("0 of 2 targets are unavailable").then_some(())
+        gwctl(&cluster, "targets")
+            .contains("0 of 2 targets are unavailable")
+            .then_some(())
     });
     // Requests in flight at the killed target were retried, like all others.
     load.stop_without_failure();
@@ -125,7 +168,10 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
 fn health_checks_remove_a_dead_target() {
     let cluster = Cluster::form(1);
     let program = cluster.nodes[0].program.clone();
-    let (mut dying, staying) = (Target::start(&program, "dying"), Target::start(&program, "staying"));
+    let (mut dying, staying) = (
+        Target::start(&program, "dying"),
+        Target::start(&program, "staying"),
+    );
     let to = format!("--to {} --to {}", dying.address, staying.address);
     gwctl(
         &cluster,
@@ -135,7 +181,11 @@ fn health_checks_remove_a_dead_target() {
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
     dying.kill();
-    until("the health checks fail", || gwctl(&cluster, "targets").contains("unhealthy").then_some(()));
+    until("the health checks fail", || {
+        gwctl(&cluster, "targets")
+            .contains("unhealthy")
+            .then_some(())
+    });
     for _ in 0..10 {
         assert_eq!(responding_target(cluster.nodes[0].proxy), "staying");
     }
@@ -160,17 +210,37 @@ fn requests_above_the_limit_of_an_upstream_fail_immediately() {
         }),
     );
     let proxy = cluster.nodes[0].proxy;
-    let held: Vec<_> = (0..2).map(|_| thread::spawn(move || http::get(proxy, HELD, &[]))).collect();
-    until("two requests are in flight", || (origin.held() == 2).then_some(()));
+    let held: Vec<_> = (0..2)
+        .map(|_| thread::spawn(move || http::get(proxy, HELD, &[])))
+        .collect();
+    until("two requests are in flight", || {
+        (origin.held() == 2).then_some(())
+    });
     let refused = http::get(proxy, "/", &[]).expect("the node responds");
-    assert_eq!((refused.status, &refused.json()["code"]), (503, &"overflow".into()));
-    assert_eq!(metric(&cluster, "phalanx_upstream_overflows_total{upstream=\"u\"}"), 1.0);
+    assert_eq!(
+        (refused.status, &refused.json()["code"]),
+        (503, &"overflow".into())
+    );
+    assert_eq!(
+        metric(&cluster, "phalanx_upstream_overflows_total{upstream=\"u\"}"),
+        1.0
+    );
     origin.release();
     for held in held {
-        assert_eq!(held.join().expect("the thread does not panic").expect("the node responds").status, 200);
+        assert_eq!(
+            held.join()
+                .expect("the thread does not panic")
+                .expect("the node responds")
+                .status,
+            200
+        );
     }
     until("the upstream accepts requests again", || {
-        (http::get(proxy, "/", &[]).expect("the node responds").status == 200).then_some(())
+        (http::get(proxy, "/", &[])
+            .expect("the node responds")
+            .status
+            == 200)
+            .then_some(())
     });
 }
 
@@ -191,15 +261,28 @@ fn an_unreachable_mirror_does_not_affect_requests() {
     );
     let proxy = cluster.nodes[0].proxy;
     for _ in 0..10 {
-        assert_eq!(http::get(proxy, "/", &[]).expect("the node responds").status, 200);
+        assert_eq!(
+            http::get(proxy, "/", &[])
+                .expect("the node responds")
+                .status,
+            200
+        );
     }
     until("sending copies has failed", || {
-        (metric(&cluster, "phalanx_upstream_attempt_failures_total{upstream=\"shadow\"}") >= 10.0)
+        (metric(
+            &cluster,
+            "phalanx_upstream_attempt_failures_total{upstream=\"shadow\"}",
+        ) >= 10.0)
             .then_some(())
     });
     let mirror = Origin::start_on(shadow);
     until("the mirror receives copies", || {
-        assert_eq!(http::get(proxy, "/", &[]).expect("the node responds").status, 200);
+        assert_eq!(
+            http::get(proxy, "/", &[])
+                .expect("the node responds")
+                .status,
+            200
+        );
         (mirror.served() > 0).then_some(())
     });
 }
@@ -208,7 +291,9 @@ fn an_unreachable_mirror_does_not_affect_requests() {
 fn send_delayed(proxy: SocketAddr, method: &'static str) -> thread::JoinHandle<u16> {
     thread::spawn(move || {
         let mut stream = http::connect(proxy).expect("the node listens");
-        http::exchange(&mut stream, method, HELD, &[], b"").expect("the node responds").status
+        http::exchange(&mut stream, method, HELD, &[], b"")
+            .expect("the node responds")
+            .status
     })
 }
 
@@ -217,26 +302,46 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     let (cluster, slow, fast) = (Cluster::form(1), Origin::start(), Origin::start());
     fast.hold_none();
     let to = format!("--to http://{} --to http://{}", slow.address, fast.address);
-    gwctl(&cluster, &format!("upstream add u {to} --set hedge.after=20ms --set health.passive.failures=1"));
+    gwctl(
+        &cluster,
+        &format!("upstream add u {to} --set hedge.after=20ms --set health.passive.failures=1"),
+    );
     gwctl(&cluster, "route add all --upstream u --wait all");
     let proxy = cluster.nodes[0].proxy;
-    let upstream_metric =
-        |what: &str| metric(&cluster, &format!("phalanx_upstream_{what}{{upstream=\"u\"}}"));
+    let upstream_metric = |what: &str| {
+        metric(
+            &cluster,
+            &format!("phalanx_upstream_{what}{{upstream=\"u\"}}"),
+        )
+    };
 
     let mut posts = Vec::new();
     until("a POST waits at the slow target", || {
         posts.push(send_delayed(proxy, "POST"));
         (slow.held() > 0).then_some(())
     });
-    until("the fast target has won a GET, and the request to the slow one is cancelled", || {
-        assert_eq!(send_delayed(proxy, "GET").join().expect("the thread does not panic"), 200);
-        (slow.left() > 0).then_some(())
-    });
+    until(
+        "the fast target has won a GET, and the request to the slow one is cancelled",
+        || {
+            assert_eq!(
+                send_delayed(proxy, "GET")
+                    .join()
+                    .expect("the thread does not panic"),
+                200
+            );
+            (slow.left() > 0).then_some(())
+        },
+    );
     assert_eq!(slow.served(), 0);
     assert!(upstream_metric("hedges_won_total") >= 1.0);
-    assert_eq!(upstream_metric("attempt_failures_total"), 0.0, "a lost hedge does not count as a failure");
-    let waiting =
-        |all: &[thread::JoinHandle<u16>]| all.iter().filter(|request| !request.is_finished()).count();
+    assert_eq!(
+        upstream_metric("attempt_failures_total"),
+        0.0,
+        "a lost hedge does not count as a failure"
+    );
+    let waiting = |all: &[thread::JoinHandle<u16>]| {
+        all.iter().filter(|request| !request.is_finished()).count()
+    };
     until("only POST requests still wait at the slow target", || {
         (slow.held() > 0 && slow.held() == waiting(&posts)).then_some(())
     });
@@ -245,7 +350,10 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
             slow.release();
             (waiting(&all) == 0).then_some(())
         });
-        assert!(all.into_iter().all(|request| request.join().expect("the thread does not panic") == 200));
+        assert!(
+            all.into_iter()
+                .all(|request| request.join().expect("the thread does not panic") == 200)
+        );
     };
     finish(posts);
 
@@ -266,6 +374,9 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
         gets.push(send_delayed(proxy, "GET"));
         (slow.held() > 0 && upstream_metric("hedges_refused_total") > 0.0).then_some(())
     });
-    assert!(slow.held() > 0, "without a hedge, the request waits for the slow target");
+    assert!(
+        slow.held() > 0,
+        "without a hedge, the request waits for the slow target"
+    );
     finish(gets);
 }

@@ -12,22 +12,33 @@ use serde_json::{Value, json};
 
 fn backup(cluster: &Cluster, index: usize, file: &Path) {
     let socket = cluster.nodes[index].data.join("admin.sock");
-    let (socket, file) = (socket.to_str().expect("UTF-8"), file.to_str().expect("UTF-8"));
+    let (socket, file) = (
+        socket.to_str().expect("UTF-8"),
+        file.to_str().expect("UTF-8"),
+    );
     cluster.gwctl(&["--socket", socket, "cluster", "backup", file]);
 }
 
 fn wait_until_ready(cluster: &Cluster) {
-    until("the restored node is the leader", || cluster.admin(0).is_ready().then_some(()));
+    until("the restored node is the leader", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
 }
 
 /// Sends a request with this API key, and returns the status.
 fn status_with_key(node: &Node, key: &str) -> u16 {
-    http::get(node.proxy, "/keyed", &[("x-api-key", key)]).expect("the node responds").status
+    http::get(node.proxy, "/keyed", &[("x-api-key", key)])
+        .expect("the node responds")
+        .status
 }
 
 #[test]
 fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
-    let (mut old, origin, dir) = (Cluster::form(3), Origin::start(), tempfile::tempdir().unwrap());
+    let (mut old, origin, dir) = (
+        Cluster::form(3),
+        Origin::start(),
+        tempfile::tempdir().unwrap(),
+    );
     let document = json!({
         "version": 1,
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
@@ -38,20 +49,36 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
             "open": {"upstream": "origin"},
         },
     });
-    old.admin(1).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-    let key = old.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}))["key"].clone();
+    old.admin(1).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
+    let key = old
+        .admin(0)
+        .must("POST", "/v1/keys?wait=all", &json!({"consumer": "ann"}))["key"]
+        .clone();
     let key = key.as_str().unwrap();
     let (file, before) = (dir.path().join("backup"), State::read(old.admin(0)));
     backup(&old, 1, &file);
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     // Changes after the backup are not in it.
     assert_eq!(old.admin(2).put_route("later", "10s").status, 200);
     // The restored revision must also be higher than the revision of this change.
-    let before = State { status: old.admin(0).status(), ..before };
+    let before = State {
+        status: old.admin(0).status(),
+        ..before
+    };
 
     let mut new = Cluster::restored(&file);
     wait_until_ready(&new);
-    let restored = Restored { before, after: State::read(new.admin(0)) };
+    let restored = Restored {
+        before,
+        after: State::read(new.admin(0)),
+    };
     assert_eq!(restored.problems(), Vec::<String>::new());
     assert_eq!(restored.after.status["epoch"], 2);
     assert_eq!(status_with_key(&new.nodes[0], key), 200);
@@ -67,13 +94,18 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
     let others = new.others(index);
     new.leader_among(&others);
     new.nodes[index].start();
-    until("the restarted node has the newest config", || new.admin(index).has_route("new").then_some(()));
+    until("the restarted node has the newest config", || {
+        new.admin(index).has_route("new").then_some(())
+    });
     assert_eq!(status_with_key(&new.nodes[index], key), 200);
 
     // The old cluster still works, and neither cluster knows of the other.
     assert_eq!(old.admin(1).put_route("older", "10s").status, 200);
     assert!(!old.admin(1).has_route("new") && !new.admin(index).has_route("older"));
-    assert_eq!(old.admin(1).status()["members"].as_array().unwrap().len(), 3);
+    assert_eq!(
+        old.admin(1).status()["members"].as_array().unwrap().len(),
+        3
+    );
 
     // Restoring a backup of the restored cluster increases the epoch again.
     let second = dir.path().join("second");
@@ -91,19 +123,32 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
     let (mut old, origin) = (Cluster::form(3), Origin::start());
     old.route_to(&origin, 0);
     for n in 0..10 {
-        assert_eq!(old.admin(n % 3).put_route(&format!("route-{n}"), "10s").status, 200);
+        assert_eq!(
+            old.admin(n % 3)
+                .put_route(&format!("route-{n}"), "10s")
+                .status,
+            200
+        );
     }
-    until("the third node has all routes", || old.admin(2).has_route("route-9").then_some(()));
+    until("the third node has all routes", || {
+        old.admin(2).has_route("route-9").then_some(())
+    });
     let before = State::read(old.admin(2));
     for index in [0, 1] {
         old.nodes[index].kill();
         fs::remove_dir_all(&old.nodes[index].data).unwrap();
     }
-    until("there is no quorum", || (old.admin(2).put_route("in-vain", "10s").status == 503).then_some(()));
+    until("there is no quorum", || {
+        (old.admin(2).put_route("in-vain", "10s").status == 503).then_some(())
+    });
     assert_eq!(http::get(old.nodes[2].proxy, "/", &[]).unwrap().status, 200);
 
     // A data directory in use can't be restored.
-    let idle = Node::new(&old.nodes[2].program, old.nodes[2].data.with_file_name("restored"), None);
+    let idle = Node::new(
+        &old.nodes[2].program,
+        old.nodes[2].data.with_file_name("restored"),
+        None,
+    );
     let refused = idle.restore(&old.nodes[2].data);
     assert!(!refused.status.success());
     let errors = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -112,7 +157,14 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
     old.nodes[2].kill();
     let mut new = Cluster::restored(&old.nodes[2].data);
     wait_until_ready(&new);
-    assert_eq!(Restored { before, after: State::read(new.admin(0)) }.problems(), Vec::<String>::new());
+    assert_eq!(
+        Restored {
+            before,
+            after: State::read(new.admin(0))
+        }
+        .problems(),
+        Vec::<String>::new()
+    );
     assert_eq!(http::get(new.nodes[0].proxy, "/", &[]).unwrap().status, 200);
     new.join();
     new.join();
@@ -131,9 +183,14 @@ fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
     let restored = node.restore(&file);
     assert!(restored.status.success(), "{restored:?}");
     let text = String::from_utf8_lossy(&restored.stdout);
-    assert!(text.contains("Time of its last change: 2") && text.contains("backup_dir"), "{text}");
+    assert!(
+        text.contains("Time of its last change: 2") && text.contains("backup_dir"),
+        "{text}"
+    );
     node.start();
-    until("the restored node is the leader", || node.admin.is_ready().then_some(()));
+    until("the restored node is the leader", || {
+        node.admin.is_ready().then_some(())
+    });
     assert!(node.admin.has_route("a"));
 }
 
@@ -156,7 +213,10 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
         bytes[at] ^= 0x10;
         fs::write(&file, &bytes).unwrap();
         let errors = refused(&file);
-        assert!(errors.contains(file.to_str().unwrap()) && errors.contains("frame"), "{errors}");
+        assert!(
+            errors.contains(file.to_str().unwrap()) && errors.contains("frame"),
+            "{errors}"
+        );
         fs::write(&file, &original[..at]).unwrap();
         assert!(refused(&file).contains("frame"));
     }
@@ -176,12 +236,18 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
 
 #[test]
 fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
-    let (mut old, origin, dir) = (Cluster::form(2), Origin::start(), tempfile::tempdir().unwrap());
+    let (mut old, origin, dir) = (
+        Cluster::form(2),
+        Origin::start(),
+        tempfile::tempdir().unwrap(),
+    );
     old.route_to(&origin, 0);
     let send = |node: &Node| assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 200);
     let until_counted = |cluster: &Cluster, index: usize, requests: u64| {
         until("each request counts once", || {
-            let report = cluster.admin(index).must("GET", "/v1/traffic?since=90d", &Value::Null);
+            let report = cluster
+                .admin(index)
+                .must("GET", "/v1/traffic?since=90d", &Value::Null);
             (report["silent"].is_null() && report["total"]["requests"] == requests).then_some(())
         });
     };
@@ -207,9 +273,19 @@ fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
     let fourth = Cluster::restored(&third.nodes[0].data);
     wait_until_ready(&fourth);
     until_counted(&fourth, 0, 4);
-    let bill = fourth.admin(0).must("GET", "/v1/traffic/admitted?since=90d", &Value::Null);
-    assert_eq!(bill["former"].as_array().map(Vec::len), Some(3), "former members keep their names");
-    assert_eq!(bill["left"], Value::Null, "all members have answered, so there is no gap");
+    let bill = fourth
+        .admin(0)
+        .must("GET", "/v1/traffic/admitted?since=90d", &Value::Null);
+    assert_eq!(
+        bill["former"].as_array().map(Vec::len),
+        Some(3),
+        "former members keep their names"
+    );
+    assert_eq!(
+        bill["left"],
+        Value::Null,
+        "all members have answered, so there is no gap"
+    );
 }
 
 #[test]
@@ -225,8 +301,13 @@ fn a_bill_names_the_members_whose_requests_a_restore_lacks() {
     let gaps = |source: &Path| {
         let new = Cluster::restored(source);
         wait_until_ready(&new);
-        new.admin(0).must("GET", "/v1/traffic/admitted?since=90d", &Value::Null)["left"].clone()
+        new.admin(0)
+            .must("GET", "/v1/traffic/admitted?since=90d", &Value::Null)["left"]
+            .clone()
     };
     assert_eq!(gaps(&dir.path().join("backup")), json!([silent_id]));
-    assert_eq!(gaps(&old.nodes[leader].data), json!([silent_id.min(other_id), silent_id.max(other_id)]));
+    assert_eq!(
+        gaps(&old.nodes[leader].data),
+        json!([silent_id.min(other_id), silent_id.max(other_id)])
+    );
 }

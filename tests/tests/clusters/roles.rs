@@ -22,7 +22,13 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    fn send(&self, address: SocketAddr, method: &str, target: &str, body: &Value) -> io::Result<Answer> {
+    fn send(
+        &self,
+        address: SocketAddr,
+        method: &str,
+        target: &str,
+        body: &Value,
+    ) -> io::Result<Answer> {
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_slice(self.ca.as_bytes()).expect("a certificate");
         roots.add(ca).expect("a CA");
@@ -35,13 +41,22 @@ impl Client<'_> {
         let session = session.expect("a TLS client");
         let mut stream = BufReader::new(StreamOwned::new(session, TcpStream::connect(address)?));
         let bearer = self.token.map(|token| format!("Bearer {token}"));
-        let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).collect();
-        let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+        let headers: Vec<_> = bearer
+            .iter()
+            .map(|bearer| ("authorization", bearer.as_str()))
+            .collect();
+        let body = if body.is_null() {
+            Vec::new()
+        } else {
+            body.to_string().into_bytes()
+        };
         http::exchange(&mut stream, method, target, &headers, &body)
     }
 
     fn status(&self, address: SocketAddr, method: &str, target: &str, body: &Value) -> u16 {
-        self.send(address, method, target, body).expect("the node responds").status
+        self.send(address, method, target, body)
+            .expect("the node responds")
+            .status
     }
 }
 
@@ -60,17 +75,29 @@ fn there_is_no_default_token_and_no_open_admin() {
         other.formed["admin_token"].as_str(),
     ] {
         let client = Client { ca, token };
-        for (method, target) in
-            [("GET", "/v1/cluster"), ("GET", "/v1/routes"), ("GET", "/metrics"), ("PUT", "/v1/routes/x")]
-        {
-            let status = client.status(node.admin_tls, method, target, &json!({"respond": {"status": 200}}));
+        for (method, target) in [
+            ("GET", "/v1/cluster"),
+            ("GET", "/v1/routes"),
+            ("GET", "/metrics"),
+            ("PUT", "/v1/routes/x"),
+        ] {
+            let status = client.status(
+                node.admin_tls,
+                method,
+                target,
+                &json!({"respond": {"status": 200}}),
+            );
             assert_eq!(status, 401, "{method} {target} with {token:?}");
         }
     }
     // The proxy port does not serve the admin API either.
     for target in ["/v1/cluster", "/v1/routes", "/metrics", "/healthz"] {
         let answer = http::get(node.proxy, target, &[]).expect("the node responds");
-        assert_eq!((answer.status, answer.json()["code"].as_str()), (404, Some("no_route")), "{target}");
+        assert_eq!(
+            (answer.status, answer.json()["code"].as_str()),
+            (404, Some("no_route")),
+            "{target}"
+        );
     }
 }
 
@@ -81,11 +108,16 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
     let follower = cluster.others(cluster.leader())[0];
     let follower = &mut cluster.nodes[follower];
     follower.kill();
-    follower.environment.insert("PHALANX_ADMIN_CERTIFICATE".to_owned(), "console".to_owned());
+    follower
+        .environment
+        .insert("PHALANX_ADMIN_CERTIFICATE".to_owned(), "console".to_owned());
     follower.start();
 
     let ca = cluster.formed["ca_certificate"].as_str().unwrap();
-    let admin = Client { ca, token: cluster.formed["admin_token"].as_str() };
+    let admin = Client {
+        ca,
+        token: cluster.formed["admin_token"].as_str(),
+    };
     let token = |role: &str| {
         let made = admin.send(
             cluster.nodes[1].admin_tls,
@@ -98,9 +130,18 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
     let (viewer, operator) = (token("viewer"), token("operator"));
     let clients = [
         Client { ca, token: None },
-        Client { ca, token: Some("gwa1.nonsense") },
-        Client { ca, token: viewer["token"].as_str() },
-        Client { ca, token: operator["token"].as_str() },
+        Client {
+            ca,
+            token: Some("gwa1.nonsense"),
+        },
+        Client {
+            ca,
+            token: viewer["token"].as_str(),
+        },
+        Client {
+            ca,
+            token: operator["token"].as_str(),
+        },
         admin,
     ];
     let route = json!({"respond": {"status": 200}});
@@ -113,37 +154,79 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         ("GET", "/v1/cluster", Value::Null, [401, 401, 200, 200, 200]),
         ("GET", "/v1/routes", Value::Null, [401, 401, 200, 200, 200]),
         ("PUT", "/v1/routes/a", route, [401, 401, 403, 200, 200]),
-        ("POST", "/v1/keys", json!({"consumer": "nobody"}), [401, 401, 403, 404, 404]),
-        ("POST", "/v1/usage/reset", json!({"consumer": "nobody"}), [401, 401, 403, 404, 404]),
-        ("POST", "/v1/tokens", json!({"role": "admin", "label": "more"}), [401, 401, 403, 403, 201]),
-        ("POST", "/v1/cluster/tokens", json!({}), [401, 401, 403, 403, 201]),
+        (
+            "POST",
+            "/v1/keys",
+            json!({"consumer": "nobody"}),
+            [401, 401, 403, 404, 404],
+        ),
+        (
+            "POST",
+            "/v1/usage/reset",
+            json!({"consumer": "nobody"}),
+            [401, 401, 403, 404, 404],
+        ),
+        (
+            "POST",
+            "/v1/tokens",
+            json!({"role": "admin", "label": "more"}),
+            [401, 401, 403, 403, 201],
+        ),
+        (
+            "POST",
+            "/v1/cluster/tokens",
+            json!({}),
+            [401, 401, 403, 403, 201],
+        ),
         ("DELETE", &member, Value::Null, [401, 401, 403, 403, 204]),
         // Only allowed on the admin socket, with any token.
-        ("POST", "/v1/cluster/init", json!({}), [403, 403, 403, 403, 403]),
+        (
+            "POST",
+            "/v1/cluster/init",
+            json!({}),
+            [403, 403, 403, 403, 403],
+        ),
     ];
     for node in &cluster.nodes {
         until("the node knows the newest token", || {
-            (clients[3].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 200).then_some(())
+            (clients[3].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 200)
+                .then_some(())
         });
         for (method, target, body, expected) in &table {
-            let statuses =
-                clients.each_ref().map(|client| client.status(node.admin_tls, method, target, body));
+            let statuses = clients
+                .each_ref()
+                .map(|client| client.status(node.admin_tls, method, target, body));
             assert_eq!(statuses, *expected, "{method} {target}");
         }
     }
-    let refused = clients[0].send(cluster.nodes[0].admin_tls, "GET", "/v1/cluster", &Value::Null).unwrap();
-    assert_eq!(refused.header("www-authenticate"), Some("Bearer realm=\"phalanx\""));
+    let refused = clients[0]
+        .send(
+            cluster.nodes[0].admin_tls,
+            "GET",
+            "/v1/cluster",
+            &Value::Null,
+        )
+        .unwrap();
+    assert_eq!(
+        refused.header("www-authenticate"),
+        Some("Bearer realm=\"phalanx\"")
+    );
     assert_eq!(refused.json()["code"], "unauthenticated");
     only_admins_change_audit_sinks(&cluster, &clients[3], &clients[4]);
     only_admins_change_the_admin_certificate(&cluster, &clients[3], &clients[4]);
     // A deleted token is no longer valid.
     let id = viewer["id"].as_str().unwrap();
-    let deleted =
-        clients[4].status(cluster.nodes[2].admin_tls, "DELETE", &format!("/v1/tokens/{id}"), &Value::Null);
+    let deleted = clients[4].status(
+        cluster.nodes[2].admin_tls,
+        "DELETE",
+        &format!("/v1/tokens/{id}"),
+        &Value::Null,
+    );
     assert_eq!(deleted, 204);
     for node in &cluster.nodes {
         until("the node rejects the token", || {
-            (clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401).then_some(())
+            (clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401)
+                .then_some(())
         });
     }
 }
@@ -156,42 +239,92 @@ fn only_admins_change_audit_sinks(cluster: &Cluster, operator: &Client<'_>, admi
     });
     let apply = json!({"document": document.to_string()});
     let first = cluster.nodes[0].admin_tls;
-    let applied = admin.send(first, "POST", "/v1/apply?wait=all", &apply).expect("the node responds").json();
-    assert_eq!(operator.status(first, "POST", "/v1/apply", &apply), 200, "this changes nothing");
+    let applied = admin
+        .send(first, "POST", "/v1/apply?wait=all", &apply)
+        .expect("the node responds")
+        .json();
+    assert_eq!(
+        operator.status(first, "POST", "/v1/apply", &apply),
+        200,
+        "this changes nothing"
+    );
 
     for node in &cluster.nodes {
         for (method, target, body) in [
             ("DELETE", "/v1/sinks/siem", Value::Null),
-            ("POST", "/v1/apply", json!({"document": "version: 1", "prune": true})),
-            ("POST", "/v1/revert", json!({"revision": applied["revision"]})),
-            ("PUT", "/v1/upstreams/siem", json!({"targets": [{"address": "127.0.0.1:10"}]})),
-            ("POST", "/v1/upstreams/siem/drain", json!({"target": "127.0.0.1:9"})),
+            (
+                "POST",
+                "/v1/apply",
+                json!({"document": "version: 1", "prune": true}),
+            ),
+            (
+                "POST",
+                "/v1/revert",
+                json!({"revision": applied["revision"]}),
+            ),
+            (
+                "PUT",
+                "/v1/upstreams/siem",
+                json!({"targets": [{"address": "127.0.0.1:10"}]}),
+            ),
+            (
+                "POST",
+                "/v1/upstreams/siem/drain",
+                json!({"target": "127.0.0.1:9"}),
+            ),
         ] {
-            assert_eq!(operator.status(node.admin_tls, method, target, &body), 403, "{method} {target}");
+            assert_eq!(
+                operator.status(node.admin_tls, method, target, &body),
+                403,
+                "{method} {target}"
+            );
         }
     }
-    assert_eq!(admin.status(first, "DELETE", "/v1/sinks/siem", &Value::Null), 200);
+    assert_eq!(
+        admin.status(first, "DELETE", "/v1/sinks/siem", &Value::Null),
+        200
+    );
 }
 
-fn only_admins_change_the_admin_certificate(cluster: &Cluster, operator: &Client<'_>, admin: &Client<'_>) {
+fn only_admins_change_the_admin_certificate(
+    cluster: &Cluster,
+    operator: &Client<'_>,
+    admin: &Client<'_>,
+) {
     let upload = |client: &Client<'_>| {
-        let new = rcgen::generate_simple_self_signed(["gw.test".to_owned()]).expect("a certificate");
+        let new =
+            rcgen::generate_simple_self_signed(["gw.test".to_owned()]).expect("a certificate");
         let spec = json!({"chain": new.cert.pem(), "key": new.signing_key.serialize_pem()});
-        client.status(cluster.nodes[0].admin_tls, "PUT", "/v1/certificates/console", &spec)
+        client.status(
+            cluster.nodes[0].admin_tls,
+            "PUT",
+            "/v1/certificates/console",
+            &spec,
+        )
     };
     assert_eq!(upload(admin), 200);
-    until("the leader knows the follower's setting", || (upload(operator) == 403).then_some(()));
+    until("the leader knows the follower's setting", || {
+        (upload(operator) == 403).then_some(())
+    });
 }
 
 #[test]
 fn certificates_of_other_cas_and_plain_http_are_rejected() {
     let (cluster, other) = (Cluster::form(1), Cluster::form(1));
     let address = cluster.nodes[0].admin_tls;
-    let client = Client { ca: other.formed["ca_certificate"].as_str().unwrap(), token: None };
+    let client = Client {
+        ca: other.formed["ca_certificate"].as_str().unwrap(),
+        token: None,
+    };
     let error = client
         .send(address, "GET", "/healthz", &Value::Null)
         .expect_err("the certificate is from another CA");
-    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    assert!(matches!(tls, Some(rustls::Error::InvalidCertificate(_))), "{error:?}");
+    let tls = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    assert!(
+        matches!(tls, Some(rustls::Error::InvalidCertificate(_))),
+        "{error:?}"
+    );
     assert!(http::get(address, "/healthz", &[]).is_err());
 }

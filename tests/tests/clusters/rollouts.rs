@@ -47,13 +47,22 @@ impl Shop {
     }
 
     fn form_with(environment: BTreeMap<String, String>, links: Option<Links>) -> Self {
-        Self::configure(Cluster::form_named(3, environment, links), TempDir::new().unwrap())
+        Self::configure(
+            Cluster::form_named(3, environment, links),
+            TempDir::new().unwrap(),
+        )
     }
 
     /// Forms a cluster with one node, which sees the users at different addresses.
     fn form_single() -> Self {
-        let environment = [("PHALANX_TRUSTED_PROXIES".to_owned(), "127.0.0.0/8".to_owned())];
-        Self::configure(Cluster::form_named(1, environment.into(), None), TempDir::new().unwrap())
+        let environment = [(
+            "PHALANX_TRUSTED_PROXIES".to_owned(),
+            "127.0.0.0/8".to_owned(),
+        )];
+        Self::configure(
+            Cluster::form_named(1, environment.into(), None),
+            TempDir::new().unwrap(),
+        )
     }
 
     fn configure(cluster: Cluster, dir: TempDir) -> Self {
@@ -76,7 +85,12 @@ impl Shop {
                 },
             },
         });
-        let shop = Self { cluster, v1, document, dir };
+        let shop = Self {
+            cluster,
+            v1,
+            document,
+            dir,
+        };
         shop.apply();
         shop.wait_until_all_serve(OLD);
         shop
@@ -85,7 +99,9 @@ impl Shop {
     /// Applies `document`.
     fn apply(&self) {
         let body = json!({"document": self.document.to_string()});
-        self.cluster.admin(0).must("POST", "/v1/apply?wait=all", &body);
+        self.cluster
+            .admin(0)
+            .must("POST", "/v1/apply?wait=all", &body);
     }
 
     /// Adds an upstream to `document`, and returns its target.
@@ -139,7 +155,9 @@ impl Shop {
 
     /// Makes a change with a guard that outlasts the test, and returns its revision.
     fn open_change(&self, line: &str) -> u64 {
-        self.json(&format!("{line} --guard 1h --detach"))["revision"].as_u64().unwrap()
+        self.json(&format!("{line} --guard 1h --detach"))["revision"]
+            .as_u64()
+            .unwrap()
     }
 
     /// Returns the newest revision.
@@ -160,7 +178,11 @@ impl Shop {
         per_second: u32,
         request: impl Fn(SocketAddr, usize) -> String + Clone + Send + 'static,
     ) -> Traffic {
-        Traffic::start(self.cluster.nodes.iter().map(|node| node.proxy).collect(), per_second, request)
+        Traffic::start(
+            self.cluster.nodes.iter().map(|node| node.proxy).collect(),
+            per_second,
+            request,
+        )
     }
 
     /// Starts requests with a new API key of this consumer.
@@ -174,12 +196,23 @@ impl Shop {
 
     /// Returns the problems that affect this route, and have not ended.
     fn problems_of(&self, route: &str) -> Vec<Value> {
-        let report = self.cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
+        let report = self
+            .cluster
+            .admin(0)
+            .must("GET", "/v1/problems", &Value::Null);
         let is_wanted = |found: &&Value| {
-            let is_affected = found["routes"].as_array().is_some_and(|routes| routes.contains(&json!(route)));
+            let is_affected = found["routes"]
+                .as_array()
+                .is_some_and(|routes| routes.contains(&json!(route)));
             (is_affected || found["subject"] == route) && found["ended_ms"].is_null()
         };
-        report["problems"].as_array().unwrap().iter().filter(is_wanted).cloned().collect()
+        report["problems"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(is_wanted)
+            .cloned()
+            .collect()
     }
 
     /// Waits until a node gives this response for `orders`.
@@ -197,8 +230,12 @@ impl Shop {
     fn wait_until_whole(&self) {
         let nodes = &self.cluster.nodes;
         until("all nodes are healthy", || {
-            let is_healthy = |admin: &Admin| admin.is_ready() && is_whole(&admin.status(), nodes.len());
-            nodes.iter().all(|node| is_healthy(&node.admin)).then_some(())
+            let is_healthy =
+                |admin: &Admin| admin.is_ready() && is_whole(&admin.status(), nodes.len());
+            nodes
+                .iter()
+                .all(|node| is_healthy(&node.admin))
+                .then_some(())
         });
     }
 }
@@ -209,14 +246,26 @@ fn upstream_of(backend: &Backend) -> Value {
 
 /// Returns the guard's report about a revision, if this node has one.
 fn find_report(admin: &Admin, revision: u64) -> Option<Value> {
-    let change = admin.ask("GET", &format!("/v1/history/{revision}"), &Value::Null).ok()?.json();
-    change.get("guard").filter(|report| report.is_object()).cloned()
+    let change = admin
+        .ask("GET", &format!("/v1/history/{revision}"), &Value::Null)
+        .ok()?
+        .json();
+    change
+        .get("guard")
+        .filter(|report| report.is_object())
+        .cloned()
 }
 
 /// Waits for the verdict about a revision, and asserts it and its reason. Returns the sentence.
 fn expect_verdict(admin: &Admin, revision: u64, verdict: &str, reason: Option<&str>) -> String {
-    let report = until(&format!("revision {revision} has a verdict"), || find_report(admin, revision));
-    assert_eq!((report["verdict"].as_str(), report["reason"].as_str()), (Some(verdict), reason), "{report}");
+    let report = until(&format!("revision {revision} has a verdict"), || {
+        find_report(admin, revision)
+    });
+    assert_eq!(
+        (report["verdict"].as_str(), report["reason"].as_str()),
+        (Some(verdict), reason),
+        "{report}"
+    );
     report["message"].as_str().unwrap().to_owned()
 }
 

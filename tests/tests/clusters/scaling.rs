@@ -4,7 +4,10 @@ use phalanx_tests::{Cluster, cluster::gwnode, until};
 use serde_json::{Value, json};
 
 fn members(cluster: &Cluster, index: usize) -> Vec<Value> {
-    cluster.admin(index).status()["members"].as_array().cloned().unwrap_or_default()
+    cluster.admin(index).status()["members"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default()
 }
 
 #[test]
@@ -24,18 +27,31 @@ fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
     }
     let admin = cluster.admin(staying[0]);
     admin.must("PUT", "/v1/consumers/first", &json!({}));
-    until("the stopped nodes are no problem, and the others are not isolated", || {
-        let stopped = members(&cluster, staying[0]).iter().filter(|one| one["health"] == "stopped").count();
-        let metrics = String::from_utf8(admin.ask("GET", "/metrics", &Value::Null).ok()?.body).ok()?;
-        let has = |line: &str| metrics.lines().any(|found| found == line);
-        let has_all = has("phalanx_rate_limit_nodes 3") && has("phalanx_rate_limit_isolated 0");
-        (stopped == 3 && has_all && admin.status()["tolerates"] == 1).then_some(())
-    });
+    until(
+        "the stopped nodes are no problem, and the others are not isolated",
+        || {
+            let stopped = members(&cluster, staying[0])
+                .iter()
+                .filter(|one| one["health"] == "stopped")
+                .count();
+            let metrics =
+                String::from_utf8(admin.ask("GET", "/metrics", &Value::Null).ok()?.body).ok()?;
+            let has = |line: &str| metrics.lines().any(|found| found == line);
+            let has_all = has("phalanx_rate_limit_nodes 3") && has("phalanx_rate_limit_isolated 0");
+            (stopped == 3 && has_all && admin.status()["tolerates"] == 1).then_some(())
+        },
+    );
     let written = admin.must("PUT", "/v1/consumers/after?wait=all", &json!({}));
-    assert!(written["lagging"].as_array().is_none_or(Vec::is_empty), "{written}");
+    assert!(
+        written["lagging"].as_array().is_none_or(Vec::is_empty),
+        "{written}"
+    );
     // All nodes have the name of this machine, so the id follows the name.
     let skipped = format!("#{} was shut down", roles[voters[0]]["id"]);
-    assert!(written["warnings"].to_string().contains(&skipped), "{written}");
+    assert!(
+        written["warnings"].to_string().contains(&skipped),
+        "{written}"
+    );
 
     cluster.nodes[voters[0]].start();
     until("the node is back, without a vote", || {
@@ -49,7 +65,9 @@ fn a_node_that_may_not_vote_replaces_no_voter() {
     let mut cluster = Cluster::form(3);
     assert!(cluster.nodes[0].stop().success());
     let settings = [("PHALANX_MAY_VOTE", "off"), ("PHALANX_ZONE", "west")];
-    cluster.nodes[0].environment.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    cluster.nodes[0]
+        .environment
+        .extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
     cluster.nodes[0].start();
     until("the node has given up its vote", || {
         let first = members(&cluster, 1).first()?.clone();
@@ -57,10 +75,20 @@ fn a_node_that_may_not_vote_replaces_no_voter() {
     });
     let remove = |index: usize| {
         let target = format!("/v1/cluster/members/{}", cluster.admin(index).id());
-        cluster.admin(0).ask("DELETE", &target, &Value::Null).unwrap().status
+        cluster
+            .admin(0)
+            .ask("DELETE", &target, &Value::Null)
+            .unwrap()
+            .status
     };
-    assert_eq!([remove(1), remove(2)], [204, 409], "the last node that may vote stays");
-    cluster.admin(0).must("PUT", "/v1/consumers/after?wait=all", &json!({}));
+    assert_eq!(
+        [remove(1), remove(2)],
+        [204, 409],
+        "the last node that may vote stays"
+    );
+    cluster
+        .admin(0)
+        .must("PUT", "/v1/consumers/after?wait=all", &json!({}));
 }
 
 #[test]
@@ -69,17 +97,25 @@ fn a_stopped_member_lags_unless_the_cluster_has_scaled_in() {
     let stopped = cluster.admin(2).id();
     assert!(cluster.nodes[2].stop().success());
     cluster.leader_among(&[0, 1]);
-    for (method, path, body) in
-        [("PUT", "consumers/ann", json!({})), ("POST", "cache/purge", json!({"tags": ["a"]}))]
-    {
+    for (method, path, body) in [
+        ("PUT", "consumers/ann", json!({})),
+        ("POST", "cache/purge", json!({"tags": ["a"]})),
+    ] {
         until("only the stopped member lags", || {
-            let answer =
-                cluster.admin(0).ask(method, &format!("/v1/{path}?wait=all&timeout=1s"), &body).ok()?;
+            let answer = cluster
+                .admin(0)
+                .ask(method, &format!("/v1/{path}?wait=all&timeout=1s"), &body)
+                .ok()?;
             let written: Value = serde_json::from_slice(&answer.body).ok()?;
             (written["lagging"] == json!([stopped])).then_some(())
         });
     }
     cluster.nodes[2].start();
-    let written = cluster.admin(0).must("PUT", "/v1/consumers/bob?wait=all", &json!({}));
-    assert!(written["lagging"].as_array().is_none_or(Vec::is_empty), "{written}");
+    let written = cluster
+        .admin(0)
+        .must("PUT", "/v1/consumers/bob?wait=all", &json!({}));
+    assert!(
+        written["lagging"].as_array().is_none_or(Vec::is_empty),
+        "{written}"
+    );
 }

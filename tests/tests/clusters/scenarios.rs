@@ -16,7 +16,11 @@ fn every_scenario_has_the_expected_responses() {
     assert!(!scenarios.is_empty(), "no scenario in {}", folder.display());
     for (file, scenario) in scenarios {
         let found = scenario.map_or_else(|error| vec![error], |scenario| runner.run(&scenario));
-        differences.extend(found.into_iter().map(|difference| format!("{file}: {difference}")));
+        differences.extend(
+            found
+                .into_iter()
+                .map(|difference| format!("{file}: {difference}")),
+        );
     }
     assert!(differences.is_empty(), "\n{}", differences.join("\n"));
 }
@@ -56,15 +60,23 @@ steps:
         "the shares are {\"blue\": 1}, not {\"red\": 1}",
     ];
     for expected in expected {
-        let found = differences
-            .iter()
-            .any(|difference| difference.starts_with("step 2 (GET /a): ") && difference.contains(expected));
+        let found = differences.iter().any(|difference| {
+            difference.starts_with("step 2 (GET /a): ") && difference.contains(expected)
+        });
         assert!(found, "{expected} is not reported: {differences:#?}");
     }
     assert!(
-        differences.last().unwrap().starts_with("step 3 (apply): the config was rejected: "),
+        differences
+            .last()
+            .unwrap()
+            .starts_with("step 3 (apply): the config was rejected: "),
         "{differences:#?}"
     );
-    assert!(!differences.iter().any(|difference| difference.starts_with("step 1")), "{differences:#?}");
+    assert!(
+        !differences
+            .iter()
+            .any(|difference| difference.starts_with("step 1")),
+        "{differences:#?}"
+    );
     assert!(run(&format!("{config}steps: [{{sned: GET /}}]"))[0].contains("unknown field `sned`"));
 }

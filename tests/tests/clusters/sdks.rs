@@ -15,8 +15,15 @@ fn run_script(script: &str, count: usize) {
         .map(|node| json!({"gwctl": gwctl, "socket": node.admin.socket(), "proxy": node.proxy.to_string()}))
         .collect();
     // The SDKs would use a proxy that the environment names.
-    let status = python(script).arg(nodes.to_string()).env("no_proxy", "*").status().unwrap();
-    assert!(status.success(), "{script} failed; its output has the reason");
+    let status = python(script)
+        .arg(nodes.to_string())
+        .env("no_proxy", "*")
+        .status()
+        .unwrap();
+    assert!(
+        status.success(),
+        "{script} failed; its output has the reason"
+    );
 }
 
 #[test]

@@ -5,12 +5,19 @@ use serde_json::{Value, json};
 
 /// Returns the certificate of the cluster's CA as reported by this node.
 fn ca(cluster: &Cluster, index: usize) -> Value {
-    cluster.admin(index).must("GET", "/v1/cluster/ca", &Value::Null)["pem"].clone()
+    cluster
+        .admin(index)
+        .must("GET", "/v1/cluster/ca", &Value::Null)["pem"]
+        .clone()
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
     until("all nodes see three healthy voters", || {
-        cluster.nodes.iter().all(|node| is_whole(&node.admin.status(), 3)).then_some(())
+        cluster
+            .nodes
+            .iter()
+            .all(|node| is_whole(&node.admin.status(), 3))
+            .then_some(())
     });
 }
 
@@ -28,16 +35,29 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
             "private": {"match": [{"path": {"prefix": "/private"}}], "policies": ["keys"], "respond": {"status": 200}},
         },
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     let issue = |index: usize| {
-        let issued = cluster.admin(index).must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
+        let issued =
+            cluster
+                .admin(index)
+                .must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
         issued["key"].as_str().expect("a key").to_owned()
     };
     let (old_key, old_ca, old_token) = (issue(1), ca(&cluster, 0), cluster.token());
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
 
-    let replaced = cluster.admin(1).must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
-    assert_eq!(replaced["waiting"], json!([]), "every node has a certificate of the new CA");
+    let replaced = cluster
+        .admin(1)
+        .must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
+    assert_eq!(
+        replaced["waiting"],
+        json!([]),
+        "every node has a certificate of the new CA"
+    );
     assert_ne!(replaced["ca_certificate"], old_ca);
     for index in 0..3 {
         assert_eq!(ca(&cluster, index), replaced["ca_certificate"]);
@@ -57,7 +77,10 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
     let address = cluster.nodes[0].peer.to_string();
     let join = |node: &phalanx_tests::Node, token: &str| {
         let body = json!({"address": address, "token": token});
-        node.admin.ask("POST", "/v1/cluster/join", &body).unwrap().status
+        node.admin
+            .ask("POST", "/v1/cluster/join", &body)
+            .unwrap()
+            .status
     };
     let token = cluster.token();
     let fourth = cluster.add();
@@ -73,7 +96,11 @@ fn a_node_that_was_off_returns_after_the_secrets_were_replaced_twice() {
     let others = cluster.others(2);
     cluster.leader_among(&others);
     for _ in 0..2 {
-        let replaced = cluster.admin(0).must("POST", "/v1/cluster/rotate-secrets?timeout=60s", &Value::Null);
+        let replaced = cluster.admin(0).must(
+            "POST",
+            "/v1/cluster/rotate-secrets?timeout=60s",
+            &Value::Null,
+        );
         assert_eq!(replaced["waiting"], json!([off]));
     }
     cluster.nodes[2].start();
@@ -86,9 +113,18 @@ fn a_node_shows_a_change_immediately_after_confirming_it() {
     let cluster = Cluster::form(3);
     for index in (0..3).cycle().take(30) {
         let admin = cluster.admin(index);
-        let created = admin.must("POST", "/v1/tokens", &json!({"role": "viewer", "label": "test"}));
+        let created = admin.must(
+            "POST",
+            "/v1/tokens",
+            &json!({"role": "viewer", "label": "test"}),
+        );
         let listed = admin.must("GET", "/v1/tokens", &Value::Null);
-        assert!(listed.to_string().contains(created["id"].as_str().expect("an id")), "{created} in {listed}");
+        assert!(
+            listed
+                .to_string()
+                .contains(created["id"].as_str().expect("an id")),
+            "{created} in {listed}"
+        );
     }
 }
 
@@ -98,14 +134,19 @@ fn secrets_can_be_replaced_during_a_freeze() {
     let (admin, old_ca) = (cluster.admin(0), ca(&cluster, 0));
     let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
     admin.must("PUT", "/v1/policies/tokens", &issuer);
-    let route =
-        json!({"response": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});
+    let route = json!({"response": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});
     admin.must("PUT", "/v1/routes/orders", &route);
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
     let replaced = admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
     assert_ne!(ca(&cluster, 0), old_ca);
     assert_eq!(replaced["ca_certificate"], ca(&cluster, 0));
-    assert_eq!(replaced["members"], json!({"1": cluster.nodes[0].peer.to_string()}));
+    assert_eq!(
+        replaced["members"],
+        json!({"1": cluster.nodes[0].peer.to_string()})
+    );
     let remaining = replaced["remaining"].to_string();
-    assert!(remaining.contains("route orders") && !remaining.contains("issuers"), "{remaining}");
+    assert!(
+        remaining.contains("route orders") && !remaining.contains("issuers"),
+        "{remaining}"
+    );
 }

@@ -17,9 +17,14 @@ struct Served {
 /// Returns a document with a route for each name, which answers with this status.
 fn routes(routes: &[(&str, u16)]) -> String {
     let route = |(name, status): &(&str, u16)| {
-        format!("  {name}:\n    match: [{{path: {{exact: /{name}}}}}]\n    respond: {{status: {status}}}\n")
+        format!(
+            "  {name}:\n    match: [{{path: {{exact: /{name}}}}}]\n    respond: {{status: {status}}}\n"
+        )
     };
-    format!("version: 1\nroutes:\n{}", routes.iter().map(route).collect::<String>())
+    format!(
+        "version: 1\nroutes:\n{}",
+        routes.iter().map(route).collect::<String>()
+    )
 }
 
 impl Served {
@@ -27,10 +32,22 @@ impl Served {
         let dir = tempfile::tempdir().unwrap();
         let (gwctl, file) = (Gwctl::new(dir.path()), dir.path().join("gateway.yaml"));
         let mut node = Node::new(&gwnode(), dir.path().join("data"), None);
-        node.subcommand = vec!["serve".to_owned(), "-f".to_owned(), file.display().to_string()];
-        node.environment.insert("PHALANX_CONTEXT".to_owned(), gwctl.contexts.display().to_string());
+        node.subcommand = vec![
+            "serve".to_owned(),
+            "-f".to_owned(),
+            file.display().to_string(),
+        ];
+        node.environment.insert(
+            "PHALANX_CONTEXT".to_owned(),
+            gwctl.contexts.display().to_string(),
+        );
         fs::write(&file, text).unwrap();
-        Self { node, gwctl, file, dir }
+        Self {
+            node,
+            gwctl,
+            file,
+            dir,
+        }
     }
 
     fn started(text: &str) -> Self {
@@ -41,7 +58,9 @@ impl Served {
 
     fn start(&mut self) {
         self.node.start();
-        until("the node is ready", || self.node.admin.is_ready().then_some(()));
+        until("the node is ready", || {
+            self.node.admin.is_ready().then_some(())
+        });
     }
 
     fn restart(&mut self) {
@@ -51,7 +70,11 @@ impl Served {
 
     /// Runs a command that must be refused, because a save would undo it.
     fn refuses(&self, line: &str) {
-        self.gwctl.fails(line, 1, "gateway.yaml, whose next save would undo this change");
+        self.gwctl.fails(
+            line,
+            1,
+            "gateway.yaml, whose next save would undo this change",
+        );
     }
 
     fn status(&self, path: &str) -> u16 {
@@ -59,7 +82,9 @@ impl Served {
     }
 
     fn wait_for(&self, path: &str, status: u16) {
-        until("the save is applied", || (self.status(path) == status).then_some(()));
+        until("the save is applied", || {
+            (self.status(path) == status).then_some(())
+        });
     }
 
     fn wait_for_log(&self, text: &str) {
@@ -70,14 +95,26 @@ impl Served {
 #[test]
 fn saves_are_applied_without_a_failed_request_and_keep_the_objects_of_gwctl() {
     let mut served = Served::started(&routes(&[("a", 200), ("b", 200)]));
-    assert_eq!(served.status("/b"), 200, "a ready node has applied its file");
+    assert_eq!(
+        served.status("/b"),
+        200,
+        "a ready node has applied its file"
+    );
     let load = Load::start(&[served.node.proxy], 1, 100, "/a");
     let own = "{match: [{path: {exact: /own}}], respond: {status: 200}}";
     let added = served.gwctl.feed("route add own -f -", own);
     assert_eq!(added.code, 0, "{added:?}");
     served.refuses("route set b --set respond.status=202");
     served.refuses("rollback 0 --yes");
-    assert_eq!(served.node.admin.ask("DELETE", "/v1/routes/b", &json!(null)).unwrap().status, 422);
+    assert_eq!(
+        served
+            .node
+            .admin
+            .ask("DELETE", "/v1/routes/b", &json!(null))
+            .unwrap()
+            .status,
+        422
+    );
 
     // An editor that replaces the file.
     let temporary = served.dir.path().join("new");
@@ -107,7 +144,11 @@ fn the_links_of_a_config_map_are_followed() {
     let folder = served.dir.path().join("map");
     let publish = |version: &str, status| {
         fs::create_dir_all(folder.join(version)).unwrap();
-        fs::write(folder.join(version).join("a.yaml"), routes(&[("a", status)])).unwrap();
+        fs::write(
+            folder.join(version).join("a.yaml"),
+            routes(&[("a", status)]),
+        )
+        .unwrap();
         symlink(version, folder.join("..new")).unwrap();
         fs::rename(folder.join("..new"), folder.join("..data")).unwrap();
     };
@@ -128,14 +169,31 @@ fn a_broken_file_ends_only_the_first_start() {
 
     fs::write(&served.file, routes(&[("a", 200)])).unwrap();
     served.start();
-    let saves = [(Some(broken), "gateway.yaml:4"), (Some(""), "empty"), (Some("version: 1"), "no objects")];
+    let saves = [
+        (Some(broken), "gateway.yaml:4"),
+        (Some(""), "empty"),
+        (Some("version: 1"), "no objects"),
+    ];
     for (text, problem) in saves.into_iter().chain([(None, "No such file")]) {
-        text.map_or_else(|| fs::remove_file(&served.file), |text| fs::write(&served.file, text)).unwrap();
-        until(problem, || served.gwctl.run("doctor -o json").out.contains(problem).then_some(()));
+        text.map_or_else(
+            || fs::remove_file(&served.file),
+            |text| fs::write(&served.file, text),
+        )
+        .unwrap();
+        until(problem, || {
+            served
+                .gwctl
+                .run("doctor -o json")
+                .out
+                .contains(problem)
+                .then_some(())
+        });
         assert_eq!(served.status("/a"), 200, "{problem}");
     }
     fs::write(&served.file, routes(&[("a", 200)])).unwrap();
-    until("the problem ends", || (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(()));
+    until("the problem ends", || {
+        (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(())
+    });
 
     fs::write(&served.file, broken).unwrap();
     served.node.kill();
@@ -148,22 +206,36 @@ fn a_broken_file_ends_only_the_first_start() {
 
 #[test]
 fn a_file_waits_for_its_secret() {
-    let policy = "    policies: [hook]\npolicies: {hook: {type: signature, format: github, secrets: [key]}}";
+    let policy =
+        "    policies: [hook]\npolicies: {hook: {type: signature, format: github, secrets: [key]}}";
     let served = Served::started(&(routes(&[("a", 200)]) + policy));
     served.wait_for_log("gwctl secret set key");
-    assert_eq!(served.gwctl.feed("secret set key", "0123456789abcdef0123456789abcdef").code, 0);
+    assert_eq!(
+        served
+            .gwctl
+            .feed("secret set key", "0123456789abcdef0123456789abcdef")
+            .code,
+        0
+    );
     served.wait_for("/a", 401);
 }
 
 #[test]
 fn a_consumer_with_keys_is_only_disabled() {
     let base = routes(&[("a", 200)]) + "    policies: [keys]\npolicies: {keys: {type: api-key}}\n";
-    let whole = format!("{base}groups: {{gold: {{}}}}\nconsumers: {{acme: {{groups: [gold]}}, idle: {{}}}}");
+    let whole = format!(
+        "{base}groups: {{gold: {{}}}}\nconsumers: {{acme: {{groups: [gold]}}, idle: {{}}}}"
+    );
     let served = Served::started(&whole);
-    let key = served.gwctl.json("key create --consumer acme")["key"].as_str().unwrap().to_owned();
+    let key = served.gwctl.json("key create --consumer acme")["key"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let wait_for = |status| {
         let answer = || http::get(served.node.proxy, "/a", &[("x-api-key", &key)]).unwrap();
-        until("the key has its status", || (answer().status == status).then_some(()));
+        until("the key has its status", || {
+            (answer().status == status).then_some(())
+        });
     };
     wait_for(200);
     fs::write(&served.file, &base).unwrap();
@@ -176,13 +248,18 @@ fn a_consumer_with_keys_is_only_disabled() {
 
 #[test]
 fn a_block_outlasts_saves_and_restarts_until_somebody_ends_it() {
-    let text = |status, consumers: &str| format!("{}consumers: {{{consumers}}}", routes(&[("a", status)]));
+    let text =
+        |status, consumers: &str| format!("{}consumers: {{{consumers}}}", routes(&[("a", status)]));
     let save = |served: &Served, status, consumers: &str| {
         fs::write(&served.file, text(status, consumers)).unwrap();
         served.wait_for("/a", status);
     };
     let is_blocked = |served: &Served| {
-        served.node.admin.must("GET", "/v1/consumers/acme", &json!(null))["spec"]["disabled"] == true
+        served
+            .node
+            .admin
+            .must("GET", "/v1/consumers/acme", &json!(null))["spec"]["disabled"]
+            == true
     };
 
     let mut served = Served::started(&text(200, "acme: {disabled: true}"));
@@ -194,9 +271,11 @@ fn a_block_outlasts_saves_and_restarts_until_somebody_ends_it() {
     served.wait_for_log("is not applied");
     served.refuses("consumer set acme --disabled --label a=b");
     served.gwctl.must("consumer set acme --disabled");
-    for (status, consumers) in
-        [(200, "acme: {disabled: false, labels: {a: b}}"), (201, ""), (202, "acme: {}")]
-    {
+    for (status, consumers) in [
+        (200, "acme: {disabled: false, labels: {a: b}}"),
+        (201, ""),
+        (202, "acme: {}"),
+    ] {
         save(&served, status, consumers);
         assert!(is_blocked(&served), "{consumers}");
     }
@@ -206,7 +285,12 @@ fn a_block_outlasts_saves_and_restarts_until_somebody_ends_it() {
     served.gwctl.must("consumer set acme --disabled=false");
     served.restart();
     assert!(!is_blocked(&served));
-    assert!(!served.node.log_text().contains("a restart does not undo that"));
+    assert!(
+        !served
+            .node
+            .log_text()
+            .contains("a restart does not undo that")
+    );
 }
 
 #[test]
@@ -214,7 +298,11 @@ fn a_restart_with_the_same_file_changes_nothing() {
     let mut served = Served::started(&routes(&[("a", 200)]));
     let serve = std::mem::replace(&mut served.node.subcommand, vec!["run".to_owned()]);
     served.restart();
-    served.node.admin.must("POST", "/v1/apply", &json!({"document": routes(&[("a", 403)])}));
+    served.node.admin.must(
+        "POST",
+        "/v1/apply",
+        &json!({"document": routes(&[("a", 403)])}),
+    );
 
     served.node.subcommand = serve;
     served.restart();
@@ -230,7 +318,10 @@ fn a_cluster_that_has_grown_no_longer_follows_the_file() {
     let mut served = Served::started(&routes(&[("a", 200)]));
     let mut other = Node::new(&gwnode(), served.dir.path().join("other"), None);
     other.start();
-    let token = served.node.admin.must("POST", "/v1/cluster/tokens", &json!({}));
+    let token = served
+        .node
+        .admin
+        .must("POST", "/v1/cluster/tokens", &json!({}));
     let request = json!({"address": served.node.peer.to_string(), "token": token["token"]});
     other.admin.must("POST", "/v1/cluster/join", &request);
     served.wait_for_log("is no longer followed");
@@ -250,8 +341,15 @@ fn a_file_does_not_overwrite_a_config_that_is_not_from_files() {
     let mut served = Served::new(&routes(&[("a", 200)]));
     let serve = std::mem::replace(&mut served.node.subcommand, vec!["run".to_owned()]);
     served.node.start();
-    served.node.admin.must("POST", "/v1/cluster/init", &json!({}));
-    served.node.admin.must("POST", "/v1/apply", &json!({"document": routes(&[("a", 403)])}));
+    served
+        .node
+        .admin
+        .must("POST", "/v1/cluster/init", &json!({}));
+    served.node.admin.must(
+        "POST",
+        "/v1/apply",
+        &json!({"document": routes(&[("a", 403)])}),
+    );
     served.node.stop();
     served.node.subcommand = serve;
     assert_eq!(served.node.run_until_exit().code(), Some(1));

@@ -24,8 +24,14 @@ use crate::{
 fn set_from_recipe(admin: &Gwctl, name: &str, original: &str, issuer: &str) {
     let page = fs::read_to_string(Path::new(ROOT).join("docs/recipes/admin-sso.md")).unwrap();
     let line = format!("issuer: {original}\n");
-    let block = blocks(&page).into_iter().find(|block| block.text.contains(&line)).unwrap();
-    let set = admin.feed(&format!("sso set {name} -f -"), &block.text.replace(original, issuer));
+    let block = blocks(&page)
+        .into_iter()
+        .find(|block| block.text.contains(&line))
+        .unwrap();
+    let set = admin.feed(
+        &format!("sso set {name} -f -"),
+        &block.text.replace(original, issuer),
+    );
     assert_eq!(set.code, 0, "{}", set.err);
 }
 
@@ -33,12 +39,22 @@ fn set_from_recipe(admin: &Gwctl, name: &str, original: &str, issuer: &str) {
 fn newcomer(dir: &Path, name: &str, cluster: &Cluster) -> (Gwctl, String) {
     let ca = dir.join("ca.pem");
     fs::write(&ca, cluster.formed["ca_certificate"].as_str().unwrap()).unwrap();
-    (Gwctl::new(&dir.join(name)), format!("--address {} --ca {}", cluster.nodes[0].admin_tls, ca.display()))
+    (
+        Gwctl::new(&dir.join(name)),
+        format!(
+            "--address {} --ca {}",
+            cluster.nodes[0].admin_tls,
+            ca.display()
+        ),
+    )
 }
 
 /// Returns the number of logins in `audit --refused`.
 fn refused_logins(admin: &Gwctl) -> usize {
-    admin.must("audit --refused -o json").matches("login_refused").count()
+    admin
+        .must("audit --refused -o json")
+        .matches("login_refused")
+        .count()
 }
 
 /// A `gwctl login` that waits for the browser.
@@ -52,13 +68,23 @@ struct Login {
 impl Login {
     fn start(gwctl: &Gwctl, options: &str) -> Self {
         let mut command = gwctl.command(&format!("login --no-browser {options}"));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
-        let (mut errors, mut printed) = (BufReader::new(process.stderr.take().unwrap()), String::new());
+        let (mut errors, mut printed) = (
+            BufReader::new(process.stderr.take().unwrap()),
+            String::new(),
+        );
         while !printed.contains("http://") {
             assert_ne!(errors.read_line(&mut printed).unwrap(), 0, "{printed}");
         }
-        Self { process, errors, url: printed.lines().last().unwrap().to_owned() }
+        Self {
+            process,
+            errors,
+            url: printed.lines().last().unwrap().to_owned(),
+        }
     }
 
     fn paste(&mut self, url: &str) {
@@ -74,8 +100,17 @@ impl Login {
     fn finish(mut self) -> GwctlOutput {
         let (mut out, mut err) = (String::new(), String::new());
         self.errors.read_to_string(&mut err).unwrap();
-        self.process.stdout.take().unwrap().read_to_string(&mut out).unwrap();
-        GwctlOutput { code: self.process.wait().unwrap().code().unwrap(), out, err }
+        self.process
+            .stdout
+            .take()
+            .unwrap()
+            .read_to_string(&mut out)
+            .unwrap();
+        GwctlOutput {
+            code: self.process.wait().unwrap().code().unwrap(),
+            out,
+            err,
+        }
     }
 }
 
@@ -89,9 +124,15 @@ impl Drop for Login {
 
 /// Requests a callback URL, and returns the status.
 fn visit(url: &str) -> u16 {
-    let (address, query) = url.strip_prefix("http://").unwrap().split_once("/callback").unwrap();
+    let (address, query) = url
+        .strip_prefix("http://")
+        .unwrap()
+        .split_once("/callback")
+        .unwrap();
     assert!(address.starts_with("127.0.0.1:"), "{url}");
-    http::get(address.parse().unwrap(), &format!("/callback{query}"), &[]).unwrap().status
+    http::get(address.parse().unwrap(), &format!("/callback{query}"), &[])
+        .unwrap()
+        .status
 }
 
 #[test]
@@ -99,14 +140,26 @@ fn visit(url: &str) -> u16 {
 fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), IdentityProvider::start());
     let (cluster, admin) = formed(dir.path());
-    let [(ana, options), (bob, _)] = ["ana", "bob"].map(|name| newcomer(dir.path(), name, &cluster));
+    let [(ana, options), (bob, _)] =
+        ["ana", "bob"].map(|name| newcomer(dir.path(), name, &cluster));
     ana.fails("login", 2, "--address HOST:PORT --ca FILE");
     ana.fails(&format!("login {options}"), 3, "no single sign-on");
     assert_eq!(admin.feed("secret set idp-phalanx", "hush").code, 0);
-    set_from_recipe(&admin, "corp", "https://idp.corp/realms/staff", &provider.issuer);
+    set_from_recipe(
+        &admin,
+        "corp",
+        "https://idp.corp/realms/staff",
+        &provider.issuer,
+    );
     assert!(admin.must("sso list").contains(&provider.issuer));
-    assert_eq!(admin.json("sso get corp")["spec"]["client"]["id"], "phalanx");
-    provider.set_user("a1", &json!({"email": "ana@corp.example", "groups": ["developers", "platform"]}));
+    assert_eq!(
+        admin.json("sso get corp")["spec"]["client"]["id"],
+        "phalanx"
+    );
+    provider.set_user(
+        "a1",
+        &json!({"email": "ana@corp.example", "groups": ["developers", "platform"]}),
+    );
     provider.set_user(
         "b2",
         &json!({"email": "ana@corp.example", "email_verified": false, "groups": ["developers"]}),
@@ -118,31 +171,51 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
     assert_eq!(visit(&callback.replace("state=", "state=x")), 400);
     assert_eq!(visit(&callback), 200);
     let ran = login.finish();
-    assert!(ran.out.contains("corp:ana@corp.example with the role admin"), "{ran:?}");
+    assert!(
+        ran.out
+            .contains("corp:ana@corp.example with the role admin"),
+        "{ran:?}"
+    );
     ana.must("consumer add acme");
     for list in ["history", "audit --by corp:ana@corp.example", "token list"] {
-        assert!(ana.json(list).to_string().contains("corp:ana@corp.example"), "{list}");
+        assert!(
+            ana.json(list).to_string().contains("corp:ana@corp.example"),
+            "{list}"
+        );
     }
 
     let ran = Login::start(&bob, &options).browse(&provider, "action=deny");
-    assert!(ran.code == 7 && ran.err.contains("access_denied"), "{ran:?}");
+    assert!(
+        ran.code == 7 && ran.err.contains("access_denied"),
+        "{ran:?}"
+    );
     let ran = Login::start(&bob, &options).browse(&provider, "sub=without-groups");
     assert_eq!((ran.code, refused_logins(&admin)), (7, 1), "{ran:?}");
     let mut login = Login::start(&bob, &options);
-    login.url = login.url.replace(parameter(&login.url, "nonce").unwrap(), "other");
+    login.url = login
+        .url
+        .replace(parameter(&login.url, "nonce").unwrap(), "other");
     let ran = login.browse(&provider, "sub=a1");
     assert_eq!((ran.code, refused_logins(&admin)), (7, 2), "{ran:?}");
     assert!(!bob.contexts.exists());
 
     // The browser is on another machine, and the cluster has a second provider.
-    set_from_recipe(&admin, "second", "https://idp.corp/realms/staff", &provider.issuer);
+    set_from_recipe(
+        &admin,
+        "second",
+        "https://idp.corp/realms/staff",
+        &provider.issuer,
+    );
     bob.fails(&format!("login {options}"), 2, "corp, second");
     let mut login = Login::start(&bob, &format!("{options} --sso second"));
     let callback = provider.submit(&login.url, "sub=b2");
     login.paste("a typo");
     login.paste(&callback);
     let ran = login.finish();
-    assert!(ran.out.contains("second:b2 with the role viewer"), "{ran:?}");
+    assert!(
+        ran.out.contains("second:b2 with the role viewer"),
+        "{ran:?}"
+    );
     bob.fails("consumer add other", 7, "role");
 
     let login = Login::start(&ana, "--sso corp");
@@ -151,7 +224,10 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
     assert_eq!(visit(&callback), 200);
     assert_ne!(login.finish().code, 0);
     ana.must("consumer add during-the-outage");
-    bob.must(&format!("--socket {} sso list", cluster.admin(0).socket().display()));
+    bob.must(&format!(
+        "--socket {} sso list",
+        cluster.admin(0).socket().display()
+    ));
     ana.must("sso delete second");
     bob.fails("consumer list", 7, "gwctl login");
     ana.must("consumer list");
@@ -159,41 +235,77 @@ fn people_log_in_and_keep_their_access_while_the_provider_is_down() {
 
 /// Returns the claims of a job on the main branch, with these changes.
 fn job(provider: &Provider, changes: &Value) -> Value {
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let now_s = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
     let mut claims = json!({
         "iss": provider.issuer(), "aud": "phalanx-prod", "iat": now_s, "nbf": now_s - 5, "exp": now_s + 600,
         "sub": "repo:corp/gateway:ref:refs/heads/main", "repository_id": "4711", "ref": "refs/heads/main",
     });
-    claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    claims
+        .as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
     claims
 }
 
 #[test]
 fn pipelines_log_in_with_their_jwt_and_log_out() {
-    let (dir, github, gitlab) = (tempfile::tempdir().unwrap(), Provider::start(), Provider::start());
+    let (dir, github, gitlab) = (
+        tempfile::tempdir().unwrap(),
+        Provider::start(),
+        Provider::start(),
+    );
     let (cluster, admin) = formed(dir.path());
-    set_from_recipe(&admin, "github", "https://token.actions.githubusercontent.com", &github.issuer());
+    set_from_recipe(
+        &admin,
+        "github",
+        "https://token.actions.githubusercontent.com",
+        &github.issuer(),
+    );
     set_from_recipe(&admin, "gitlab", "https://gitlab.com", &gitlab.issuer());
     let (runner, options) = newcomer(dir.path(), "runner", &cluster);
-    let log_in = |jwt: &str| runner.feed(&format!("login --jwt-file - {options}"), &format!("{jwt}\n"));
-    let (valid, label) = (job(&github, &json!({})), "github:repo:corp/gateway:ref:refs/heads/main");
+    let log_in = |jwt: &str| {
+        runner.feed(
+            &format!("login --jwt-file - {options}"),
+            &format!("{jwt}\n"),
+        )
+    };
+    let (valid, label) = (
+        job(&github, &json!({})),
+        "github:repo:corp/gateway:ref:refs/heads/main",
+    );
 
     // The first login takes the cluster from the environment.
     let file = dir.path().join("jwt");
     fs::write(&file, github.sign(&valid)).unwrap();
     let mut command = runner.command(&format!("login --jwt-file {}", file.display()));
     command.env("PHALANX_ADDRESS", cluster.nodes[0].admin_tls.to_string());
-    let output =
-        command.env("PHALANX_CA", cluster.formed["ca_certificate"].as_str().unwrap()).output().unwrap();
+    let output = command
+        .env(
+            "PHALANX_CA",
+            cluster.formed["ca_certificate"].as_str().unwrap(),
+        )
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     runner.must("consumer add acme");
     runner.fails("sso list", 7, "admin");
-    for list in ["history".to_owned(), format!("audit --by {label}"), "token list".to_owned()] {
+    for list in [
+        "history".to_owned(),
+        format!("audit --by {label}"),
+        "token list".to_owned(),
+    ] {
         assert!(admin.json(&list).to_string().contains(label), "{list}");
     }
     runner.must("logout");
     assert!(!admin.json("token list").to_string().contains(label));
-    assert!(!fs::read_to_string(&runner.contexts).unwrap().contains("gwa1"));
+    assert!(
+        !fs::read_to_string(&runner.contexts)
+            .unwrap()
+            .contains("gwa1")
+    );
     runner.fails("consumer list", 7, "gwctl login");
     // A permanent token may be the only one.
     admin.fails("logout", 1, "not from a login");
@@ -203,13 +315,19 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
         "ref": "main", "ref_path": "refs/heads/main",
     });
     let ran = log_in(&gitlab.sign(&job(&gitlab, &claims)));
-    assert!(ran.out.contains("gitlab:project_path:corp/gateway:ref_type:branch:ref:main"), "{ran:?}");
+    assert!(
+        ran.out
+            .contains("gitlab:project_path:corp/gateway:ref_type:branch:ref:main"),
+        "{ran:?}"
+    );
     admin.must("sso set github --set lifetime=1s");
     runner.must("consumer list");
     admin.must("sso set gitlab --set lifetime=5m");
     runner.fails("consumer list", 7, "gwctl login");
     assert_eq!(log_in(&github.sign(&valid)).code, 0);
-    until("the token expires", || (runner.run("consumer list").code == 7).then_some(()));
+    until("the token expires", || {
+        (runner.run("consumer list").code == 7).then_some(())
+    });
     runner.must("logout");
 
     let wrong = [
@@ -220,9 +338,15 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
         json!({"repository_id": "4712"}),
         json!({"ref": "refs/pull/1/merge"}),
     ];
-    let wrong = wrong.iter().map(|changes| github.sign(&job(&github, changes)));
+    let wrong = wrong
+        .iter()
+        .map(|changes| github.sign(&job(&github, changes)));
     for (earlier, jwt) in wrong.chain([gitlab.sign(&valid)]).enumerate() {
         let ran = log_in(&jwt);
-        assert_eq!((ran.code, refused_logins(&admin)), (7, earlier + 1), "{ran:?}");
+        assert_eq!(
+            (ran.code, refused_logins(&admin)),
+            (7, earlier + 1),
+            "{ran:?}"
+        );
     }
 }

@@ -42,11 +42,20 @@ fn greeter() -> SocketAddr {
 /// that the client requested.
 fn tls_target(host: &str) -> (SocketAddr, CertificateDer<'static>) {
     let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-    let (certificate, key) =
-        (generated.cert.der().clone(), PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into()));
+    let (certificate, key) = (
+        generated.cert.der().clone(),
+        PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into()),
+    );
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
-    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    let config = Arc::new(config.with_single_cert(vec![certificate.clone()], key).unwrap());
+    let config = config
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
+    let config = Arc::new(
+        config
+            .with_single_cert(vec![certificate.clone()], key)
+            .unwrap(),
+    );
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -96,7 +105,9 @@ fn request_over_tls(
 fn greet(address: SocketAddr, text: &str) -> String {
     let mut stream = connect(address);
     // Errors are fine, because the gateway may close the connection at any time.
-    let _ = stream.write_all(text.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Write));
+    let _ = stream
+        .write_all(text.as_bytes())
+        .and_then(|()| stream.shutdown(Shutdown::Write));
     let mut response = String::new();
     let _ = stream.read_to_string(&mut response);
     response
@@ -116,21 +127,33 @@ impl TestCluster {
         let ports = || (0..count).map(|_| free_port()).collect();
         let (tls, tcp): (Vec<SocketAddr>, Vec<SocketAddr>) = (ports(), ports());
         for (index, node) in cluster.nodes.iter_mut().enumerate() {
-            node.environment.insert("PHALANX_PROXY_TLS".to_owned(), tls[index].to_string());
-            node.environment.insert("PHALANX_TCP".to_owned(), format!("greet={}", tcp[index]));
+            node.environment
+                .insert("PHALANX_PROXY_TLS".to_owned(), tls[index].to_string());
+            node.environment
+                .insert("PHALANX_TCP".to_owned(), format!("greet={}", tcp[index]));
             node.kill();
             node.start();
         }
         until("all nodes are ready", || {
-            (0..count).all(|index| cluster.admin(index).is_ready()).then_some(())
+            (0..count)
+                .all(|index| cluster.admin(index).is_ready())
+                .then_some(())
         });
-        Self { cluster, tls, tcp, dir: TempDir::new().unwrap() }
+        Self {
+            cluster,
+            tls,
+            tcp,
+            dir: TempDir::new().unwrap(),
+        }
     }
 
     /// Runs gwctl on this node.
     fn gwctl(&self, index: usize, line: &str) -> String {
         let socket = self.cluster.admin(index).socket().display().to_string();
-        let words: Vec<&str> = ["--socket", &socket].into_iter().chain(line.split(' ')).collect();
+        let words: Vec<&str> = ["--socket", &socket]
+            .into_iter()
+            .chain(line.split(' '))
+            .collect();
         self.cluster.gwctl(&words)
     }
 
@@ -145,42 +168,78 @@ impl TestCluster {
 fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
     let served = TestCluster::form(3);
     let (target, (vault, certificate)) = (greeter(), tls_target("vault.example"));
-    let output = served.gwctl(1, &format!("tcp-route add greet --listener greet --to {target} --wait all"));
+    let output = served.gwctl(
+        1,
+        &format!("tcp-route add greet --listener greet --to {target} --wait all"),
+    );
     assert!(
         output.contains("create tcp-route greet") && output.contains("create upstream greet"),
         "{output}"
     );
-    served.gwctl(2, &format!("tcp-route add vault --host *.example --to {vault} --wait all"));
+    served.gwctl(
+        2,
+        &format!("tcp-route add vault --host *.example --to {vault} --wait all"),
+    );
     for address in &served.tcp {
         assert_eq!(greet(*address, "hi"), "hello\nhi");
     }
     for address in &served.tls {
-        assert_eq!(request_over_tls(*address, "vault.example", &certificate).unwrap(), "vault.example");
+        assert_eq!(
+            request_over_tls(*address, "vault.example", &certificate).unwrap(),
+            "vault.example"
+        );
     }
     // A certificate for one host takes precedence over a TCP route with a wildcard, so the gateway
     // terminates TLS for that host.
     let own = rcgen::generate_simple_self_signed(["www.example".to_owned()]).unwrap();
-    let (chain, key) =
-        (served.file("c.pem", &own.cert.pem()), served.file("k.pem", &own.signing_key.serialize_pem()));
+    let (chain, key) = (
+        served.file("c.pem", &own.cert.pem()),
+        served.file("k.pem", &own.signing_key.serialize_pem()),
+    );
     served.gwctl(0, "route add all --respond 200:ended");
-    served.gwctl(0, &format!("certificate add www --chain {chain} --key {key} --wait all"));
+    served.gwctl(
+        0,
+        &format!("certificate add www --chain {chain} --key {key} --wait all"),
+    );
     let output = served.gwctl(1, "tcp-route explain www.example");
-    assert!(output.contains("terminate TLS") && output.contains("more exactly"), "{output}");
+    assert!(
+        output.contains("terminate TLS") && output.contains("more exactly"),
+        "{output}"
+    );
     let output = served.gwctl(1, "tcp-route explain vault.example");
     assert!(output.contains("vault -> forward to vault"), "{output}");
     let output = served.gwctl(1, "route explain GET https://vault.example/x");
-    assert!(output.contains("tcp-route vault forwards the connection without decrypting it"), "{output}");
-    assert!(!served.gwctl(1, "route explain GET https://www.example/x").contains("without decrypting"));
-    assert!(served.gwctl(1, "tcp-route explain --listener nowhere").contains("does not have this listener"));
+    assert!(
+        output.contains("tcp-route vault forwards the connection without decrypting it"),
+        "{output}"
+    );
+    assert!(
+        !served
+            .gwctl(1, "route explain GET https://www.example/x")
+            .contains("without decrypting")
+    );
+    assert!(
+        served
+            .gwctl(1, "tcp-route explain --listener nowhere")
+            .contains("does not have this listener")
+    );
     for address in &served.tls {
         assert!(
             request_over_tls(*address, "www.example", own.cert.der())
                 .unwrap_or_default()
                 .contains("400 Bad Request")
         );
-        assert_eq!(request_over_tls(*address, "vault.example", &certificate).unwrap(), "vault.example");
+        assert_eq!(
+            request_over_tls(*address, "vault.example", &certificate).unwrap(),
+            "vault.example"
+        );
     }
-    let metrics = served.cluster.admin(0).ask("GET", "/metrics", &Value::Null).unwrap().body;
+    let metrics = served
+        .cluster
+        .admin(0)
+        .ask("GET", "/metrics", &Value::Null)
+        .unwrap()
+        .body;
     let metrics = String::from_utf8(metrics).unwrap();
     for line in [
         "phalanx_tcp_route_connections_total{tcp_route=\"greet\"} 1",
@@ -207,7 +266,11 @@ fn a_tcp_route_is_part_of_documents() {
     let exported = served.gwctl(0, "export");
     assert!(exported.contains("tcp_routes:"), "{exported}");
     let again = served.file("again.yaml", &exported);
-    assert!(served.gwctl(0, &format!("apply -f {again} --prune")).contains("Nothing to change"));
+    assert!(
+        served
+            .gwctl(0, &format!("apply -f {again} --prune"))
+            .contains("Nothing to change")
+    );
     // A second route for the same connections is rejected, and so is deleting an upstream that is
     // in use.
     let admin = served.cluster.admin(0);
@@ -217,8 +280,13 @@ fn a_tcp_route_is_part_of_documents() {
         (refused.status, &refused.json()["violations"][0]["path"]),
         (422, &json!("tcp_routes.other.hosts"))
     );
-    let refused = admin.ask("DELETE", "/v1/upstreams/greet", &Value::Null).unwrap();
-    assert_eq!((refused.status, &refused.json()["violations"][0]["path"]), (422, &json!("upstreams.greet")));
+    let refused = admin
+        .ask("DELETE", "/v1/upstreams/greet", &Value::Null)
+        .unwrap();
+    assert_eq!(
+        (refused.status, &refused.json()["violations"][0]["path"]),
+        (422, &json!("upstreams.greet"))
+    );
     served.gwctl(0, "tcp-route delete greet --wait all");
     assert_eq!(greet(served.tcp[0], "hi"), "");
 }

@@ -27,12 +27,16 @@ fn serve(stream: TcpStream, gate: &RwLock<()>) {
     let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let Some(request) = lines.next() else { return };
     // The body is one line.
-    lines.take_while(|line| !line.starts_with('{')).for_each(drop);
+    lines
+        .take_while(|line| !line.starts_with('{'))
+        .for_each(drop);
     drop(gate.read());
     let cost = request.split('/').nth(1).unwrap();
     let body = format!(r#"{{"usage":{{"total_tokens":{cost}}}}}"#);
-    let head =
-        format!("HTTP/1.1 200 OK\r\nconnection: close\r\nx-cost: {cost}\r\ncontent-length: {}", body.len());
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nconnection: close\r\nx-cost: {cost}\r\ncontent-length: {}",
+        body.len()
+    );
     let _ = (&stream).write_all(format!("{head}\r\n\r\n{body}").as_bytes());
 }
 
@@ -52,7 +56,9 @@ fn by_body() -> Value {
 }
 
 fn by_header() -> Value {
-    by_cost(&json!({"response_header": {"name": "x-cost", "default": RESERVED, "max": 2 * RESERVED}}))
+    by_cost(
+        &json!({"response_header": {"name": "x-cost", "default": RESERVED, "max": 2 * RESERVED}}),
+    )
 }
 
 /// Sends a request with this final cost. Returns `true` if it is admitted.
@@ -60,7 +66,13 @@ fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
     // The body itself counts as 4 tokens.
     let body = format!("{{\"max_tokens\":{}}}\n", RESERVED - 4);
     let (path, headers) = (format!("/{cost}/messages"), [("x-tenant", tenant)]);
-    let answer = http::exchange(&mut http::connect(proxy).unwrap(), "POST", &path, &headers, body.as_bytes());
+    let answer = http::exchange(
+        &mut http::connect(proxy).unwrap(),
+        "POST",
+        &path,
+        &headers,
+        body.as_bytes(),
+    );
     let answer = answer.expect("the node responds");
     assert!(matches!(answer.status, 200 | 429), "{answer:?}");
     answer.status == 200
@@ -98,7 +110,13 @@ impl Budget {
     }
 
     fn get(&self, index: usize, path: &str) -> Option<Value> {
-        Some(self.cluster.admin(index).ask("GET", path, &Value::Null).ok()?.json())
+        Some(
+            self.cluster
+                .admin(index)
+                .ask("GET", path, &Value::Null)
+                .ok()?
+                .json(),
+        )
     }
 
     fn wait_until_connected(&self) {
@@ -112,22 +130,31 @@ impl Budget {
     fn usage(&self, index: usize, tenant: &str) -> Option<Value> {
         let by = format!("x-tenant {tenant}");
         let usage = self.get(index, "/v1/usage?policy=tokens")?;
-        usage["items"].as_array()?.iter().find(|item| item["by"] == by).cloned()
+        usage["items"]
+            .as_array()?
+            .iter()
+            .find(|item| item["by"] == by)
+            .cloned()
     }
 
     /// Waits until all nodes report this amount as `used` and as `replicated`.
     fn wait_for_usage(&self, tenant: &str, expected: u64) {
         for index in 0..3 {
-            until(&format!("node {index} knows that {tenant} has used {expected}"), || {
-                let item = self.usage(index, tenant)?;
-                (item["used"] == expected && item["replicated"] == expected).then_some(())
-            });
+            until(
+                &format!("node {index} knows that {tenant} has used {expected}"),
+                || {
+                    let item = self.usage(index, tenant)?;
+                    (item["used"] == expected && item["replicated"] == expected).then_some(())
+                },
+            );
         }
     }
 
     /// Sends requests one by one until a refusal, and returns how many were admitted.
     fn drain(&self, tenant: &str) -> u64 {
-        (0..100).take_while(|turn| send(self.proxy(*turn), tenant, RESERVED)).count() as u64
+        (0..100)
+            .take_while(|turn| send(self.proxy(*turn), tenant, RESERVED))
+            .count() as u64
     }
 }
 
@@ -151,10 +178,16 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
                     })
                 })
                 .collect();
-            clients.into_iter().map(|client| u64::from(client.join().unwrap())).sum()
+            clients
+                .into_iter()
+                .map(|client| u64::from(client.join().unwrap()))
+                .sum()
         });
         let later = budget.drain(tenant);
-        assert!(at_once + later >= REQUESTS, "round {round}: {at_once} at once, and {later} later");
+        assert!(
+            at_once + later >= REQUESTS,
+            "round {round}: {at_once} at once, and {later} later"
+        );
         exact_rounds += u32::from(at_once + later == REQUESTS);
         (exact_rounds == 3).then_some(())
     });
@@ -169,7 +202,9 @@ fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
     let (closed, proxy) = (budget.gate.write().unwrap(), budget.proxy(1));
     let client = thread::spawn(move || send(proxy, "a", 5));
     let open = until("the node counts the reservation", || {
-        budget.usage(1, "a").filter(|usage| usage["used"] == 30 + RESERVED)
+        budget
+            .usage(1, "a")
+            .filter(|usage| usage["used"] == 30 + RESERVED)
     });
     assert_eq!(open["replicated"], 30);
     drop(closed);

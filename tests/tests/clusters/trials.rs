@@ -24,7 +24,9 @@ fn trial(policy: &Value) -> Value {
 fn theft(address: SocketAddr) -> Value {
     let url = format!("http://{address}/");
     let client = json!({"id": "a", "secret": "idp"});
-    trial(&json!({"type": "introspect", "issuer": url, "url": url, "audience": ["a"], "client": client}))
+    trial(
+        &json!({"type": "introspect", "issuer": url, "url": url, "audience": ["a"], "client": client}),
+    )
 }
 
 /// Returns a trial that sends the secret of the stored policy `sign` to this address, by a requirement.
@@ -49,17 +51,25 @@ fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
         thread::scope(|scope| {
             scope.spawn(|| admin.must("POST", path, &theft(address)));
             let (connection, _) = server.accept().unwrap();
-            BufReader::new(&connection).read_line(&mut String::new()).unwrap();
-            let record = &admin.must("GET", "/v1/audit?consistency=linearizable", &Value::Null)["items"][0];
+            BufReader::new(&connection)
+                .read_line(&mut String::new())
+                .unwrap();
+            let record =
+                &admin.must("GET", "/v1/audit?consistency=linearizable", &Value::Null)["items"][0];
             assert_eq!(record["request"], format!("POST {path}"));
-            let message =
-                format!("GET http://a/, with a document; policy p uses secret idp at http://{address}");
+            let message = format!(
+                "GET http://a/, with a document; policy p uses secret idp at http://{address}"
+            );
             assert_eq!(record["message"], message);
             drop(server);
         });
     }
     let socket = admin.socket().display().to_string();
-    assert!(cluster.gwctl(&["--socket", &socket, "audit"]).contains("idp"));
+    assert!(
+        cluster
+            .gwctl(&["--socket", &socket, "audit"])
+            .contains("idp")
+    );
 }
 
 #[test]
@@ -67,21 +77,39 @@ fn during_a_freeze_and_without_a_quorum_only_trials_that_affect_no_secret_run() 
     let (mut cluster, server) = (Cluster::form(3), Origin::start());
     let admin = cluster.admin(0).clone();
     admin.must("PUT", "/v1/secrets/idp?wait=all", &json!({"value": "hush"}));
-    let sign = json!({"type": "transform", "request": {"headers": {"set": {"x-pay": {"secret": "idp"}}}}});
+    let sign =
+        json!({"type": "transform", "request": {"headers": {"set": {"x-pay": {"secret": "idp"}}}}});
     admin.must("PUT", "/v1/policies/sign?wait=all", &sign);
     let check = |obstacle: &str| {
         thread::scope(|scope| {
             scope.spawn(|| admin.must("POST", "/v1/explain", &trial(&json!({"type": "api-key"}))));
-            let refused = admin.ask("POST", "/v1/try", &theft(server.address)).unwrap();
+            let refused = admin
+                .ask("POST", "/v1/try", &theft(server.address))
+                .unwrap();
             let detail = refused.json()["detail"].to_string();
-            assert!(refused.status == 503 && detail.contains(obstacle), "{detail}");
+            assert!(
+                refused.status == 503 && detail.contains(obstacle),
+                "{detail}"
+            );
         });
-        assert_eq!(admin.ask("POST", "/v1/try", &theft_by_requirement(server.address)).unwrap().status, 503);
+        assert_eq!(
+            admin
+                .ask("POST", "/v1/try", &theft_by_requirement(server.address))
+                .unwrap()
+                .status,
+            503
+        );
         assert_eq!(server.served(), 0);
     };
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
     check("frozen");
-    assert_eq!(admin.ask("POST", "/v1/explain", &theft(server.address)).unwrap().status, 503);
+    assert_eq!(
+        admin
+            .ask("POST", "/v1/explain", &theft(server.address))
+            .unwrap()
+            .status,
+        503
+    );
     admin.must("DELETE", "/v1/cluster/freeze", &Value::Null);
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();

@@ -17,12 +17,20 @@ const HEADERS: [&str; 5] = ["x-a", "x-b", "x-c", "x-d", "x-e"];
 fn behaviour(cluster: &Cluster) -> (Value, Vec<u16>) {
     let mut connection = http::connect(cluster.nodes[0].proxy).unwrap();
     let status = |combination: usize| {
-        let chosen = HEADERS.iter().enumerate().filter(|(bit, _)| combination & (1 << bit) != 0);
+        let chosen = HEADERS
+            .iter()
+            .enumerate()
+            .filter(|(bit, _)| combination & (1 << bit) != 0);
         let headers: Vec<(&str, &str)> = chosen.map(|(_, name)| (*name, "1")).collect();
-        http::exchange(&mut connection, "GET", "/", &headers, b"").unwrap().status
+        http::exchange(&mut connection, "GET", "/", &headers, b"")
+            .unwrap()
+            .status
     };
     let statuses = (0..1 << HEADERS.len()).map(status).collect();
-    (cluster.admin(0).must("GET", "/v1/config", &Value::Null), statuses)
+    (
+        cluster.admin(0).must("GET", "/v1/config", &Value::Null),
+        statuses,
+    )
 }
 
 #[test]
@@ -37,8 +45,7 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
             admin.ask("DELETE", &path, &Value::Null).unwrap();
             continue;
         }
-        let spec =
-            json!({"match": [{"headers": {header: {"exact": "1"}}}], "respond": {"status": 400 + number}});
+        let spec = json!({"match": [{"headers": {header: {"exact": "1"}}}], "respond": {"status": 400 + number}});
         let revision = admin.must("PUT", &path, &spec)["revision"].take();
         if rng.percent(40) {
             seen.push((revision, behaviour(&cluster)));
@@ -48,7 +55,11 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
     // Rollbacks are changes too, so these go back and forth.
     for _ in 0..20 {
         let (revision, expected) = rng.choose(&seen);
-        admin.must("POST", "/v1/rollback?wait=all", &json!({"revision": revision}));
+        admin.must(
+            "POST",
+            "/v1/rollback?wait=all",
+            &json!({"revision": revision}),
+        );
         assert_eq!(behaviour(&cluster), *expected, "revision {revision}");
     }
 }
@@ -60,10 +71,13 @@ fn write_routes(admins: &[Admin], writer: usize, made: &AtomicUsize, count: usiz
         until("a change is acknowledged", || {
             let attempt = attempts.next()?;
             let name = format!("w{writer}-{attempt}");
-            let spec =
-                json!({"match": [{"path": {"exact": format!("/{name}")}}], "respond": {"status": 200}});
+            let spec = json!({"match": [{"path": {"exact": format!("/{name}")}}], "respond": {"status": 200}});
             let admin = &admins[(writer + attempt) % admins.len()];
-            let answer = admin.ask("PUT", &format!("/v1/routes/{name}?timeout=2s&message={name}"), &spec);
+            let answer = admin.ask(
+                "PUT",
+                &format!("/v1/routes/{name}?timeout=2s&message={name}"),
+                &spec,
+            );
             answer.ok().filter(|answer| answer.status == 200)
         });
         made.fetch_add(1, Ordering::Relaxed);
@@ -82,7 +96,9 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
             scope.spawn(move || write_routes(admins, writer, made, CHANGES));
         }
         for goal in [50, 150] {
-            until("the writers get on", || (made.load(Ordering::Relaxed) >= goal).then_some(()));
+            until("the writers get on", || {
+                (made.load(Ordering::Relaxed) >= goal).then_some(())
+            });
             let leader = cluster.leader();
             cluster.nodes[leader].kill();
             cluster.nodes[leader].start();
@@ -92,7 +108,10 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
         let read = |path: &str| {
             let target = format!("{path}?limit=10000&consistency=linearizable");
             let answer = until("the node has a quorum", || {
-                admin.ask("GET", &target, &Value::Null).ok().filter(|answer| answer.status == 200)
+                admin
+                    .ask("GET", &target, &Value::Null)
+                    .ok()
+                    .filter(|answer| answer.status == 200)
             });
             answer.json()["items"].as_array().unwrap().clone()
         };
@@ -103,7 +122,10 @@ fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_ki
             .collect();
         let events = read("/v1/audit");
         let numbers = events.iter().map(|event| event["number"].as_u64().unwrap());
-        assert!(numbers.eq((1..=events.len() as u64).rev()), "the numbers of the events have gaps");
+        assert!(
+            numbers.eq((1..=events.len() as u64).rev()),
+            "the numbers of the events have gaps"
+        );
         let changes = events.iter().rev().filter_map(|event| {
             let revision = event["revision"].as_u64()?;
             assert_eq!(event["objects"][0]["name"], event["message"], "{event}");

@@ -25,7 +25,9 @@ fn install(node: &mut Node, build: Build) {
     match build {
         Build::FirstLevel => node.environment.insert(name.to_owned(), "1".to_owned()),
         Build::Older => node.environment.remove(name),
-        Build::Newer => node.environment.insert(name.to_owned(), (FEATURE_LEVEL + 1).to_string()),
+        Build::Newer => node
+            .environment
+            .insert(name.to_owned(), (FEATURE_LEVEL + 1).to_string()),
     };
 }
 
@@ -35,20 +37,33 @@ fn replace(cluster: &mut Cluster, index: usize, build: Build) {
     assert!(node.stop().success(), "the node shuts down gracefully");
     install(node, build);
     node.start();
-    until("the node is ready", || cluster.admin(index).is_ready().then_some(()));
+    until("the node is ready", || {
+        cluster.admin(index).is_ready().then_some(())
+    });
 }
 
 /// Freezes the config through this node. Returns the reason if the cluster refuses that.
 fn freeze(cluster: &Cluster, index: usize) -> Option<String> {
-    let answer = cluster.admin(index).ask("PUT", "/v1/cluster/freeze", &json!({"reason": "moving house"}));
+    let answer = cluster.admin(index).ask(
+        "PUT",
+        "/v1/cluster/freeze",
+        &json!({"reason": "moving house"}),
+    );
     let answer = answer.expect("the node responds");
-    (answer.status != 204).then(|| answer.json()["detail"].as_str().expect("a reason").to_owned())
+    (answer.status != 204).then(|| {
+        answer.json()["detail"]
+            .as_str()
+            .expect("a reason")
+            .to_owned()
+    })
 }
 
 /// True if the reason names this node. All nodes have the name of this machine, so the id follows the
 /// name.
 fn names_node(reason: &str, id: u64) -> bool {
-    reason.split([' ', ',', ';']).any(|word| word.ends_with(&format!("#{id}")))
+    reason
+        .split([' ', ',', ';'])
+        .any(|word| word.ends_with(&format!("#{id}")))
 }
 
 #[test]
@@ -66,28 +81,55 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
     for index in 0..3 {
         replace(&mut cluster, index, Build::Newer);
         load.wait_for_requests(100);
-        assert_eq!(cluster.admin(index).put_route(&format!("after-{index}"), "10s").status, 200);
+        assert_eq!(
+            cluster
+                .admin(index)
+                .put_route(&format!("after-{index}"), "10s")
+                .status,
+            200
+        );
         let older = &ids[index + 1..];
         if !older.is_empty() {
-            until("the cluster names the nodes to upgrade, and no others", || {
-                let refused = freeze(&cluster, index).expect("the feature has to wait");
-                let named: Vec<&u64> = ids.iter().filter(|id| names_node(&refused, **id)).collect();
-                let status = cluster.admin(index).status();
-                assert_eq!(status["feature_level"], 1, "an upgrade alone raises nothing");
-                let is_shown = status["held_back_by"] == json!(older);
-                (refused.contains("upgrade") && named.into_iter().eq(older) && is_shown).then_some(())
-            });
+            until(
+                "the cluster names the nodes to upgrade, and no others",
+                || {
+                    let refused = freeze(&cluster, index).expect("the feature has to wait");
+                    let named: Vec<&u64> =
+                        ids.iter().filter(|id| names_node(&refused, **id)).collect();
+                    let status = cluster.admin(index).status();
+                    assert_eq!(
+                        status["feature_level"], 1,
+                        "an upgrade alone raises nothing"
+                    );
+                    let is_shown = status["held_back_by"] == json!(older);
+                    (refused.contains("upgrade") && named.into_iter().eq(older) && is_shown)
+                        .then_some(())
+                },
+            );
         }
     }
-    until("the last node is upgraded, so the feature can be used", || {
-        freeze(&cluster, 1).is_none().then_some(())
-    });
+    until(
+        "the last node is upgraded, so the feature can be used",
+        || freeze(&cluster, 1).is_none().then_some(()),
+    );
     let refused = cluster.admin(2).put_route("frozen", "10s");
     assert_eq!(refused.status, 503);
-    assert!(refused.json()["detail"].as_str().unwrap().contains("moving house"), "{}", refused.json());
-    cluster.admin(0).must("DELETE", "/v1/cluster/freeze", &Value::Null);
+    assert!(
+        refused.json()["detail"]
+            .as_str()
+            .unwrap()
+            .contains("moving house"),
+        "{}",
+        refused.json()
+    );
+    cluster
+        .admin(0)
+        .must("DELETE", "/v1/cluster/freeze", &Value::Null);
     assert_eq!(cluster.admin(2).put_route("thawed", "10s").status, 200);
-    assert_eq!(cluster.admin(2).status()["feature_level"], FEATURE_LEVEL + 1);
+    assert_eq!(
+        cluster.admin(2).status()["feature_level"],
+        FEATURE_LEVEL + 1
+    );
     assert_eq!(cluster.admin(2).status()["held_back_by"], Value::Null);
     load.stop_without_failure();
 
@@ -103,10 +145,14 @@ fn an_older_node_can_t_join(cluster: &mut Cluster) {
         assert!(node.stop().success(), "the node shuts down gracefully");
         install(node, build);
         node.start();
-        let joined = cluster.admin(3).ask("POST", "/v1/cluster/join", &body).unwrap();
+        let joined = cluster
+            .admin(3)
+            .ask("POST", "/v1/cluster/join", &body)
+            .unwrap();
         assert_eq!(joined.status, status, "{}", joined.json());
-        let says_what_to_do =
-            joined.json()["detail"].as_str().is_some_and(|detail| detail.contains("install"));
+        let says_what_to_do = joined.json()["detail"]
+            .as_str()
+            .is_some_and(|detail| detail.contains("install"));
         assert_eq!(says_what_to_do, build == Build::Older, "{}", joined.json());
     }
 }
@@ -116,10 +162,16 @@ fn an_older_build_refuses_the_data_folder(cluster: &mut Cluster) {
     assert!(node.stop().success(), "the node shuts down gracefully");
     install(node, Build::Older);
     assert!(!node.run_until_exit().success());
-    assert!(node.log_text().contains("install version 99.0.0 or newer"), "{}", node.log_text());
+    assert!(
+        node.log_text().contains("install version 99.0.0 or newer"),
+        "{}",
+        node.log_text()
+    );
     install(node, Build::Newer);
     node.start();
-    until("the node is ready again", || cluster.admin(1).is_ready().then_some(()));
+    until("the node is ready again", || {
+        cluster.admin(1).is_ready().then_some(())
+    });
 }
 
 #[test]
@@ -138,18 +190,31 @@ fn on_partition_local_on_a_quota_waits_for_the_last_node() {
 
     let rate = json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": "local"});
     cluster.admin(0).must("PUT", "/v1/policies/rate", &rate);
-    let quota = json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": "local"});
-    let refused = cluster.admin(0).ask("PUT", "/v1/policies/quota", &quota).expect("the node responds");
+    let quota =
+        json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": "local"});
+    let refused = cluster
+        .admin(0)
+        .ask("PUT", "/v1/policies/quota", &quota)
+        .expect("the node responds");
     let problem = refused.json();
     let reason = problem["detail"].as_str().expect("a reason");
-    assert!(reason.contains("needs version 0.3.0") && names_node(reason, last), "{reason}");
+    assert!(
+        reason.contains("needs version 0.3.0") && names_node(reason, last),
+        "{reason}"
+    );
     assert_eq!(cluster.admin(0).status()["feature_level"], 1);
 
     replace(&mut cluster, 2, Build::Older);
-    until("the last node is upgraded, so the quota is accepted", || {
-        let answer = cluster.admin(0).ask("PUT", "/v1/policies/quota", &quota).ok()?;
-        (answer.status == 200).then_some(())
-    });
+    until(
+        "the last node is upgraded, so the quota is accepted",
+        || {
+            let answer = cluster
+                .admin(0)
+                .ask("PUT", "/v1/policies/quota", &quota)
+                .ok()?;
+            (answer.status == 200).then_some(())
+        },
+    );
     until("the cluster has the new level", || {
         (cluster.admin(0).status()["feature_level"] == 2).then_some(())
     });

@@ -66,29 +66,45 @@ fn document(origin: &Origin) -> Value {
 /// Sends requests with the marker in the query, the headers and the body. Returns the id of an attack.
 fn send_requests(cluster: &Cluster) -> String {
     let proxy = cluster.nodes[0].proxy;
-    let mut headers = ["x-tenant", "user-agent", "referer"].map(|name| (name, MARKER)).to_vec();
+    let mut headers = ["x-tenant", "user-agent", "referer"]
+        .map(|name| (name, MARKER))
+        .to_vec();
     for path in ["/cached", "/limited", "/limited", "/ruled", "/nowhere"] {
         http::get(proxy, &format!("{path}?q=hush"), &headers).unwrap();
     }
     let form = ("content-type", "application/x-www-form-urlencoded");
     headers.extend([("cookie", "a=hush"), ("authorization", "Bearer hush"), form]);
     http::get(proxy, "/guarded?q=hush", &headers).unwrap();
-    let (mut connection, body) = (http::connect(proxy).unwrap(), b"comment=hush<script>&hush<script>=1");
-    let refused = http::exchange(&mut connection, "POST", "/shielded?q=hush", &headers, body).unwrap();
+    let (mut connection, body) = (
+        http::connect(proxy).unwrap(),
+        b"comment=hush<script>&hush<script>=1",
+    );
+    let refused =
+        http::exchange(&mut connection, "POST", "/shielded?q=hush", &headers, body).unwrap();
     refused.json()["request_id"].as_str().unwrap().to_owned()
 }
 
 /// Returns the requests with which the test calls an operation.
 fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(String, Value)> {
     let with = |queries: &[&str]| -> Vec<(String, Value)> {
-        queries.iter().map(|query| (format!("{path}?{query}"), Value::Null)).collect()
+        queries
+            .iter()
+            .map(|query| (format!("{path}?{query}"), Value::Null))
+            .collect()
     };
-    let named = |name: &str| (format!("{}{name}", path.split('{').next().unwrap()), Value::Null);
+    let named = |name: &str| {
+        (
+            format!("{}{name}", path.split('{').next().unwrap()),
+            Value::Null,
+        )
+    };
     match (method, path) {
         ("POST", "/v1/explain") => {
             let routes = document["routes"].as_object().unwrap().keys();
             let request = |route| json!({"method": "GET", "url": format!("http://a/{route}")});
-            routes.map(|route| (path.to_owned(), request(route))).collect()
+            routes
+                .map(|route| (path.to_owned(), request(route)))
+                .collect()
         }
         ("POST", "/v1/explain/tcp") => vec![(path.to_owned(), json!({}))],
         // These have no content, or the test reads it while requests run.
@@ -105,7 +121,11 @@ fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(St
         (_, "/v1/secrets/{name}") => vec![named("stored")],
         ("GET", _) if path.ends_with("/{name}") => {
             let objects = document[path.split('/').nth(2).unwrap()].as_object();
-            objects.into_iter().flatten().map(|(name, _)| named(name)).collect()
+            objects
+                .into_iter()
+                .flatten()
+                .map(|(name, _)| named(name))
+                .collect()
         }
         ("GET", _) if !path.contains('{') => with(&[""]),
         _ => panic!("add a request for {method} {path} to this test"),
@@ -117,12 +137,17 @@ fn no_operation_shows_a_viewer_a_credential_or_the_content_of_a_client() {
     let (cluster, origin) = (Cluster::form(1), Origin::start());
     let (admin, document) = (cluster.admin(0), document(&origin));
     admin.must("PUT", "/v1/secrets/stored", &json!({"value": MARKER}));
-    admin.must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    admin.must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
     let trial = json!({"method": "GET", "url": "http://a/?hush", "document": r#"{"version": 1}"#});
     admin.must("POST", "/v1/explain", &trial);
 
     let mut tap = UnixStream::connect(admin.socket()).unwrap();
-    tap.write_all(b"GET /v1/tap HTTP/1.1\r\nhost: a\r\nx-phalanx-role: viewer\r\n\r\n").unwrap();
+    tap.write_all(b"GET /v1/tap HTTP/1.1\r\nhost: a\r\nx-phalanx-role: viewer\r\n\r\n")
+        .unwrap();
     let mut lines = BufReader::new(tap).lines().map(Result::unwrap);
     assert!(lines.next().unwrap().contains("200"));
     let attack = send_requests(&cluster);
@@ -135,26 +160,50 @@ fn no_operation_shows_a_viewer_a_credential_or_the_content_of_a_client() {
     // Operators see the marker, so viewers would have a chance to.
     let finding = format!("/v1/waf/requests/{attack}");
     let pages = "/v1/cache/pages?url=http://localhost/cached";
-    for target in ["/v1/config", "/v1/limits", "/v1/usage", "/v1/waf/exceptions", &finding, pages] {
-        until(target, || admin.must("GET", target, &Value::Null).to_string().contains(MARKER).then_some(()));
+    for target in [
+        "/v1/config",
+        "/v1/limits",
+        "/v1/usage",
+        "/v1/waf/exceptions",
+        &finding,
+        pages,
+    ] {
+        until(target, || {
+            admin
+                .must("GET", target, &Value::Null)
+                .to_string()
+                .contains(MARKER)
+                .then_some(())
+        });
     }
 
     let mut seen = String::new();
     let description = admin.must("GET", "/openapi.json", &Value::Null);
     for (path, methods) in description["paths"].as_object().unwrap() {
         let operations = methods.as_object().unwrap().iter();
-        for (method, _) in operations.filter(|(_, operation)| operation["x-phalanx-role"] == "viewer") {
+        for (method, _) in
+            operations.filter(|(_, operation)| operation["x-phalanx-role"] == "viewer")
+        {
             let method = method.to_uppercase();
             for (target, body) in requests(&method, path, &document, &attack) {
-                let answer =
-                    admin.ask_with(&method, &target, &[("x-phalanx-role", "viewer")], &body).unwrap();
+                let answer = admin
+                    .ask_with(&method, &target, &[("x-phalanx-role", "viewer")], &body)
+                    .unwrap();
                 let text = String::from_utf8_lossy(&answer.body);
-                assert!(answer.status == 200 && !text.contains(MARKER), "{method} {target}: {text}");
+                assert!(
+                    answer.status == 200 && !text.contains(MARKER),
+                    "{method} {target}: {text}"
+                );
                 seen.push_str(&text);
             }
         }
     }
-    for useful in ["ARGS:comment", "Cross-site scripting", "x-tenant <hidden", "request.query.q + '<hidden"] {
+    for useful in [
+        "ARGS:comment",
+        "Cross-site scripting",
+        "x-tenant <hidden",
+        "request.query.q + '<hidden",
+    ] {
         assert!(seen.contains(useful), "viewers don't see {useful}");
     }
 }

@@ -16,9 +16,14 @@ fn any_node_explains_the_refusals_of_all_nodes() {
         "routes": {"r": {"policies": ["shield"], "respond": {"status": 200}}},
     });
     until("all nodes know the type of policy", || {
-        let applied =
-            cluster.admin(0).ask("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-        applied.is_ok_and(|answer| answer.status == 200).then_some(())
+        let applied = cluster.admin(0).ask(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document.to_string()}),
+        );
+        applied
+            .is_ok_and(|answer| answer.status == 200)
+            .then_some(())
     });
     let send = |node: usize, path: &str| http::get(cluster.nodes[node].proxy, path, &[]).unwrap();
     assert_eq!(send(0, "/?q=hello").status, 200);
@@ -27,20 +32,36 @@ fn any_node_explains_the_refusals_of_all_nodes() {
         assert_eq!(refused.status, 403);
         let id = refused.json()["request_id"].as_str().unwrap().to_owned();
         let explained = gwctl.must(&format!("waf explain {id}"));
-        assert!(explained.starts_with("refused by shield on node "), "{explained}");
-        assert!(explained.ends_with("except: [{rules: [942100], target: 'ARGS:q'}]\n"), "{explained}");
+        assert!(
+            explained.starts_with("refused by shield on node "),
+            "{explained}"
+        );
+        assert!(
+            explained.ends_with("except: [{rules: [942100], target: 'ARGS:q'}]\n"),
+            "{explained}"
+        );
     }
     let suggested = gwctl.json("waf tune --policy shield");
     assert_eq!(suggested["items"][0]["requests"], 2, "{suggested}");
-    assert_eq!(suggested["items"][0]["descriptions"]["942100"], "SQL injection", "{suggested}");
-    gwctl.fails("waf tune --policy sheild", 3, "no policy sheild of the type waf; choose one of shield");
+    assert_eq!(
+        suggested["items"][0]["descriptions"]["942100"], "SQL injection",
+        "{suggested}"
+    );
+    gwctl.fails(
+        "waf tune --policy sheild",
+        3,
+        "no policy sheild of the type waf; choose one of shield",
+    );
     gwctl.fails("waf explain 1-1", 3, "no firewall has found anything");
 }
 
 /// Returns an archive with the folders of a release of the Core Rule Set.
 fn release(rules: &str) -> Vec<u8> {
-    let files =
-        [("rules/REQUEST-901-OWN.conf", rules), ("README.md", "no rules"), ("util/x.conf", "no rules")];
+    let files = [
+        ("rules/REQUEST-901-OWN.conf", rules),
+        ("README.md", "no rules"),
+        ("util/x.conf", "no rules"),
+    ];
     let mut archive = Vec::new();
     for (name, text) in files {
         let mut header = [0_u8; 512];
@@ -75,18 +96,31 @@ fn one_command_gives_rules_to_all_nodes() {
         "SecRule ARGS \"@streq magic\" \\\n \"id:7,phase:2,deny,msg:'Magic word'\"\nSecRule IP:a \"@eq 1\" \"id:8\"",
     );
     until("all nodes know rule sets", || {
-        (gwctl.run(&format!("{set} --skip-unsupported --wait all")).code == 0).then_some(())
+        (gwctl
+            .run(&format!("{set} --skip-unsupported --wait all"))
+            .code
+            == 0)
+            .then_some(())
     });
-    gwctl.fails(&set, 1, "rules/REQUEST-901-OWN.conf:3: rule 8: the variable IP:a is not supported");
+    gwctl.fails(
+        &set,
+        1,
+        "rules/REQUEST-901-OWN.conf:3: rule 8: the variable IP:a is not supported",
+    );
     let document = json!({
         "version": 1,
         "policies": {"shield": {"type": "waf", "rules": "crs", "shadow": false}},
         "routes": {"r": {"policies": ["shield"], "respond": {"status": 200}}},
     });
     until("all nodes have the policy", || {
-        let applied =
-            cluster.admin(0).ask("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-        applied.is_ok_and(|answer| answer.status == 200).then_some(())
+        let applied = cluster.admin(0).ask(
+            "POST",
+            "/v1/apply?wait=all",
+            &json!({"document": document.to_string()}),
+        );
+        applied
+            .is_ok_and(|answer| answer.status == 200)
+            .then_some(())
     });
     let send = |node: usize, path: &str| http::get(cluster.nodes[node].proxy, path, &[]).unwrap();
     for node in [0, 1] {
@@ -96,10 +130,20 @@ fn one_command_gives_rules_to_all_nodes() {
         let id = refused.json()["request_id"].as_str().unwrap().to_owned();
         let explained = gwctl.must(&format!("waf explain {id}"));
         assert!(explained.contains("Magic word"), "{explained}");
-        assert!(explained.ends_with("except: [{rules: [7], target: 'ARGS:q'}]\n"), "{explained}");
+        assert!(
+            explained.ends_with("except: [{rules: [7], target: 'ARGS:q'}]\n"),
+            "{explained}"
+        );
     }
-    gwctl.fails("rule-set delete crs", 1, "is still used by policies.shield.rules");
+    gwctl.fails(
+        "rule-set delete crs",
+        1,
+        "is still used by policies.shield.rules",
+    );
     write("SecRule ARGS \"@streq other\" \"id:9,phase:2,deny\"");
     gwctl.must(&format!("{set} --wait all"));
-    assert_eq!([0, 1].map(|node| send(node, "/?q=other").status), [403, 403]);
+    assert_eq!(
+        [0, 1].map(|node| send(node, "/?q=other").status),
+        [403, 403]
+    );
 }

@@ -32,7 +32,10 @@ settings:
 
 /// How often each string must occur when the chart is rendered with [`VALUES`].
 const EXPECTED: [(usize, &str); 16] = [
-    (1, r#"PHALANX_TRUSTED_PROXIES, value: "10.0.0.0/8,192.168.0.0/16""#),
+    (
+        1,
+        r#"PHALANX_TRUSTED_PROXIES, value: "10.0.0.0/8,192.168.0.0/16""#,
+    ),
     (1, r#"PHALANX_RATE_LIMIT_KEYS, value: "1000000""#),
     (1, r#"PHALANX_HTTP2_PLAIN, value: "on""#),
     (1, "PHALANX_SHUTDOWN_DELAY"),
@@ -60,8 +63,10 @@ const EXPECTED_WITH_GATEWAY_API: [(usize, &str); 5] = [
 ];
 
 /// By default, the pods have no access to the API server.
-const EXPECTED_BY_DEFAULT: [(usize, &str); 2] =
-    [(1, "automountServiceAccountToken: false"), (0, "kind: ClusterRole")];
+const EXPECTED_BY_DEFAULT: [(usize, &str); 2] = [
+    (1, "automountServiceAccountToken: false"),
+    (0, "kind: ClusterRole"),
+];
 
 /// Lints the chart, validates its objects against the schemas of Kubernetes, and checks that values
 /// reach the objects. Installs the tools that it needs.
@@ -71,7 +76,10 @@ pub(crate) fn check_chart(sh: &Shell) -> Result<()> {
     let metadata = cmd!(sh, "helm show chart {CHART}").read()?;
     for field in ["version", "appVersion"] {
         let expected = format!("{field}: {VERSION}");
-        ensure!(metadata.lines().any(|line| line == expected), "{CHART}/Chart.yaml needs `{expected}`");
+        ensure!(
+            metadata.lines().any(|line| line == expected),
+            "{CHART}/Chart.yaml needs `{expected}`"
+        );
     }
 
     let render = || cmd!(sh, "helm template shop {CHART} --namespace gateways");
@@ -81,13 +89,25 @@ pub(crate) fn check_chart(sh: &Shell) -> Result<()> {
     let default = render().read()?;
     sh.write_file(folder.join("default.yaml"), &default)?;
     sh.write_file(folder.join("changed.yaml"), &changed)?;
-    cmd!(sh, "kubernetes-validate --strict {folder}/default.yaml {folder}/changed.yaml").run()?;
+    cmd!(
+        sh,
+        "kubernetes-validate --strict {folder}/default.yaml {folder}/changed.yaml"
+    )
+    .run()?;
 
     check_counts(&default, &EXPECTED_BY_DEFAULT)?;
     check_counts(&changed, &EXPECTED)?;
     // `kubernetes-validate` has no schema for a GatewayClass.
-    check_counts(&render().args(["--set", "gatewayApi.enabled=true"]).read()?, &EXPECTED_WITH_GATEWAY_API)?;
-    for wrong in ["joinSecret=short", "replicaCount=5", "service.port=80", "extraPorts={9000}"] {
+    check_counts(
+        &render().args(["--set", "gatewayApi.enabled=true"]).read()?,
+        &EXPECTED_WITH_GATEWAY_API,
+    )?;
+    for wrong in [
+        "joinSecret=short",
+        "replicaCount=5",
+        "service.port=80",
+        "extraPorts={9000}",
+    ] {
         let rendered = render().args(["--set", wrong]).ignore_status().output()?;
         ensure!(!rendered.status.success(), "the chart accepts {wrong}");
     }
@@ -97,7 +117,10 @@ pub(crate) fn check_chart(sh: &Shell) -> Result<()> {
 fn check_counts(rendered: &str, counts: &[(usize, &str)]) -> Result<()> {
     for &(expected, text) in counts {
         let found = rendered.matches(text).count();
-        ensure!(found == expected, "the rendered chart has `{text}` {found} times instead of {expected}");
+        ensure!(
+            found == expected,
+            "the rendered chart has `{text}` {found} times instead of {expected}"
+        );
     }
     Ok(())
 }

@@ -8,13 +8,18 @@ use xshell::{Shell, cmd};
 /// Returns the files in `dist` that need a checksum, sorted by name.
 pub(super) fn list_artifacts(sh: &Shell, dist: &Path) -> Result<Vec<PathBuf>> {
     let mut files = sh.read_dir(dist)?;
-    files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("phalanx")));
+    files.retain(|file| {
+        file.file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with("phalanx"))
+    });
     Ok(files)
 }
 
 /// Fails if `key` is not an SSH key.
 pub(super) fn check_key(sh: &Shell, key: &Path) -> Result<()> {
-    cmd!(sh, "ssh-keygen -l -f {key}").run().context("--key needs ssh-keygen, and a file with an SSH key")
+    cmd!(sh, "ssh-keygen -l -f {key}")
+        .run()
+        .context("--key needs ssh-keygen, and a file with an SSH key")
 }
 
 /// Writes `SHA256SUMS` into `dist`. With an SSH key, also writes `SHA256SUMS.sig`.

@@ -15,7 +15,11 @@ use super::{VERSION, licenses};
 pub(super) fn build(sh: &Shell, folder: &Path) -> Result<()> {
     // Cargo would put its files for the profile into `target/dist`, which holds the release.
     let work = crate::target_dir().join("gwctl");
-    cmd!(sh, "cargo build --locked --profile dist --package ctl --bin gwctl --target-dir {work}").run()?;
+    cmd!(
+        sh,
+        "cargo build --locked --profile dist --package ctl --bin gwctl --target-dir {work}"
+    )
+    .run()?;
 
     let name = format!("gwctl-{VERSION}-{OS}-{ARCH}");
     let staging = sh.create_dir(work.join(&name))?;

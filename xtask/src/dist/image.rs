@@ -8,7 +8,10 @@ use xshell::{Shell, cmd};
 use super::{licenses, programs};
 
 /// The paths of the CA certificates on Debian and Alpine, and on Fedora.
-const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+const CA_BUNDLES: [&str; 2] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+];
 
 /// Builds the image from the static binaries in `folder`.
 pub(super) fn release_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
@@ -25,11 +28,19 @@ pub(crate) fn debug_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
     let libraries = sh.create_dir(context.join("libraries"))?;
     for name in programs::NAMES {
         let program = folder.join(name);
-        cmd!(sh, "strip -o {context}/{name} {program}").quiet().run()?;
+        cmd!(sh, "strip -o {context}/{name} {program}")
+            .quiet()
+            .run()?;
         // The loader in the image searches only the default directories.
-        let listing = cmd!(sh, "ldd {program}").env_remove("LD_LIBRARY_PATH").read()?;
-        let paths = listing.split_whitespace().filter(|word| word.starts_with('/'));
-        cmd!(sh, "cp --dereference --parents {paths...} {libraries}").quiet().run()?;
+        let listing = cmd!(sh, "ldd {program}")
+            .env_remove("LD_LIBRARY_PATH")
+            .read()?;
+        let paths = listing
+            .split_whitespace()
+            .filter(|word| word.starts_with('/'));
+        cmd!(sh, "cp --dereference --parents {paths...} {libraries}")
+            .quiet()
+            .run()?;
     }
     build(sh, context, "COPY libraries /\n", tag)
 }
@@ -40,19 +51,29 @@ fn build(sh: &Shell, context: &Path, extra: &str, tag: &str) -> Result<()> {
     sh.create_dir(context.join("data"))?;
     sh.create_dir(context.join("shared"))?;
     let bundle = CA_BUNDLES.into_iter().find(|path| sh.path_exists(path));
-    let bundle = bundle.context("found no CA certificates for the image: install ca-certificates")?;
+    let bundle =
+        bundle.context("found no CA certificates for the image: install ca-certificates")?;
     sh.copy_file(bundle, context.join("ca-certificates.crt"))?;
     licenses::write(sh, context)?;
 
     let dockerfile = sh.read_file("Dockerfile")?;
-    let (_, stage) = dockerfile.split_once("\nFROM scratch\n").context("Dockerfile lacks `FROM scratch`")?;
+    let (_, stage) = dockerfile
+        .split_once("\nFROM scratch\n")
+        .context("Dockerfile lacks `FROM scratch`")?;
     let stage = stage.replace("--from=build ", "").replace("/out/", "");
-    sh.write_file(context.join("Dockerfile"), format!("FROM scratch\n{stage}{extra}"))?;
+    sh.write_file(
+        context.join("Dockerfile"),
+        format!("FROM scratch\n{stage}{extra}"),
+    )?;
 
     // The node does not run as the owner of these files, so the umask must not hide them.
     cmd!(sh, "chmod -R u=rwX,go=rX {context}").quiet().run()?;
-    cmd!(sh, "docker build --quiet --tag {tag} {context}").ignore_stdout().run()?;
-    let bytes: u64 = cmd!(sh, "docker image inspect --format '{{.Size}}' {tag}").read()?.parse()?;
+    cmd!(sh, "docker build --quiet --tag {tag} {context}")
+        .ignore_stdout()
+        .run()?;
+    let bytes: u64 = cmd!(sh, "docker image inspect --format '{{.Size}}' {tag}")
+        .read()?
+        .parse()?;
     println!("The image {tag} has {} MB.", bytes / 1_000_000);
     Ok(())
 }

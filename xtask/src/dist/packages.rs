@@ -24,12 +24,18 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
     programs::copy(sh, folder, &staging)?;
     let manual = sh.create_dir(staging.join("manual"))?;
     for name in programs::NAMES {
-        sh.cmd(staging.join(name)).arg("manual").arg(&manual).run()?;
+        sh.cmd(staging.join(name))
+            .arg("manual")
+            .arg(&manual)
+            .run()?;
     }
     let gwctl = staging.join("gwctl");
     for shell in ["bash", "zsh", "fish"] {
         let script = cmd!(sh, "{gwctl} completions {shell}").read()?;
-        sh.write_file(staging.join(format!("completions/gwctl.{shell}")), format!("{script}\n"))?;
+        sh.write_file(
+            staging.join(format!("completions/gwctl.{shell}")),
+            format!("{script}\n"),
+        )?;
     }
     for file in [
         "deploy/phalanx.service",
@@ -42,12 +48,19 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
     licenses::write(sh, &staging)?;
     cmd!(sh, "chmod -R u=rwX,go=rX {staging}").quiet().run()?;
 
-    cmd!(sh, "cargo deb --quiet --package node --no-build --no-strip --output {dist}").run()?;
+    cmd!(
+        sh,
+        "cargo deb --quiet --package node --no-build --no-strip --output {dist}"
+    )
+    .run()?;
     cmd!(sh, "cargo generate-rpm --package node --output {dist}").run()?;
 
     let name = format!("phalanx-{VERSION}-linux-{}", std::env::consts::ARCH);
     let rename = format!(r"s|^\.|{name}|");
-    cmd!(sh, "tar -C {staging} --owner 0 --group 0 --transform {rename} -czf {dist}/{name}.tar.gz .")
-        .run()?;
+    cmd!(
+        sh,
+        "tar -C {staging} --owner 0 --group 0 --transform {rename} -czf {dist}/{name}.tar.gz ."
+    )
+    .run()?;
     sbom::write(sh, dist)
 }

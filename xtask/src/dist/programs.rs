@@ -37,19 +37,28 @@ pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
     let flag = format!("-Cprofile-generate={}", profiles.display());
     let instrumented = compile(sh, &["gwnode"], &work.join("instrumented"), Some(&flag))?;
     let microbench = crate::build::binaries(sh)?.join("microbench");
-    cmd!(sh, "{microbench} training").env("PHALANX_GWNODE", instrumented.join("gwnode")).run()?;
+    cmd!(sh, "{microbench} training")
+        .env("PHALANX_GWNODE", instrumented.join("gwnode"))
+        .run()?;
 
     let raw_profiles = sh.read_dir(&profiles)?;
     let merged = work.join("merged.profdata");
     cmd!(sh, "{profdata} merge -o {merged} {raw_profiles...}").run()?;
-    compile(sh, &NAMES, &work.join("optimized"), Some(&format!("-Cprofile-use={}", merged.display())))
+    compile(
+        sh,
+        &NAMES,
+        &work.join("optimized"),
+        Some(&format!("-Cprofile-use={}", merged.display())),
+    )
 }
 
 /// Copies the binaries into the directory `to`, creating it if necessary.
 pub(super) fn copy(sh: &Shell, from: &Path, to: &Path) -> Result<()> {
     let files = NAMES.map(|name| from.join(name));
     // Unlike a plain copy, `install` can replace a program that is running.
-    Ok(cmd!(sh, "install -D --target-directory {to} {files...}").quiet().run()?)
+    Ok(cmd!(sh, "install -D --target-directory {to} {files...}")
+        .quiet()
+        .run()?)
 }
 
 /// Fails unless the binaries in `folder` have the version of the checkout.
@@ -66,10 +75,18 @@ pub(super) fn check_version(sh: &Shell, folder: &Path) -> Result<()> {
 }
 
 /// Compiles these binaries below `target_dir`, and returns their directory.
-fn compile(sh: &Shell, names: &[&str], target_dir: &Path, pgo_flag: Option<&str>) -> Result<PathBuf> {
+fn compile(
+    sh: &Shell,
+    names: &[&str],
+    target_dir: &Path,
+    pgo_flag: Option<&str>,
+) -> Result<PathBuf> {
     let inherited = sh.var("RUSTFLAGS").unwrap_or_default();
-    let flags: Vec<&str> =
-        STATIC_FLAGS.split_whitespace().chain(pgo_flag).chain(inherited.split_whitespace()).collect();
+    let flags: Vec<&str> = STATIC_FLAGS
+        .split_whitespace()
+        .chain(pgo_flag)
+        .chain(inherited.split_whitespace())
+        .collect();
     // With an explicit target, the flags don't apply to build scripts and procedural macros.
     let host = read_rustc_property(sh, "host")?;
     cmd!(sh, "cargo build --locked --profile dist")
@@ -86,8 +103,12 @@ fn compile(sh: &Shell, names: &[&str], target_dir: &Path, pgo_flag: Option<&str>
 /// Returns the value of a line of `rustc -vV`.
 pub(super) fn read_rustc_property(sh: &Shell, name: &str) -> Result<String> {
     let output = cmd!(sh, "rustc -vV").read()?;
-    let value = output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-    Ok(value.with_context(|| format!("`rustc -vV` printed no line for `{name}`"))?.to_owned())
+    let value = output
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    Ok(value
+        .with_context(|| format!("`rustc -vV` printed no line for `{name}`"))?
+        .to_owned())
 }
 
 /// Returns the path of `llvm-profdata`, after installing it if it is missing. The format of

@@ -23,20 +23,30 @@ const ROOT: &str = "phalanx";
 /// Writes the SBOM for this machine's architecture into `dist`.
 pub(super) fn write(sh: &Shell, dist: &Path) -> Result<()> {
     let tree = read_tree(sh)?;
-    let file = dist.join(format!("phalanx-{VERSION}-sbom-{}.cdx.json", std::env::consts::ARCH));
+    let file = dist.join(format!(
+        "phalanx-{VERSION}-sbom-{}.cdx.json",
+        std::env::consts::ARCH
+    ));
     Ok(sh.write_file(file, format!("{:#}\n", convert(&tree)?))?)
 }
 
 /// Returns `NAME@VERSION` of each crate in the binaries.
 pub(super) fn list_linked_crates(sh: &Shell) -> Result<BTreeSet<String>> {
-    Ok(read_tree(sh)?.lines().filter_map(Crate::parse).map(|entry| entry.id()).collect())
+    Ok(read_tree(sh)?
+        .lines()
+        .filter_map(Crate::parse)
+        .map(|entry| entry.id())
+        .collect())
 }
 
 fn read_tree(sh: &Shell) -> Result<String> {
-    let tree = cmd!(sh, "cargo tree --locked --color never --edges normal,no-proc-macro --prefix depth")
-        .args(programs::PACKAGE_OPTIONS)
-        .args(["--format", LINE_FORMAT])
-        .read()?;
+    let tree = cmd!(
+        sh,
+        "cargo tree --locked --color never --edges normal,no-proc-macro --prefix depth"
+    )
+    .args(programs::PACKAGE_OPTIONS)
+    .args(["--format", LINE_FORMAT])
+    .read()?;
     Ok(tree)
 }
 
@@ -58,7 +68,13 @@ impl<'a> Crate<'a> {
         let version = package.next()?.strip_prefix('v')?;
         // Cargo names any other source after the version.
         let is_from_crates_io = package.next().is_none();
-        Some(Self { depth, name, version, license: fields.next()?, is_from_crates_io })
+        Some(Self {
+            depth,
+            name,
+            version,
+            license: fields.next()?,
+            is_from_crates_io,
+        })
     }
 
     fn id(&self) -> String {
@@ -89,19 +105,28 @@ fn convert(tree: &str) -> Result<Value> {
     let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut ancestors: Vec<String> = Vec::new();
     for line in tree.lines().filter(|line| !line.is_empty()) {
-        let entry = Crate::parse(line).with_context(|| format!("can't read `{line}` from `cargo tree`"))?;
+        let entry =
+            Crate::parse(line).with_context(|| format!("can't read `{line}` from `cargo tree`"))?;
         let id = entry.id();
-        ensure!(!entry.license.is_empty(), "the crate {id} has no field `license`, which the SBOM needs");
+        ensure!(
+            !entry.license.is_empty(),
+            "the crate {id} has no field `license`, which the SBOM needs"
+        );
         ancestors.truncate(entry.depth);
         let parent = ancestors.last().map_or(ROOT, String::as_str);
-        edges.entry(parent.to_owned()).or_default().insert(id.clone());
+        edges
+            .entry(parent.to_owned())
+            .or_default()
+            .insert(id.clone());
         edges.entry(id.clone()).or_default();
         components.insert(id.clone(), entry.component());
         ancestors.push(id);
     }
     let components: Vec<Value> = components.into_values().collect();
-    let dependencies: Vec<Value> =
-        edges.iter().map(|(id, children)| json!({"ref": id, "dependsOn": children})).collect();
+    let dependencies: Vec<Value> = edges
+        .iter()
+        .map(|(id, children)| json!({"ref": id, "dependsOn": children}))
+        .collect();
     Ok(json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
@@ -132,7 +157,10 @@ mod tests {
         assert_eq!(components.len(), 4);
         assert_eq!(components[0].get("purl"), None);
         assert_eq!(components[2]["purl"], "pkg:cargo/toml@1.0.0%2Bspec");
-        assert_eq!(components[2]["licenses"], json!([{"expression": "MIT OR Apache-2.0"}]));
+        assert_eq!(
+            components[2]["licenses"],
+            json!([{"expression": "MIT OR Apache-2.0"}])
+        );
         let expected = json!([
             {"ref": "ctl@0.1.0", "dependsOn": ["toml@1.0.0+spec"]},
             {"ref": "gwnode@0.1.0", "dependsOn": ["toml@1.0.0+spec"]},

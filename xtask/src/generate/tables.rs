@@ -31,7 +31,10 @@ const END: &str = "<!-- end -->";
 pub(super) fn fill_pages(sh: &Shell, description: &Value) -> Result<Vec<Generated>> {
     let mut tables = Tables::new(description);
     let mut pages = Vec::new();
-    for folder in [Path::new(FOLDER).to_owned(), Path::new(FOLDER).join("policies")] {
+    for folder in [
+        Path::new(FOLDER).to_owned(),
+        Path::new(FOLDER).join("policies"),
+    ] {
         for file in sh.read_dir(&folder)? {
             let path = folder.join(file.file_name().unwrap_or_default());
             if path.extension().is_none_or(|extension| extension != "md") {
@@ -39,7 +42,9 @@ pub(super) fn fill_pages(sh: &Shell, description: &Value) -> Result<Vec<Generate
             }
             let page = sh.read_file(&path)?;
             if page.contains(BEGIN) {
-                let text = tables.fill(&page).with_context(|| path.display().to_string())?;
+                let text = tables
+                    .fill(&page)
+                    .with_context(|| path.display().to_string())?;
                 pages.push(Generated { path, text });
             }
         }
@@ -58,7 +63,11 @@ struct Tables<'d> {
 
 impl<'d> Tables<'d> {
     fn new(description: &'d Value) -> Self {
-        Self { description, listed: BTreeSet::new(), fields: FieldTables::new(description) }
+        Self {
+            description,
+            listed: BTreeSet::new(),
+            fields: FieldTables::new(description),
+        }
     }
 
     /// Returns the page with new tables between its markers.
@@ -66,8 +75,12 @@ impl<'d> Tables<'d> {
         let mut parts = page.split(BEGIN);
         let mut filled = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            let (request, rest) = part.split_once(" -->\n").context("a marker does not end with `-->`")?;
-            let (_, after) = rest.split_once(END).with_context(|| format!("`{request}` lacks `{END}`"))?;
+            let (request, rest) = part
+                .split_once(" -->\n")
+                .context("a marker does not end with `-->`")?;
+            let (_, after) = rest
+                .split_once(END)
+                .with_context(|| format!("`{request}` lacks `{END}`"))?;
             let table = match request.split_once(' ') {
                 None if request == "operations" => self.operations(),
                 None if request == "policy-order" => self.policy_order(),
@@ -88,11 +101,19 @@ impl<'d> Tables<'d> {
 
     fn operations(&self) -> String {
         let mut table = header(&["operation", "role", "purpose"]);
-        for (path, operations) in self.description["openapi"]["paths"].as_object().into_iter().flatten() {
+        for (path, operations) in self.description["openapi"]["paths"]
+            .as_object()
+            .into_iter()
+            .flatten()
+        {
             for (method, operation) in operations.as_object().into_iter().flatten() {
                 let request = format!("`{} {path}`", method.to_uppercase());
                 let role = operation["x-phalanx-role"].as_str().unwrap_or("none");
-                table.push_str(&row(&[&request, role, &to_cell_style(text(&operation["summary"]))]));
+                table.push_str(&row(&[
+                    &request,
+                    role,
+                    &to_cell_style(text(&operation["summary"])),
+                ]));
             }
         }
         table
@@ -106,7 +127,10 @@ impl<'d> Tables<'d> {
             let [reason, code, meaning, next] =
                 ["reason", "code", "meaning", "next"].map(|key| text(&help[key]));
             let names = format!("`{reason}`<br>code `{code}`");
-            table.push_str(&row(&[&names, &format!("{meaning}<br>→ {}", link_page(next))]));
+            table.push_str(&row(&[
+                &names,
+                &format!("{meaning}<br>→ {}", link_page(next)),
+            ]));
         }
         table
     }
@@ -115,11 +139,18 @@ impl<'d> Tables<'d> {
     fn policy_types(&self) -> Vec<(&'d str, &'d str)> {
         let description: &'d Value = self.description;
         let types = &description["schema"]["$defs"]["Policy"]["properties"]["type"];
-        items(&types["enum"]).map(text).zip(items(&types["markdownEnumDescriptions"]).map(text)).collect()
+        items(&types["enum"])
+            .map(text)
+            .zip(items(&types["markdownEnumDescriptions"]).map(text))
+            .collect()
     }
 
     fn policy_order(&self) -> String {
-        let names: Vec<String> = self.policy_types().iter().map(|(name, _)| format!("`{name}`")).collect();
+        let names: Vec<String> = self
+            .policy_types()
+            .iter()
+            .map(|(name, _)| format!("`{name}`"))
+            .collect();
         format!("{}\n", names.join(" →\n"))
     }
 
@@ -128,26 +159,41 @@ impl<'d> Tables<'d> {
         let mut table = header(&["type", "effect"]);
         for wanted in names.split_whitespace() {
             let found = types.iter().copied().find(|&(name, _)| name == wanted);
-            let (name, description) = found.with_context(|| format!("there is no policy type `{wanted}`"))?;
+            let (name, description) =
+                found.with_context(|| format!("there is no policy type `{wanted}`"))?;
             let description = description.replace('\n', " ");
             let summary = description.split(". ").next().unwrap_or_default();
-            table.push_str(&row(&[&format!("[`{name}`](policies/{name}.md)"), &to_cell_style(summary)]));
+            table.push_str(&row(&[
+                &format!("[`{name}`](policies/{name}.md)"),
+                &to_cell_style(summary),
+            ]));
             self.listed.insert(name);
         }
         Ok(table)
     }
 
     fn settings(&mut self, group: &str) -> Result<String> {
-        let settings: Vec<&'d Value> =
-            items(&self.description["settings"]).filter(|setting| text(&setting["group"]) == group).collect();
+        let settings: Vec<&'d Value> = items(&self.description["settings"])
+            .filter(|setting| text(&setting["group"]) == group)
+            .collect();
         ensure!(!settings.is_empty(), "no setting has the heading `{group}`");
         let mut table = header(&["in the file", "flag", "environment", "default", "meaning"]);
         for setting in settings {
             let [name, flag, variable, help] =
                 ["name", "flag", "variable", "help"].map(|key| text(&setting[key]));
             let (meaning, default) = split_default(help);
-            let names = [format!("`{name}`"), format!("`--{flag}`"), format!("`{variable}`")];
-            table.push_str(&row(&[&names[0], &names[1], &names[2], &default, &to_cell_style(meaning)]));
+            let names = [
+                format!("`{name}`"),
+                format!("`--{flag}`"),
+                format!("`{variable}`"),
+            ];
+            table.push_str(&row(&[
+                &names[0],
+                &names[1],
+                &names[2],
+                &default,
+                &to_cell_style(meaning),
+            ]));
             self.listed.insert(name);
         }
         Ok(table)
@@ -166,9 +212,15 @@ impl<'d> Tables<'d> {
                 if !in_table.insert(name) {
                     continue;
                 }
-                let labels = items(&metric["labels"]).map(text).collect::<Vec<_>>().join(",");
-                let cell =
-                    if labels.is_empty() { format!("`{name}`") } else { format!("`{name}{{{labels}}}`") };
+                let labels = items(&metric["labels"])
+                    .map(text)
+                    .collect::<Vec<_>>()
+                    .join(",");
+                let cell = if labels.is_empty() {
+                    format!("`{name}`")
+                } else {
+                    format!("`{name}{{{labels}}}`")
+                };
                 table.push_str(&row(&[&cell, &to_cell_style(text(&metric["help"]))]));
             }
         }
@@ -205,17 +257,27 @@ fn link_page(sentence: &str) -> String {
     let Some((start, path)) = sentence.trim_end_matches('.').split_once(" docs/") else {
         return sentence.to_owned();
     };
-    let title = path.rsplit(['/', '#']).next().unwrap_or(path).trim_end_matches(".md").replace('-', " ");
+    let title = path
+        .rsplit(['/', '#'])
+        .next()
+        .unwrap_or(path)
+        .trim_end_matches(".md")
+        .replace('-', " ");
     format!("{start} [{title}](../{path}).")
 }
 
 fn is_match(pattern: &str, name: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == name, |prefix| name.starts_with(prefix))
 }
 
 /// Splits `MEANING [default: DEFAULT]`. A one-word default is a literal, so it gets backticks.
 fn split_default(help: &str) -> (&str, String) {
-    match help.strip_suffix(']').and_then(|help| help.rsplit_once(" [default: ")) {
+    match help
+        .strip_suffix(']')
+        .and_then(|help| help.rsplit_once(" [default: "))
+    {
         Some((meaning, default)) if default.contains([' ', '`']) => (meaning, default.to_owned()),
         Some((meaning, default)) => (meaning, format!("`{default}`")),
         None => (help, "none".to_owned()),
@@ -258,8 +320,9 @@ mod tests {
     fn only_the_text_between_markers_is_replaced() {
         let description = description();
         let mut tables = Tables::new(&description);
-        let page =
-            |table: &str| format!("a\n<!-- generated: metrics tls_total * -->\n{table}<!-- end -->\nb\n");
+        let page = |table: &str| {
+            format!("a\n<!-- generated: metrics tls_total * -->\n{table}<!-- end -->\nb\n")
+        };
         let expected = page(
             "\n| metric | meaning |\n|---|---|\n| `tls_total` | TLS handshakes |\n\
              | `requests_total{route,class}` | requests |\n\n",
@@ -276,8 +339,14 @@ mod tests {
             "/v1/apply": {"post": {"summary": "Apply a document", "x-phalanx-role": "operator"}},
         }}});
         let table = Tables::new(&description).operations();
-        assert!(table.contains("| `GET /healthz` | none | check the process |\n"), "{table}");
-        assert!(table.contains("| `POST /v1/apply` | operator | apply a document |\n"), "{table}");
+        assert!(
+            table.contains("| `GET /healthz` | none | check the process |\n"),
+            "{table}"
+        );
+        assert!(
+            table.contains("| `POST /v1/apply` | operator | apply a document |\n"),
+            "{table}"
+        );
     }
 
     #[test]
@@ -297,7 +366,12 @@ mod tests {
         let types = json!({"enum": ["ip", "jwt"], "markdownEnumDescriptions": ["Filters. More.", "Checks."]});
         let description = json!({"schema": {"$defs": {"Policy": {"properties": {"type": types}}}}});
         let mut tables = Tables::new(&description);
-        assert!(tables.policies("ip").unwrap().ends_with("| [`ip`](policies/ip.md) | filters |\n"));
+        assert!(
+            tables
+                .policies("ip")
+                .unwrap()
+                .ends_with("| [`ip`](policies/ip.md) | filters |\n")
+        );
         assert!(tables.policies("unknown").is_err());
         let error = tables.check_complete().unwrap_err().to_string();
         assert!(error.contains("has jwt."), "{error}");
@@ -307,7 +381,9 @@ mod tests {
     fn a_metric_that_is_in_no_table_is_an_error() {
         let description = description();
         let mut tables = Tables::new(&description);
-        tables.fill("<!-- generated: metrics tls_* -->\n<!-- end -->").unwrap();
+        tables
+            .fill("<!-- generated: metrics tls_* -->\n<!-- end -->")
+            .unwrap();
         let error = tables.check_complete().unwrap_err().to_string();
         assert!(error.contains("has requests_total."), "{error}");
     }

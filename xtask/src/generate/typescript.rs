@@ -15,22 +15,31 @@ const OBJECTS: [&str; 3] = ["Consumer", "Key", "Route"];
 
 /// Returns the types of all JSON responses and of [`OBJECTS`], with the types that they refer to.
 pub(super) fn types(openapi: &Value) -> String {
-    let mut writer = Writer { pending: OBJECTS.into() };
-    let responses = values(&openapi["paths"]).flat_map(values).flat_map(|one| values(&one["responses"]));
-    writer
-        .pending
-        .extend(responses.filter_map(|one| reference(&one["content"]["application/json"]["schema"])));
+    let mut writer = Writer {
+        pending: OBJECTS.into(),
+    };
+    let responses = values(&openapi["paths"])
+        .flat_map(values)
+        .flat_map(|one| values(&one["responses"]));
+    writer.pending.extend(
+        responses.filter_map(|one| reference(&one["content"]["application/json"]["schema"])),
+    );
     let mut types = BTreeMap::new();
     while let Some(name) = writer.pending.pop() {
-        types.entry(name).or_insert_with(|| writer.write(&openapi["components"]["schemas"][name], ""));
+        types
+            .entry(name)
+            .or_insert_with(|| writer.write(&openapi["components"]["schemas"][name], ""));
     }
-    types
-        .iter()
-        .fold(HEADER.to_owned(), |text, (name, body)| format!("{text}\nexport type {name} = {body};\n"))
+    types.iter().fold(HEADER.to_owned(), |text, (name, body)| {
+        format!("{text}\nexport type {name} = {body};\n")
+    })
 }
 
 fn values(object: &Value) -> impl Iterator<Item = &Value> {
-    object.as_object().into_iter().flat_map(|fields| fields.values())
+    object
+        .as_object()
+        .into_iter()
+        .flat_map(|fields| fields.values())
 }
 
 /// Returns the name of the schema that this one refers to.
@@ -53,11 +62,15 @@ impl<'a> Writer<'a> {
         let choices = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
         let choices = choices.filter(|_| schema["type"].is_null());
         let union: Vec<String> = match (choices, schema["enum"].as_array(), &schema["type"]) {
-            (Some(choices), ..) => choices.iter().map(|choice| self.write(choice, indent)).collect(),
+            (Some(choices), ..) => choices
+                .iter()
+                .map(|choice| self.write(choice, indent))
+                .collect(),
             (_, Some(words), _) => words.iter().map(Value::to_string).collect(),
-            (.., Value::Array(kinds)) => {
-                kinds.iter().map(|kind| self.write_as(kind, schema, indent)).collect()
-            }
+            (.., Value::Array(kinds)) => kinds
+                .iter()
+                .map(|kind| self.write_as(kind, schema, indent))
+                .collect(),
             (.., kind) => vec![self.write_as(kind, schema, indent)],
         };
         union.join(" | ")
@@ -74,15 +87,22 @@ impl<'a> Writer<'a> {
             ("array", Some(items), _) => {
                 format!(
                     "[{}]",
-                    items.iter().map(|item| self.write(item, indent)).collect::<Vec<_>>().join(", ")
+                    items
+                        .iter()
+                        .map(|item| self.write(item, indent))
+                        .collect::<Vec<_>>()
+                        .join(", ")
                 )
             }
             ("array", ..) => format!("Array<{}>", self.write(&schema["items"], indent)),
             ("object", _, Some(fields)) => {
                 let (inner, mut text) = (format!("{indent}  "), "{\n".to_owned());
                 for (name, field) in fields {
-                    let is_required =
-                        schema["required"].as_array().into_iter().flatten().any(|one| one == name);
+                    let is_required = schema["required"]
+                        .as_array()
+                        .into_iter()
+                        .flatten()
+                        .any(|one| one == name);
                     text += &format!(
                         "{inner}{name}{}: {};\n",
                         if is_required { "" } else { "?" },
@@ -92,8 +112,9 @@ impl<'a> Writer<'a> {
                 format!("{text}{indent}}}")
             }
             ("object", ..) => {
-                let value =
-                    values(&schema["patternProperties"]).next().unwrap_or(&schema["additionalProperties"]);
+                let value = values(&schema["patternProperties"])
+                    .next()
+                    .unwrap_or(&schema["additionalProperties"]);
                 format!("Record<string, {}>", self.write(value, indent))
             }
             (other, ..) => other.to_owned(),
@@ -109,8 +130,7 @@ mod tests {
 
     #[test]
     fn a_response_is_written_with_the_types_that_it_refers_to() {
-        let response =
-            json!({"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Page"}}}});
+        let response = json!({"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Page"}}}});
         let text = types(&json!({
             "paths": {"/a": {"get": {"responses": {"200": response}}}},
             "components": {"schemas": {
@@ -122,7 +142,13 @@ mod tests {
                 "Verb": {"type": "string", "enum": ["add", "delete"]},
             }},
         }));
-        assert!(text.contains("type Page = {\n  next: number | null;\n  verbs?: Array<Verb>;\n};"), "{text}");
-        assert!(text.contains("type Verb = \"add\" | \"delete\";") && !text.contains("Unused"), "{text}");
+        assert!(
+            text.contains("type Page = {\n  next: number | null;\n  verbs?: Array<Verb>;\n};"),
+            "{text}"
+        );
+        assert!(
+            text.contains("type Verb = \"add\" | \"delete\";") && !text.contains("Unused"),
+            "{text}"
+        );
     }
 }

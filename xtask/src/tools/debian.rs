@@ -19,7 +19,11 @@ fn root() -> PathBuf {
 pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     let (root, multiarch) = (root(), format!("{}-linux-gnu", std::env::consts::ARCH));
     let libraries = root.join("usr/lib").join(&multiarch);
-    let folders = [libraries.clone(), root.join("lib").join(&multiarch), libraries.join("pulseaudio")];
+    let folders = [
+        libraries.clone(),
+        root.join("lib").join(&multiarch),
+        libraries.join("pulseaudio"),
+    ];
     prepend(sh, "LD_LIBRARY_PATH", &folders)?;
     sh.set_var("RSYSLOG_MODDIR", libraries.join("rsyslog/"));
     sh.set_var("PHALANX_NGINX_MODULES", root.join("usr/lib/nginx/modules"));
@@ -27,10 +31,16 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     sh.set_var("LUA_CPATH", libraries.join("lua/5.1/?.so;;"));
     let fonts = tools_dir().join("fonts.conf");
     let (unpacked, cache) = (root.join("usr/share/fonts"), tools_dir().join("font-cache"));
-    let folders = format!("<dir>/usr/share/fonts</dir><dir>{}</dir>", unpacked.display());
+    let folders = format!(
+        "<dir>/usr/share/fonts</dir><dir>{}</dir>",
+        unpacked.display()
+    );
     sh.write_file(
         &fonts,
-        format!("<fontconfig>{folders}<cachedir>{}</cachedir></fontconfig>", cache.display()),
+        format!(
+            "<fontconfig>{folders}<cachedir>{}</cachedir></fontconfig>",
+            cache.display()
+        ),
     )?;
     sh.set_var("FONTCONFIG_FILE", fonts);
     Ok(())
@@ -40,9 +50,15 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
 pub(super) fn find(path: &str) -> Result<PathBuf> {
     // Some packages of Debian 12 have `bin` in place of `usr/bin`.
     let candidates = [path, path.trim_start_matches("usr/")].map(|path| root().join(path));
-    candidates.into_iter().find(|path| path.exists()).with_context(|| {
-        format!("the Debian packages have no {path}: delete {}, and try again", tools_dir().display())
-    })
+    candidates
+        .into_iter()
+        .find(|path| path.exists())
+        .with_context(|| {
+            format!(
+                "the Debian packages have no {path}: delete {}, and try again",
+                tools_dir().display()
+            )
+        })
 }
 
 /// Unpacks these packages, and their dependencies that the system lacks.
@@ -54,13 +70,18 @@ pub(super) fn unpack(sh: &Shell, packages: &[&str]) -> Result<()> {
         .args(["install", "--simulate", "--no-install-recommends"])
         .args(packages)
         .read()?;
-    let dependencies = new_packages(&plan).filter(|name| !packages.contains(name) && !stamp(name).exists());
+    let dependencies =
+        new_packages(&plan).filter(|name| !packages.contains(name) && !stamp(name).exists());
     download(sh, packages, &dependencies.collect::<Vec<_>>())
 }
 
 /// Unpacks a package without its dependencies.
 pub(super) fn unpack_data(sh: &Shell, package: &str) -> Result<()> {
-    if stamp(package).exists() { Ok(()) } else { download(sh, &[package], &[]) }
+    if stamp(package).exists() {
+        Ok(())
+    } else {
+        download(sh, &[package], &[])
+    }
 }
 
 /// Returns the path of the file that marks a package as unpacked.
@@ -69,14 +90,24 @@ fn stamp(package: &str) -> PathBuf {
 }
 
 fn download(sh: &Shell, packages: &[&str], dependencies: &[&str]) -> Result<()> {
-    let more = if dependencies.is_empty() { "" } else { " (with dependencies)" };
+    let more = if dependencies.is_empty() {
+        ""
+    } else {
+        " (with dependencies)"
+    };
     announce(&(packages.join(", ") + more), "Debian");
     let (root, downloads) = (root(), tools_dir().join("apt/downloads"));
     sh.remove_path(&downloads)?;
     let _inside = sh.push_dir(sh.create_dir(&downloads)?);
-    apt(sh, packages)?.args(["download", "-qq"]).args(packages).args(dependencies).run()?;
+    apt(sh, packages)?
+        .args(["download", "-qq"])
+        .args(packages)
+        .args(dependencies)
+        .run()?;
     for archive in sh.read_dir(&downloads)? {
-        cmd!(sh, "dpkg-deb --extract {archive} {root}").quiet().run()?;
+        cmd!(sh, "dpkg-deb --extract {archive} {root}")
+            .quiet()
+            .run()?;
     }
     for package in dependencies.iter().chain(packages) {
         sh.write_file(stamp(package), "")?;
@@ -115,8 +146,12 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
 /// Returns the packages that a simulated `apt-get install` would add. Upgrades are left out: a newer
 /// libc in `LD_LIBRARY_PATH` would not fit the system's loader.
 fn new_packages(plan: &str) -> impl Iterator<Item = &str> {
-    let installs = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split_once(' '));
-    installs.filter(|(_, versions)| versions.starts_with('(')).map(|(name, _)| name)
+    let installs = plan
+        .lines()
+        .filter_map(|line| line.strip_prefix("Inst ")?.split_once(' '));
+    installs
+        .filter(|(_, versions)| versions.starts_with('('))
+        .map(|(name, _)| name)
 }
 
 #[cfg(test)]

@@ -8,14 +8,18 @@ impl Manifests<'_> {
     pub(super) fn report_gateways(&mut self) {
         let gateways = self.objects.iter().filter(|(kind, _)| *kind == "Gateway");
         for (_, gateway) in gateways {
-            let listeners = gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners"));
+            let listeners = gateway
+                .get("spec")
+                .into_iter()
+                .flat_map(|spec| spec.list("listeners"));
             for secret in listeners
                 .filter_map(|listener| listener.get("tls"))
                 .flat_map(|tls| tls.list("certificateRefs"))
             {
                 let name = secret.text("name").unwrap_or_default();
-                let text =
-                    format!("store the certificate in the secret `{name}` with `gwctl certificate add`");
+                let text = format!(
+                    "store the certificate in the secret `{name}` with `gwctl certificate add`"
+                );
                 self.output.report_step(&secret.position, text);
                 self.output.report_no_renewal(&secret.position);
             }
@@ -23,33 +27,64 @@ impl Manifests<'_> {
     }
 
     /// Closes a rule if an attached policy or client certificate validation applies to it.
-    pub(super) fn check_attached(&mut self, route: &Node, node: &Node, listeners: &[&Node], rule: &mut Rule) {
-        let parents = route.get("spec").map_or(&[][..], |spec| spec.list("parentRefs"));
+    pub(super) fn check_attached(
+        &mut self,
+        route: &Node,
+        node: &Node,
+        listeners: &[&Node],
+        rule: &mut Rule,
+    ) {
+        let parents = route
+            .get("spec")
+            .map_or(&[][..], |spec| spec.list("parentRefs"));
         let gateways = self.objects.iter().filter(|(kind, gateway)| {
-            *kind == "Gateway" && parents.iter().any(|parent| refers_to(parent, route, gateway))
+            *kind == "Gateway"
+                && parents
+                    .iter()
+                    .any(|parent| refers_to(parent, route, gateway))
         });
         let gateways: Vec<&Node> = gateways.map(|(_, gateway)| *gateway).collect();
-        if self.objects.iter().filter(|(kind, _)| *kind == "Gateway").count() > gateways.len() {
+        if self
+            .objects
+            .iter()
+            .filter(|(kind, _)| *kind == "Gateway")
+            .count()
+            > gateways.len()
+        {
             let text = "the routes of all gateways have the same addresses here. Protect internal ones with a policy `ip`";
-            self.output.report(Effect::Breaking, &route.position, text, rule);
+            self.output
+                .report(Effect::Breaking, &route.position, text, rule);
         }
-        let of_gateways = gateways.iter().filter_map(|gateway| gateway.at(&["spec", "tls", "frontend"]));
-        let of_listeners =
-            listeners.iter().filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
+        let of_gateways = gateways
+            .iter()
+            .filter_map(|gateway| gateway.at(&["spec", "tls", "frontend"]));
+        let of_listeners = listeners
+            .iter()
+            .filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
         for check in of_gateways.chain(of_listeners) {
             let text = "for client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
             rule.close_without_fallback(&check.position, text);
         }
         for (kind, policy) in &self.objects {
-            let Some(spec) = policy.get("spec") else { continue };
+            let Some(spec) = policy.get("spec") else {
+                continue;
+            };
             let applies = |target: &Node| match target.text("kind") {
-                Some("Gateway") => gateways.iter().any(|gateway| refers_to(target, policy, gateway)),
-                Some("Service") => {
-                    node.list("backendRefs").iter().any(|backend| backend.text("name") == target.text("name"))
-                }
+                Some("Gateway") => gateways
+                    .iter()
+                    .any(|gateway| refers_to(target, policy, gateway)),
+                Some("Service") => node
+                    .list("backendRefs")
+                    .iter()
+                    .any(|backend| backend.text("name") == target.text("name")),
                 _ => refers_to(target, policy, route),
             };
-            if spec.list("targetRefs").iter().chain(spec.list("targetRef")).any(applies) {
+            if spec
+                .list("targetRefs")
+                .iter()
+                .chain(spec.list("targetRef"))
+                .any(applies)
+            {
                 let text = format!(
                     "the {kind} `{}` is not imported. Use a policy, or `tls` of the upstream",
                     name(policy)
@@ -59,7 +94,8 @@ impl Manifests<'_> {
         }
         if let Some(option) = node.get("sessionPersistence") {
             let text = "`sessionPersistence` is left out. Use `sticky` of the upstream";
-            self.output.report(Effect::Breaking, &option.position, text, rule);
+            self.output
+                .report(Effect::Breaking, &option.position, text, rule);
         }
     }
 }

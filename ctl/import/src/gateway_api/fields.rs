@@ -15,7 +15,9 @@ fn fields(key: &str) -> &'static str {
         "method" => "type service method",
         "headers" | "queryParams" | "set" | "add" => "type name value",
         "backendRefs" => "group kind namespace name port weight filters",
-        "parentRefs" | "backendRef" | "extensionRef" => "group kind namespace name port sectionName",
+        "parentRefs" | "backendRef" | "extensionRef" => {
+            "group kind namespace name port sectionName"
+        }
         "timeouts" => "request backendRequest",
         "retry" => "attempts codes backoff",
         "filters" => {
@@ -36,17 +38,26 @@ fn fields(key: &str) -> &'static str {
 pub(super) fn to_json(key: &str, node: &Node) -> Value {
     if let Some(text) = node.as_text() {
         let numbers = "port weight attempts codes statusCode percent numerator denominator maxAge";
-        let number = text.parse::<u64>().ok().filter(|_| numbers.split(' ').any(|name| name == key));
+        let number = text
+            .parse::<u64>()
+            .ok()
+            .filter(|_| numbers.split(' ').any(|name| name == key));
         return number.map_or_else(|| json!(text), Value::from);
     }
     let mut object = json!({});
-    for (field, value) in fields(key).split(' ').filter_map(|field| Some((field, node.get(field)?))) {
+    for (field, value) in fields(key)
+        .split(' ')
+        .filter_map(|field| Some((field, node.get(field)?)))
+    {
         object[field] = match field {
             "allowCredentials" => json!(node.is_on(field)),
-            "matches" | "filters" | "backendRefs" | "headers" | "queryParams" | "set" | "add" | "remove"
-            | "codes" | "allowOrigins" | "allowMethods" | "allowHeaders" | "exposeHeaders" => {
-                node.list(field).iter().map(|item| to_json(field, item)).collect()
-            }
+            "matches" | "filters" | "backendRefs" | "headers" | "queryParams" | "set" | "add"
+            | "remove" | "codes" | "allowOrigins" | "allowMethods" | "allowHeaders"
+            | "exposeHeaders" => node
+                .list(field)
+                .iter()
+                .map(|item| to_json(field, item))
+                .collect(),
             _ => to_json(field, value),
         };
     }

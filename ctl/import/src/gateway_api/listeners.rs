@@ -17,22 +17,36 @@ fn is_http(listener: &Node) -> bool {
 
 /// True if an entry of `parentRefs` selects a listener of its gateway.
 fn selects(parent: &Node, listener: &Node) -> bool {
-    let port = listener.text("port").and_then(|port| port.parse().ok()).unwrap_or_default();
-    serde_json::from_value::<Reference>(to_json("parentRefs", parent))
-        .is_ok_and(|parent| parent.selects_listener(listener.text("name").unwrap_or_default(), port))
+    let port = listener
+        .text("port")
+        .and_then(|port| port.parse().ok())
+        .unwrap_or_default();
+    serde_json::from_value::<Reference>(to_json("parentRefs", parent)).is_ok_and(|parent| {
+        parent.selects_listener(listener.text("name").unwrap_or_default(), port)
+    })
 }
 
 /// True if the name, the class or an annotation of a gateway asks for an internal load balancer.
 fn is_private(gateway: &Node) -> bool {
     let words = ["internal", "private", "intranet", "rilb"];
     let has_word = |text: &str| words.into_iter().any(|word| text.contains(word));
-    let class = gateway.at(&["spec", "gatewayClassName"]).and_then(Node::as_text).unwrap_or_default();
-    let owners = [gateway.get("metadata"), gateway.at(&["spec", "infrastructure"])];
-    let mut annotations = owners.into_iter().flatten().flat_map(|owner| owner.entries("annotations"));
+    let class = gateway
+        .at(&["spec", "gatewayClassName"])
+        .and_then(Node::as_text)
+        .unwrap_or_default();
+    let owners = [
+        gateway.get("metadata"),
+        gateway.at(&["spec", "infrastructure"]),
+    ];
+    let mut annotations = owners
+        .into_iter()
+        .flatten()
+        .flat_map(|owner| owner.entries("annotations"));
     let is_marker = |(key, value): (&str, &Node)| {
         let key = key.rsplit('/').next().unwrap_or(key);
         let value = value.as_text().unwrap_or_default().to_ascii_lowercase();
-        words.contains(&value.as_str()) || key.contains("balancer") && has_word(key) && value != "false"
+        words.contains(&value.as_str())
+            || key.contains("balancer") && has_word(key) && value != "false"
     };
     has_word(name(gateway)) || has_word(class) || annotations.any(is_marker)
 }
@@ -42,10 +56,14 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
     // A TCP route keeps a port of its own.
     let port = listener.number("port").filter(|_| is_http(listener));
     let port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(80);
-    let given = gateway.get("spec").into_iter().flat_map(|spec| spec.list("addresses"));
+    let given = gateway
+        .get("spec")
+        .into_iter()
+        .flat_map(|spec| spec.list("addresses"));
     let ips = given.filter_map(|address| address.text("value")?.parse::<IpAddr>().ok());
-    let mut all: Vec<Listener> =
-        ips.map(|ip| Listener::parse(&SocketAddr::new(ip, port).to_string())).collect();
+    let mut all: Vec<Listener> = ips
+        .map(|ip| Listener::parse(&SocketAddr::new(ip, port).to_string()))
+        .collect();
     // Most gateways get their address from a controller.
     if all.is_empty() {
         let mut any = Listener::parse(&port.to_string());
@@ -55,7 +73,9 @@ fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
         all.push(any);
     }
     let is_tls = listener.text("protocol") == Some("HTTPS");
-    all.into_iter().map(|address| Listener { is_tls, ..address }).collect()
+    all.into_iter()
+        .map(|address| Listener { is_tls, ..address })
+        .collect()
 }
 
 impl<'m> Manifests<'m> {
@@ -63,11 +83,17 @@ impl<'m> Manifests<'m> {
     /// others. Reports the route and returns `None` if it may be internal.
     pub(super) fn listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
         let is_http_route = matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"));
-        let fits = |listener: &Node| is_http(listener) == is_http_route && hosts(spec, &[listener]).is_some();
+        let fits = |listener: &Node| {
+            is_http(listener) == is_http_route && hosts(spec, &[listener]).is_some()
+        };
         let mut attached: Vec<(&'m Node, Listener)> = Vec::new();
         let mut all = Vec::<Listener>::new();
         for &(_, gateway) in self.objects.iter().filter(|(kind, _)| *kind == "Gateway") {
-            for listener in gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners")) {
+            for listener in gateway
+                .get("spec")
+                .into_iter()
+                .flat_map(|spec| spec.list("listeners"))
+            {
                 let is_parent =
                     |parent: &Node| refers_to(parent, route, gateway) && selects(parent, listener);
                 let found = addresses(gateway, listener);
@@ -81,7 +107,8 @@ impl<'m> Manifests<'m> {
         let own: Vec<Listener> = fitting().map(|(_, address)| address.clone()).collect();
         let mut kept: Vec<&'m Node> = Vec::new();
         for (listener, address) in &attached {
-            let site = fitting().filter(|(other, _)| other.text("hostname") == listener.text("hostname"));
+            let site =
+                fitting().filter(|(other, _)| other.text("hostname") == listener.text("hostname"));
             let site: Vec<Listener> = site.map(|(_, address)| address.clone()).collect();
             if !listener::is_internal(&site, &all) && !address.is_outranked(&own) {
                 kept.push(*listener);
@@ -96,7 +123,8 @@ impl<'m> Manifests<'m> {
             self.output.skip(&route.position, name(route), &text);
             return None;
         }
-        self.output.report_reach(&own, &all, &Rule::new(name(route), &route.position));
+        self.output
+            .report_reach(&own, &all, &Rule::new(name(route), &route.position));
         Some(kept)
     }
 }

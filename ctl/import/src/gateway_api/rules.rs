@@ -24,12 +24,17 @@ impl Translator<'_> {
     /// Sets the conditions and the treatment of the rule. Closes the rule if a part has no equivalent.
     pub(super) fn translate(&mut self, kind: ResourceKind) {
         let value = to_json("rules", self.node);
-        let matches: Result<Vec<_>, _> = kubernetes::rule::matches(kind, &value).into_iter().collect();
+        let matches: Result<Vec<_>, _> = kubernetes::rule::matches(kind, &value)
+            .into_iter()
+            .collect();
         let matches = matches.unwrap_or_else(|error| {
             self.rule.close_itself(error);
             vec![json!({})]
         });
-        self.rule.conditions = matches.iter().map(|entry| condition(entry, self.rule)).collect();
+        self.rule.conditions = matches
+            .iter()
+            .map(|entry| condition(entry, self.rule))
+            .collect();
         match kubernetes::rule::action(kind, &value, self) {
             Ok(action) => treat(self.rule, &action),
             Err(error) => self.rule.close_itself(error),
@@ -39,15 +44,38 @@ impl Translator<'_> {
 
 impl References for Translator<'_> {
     fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String> {
-        let Reference { name, kind, port, .. } = backend;
-        let node = self.node.list("backendRefs").iter().find(|node| node.text("name") == Some(name.as_str()));
+        let Reference {
+            name, kind, port, ..
+        } = backend;
+        let node = self
+            .node
+            .list("backendRefs")
+            .iter()
+            .find(|node| node.text("name") == Some(name.as_str()));
         let position = &node.unwrap_or(self.node).position;
-        if let Some(kind) = kind.as_deref().filter(|kind| !matches!(*kind, "Service" | "ServiceImport")) {
-            self.rule.close(position, format!("the backend is a `{kind}`. Name its servers in `targets`"));
+        if let Some(kind) = kind
+            .as_deref()
+            .filter(|kind| !matches!(*kind, "Service" | "ServiceImport"))
+        {
+            self.rule.close(
+                position,
+                format!("the backend is a `{kind}`. Name its servers in `targets`"),
+            );
         }
-        let namespace = backend.namespace.as_deref().or(namespace(self.route)).unwrap_or("default");
-        let domain = if kind.as_deref() == Some("ServiceImport") { "clusterset" } else { "cluster" };
-        let address = format!("{name}.{namespace}.svc.{domain}.local:{}", port.unwrap_or(80));
+        let namespace = backend
+            .namespace
+            .as_deref()
+            .or(namespace(self.route))
+            .unwrap_or("default");
+        let domain = if kind.as_deref() == Some("ServiceImport") {
+            "clusterset"
+        } else {
+            "cluster"
+        };
+        let address = format!(
+            "{name}.{namespace}.svc.{domain}.local:{}",
+            port.unwrap_or(80)
+        );
         let mut upstream = settings.clone();
         upstream["targets"] = json!([{"address": address}]);
         let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
@@ -56,13 +84,16 @@ impl References for Translator<'_> {
     }
 
     fn policy(&mut self, reference: &Reference) -> Option<String> {
-        self.rule.close_itself("the filter `ExtensionRef` has no equivalent. Use a policy");
+        self.rule
+            .close_itself("the filter `ExtensionRef` has no equivalent. Use a policy");
         // With a name, the rest of the rule is translated for the comment on the closed route.
         Some(reference.name.clone())
     }
 
     fn cors(&mut self, policy: Value) -> String {
-        let name = self.output.share(Kind::Policy, "cors", policy, &self.node.position);
+        let name = self
+            .output
+            .share(Kind::Policy, "cors", policy, &self.node.position);
         self.rule.treatment.policies.push(name.clone());
         name
     }
@@ -74,12 +105,17 @@ fn treat(rule: &mut Rule, action: &Value) {
     treatment.request = from_value(request["headers"].clone()).unwrap_or_default();
     treatment.response = from_value(action["response"]["headers"].clone()).unwrap_or_default();
     treatment.host = request["host"].as_str().map(str::to_ascii_lowercase);
-    treatment.rewrite = match (request["path"]["prefix"].as_str(), request["path"]["full"].as_str()) {
+    treatment.rewrite = match (
+        request["path"]["prefix"].as_str(),
+        request["path"]["full"].as_str(),
+    ) {
         (Some(prefix), _) => Rewrite::Prefix(prefix.trim_end_matches('/').to_owned()),
         (None, full) => full.map_or(Rewrite::None, |full| Rewrite::Full(full.to_owned())),
     };
     treatment.action = action.as_object().cloned().unwrap_or_default();
-    treatment.action.retain(|field, _| !matches!(field.as_str(), "request" | "response" | "policies"));
+    treatment
+        .action
+        .retain(|field, _| !matches!(field.as_str(), "request" | "response" | "policies"));
 }
 
 /// Reads an entry of `match`. Closes the rule if its regex is not supported.
@@ -97,5 +133,11 @@ fn condition(entry: &Value, rule: &mut Rule) -> Condition {
     };
     let methods = from_value(entry["methods"].clone()).unwrap_or_default();
     let values = |field: &str| from_value(entry[field].clone()).unwrap_or_default();
-    Condition { path, methods, scheme: None, headers: values("headers"), query: values("query") }
+    Condition {
+        path,
+        methods,
+        scheme: None,
+        headers: values("headers"),
+        query: values("query"),
+    }
 }

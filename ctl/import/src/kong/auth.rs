@@ -22,8 +22,11 @@ impl AuthPlugins {
     /// Adds a plugin with its policies. A single accepted credential is enough.
     pub(super) fn add(&mut self, policies: Vec<String>, config: &Node) {
         self.plugins.push(policies);
-        self.anonymous
-            .extend(reference(config, "anonymous").filter(|name| !name.is_empty()).map(str::to_owned));
+        self.anonymous.extend(
+            reference(config, "anonymous")
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned),
+        );
         self.position.get_or_insert_with(|| config.position.clone());
     }
 }
@@ -45,7 +48,12 @@ impl Kong<'_> {
         for (from, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
             for name in names.iter().filter(|_| config.flag(field) != Some(false)) {
                 let policy = json!({"type": "api-key", "in": {from: name}, "hide": hide});
-                policies.push(self.output.share(Kind::Policy, &format!("key-in-{from}"), policy, position));
+                policies.push(self.output.share(
+                    Kind::Policy,
+                    &format!("key-in-{from}"),
+                    policy,
+                    position,
+                ));
             }
         }
         if config.is_on("key_in_body") {
@@ -75,10 +83,20 @@ impl Kong<'_> {
     fn allows_anonymous(&self, anonymous: &[String]) -> Option<bool> {
         let mut accepts = !anonymous.is_empty();
         for name in anonymous {
-            let consumer =
-                self.root.list("consumers").iter().find(|one| is_named(one, Some(name.as_str())))?;
-            let own: Vec<_> = self.plugins.iter().filter(|plugin| plugin.is_for(consumer)).collect();
-            if own.iter().any(|plugin| plugin.name == "request-termination" && plugin.scope().is_none()) {
+            let consumer = self
+                .root
+                .list("consumers")
+                .iter()
+                .find(|one| is_named(one, Some(name.as_str())))?;
+            let own: Vec<_> = self
+                .plugins
+                .iter()
+                .filter(|plugin| plugin.is_for(consumer))
+                .collect();
+            if own
+                .iter()
+                .any(|plugin| plugin.name == "request-termination" && plugin.scope().is_none())
+            {
                 accepts = false;
             } else if !own.is_empty() || !self.credentials(consumer, "acls").is_empty() {
                 return None;
@@ -89,16 +107,25 @@ impl Kong<'_> {
 
     /// Adds the policies that check credentials to the route.
     pub(super) fn require(&mut self, auth_plugins: AuthPlugins, rule: &mut Rule) {
-        let AuthPlugins { plugins, anonymous, keys, position: Some(position) } = auth_plugins else { return };
+        let AuthPlugins {
+            plugins,
+            anonymous,
+            keys,
+            position: Some(position),
+        } = auth_plugins
+        else {
+            return;
+        };
         let Some(allows_anonymous) = self.allows_anonymous(&anonymous) else {
-            let text =
-                "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
+            let text = "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
             return rule.close(&position, text);
         };
         let optional = anonymous.len();
-        if let ([kind], false, true) = (&keys[..], allows_anonymous, self.has_passwords_and_keys()) {
+        if let ([kind], false, true) = (&keys[..], allows_anonymous, self.has_passwords_and_keys())
+        {
             let only = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
-            self.output.attach(rule, &format!("only-{kind}"), only, &position);
+            self.output
+                .attach(rule, &format!("only-{kind}"), only, &position);
         }
         let policies = &mut rule.treatment.policies;
         // If all plugins allow anonymous access, one credential is enough. Otherwise, all are
@@ -107,63 +134,105 @@ impl Kong<'_> {
             0 => plugins,
             _ if optional == plugins.len() => vec![plugins.concat()],
             _ => {
-                return rule
-                    .close(&position, "some plugins for credentials are optional, and others are not");
+                return rule.close(
+                    &position,
+                    "some plugins for credentials are optional, and others are not",
+                );
             }
         };
         for group in groups {
             match &group[..] {
                 [only] if !allows_anonymous => policies.push(only.clone()),
                 _ => {
-                    let name = if allows_anonymous { "optional-credentials" } else { "credentials" };
+                    let name = if allows_anonymous {
+                        "optional-credentials"
+                    } else {
+                        "credentials"
+                    };
                     let mut policy = json!({"type": "any-of", "policies": group});
-                    put(&mut policy, "otherwise", allows_anonymous.then_some("anonymous"));
+                    put(
+                        &mut policy,
+                        "otherwise",
+                        allows_anonymous.then_some("anonymous"),
+                    );
                     policies.push(self.output.share(Kind::Policy, name, policy, &position));
                 }
             }
         }
         let consumer = "{caller.consumer}".to_owned();
-        rule.treatment.request.set.insert("x-consumer-username".to_owned(), consumer);
+        rule.treatment
+            .request
+            .set
+            .insert("x-consumer-username".to_owned(), consumer);
     }
 
     pub(super) fn acl(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let mut policy = json!({"type": "authorize"});
         for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
             let groups = [config.texts(field), config.texts(old)].concat();
-            let groups: Vec<String> =
-                groups.iter().map(|group| self.output.ensure(Kind::Group, group)).collect();
-            put(&mut policy, field, (!groups.is_empty()).then(|| json!([{"groups": groups}])));
+            let groups: Vec<String> = groups
+                .iter()
+                .map(|group| self.output.ensure(Kind::Group, group))
+                .collect();
+            put(
+                &mut policy,
+                field,
+                (!groups.is_empty()).then(|| json!([{"groups": groups}])),
+            );
         }
         self.output.attach(rule, "acl", policy, position);
         if !config.is_on("hide_groups_header") {
             let groups = "{caller.groups.join(', ')}".to_owned();
-            rule.treatment.request.set.insert("x-consumer-groups".to_owned(), groups);
+            rule.treatment
+                .request
+                .set
+                .insert("x-consumer-groups".to_owned(), groups);
         }
     }
 
     /// Applies the plugins of consumers. A plugin without an equivalent disables the consumer.
     pub(super) fn apply_consumer_plugins(&mut self) {
         for plugin in self.plugins.clone() {
-            let Some(consumer) = plugin.consumer() else { continue };
+            let Some(consumer) = plugin.consumer() else {
+                continue;
+            };
             let position = &plugin.node.position;
-            let node = self.root.list("consumers").iter().find(|one| plugin.is_for(one));
-            let Some(name) = node.and_then(|node| self.consumers.get(&identity(node))).cloned() else {
-                let text = format!("the plugin `{}` for `{consumer}` is left out. Use a group", plugin.name);
+            let node = self
+                .root
+                .list("consumers")
+                .iter()
+                .find(|one| plugin.is_for(one));
+            let Some(name) = node
+                .and_then(|node| self.consumers.get(&identity(node)))
+                .cloned()
+            else {
+                let text = format!(
+                    "the plugin `{}` for `{consumer}` is left out. Use a group",
+                    plugin.name
+                );
                 self.output.findings.add(Effect::Breaking, position, text);
                 continue;
             };
             let config = plugin.config();
-            let is_short =
-                plugin.name == "rate-limiting" && config.get("month").or(config.get("year")).is_none();
+            let is_short = plugin.name == "rate-limiting"
+                && config.get("month").or(config.get("year")).is_none();
             let limits = self.limit_fields(&config).filter(|_| is_short);
             if let Some(limits) = limits.filter(|_| !self.limits.is_empty()) {
                 let text = "the limit of a consumer replaces the limits of all routes that have one, and of no others";
                 self.output.report_change(position, text);
                 let is_rate = |name: &&String| self.output.has_policy(name, "rate-limit");
                 let policies = self.limits.values().flatten().filter(is_rate);
-                let policies: Value = policies.map(|policy| (policy.clone(), limits.clone())).collect();
-                let (preferred_name, group) = (format!("{name}-limits"), json!({"policies": policies}));
-                let group = self.output.add(Kind::Group, &preferred_name, group, vec![position.to_string()]);
+                let policies: Value = policies
+                    .map(|policy| (policy.clone(), limits.clone()))
+                    .collect();
+                let (preferred_name, group) =
+                    (format!("{name}-limits"), json!({"policies": policies}));
+                let group = self.output.add(
+                    Kind::Group,
+                    &preferred_name,
+                    group,
+                    vec![position.to_string()],
+                );
                 self.output.edit(Kind::Consumer, &name, |consumer| {
                     // Prepend the group, because the first group with a limit wins.
                     let groups = consumer["groups"].as_array().cloned().unwrap_or_default();
@@ -171,7 +240,9 @@ impl Kong<'_> {
                 });
                 continue;
             }
-            self.output.edit(Kind::Consumer, &name, |consumer| consumer["disabled"] = json!(true));
+            self.output.edit(Kind::Consumer, &name, |consumer| {
+                consumer["disabled"] = json!(true)
+            });
             if plugin.name != "request-termination" || plugin.scope().is_some() {
                 let text = format!(
                     "the consumer {name} is disabled, because its plugin `{}` has no equivalent. Use a group with its \

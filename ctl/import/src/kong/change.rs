@@ -15,16 +15,26 @@ use crate::{
 
 /// Splits `name:value`.
 fn pairs(node: &Node, verb: &str, part: &str) -> Vec<(String, String)> {
-    let texts = node.get(verb).map(|verb| verb.texts(part)).unwrap_or_default();
+    let texts = node
+        .get(verb)
+        .map(|verb| verb.texts(part))
+        .unwrap_or_default();
     let pairs = texts.iter().filter_map(|text| text.split_once(':'));
-    pairs.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().to_owned())).collect()
+    pairs
+        .map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().to_owned()))
+        .collect()
 }
 
 /// Translates header changes. Returns the headers whose values can't be translated. These headers
 /// are also removed, so that clients can't spoof them.
 fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeSet<String> {
-    let removed = config.get("remove").map(|remove| remove.texts("headers")).unwrap_or_default();
-    headers.remove.extend(removed.iter().map(|name| name.to_ascii_lowercase()));
+    let removed = config
+        .get("remove")
+        .map(|remove| remove.texts("headers"))
+        .unwrap_or_default();
+    headers
+        .remove
+        .extend(removed.iter().map(|name| name.to_ascii_lowercase()));
     let mut unknown = BTreeSet::new();
     let mut values = |verb: &str| {
         let mut values = BTreeMap::new();
@@ -52,29 +62,60 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
             (Some(other), None) => format!("{all}[?{key}].optMap(old, {other}).value()"),
             (None, None) => continue,
         };
-        headers.set.insert(name.clone(), format!("{{{expression}}}"));
+        headers
+            .set
+            .insert(name.clone(), format!("{{{expression}}}"));
     }
-    headers.add.extend(appended.into_iter().map(|(name, value)| (name, format!("{{{value}}}"))));
-    unknown.extend(pairs(config, "rename", "headers").into_iter().map(|(name, _)| name));
+    headers.add.extend(
+        appended
+            .into_iter()
+            .map(|(name, value)| (name, format!("{{{value}}}"))),
+    );
+    unknown.extend(
+        pairs(config, "rename", "headers")
+            .into_iter()
+            .map(|(name, _)| name),
+    );
     headers.remove.extend(unknown.iter().cloned());
     unknown
 }
 
 /// True if the name of a header suggests that it carries a credential.
 fn is_credential(header: &str) -> bool {
-    ["auth", "cookie", "key", "token", "secret", "jwt", "signature"].iter().any(|word| header.contains(word))
+    [
+        "auth",
+        "cookie",
+        "key",
+        "token",
+        "secret",
+        "jwt",
+        "signature",
+    ]
+    .iter()
+    .any(|word| header.contains(word))
 }
 
 /// True if the plugin changes a part of the message that is not a header.
 fn changes_part(config: &Node, part: &str) -> bool {
     let verbs = ["add", "append", "remove", "rename", "replace", "allow"];
-    verbs.iter().any(|verb| config.get(verb).is_some_and(|verb| !verb.list(part).is_empty()))
+    verbs.iter().any(|verb| {
+        config
+            .get(verb)
+            .is_some_and(|verb| !verb.list(part).is_empty())
+    })
 }
 
 impl Kong<'_> {
-    pub(super) fn change_request(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn change_request(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         for name in change_headers(config, "request", &mut rule.treatment.request) {
-            let text = format!("the change of the header `{name}` has no equivalent. Use `request.headers`");
+            let text = format!(
+                "the change of the header `{name}` has no equivalent. Use `request.headers`"
+            );
             if is_credential(&name) {
                 rule.close(position, text);
             } else {
@@ -83,14 +124,26 @@ impl Kong<'_> {
             }
         }
         if changes_part(config, "body") {
-            rule.close(position, "this change of the body: use the policy `transform`");
+            rule.close(
+                position,
+                "this change of the body: use the policy `transform`",
+            );
         }
         if changes_part(config, "querystring") {
-            let removed = config.get("remove").map(|remove| remove.texts("querystring")).unwrap_or_default();
-            let added = pairs(config, "add", "querystring").into_iter().map(|(name, value)| {
-                let text = format!("{{request.query[?{}].orValue({})}}", literal(&name), literal(&value));
-                (name, Value::from(text))
-            });
+            let removed = config
+                .get("remove")
+                .map(|remove| remove.texts("querystring"))
+                .unwrap_or_default();
+            let added = pairs(config, "add", "querystring")
+                .into_iter()
+                .map(|(name, value)| {
+                    let text = format!(
+                        "{{request.query[?{}].orValue({})}}",
+                        literal(&name),
+                        literal(&value)
+                    );
+                    (name, Value::from(text))
+                });
             let query = json!({"remove": removed, "set": Value::Object(added.collect())});
             let policy = json!({"type": "transform", "request": {"query": query}});
             self.output.attach(rule, "query", policy, position);
@@ -98,7 +151,10 @@ impl Kong<'_> {
                 .iter()
                 .any(|verb| !pairs(config, verb, "querystring").is_empty())
             {
-                rule.close(position, "this change of the query: use the policy `transform`");
+                rule.close(
+                    position,
+                    "this change of the query: use the policy `transform`",
+                );
             }
         }
         match config.at(&["replace", "uri"]).and_then(Node::as_text) {
@@ -112,11 +168,19 @@ impl Kong<'_> {
             None => {}
         }
         if config.get("http_method").is_some() {
-            rule.close(position, "the gateway can't change methods. Let the service accept the client's");
+            rule.close(
+                position,
+                "the gateway can't change methods. Let the service accept the client's",
+            );
         }
     }
 
-    pub(super) fn change_response(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn change_response(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let unknown = change_headers(config, "response", &mut rule.treatment.response);
         if !unknown.is_empty() || changes_part(config, "json") {
             let text = "this change of responses is left out: use the policy `transform`";
@@ -132,30 +196,40 @@ impl Kong<'_> {
         }
         let is_regex = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
         if let Some(wrong) = origins.iter().find(|text| !is_regex(text)) {
-            let text = format!("the origin `{wrong}` can't be read. Replace variables before the import");
+            let text =
+                format!("the origin `{wrong}` can't be read. Replace variables before the import");
             return rule.close(position, text);
         }
-        let origins: Vec<Value> = origins.iter().map(|text| translate_origin(text, credentials)).collect();
+        let origins: Vec<Value> = origins
+            .iter()
+            .map(|text| translate_origin(text, credentials))
+            .collect();
         let methods = match config.texts("methods") {
-            methods if methods.is_empty() => {
-                ["GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE"]
-                    .map(str::to_owned)
-                    .to_vec()
-            }
-            methods => methods.into_iter().filter(|method| method != "CONNECT").collect(),
+            methods if methods.is_empty() => [
+                "GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE",
+            ]
+            .map(str::to_owned)
+            .to_vec(),
+            methods => methods
+                .into_iter()
+                .filter(|method| method != "CONNECT")
+                .collect(),
         };
         let headers = match config.texts("headers") {
             // By default, Kong allows all headers that the preflight requests.
             headers if headers.is_empty() => vec!["*".to_owned(), "authorization".to_owned()],
             headers => headers,
         };
-        let mut policy = json!({"type": "cors", "origins": origins, "methods": methods, "headers": headers});
+        let mut policy =
+            json!({"type": "cors", "origins": origins, "methods": methods, "headers": headers});
         put(&mut policy, "credentials", credentials.then_some(true));
         put(&mut policy, "expose", config.texts("exposed_headers"));
         put(
             &mut policy,
             "max_age",
-            config.number("max_age").map(|age| milliseconds(age.min(86_400) * 1_000)),
+            config
+                .number("max_age")
+                .map(|age| milliseconds(age.min(86_400) * 1_000)),
         );
         if config.is_on("preflight_continue") {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
@@ -164,12 +238,21 @@ impl Kong<'_> {
         self.output.attach(rule, "cors", policy, position);
     }
 
-    pub(super) fn correlation_id(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
-        let header = config.text("header_name").unwrap_or("kong-request-id").to_ascii_lowercase();
+    pub(super) fn correlation_id(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
+        let header = config
+            .text("header_name")
+            .unwrap_or("kong-request-id")
+            .to_ascii_lowercase();
         let echo = config.is_on("echo_downstream");
         // Nodes generate this id themselves, and accept it only from trusted proxies.
         let is_own = header == "x-request-id";
-        let policy = json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
+        let policy =
+            json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
         if echo || !is_own {
             self.output.attach(rule, "request-id", policy, position);
         }
@@ -186,10 +269,12 @@ impl Kong<'_> {
         let denied = [config.texts("deny"), config.texts("blacklist")].concat();
         let patterns = std::iter::once("(?i)bot|crawl|spider|slurp".to_owned()).chain(denied);
         let allowed = [config.texts("allow"), config.texts("whitelist")].concat();
-        let allowed: String =
-            allowed.iter().map(|text| format!(" && !{agent}.matches({})", literal(text))).collect();
-        let deny =
-            patterns.map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
+        let allowed: String = allowed
+            .iter()
+            .map(|text| format!(" && !{agent}.matches({})", literal(text)))
+            .collect();
+        let deny = patterns
+            .map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
         self.output.attach(rule, "no-bots", policy, position);
         let text = "bots are recognised by the words bot, crawl, spider and slurp in `User-Agent`, and not by a list";
@@ -199,7 +284,10 @@ impl Kong<'_> {
     pub(super) fn terminate(&mut self, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(503);
         let (body, kind) = match (config.text("body"), config.text("message")) {
-            (Some(body), _) => (body.to_owned(), config.text("content_type").unwrap_or("application/json")),
+            (Some(body), _) => (
+                body.to_owned(),
+                config.text("content_type").unwrap_or("application/json"),
+            ),
             (None, message) => {
                 let message = message.unwrap_or("Service unavailable");
                 (json!({"message": message}).to_string(), "application/json")
@@ -211,9 +299,14 @@ impl Kong<'_> {
 
     pub(super) fn redirect(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(301);
-        let Some(location) = config.text("location") else { return };
+        let Some(location) = config.text("location") else {
+            return;
+        };
         if config.is_on("keep_incoming_path") {
-            return rule.close(position, "this redirect: use `redirect` of the route with `host` and `path`");
+            return rule.close(
+                position,
+                "this redirect: use `redirect` of the route with `host` and `path`",
+            );
         }
         let respond = json!({"status": status, "headers": {"location": location}});
         rule.treatment.answer("respond", respond);

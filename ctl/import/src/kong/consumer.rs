@@ -12,7 +12,11 @@ const KEY_CHARS_MIN: usize = 8;
 impl<'k> Kong<'k> {
     /// Returns a consumer's credentials of one kind, whether nested or at the top level.
     pub(super) fn credentials(&self, consumer: &'k Node, kind: &str) -> Vec<&'k Node> {
-        let own = self.root.list(kind).iter().filter(|one| is_named(consumer, reference(one, "consumer")));
+        let own = self
+            .root
+            .list(kind)
+            .iter()
+            .filter(|one| is_named(consumer, reference(one, "consumer")));
         consumer.list(kind).iter().chain(own).collect()
     }
 
@@ -27,13 +31,25 @@ impl<'k> Kong<'k> {
     pub(super) fn consumers(&mut self) {
         let root = self.root;
         for consumer in root.list("consumers") {
-            let Some(old) = consumer.text("username").or_else(|| consumer.text("custom_id")) else {
+            let Some(old) = consumer
+                .text("username")
+                .or_else(|| consumer.text("custom_id"))
+            else {
                 continue;
             };
-            let name = self.output.add(Kind::Consumer, old, json!({}), vec![consumer.position.to_string()]);
+            let name = self.output.add(
+                Kind::Consumer,
+                old,
+                json!({}),
+                vec![consumer.position.to_string()],
+            );
             self.consumers.insert(identity(consumer), name.clone());
             let mut groups = Vec::new();
-            for group in self.credentials(consumer, "acls").iter().filter_map(|acl| acl.text("group")) {
+            for group in self
+                .credentials(consumer, "acls")
+                .iter()
+                .filter_map(|acl| acl.text("group"))
+            {
                 let group = self.output.ensure(Kind::Group, group);
                 if !groups.contains(&group) {
                     groups.push(group);
@@ -42,7 +58,10 @@ impl<'k> Kong<'k> {
             let logins = self.credentials(consumer, "basicauth_credentials");
             let keys = self.credentials(consumer, "keyauth_credentials");
             if self.has_passwords_and_keys() {
-                for (kind, is_empty) in [("key-auth", keys.is_empty()), ("basic-auth", logins.is_empty())] {
+                for (kind, is_empty) in [
+                    ("key-auth", keys.is_empty()),
+                    ("basic-auth", logins.is_empty()),
+                ] {
                     let group = self.output.ensure(Kind::Group, kind);
                     groups.extend((!is_empty).then_some(group));
                 }
@@ -54,13 +73,19 @@ impl<'k> Kong<'k> {
             put(&mut object, "groups", groups);
             put(&mut object, "aliases", aliases);
             if name != old {
-                let text =
-                    format!("the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`");
-                self.output.findings.add(Effect::Breaking, &consumer.position, text);
+                let text = format!(
+                    "the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`"
+                );
+                self.output
+                    .findings
+                    .add(Effect::Breaking, &consumer.position, text);
             }
-            self.output.edit(Kind::Consumer, &name, |empty| *empty = object);
+            self.output
+                .edit(Kind::Consumer, &name, |empty| *empty = object);
             let keys = keys.iter().filter_map(|key| Some((*key, key.text("key")?)));
-            let passwords = logins.iter().filter_map(|login| Some((*login, login.text("password")?)));
+            let passwords = logins
+                .iter()
+                .filter_map(|login| Some((*login, login.text("password")?)));
             for (node, key) in keys.chain(passwords).collect::<Vec<_>>() {
                 self.key(node, &name, key);
             }
@@ -77,7 +102,11 @@ impl<'k> Kong<'k> {
             let text = format!(
                 "a credential of {consumer} can't be imported, because it is {}: issue a new one with `gwctl key create \
                  --consumer {consumer}`",
-                if is_digest { "only a digest" } else { "shorter than 8 characters" }
+                if is_digest {
+                    "only a digest"
+                } else {
+                    "shorter than 8 characters"
+                }
             );
             return self.output.report_step(&node.position, text);
         }
@@ -85,28 +114,40 @@ impl<'k> Kong<'k> {
             let text = "replace the variables in the document and in the script with credentials";
             self.output.report_step(&node.position, text);
         }
-        self.output.add_credential(&format!("gwctl key import - --consumer {consumer}"), key);
+        self.output
+            .add_credential(&format!("gwctl key import - --consumer {consumer}"), key);
     }
 
     pub(super) fn certificates(&mut self) {
         for (at, certificate) in self.root.list("certificates").iter().enumerate() {
-            let (Some(chain), Some(key)) = (certificate.text("cert"), certificate.text("key")) else {
+            let (Some(chain), Some(key)) = (certificate.text("cert"), certificate.text("key"))
+            else {
                 continue;
             };
             let hosts: Vec<String> = certificate
                 .list("snis")
                 .iter()
-                .filter_map(|sni| sni.text("name").or_else(|| sni.as_text()).map(str::to_owned))
+                .filter_map(|sni| {
+                    sni.text("name")
+                        .or_else(|| sni.as_text())
+                        .map(str::to_owned)
+                })
                 .collect();
-            let name = hosts.first().map(|host| text::name(host)).filter(|name| !name.is_empty());
-            let name =
-                self.output.certificate_name(&name.unwrap_or_else(|| format!("certificate-{}", at + 1)));
+            let name = hosts
+                .first()
+                .map(|host| text::name(host))
+                .filter(|name| !name.is_empty());
+            let name = self
+                .output
+                .certificate_name(&name.unwrap_or_else(|| format!("certificate-{}", at + 1)));
             self.output.report_no_renewal(&certificate.position);
             // The chain needs a temporary file, because standard input carries the key.
             let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";
             self.output.add_credential(file, chain);
-            self.output
-                .add_credential(&format!("gwctl certificate set {name} --chain \"$chain\" --key -"), key);
+            self.output.add_credential(
+                &format!("gwctl certificate set {name} --chain \"$chain\" --key -"),
+                key,
+            );
         }
     }
 }

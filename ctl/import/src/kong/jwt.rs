@@ -32,22 +32,31 @@ impl Kong<'_> {
                 .into_iter()
                 .map(move |credential| (consumer, credential))
         });
-        let named =
-            |(consumer, credential)| Some((self.consumers.get(&identity(consumer))?.clone(), credential));
+        let named = |(consumer, credential)| {
+            Some((self.consumers.get(&identity(consumer))?.clone(), credential))
+        };
         let credentials: Vec<(String, &Node)> = consumers.filter_map(named).collect();
         if credentials.is_empty() {
             return self.provider(position, config, rule, auth_plugins);
         }
-        if config.text("key_claim_name").is_some_and(|claim| claim != "iss") {
-            return rule
-                .close(position, "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`");
+        if config
+            .text("key_claim_name")
+            .is_some_and(|claim| claim != "iss")
+        {
+            return rule.close(
+                position,
+                "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`",
+            );
         }
         let mut policies = Vec::new();
         for (name, credential) in credentials {
             match self.credential_policy(&name, credential, config) {
-                Ok(policy) => {
-                    policies.push(self.output.share(Kind::Policy, &format!("jwt-{name}"), policy, position))
-                }
+                Ok(policy) => policies.push(self.output.share(
+                    Kind::Policy,
+                    &format!("jwt-{name}"),
+                    policy,
+                    position,
+                )),
                 Err(reason) => return rule.close(&credential.position, reason),
             }
         }
@@ -73,7 +82,10 @@ impl Kong<'_> {
         );
         self.output.report(Effect::Breaking, position, &text, rule);
         let policy = self.token_policy(&issuer, config, position);
-        auth_plugins.add(vec![self.output.share(Kind::Policy, "jwt", policy, position)], config);
+        auth_plugins.add(
+            vec![self.output.share(Kind::Policy, "jwt", policy, position)],
+            config,
+        );
     }
 
     /// Returns the policy for the tokens of one credential.
@@ -83,14 +95,19 @@ impl Kong<'_> {
         credential: &Node,
         config: &Node,
     ) -> Result<Value, String> {
-        let issuer = credential.text("key").ok_or("the credential has no `key`")?;
+        let issuer = credential
+            .text("key")
+            .ok_or("the credential has no `key`")?;
         let keys = match credential.text("rsa_public_key") {
             Some(pem) => {
-                let key = public_key(pem).ok_or("the public key can't be read. Use the policy `jwt`")?;
+                let key =
+                    public_key(pem).ok_or("the public key can't be read. Use the policy `jwt`")?;
                 json!({"set": {"keys": [key]}})
             }
             None => {
-                let secret = credential.text("secret").ok_or("the credential has no `secret`")?;
+                let secret = credential
+                    .text("secret")
+                    .ok_or("the credential has no `secret`")?;
                 if config.is_on("secret_is_base64") {
                     return Err("secrets in base64: decode it, and use the policy `jwt`".to_owned());
                 }
@@ -102,7 +119,8 @@ impl Kong<'_> {
                 let name = text::name(&format!("jwt-{consumer}-{issuer}"));
                 if !self.output.refers_to(Kind::Secret, &name) {
                     self.output.refer(Kind::Secret, &name);
-                    self.output.add_credential(&format!("gwctl secret set {name}"), secret);
+                    self.output
+                        .add_credential(&format!("gwctl secret set {name}"), secret);
                 }
                 json!({"secret": name})
             }
@@ -130,8 +148,16 @@ impl Kong<'_> {
             false => json!({"header": name}),
         };
         let mut positions: Vec<Value> = headers.map(header).collect();
-        positions.extend(from("uri_param_names", &["jwt"]).iter().map(|name| json!({"query": name})));
-        positions.extend(from("cookie_names", &[]).iter().map(|name| json!({"cookie": name})));
+        positions.extend(
+            from("uri_param_names", &["jwt"])
+                .iter()
+                .map(|name| json!({"query": name})),
+        );
+        positions.extend(
+            from("cookie_names", &[])
+                .iter()
+                .map(|name| json!({"cookie": name})),
+        );
         json!({"type": "jwt", "issuer": issuer, "audience": [audience], "in": positions, "hide": false})
     }
 }
@@ -143,7 +169,9 @@ fn public_key(pem: &str) -> Option<Value> {
     let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     match info.parsed().ok()? {
         PublicKey::RSA(key) => {
-            let number = |bytes: &[u8]| encode(&bytes[bytes.iter().take_while(|byte| **byte == 0).count()..]);
+            let number = |bytes: &[u8]| {
+                encode(&bytes[bytes.iter().take_while(|byte| **byte == 0).count()..])
+            };
             Some(json!({"kty": "RSA", "n": number(key.modulus), "e": number(key.exponent)}))
         }
         PublicKey::EC(point) => {
@@ -155,7 +183,8 @@ fn public_key(pem: &str) -> Option<Value> {
                 48 => "P-384",
                 _ => return None,
             };
-            (*first == 4).then(|| json!({"kty": "EC", "crv": curve, "x": encode(x), "y": encode(y)}))
+            (*first == 4)
+                .then(|| json!({"kty": "EC", "crv": curve, "x": encode(x), "y": encode(y)}))
         }
         _ => None,
     }

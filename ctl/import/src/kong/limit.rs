@@ -7,19 +7,30 @@ use super::{Kong, identity, plugin::Plugin};
 use crate::{SourcePosition, field::put, node::Node, rule::Rule};
 
 /// The periods of `rate-limiting` with their lengths.
-const PERIODS: [(&str, &str); 4] = [("second", "1s"), ("minute", "1m"), ("hour", "1h"), ("day", "1d")];
+const PERIODS: [(&str, &str); 4] = [
+    ("second", "1s"),
+    ("minute", "1m"),
+    ("hour", "1h"),
+    ("day", "1d"),
+];
 
 impl Kong<'_> {
     /// Returns the fields that define the limits of a `rate-limit` policy, or `None` if the config
     /// sets no limit.
     pub(super) fn limit_fields(&self, config: &Node) -> Option<Value> {
         let limits = PERIODS.iter().filter_map(|(period, per)| {
-            Some(((*period).to_owned(), json!({"requests": config.number(period)?, "per": per})))
+            Some((
+                (*period).to_owned(),
+                json!({"requests": config.number(period)?, "per": per}),
+            ))
         });
         let limits: Map<String, Value> = limits.collect();
         match limits.len() {
             0 => None,
-            1 => limits.into_values().next().map(|limit| json!({"limit": limit})),
+            1 => limits
+                .into_values()
+                .next()
+                .map(|limit| json!({"limit": limit})),
             _ => Some(json!({"limits": limits})),
         }
     }
@@ -31,11 +42,18 @@ impl Kong<'_> {
             return;
         }
         let position = &plugin.node.position;
-        let month =
-            config.number("month").map(|requests| json!({"limit": {"requests": requests, "per": "month"}}));
-        let kinds = [("rate-limit", "limit", self.limit_fields(config)), ("quota", "quota", month)];
+        let month = config
+            .number("month")
+            .map(|requests| json!({"limit": {"requests": requests, "per": "month"}}));
+        let kinds = [
+            ("rate-limit", "limit", self.limit_fields(config)),
+            ("quota", "quota", month),
+        ];
         if config.get("year").is_some() || kinds.iter().all(|(_, _, fields)| fields.is_none()) {
-            return rule.close(position, "limits need an integer for a second, minute, hour, day or month");
+            return rule.close(
+                position,
+                "limits need an integer for a second, minute, hour, day or month",
+            );
         }
         let by = match config.text("limit_by").unwrap_or("consumer") {
             "consumer" => json!("consumer"),
@@ -60,7 +78,10 @@ impl Kong<'_> {
                 policy["refusal"] = json!({"status": status});
             }
             let name = format!("{}-{end}", plugin.scope().unwrap_or("all"));
-            names.push(self.output.add(Kind::Policy, &name, policy, vec![position.to_string()]));
+            names.push(
+                self.output
+                    .add(Kind::Policy, &name, policy, vec![position.to_string()]),
+            );
         }
         rule.treatment.policies.extend(names.iter().cloned());
         self.limits.insert(identity(plugin.node), names);
@@ -77,10 +98,19 @@ impl Kong<'_> {
         self.output.attach(rule, "body-limit", policy, position);
     }
 
-    pub(super) fn ip_restriction(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn ip_restriction(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let mut policy = json!({"type": "ip"});
         for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
-            put(&mut policy, field, [config.texts(field), config.texts(old)].concat());
+            put(
+                &mut policy,
+                field,
+                [config.texts(field), config.texts(old)].concat(),
+            );
         }
         self.output.attach(rule, "ip", policy, position);
     }

@@ -31,7 +31,9 @@ impl<'k> Owner<'k> {
     fn name(self) -> Option<&'k str> {
         match self {
             Self::Name(name) => Some(name),
-            Self::Node(node) => ["name", "username", "id"].iter().find_map(|key| node.text(key)),
+            Self::Node(node) => ["name", "username", "id"]
+                .iter()
+                .find_map(|key| node.text(key)),
         }
     }
 }
@@ -50,10 +52,13 @@ impl<'k> Plugin<'k> {
     fn new(node: &'k Node) -> Option<Self> {
         Some(Self {
             node,
-            name: node.text("name").filter(|_| node.flag("enabled") != Some(false))?,
+            name: node
+                .text("name")
+                .filter(|_| node.flag("enabled") != Some(false))?,
             route: Owner::named(node, "route"),
             service: Owner::named(node, "service"),
-            consumer: Owner::named(node, "consumer").or_else(|| Owner::named(node, "consumer_group")),
+            consumer: Owner::named(node, "consumer")
+                .or_else(|| Owner::named(node, "consumer_group")),
         })
     }
 
@@ -73,7 +78,10 @@ impl<'k> Plugin<'k> {
     }
 
     pub(super) fn config(&self) -> Node {
-        self.node.get("config").cloned().unwrap_or_else(|| Node::null(&self.node.position))
+        self.node
+            .get("config")
+            .cloned()
+            .unwrap_or_else(|| Node::null(&self.node.position))
     }
 }
 
@@ -87,30 +95,54 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
     let mut plugins: Vec<Plugin<'_>> = plugins_of(root).collect();
     let services = root.list("services").iter();
     for service in services.clone() {
-        plugins.extend(
-            plugins_of(service).map(|plugin| Plugin { service: Some(Owner::Node(service)), ..plugin }),
-        );
+        plugins.extend(plugins_of(service).map(|plugin| Plugin {
+            service: Some(Owner::Node(service)),
+            ..plugin
+        }));
     }
-    for route in root.list("routes").iter().chain(services.flat_map(|service| service.list("routes"))) {
-        plugins.extend(plugins_of(route).map(|plugin| Plugin { route: Some(Owner::Node(route)), ..plugin }));
+    for route in root
+        .list("routes")
+        .iter()
+        .chain(services.flat_map(|service| service.list("routes")))
+    {
+        plugins.extend(plugins_of(route).map(|plugin| Plugin {
+            route: Some(Owner::Node(route)),
+            ..plugin
+        }));
     }
-    for consumer in root.list("consumers").iter().chain(root.list("consumer_groups")) {
-        plugins.extend(
-            plugins_of(consumer).map(|plugin| Plugin { consumer: Some(Owner::Node(consumer)), ..plugin }),
-        );
+    for consumer in root
+        .list("consumers")
+        .iter()
+        .chain(root.list("consumer_groups"))
+    {
+        plugins.extend(plugins_of(consumer).map(|plugin| Plugin {
+            consumer: Some(Owner::Node(consumer)),
+            ..plugin
+        }));
     }
     plugins
 }
 
 impl<'k> Kong<'k> {
     /// Applies the plugins of a route. Among plugins of the same name, the most specific one wins.
-    pub(super) fn apply_plugins(&mut self, route: &'k Node, service: Option<&'k Node>, rule: &mut Rule) {
+    pub(super) fn apply_plugins(
+        &mut self,
+        route: &'k Node,
+        service: Option<&'k Node>,
+        rule: &mut Rule,
+    ) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
         let rank = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());
-        for plugin in self.plugins.iter().filter(|plugin| plugin.consumer.is_none()) {
+        for plugin in self
+            .plugins
+            .iter()
+            .filter(|plugin| plugin.consumer.is_none())
+        {
             let runs = plugin.route.is_none_or(|owner| owner.is(Some(route)))
                 && plugin.service.is_none_or(|owner| owner.is(service));
-            let is_better = chosen.get(plugin.name).is_none_or(|other| rank(plugin) > rank(other));
+            let is_better = chosen
+                .get(plugin.name)
+                .is_none_or(|other| rank(plugin) > rank(other));
             if runs && is_better {
                 chosen.insert(plugin.name, *plugin);
             }
@@ -164,7 +196,8 @@ impl<'k> Kong<'k> {
                 self.output.attach(rule, "grpc-web", policy, position);
             }
             "acme" => {
-                self.output.order_certificate(&config.texts("domains"), position);
+                self.output
+                    .order_certificate(&config.texts("domains"), position);
             }
             "proxy-cache" | "proxy-cache-advanced" => {
                 let text = "`proxy-cache` is left out. Use the policy `cache`";
@@ -175,7 +208,10 @@ impl<'k> Kong<'k> {
                             access log, and sinks for OpenTelemetry";
                 self.output.report(Effect::Changed, position, text, rule);
             }
-            name => rule.close(position, format!("the plugin `{name}` has no equivalent{}", advice(name))),
+            name => rule.close(
+                position,
+                format!("the plugin `{name}` has no equivalent{}", advice(name)),
+            ),
         }
     }
 }
@@ -203,12 +239,16 @@ fn advice(name: &str) -> &'static str {
         "oauth2" => ". Use the policies `token-issuer` and `jwt`, or an identity provider",
         "oauth2-introspection" => ". Use the policy `introspect`",
         "hmac-auth" => ". Use API keys, or let the service check the signatures",
-        "ldap-auth" | "ldap-auth-advanced" => ". Use the policy `login` or `jwt` with an identity provider",
+        "ldap-auth" | "ldap-auth-advanced" => {
+            ". Use the policy `login` or `jwt` with an identity provider"
+        }
         "mtls-auth" | "header-cert-auth" => ". Use the policy `client-certificate`",
         "rate-limiting-advanced" | "response-ratelimiting" => {
             ". Use the policy `rate-limit`, with `cost` if needed"
         }
-        "pre-function" | "post-function" | "opa" => ". Use expressions, or the policy `forward-auth`",
+        "pre-function" | "post-function" | "opa" => {
+            ". Use expressions, or the policy `forward-auth`"
+        }
         "request-validator" => ". Use the policy `validate`",
         "canary" => ". Use several `upstreams` with weights",
         _ => "",

@@ -32,11 +32,18 @@ impl Priority {
         let hosts = route.texts("hosts");
         let has_regex = path.is_some_and(|path| is_regex(path, expects_tilde));
         Self {
-            conditions: kinds.iter().filter(|kind| !route.list(kind).is_empty()).count(),
+            conditions: kinds
+                .iter()
+                .filter(|kind| !route.list(kind).is_empty())
+                .count(),
             has_only_exact_hosts: !hosts.is_empty() && hosts.iter().all(|host| !host.contains('*')),
             headers: route.entries("headers").count(),
             has_regex,
-            regex_priority: if has_regex { route.number("regex_priority").unwrap_or(0) } else { 0 },
+            regex_priority: if has_regex {
+                route.number("regex_priority").unwrap_or(0)
+            } else {
+                0
+            },
             path_length: path.filter(|_| !has_regex).map_or(0, str::len),
         }
     }
@@ -46,16 +53,27 @@ impl Priority {
 /// path a regular expression.
 fn is_regex(path: &str, expects_tilde: bool) -> bool {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "._~/%-".contains(char);
-    if expects_tilde { path.starts_with('~') } else { !path.chars().all(is_plain) }
+    if expects_tilde {
+        path.starts_with('~')
+    } else {
+        !path.chars().all(is_plain)
+    }
 }
 
 impl<'k> Kong<'k> {
     /// Translates a route. The result has a rule for each path.
-    pub(super) fn route(&mut self, route: &'k Node, service: Option<&'k Node>) -> Vec<(Priority, Rule)> {
+    pub(super) fn route(
+        &mut self,
+        route: &'k Node,
+        service: Option<&'k Node>,
+    ) -> Vec<(Priority, Rule)> {
         if service.is_some_and(|service| service.flag("enabled") == Some(false)) {
             return Vec::new();
         }
-        let name = route.text("name").or_else(|| service?.text("name")).unwrap_or("route");
+        let name = route
+            .text("name")
+            .or_else(|| service?.text("name"))
+            .unwrap_or("route");
         let mut rule = Rule::new(name, &route.position);
         self.record_use(route, &rule);
         let protocols = route.texts("protocols");
@@ -68,18 +86,20 @@ impl<'k> Kong<'k> {
             return Vec::new();
         }
         if route.get("expression").is_some() {
-            let text =
-                "routes with an `expression` can't be read. Write its conditions as `match` of a route";
+            let text = "routes with an `expression` can't be read. Write its conditions as `match` of a route";
             self.output.skip(&route.position, name, text);
             return Vec::new();
         }
         let condition = self.condition(route, &mut rule);
         let has = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
         // Kong also accepts HTTPS on routes for HTTP.
-        rule.treatment.https_redirect = (has("https") || has("grpcs")) && !has("http") && !has("grpc");
+        rule.treatment.https_redirect =
+            (has("https") || has("grpcs")) && !has("http") && !has("grpc");
         if let Some(service) = service {
             let upstream = self.upstream(service, &mut rule);
-            rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
+            rule.treatment
+                .action
+                .insert("upstream".to_owned(), json!(upstream));
             if !route.is_on("preserve_host") {
                 rule.treatment.host = self.host_of(service);
             }
@@ -89,7 +109,8 @@ impl<'k> Kong<'k> {
             rule.treatment.request.describe_client();
             let text = "targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. \
                         If they need them, set them in `request.headers`, with `request.path` or `request.id`";
-            self.output.report(Effect::Changed, &route.position, text, &rule);
+            self.output
+                .report(Effect::Changed, &route.position, text, &rule);
         }
         if rule.treatment.action.is_empty() {
             rule.close(&route.position, "the route has no service in this file");
@@ -100,21 +121,33 @@ impl<'k> Kong<'k> {
     /// Translates all conditions except the path.
     fn condition(&self, route: &Node, rule: &mut Rule) -> Condition {
         let mut condition = Condition::new(Path::ANY);
-        condition.methods = route.texts("methods").iter().map(|method| method.to_ascii_uppercase()).collect();
+        condition.methods = route
+            .texts("methods")
+            .iter()
+            .map(|method| method.to_ascii_uppercase())
+            .collect();
         let hosts = route.texts("hosts");
-        rule.hosts =
-            hosts.iter().map(|host| host::normalize(host)).filter(|host| host::is_valid(host)).collect();
+        rule.hosts = hosts
+            .iter()
+            .map(|host| host::normalize(host))
+            .filter(|host| host::is_valid(host))
+            .collect();
         if rule.hosts.len() < hosts.len() {
             let text = "only the first label of a host can be a wildcard. Name the other hosts";
             rule.close(&route.position, text);
         }
         if let Some(headers) = route.get("headers") {
             for (name, _) in headers.fields() {
-                condition.headers.insert(name.to_ascii_lowercase(), header(&headers.texts(name)));
+                condition
+                    .headers
+                    .insert(name.to_ascii_lowercase(), header(&headers.texts(name)));
             }
         }
         if !route.list("snis").is_empty() {
-            rule.close(&route.position, "routes can't depend on the SNI. Use `hosts`");
+            rule.close(
+                &route.position,
+                "routes can't depend on the SNI. Use `hosts`",
+            );
         }
         condition
     }
@@ -130,8 +163,10 @@ impl<'k> Kong<'k> {
         let is_stripped = route.flag("strip_path") != Some(false);
         let mut paths = route.texts("paths");
         // A plugin may have replaced the whole path.
-        let keeps_path = rule.treatment.rewrite == Rewrite::None && !rule.treatment.responds_directly();
-        let joins_segments = route.text("path_handling") == Some("v1") && !base.is_empty() && keeps_path;
+        let keeps_path =
+            rule.treatment.rewrite == Rewrite::None && !rule.treatment.responds_directly();
+        let joins_segments =
+            route.text("path_handling") == Some("v1") && !base.is_empty() && keeps_path;
         let mut rule = rule.clone();
         if joins_segments
             && (!is_stripped || paths.is_empty() || paths.iter().any(|path| path.ends_with('/')))
@@ -156,8 +191,15 @@ impl<'k> Kong<'k> {
             is_possible
         });
         let rules = paths.iter().enumerate().map(|(at, text)| {
-            let mut rule = Rule { is_synthetic: at > 0, ..rule.clone() };
-            let (is_stripped, base) = if keeps_path { (is_stripped, base.as_str()) } else { (false, "") };
+            let mut rule = Rule {
+                is_synthetic: at > 0,
+                ..rule.clone()
+            };
+            let (is_stripped, base) = if keeps_path {
+                (is_stripped, base.as_str())
+            } else {
+                (false, "")
+            };
             let (path, rewrite) = match is_regex(text, self.expects_tilde()) {
                 true => regex(text.trim_start_matches('~'), is_stripped, base, &mut rule),
                 false => translate_plain_path(text, is_stripped, base),
@@ -165,7 +207,10 @@ impl<'k> Kong<'k> {
             if keeps_path {
                 rule.treatment.rewrite = rewrite;
             }
-            rule.conditions = vec![Condition { path, ..condition.clone() }];
+            rule.conditions = vec![Condition {
+                path,
+                ..condition.clone()
+            }];
             (Priority::new(route, Some(text), self.expects_tilde()), rule)
         });
         rules.collect()
@@ -179,33 +224,50 @@ fn header(values: &[String]) -> Value {
         None => regex::escape(value),
     };
     match values {
-        [value] if !value.starts_with("~*") && !value.contains(|char: char| char.is_alphabetic()) => {
+        [value]
+            if !value.starts_with("~*") && !value.contains(|char: char| char.is_alphabetic()) =>
+        {
             json!({"exact": value})
         }
-        _ => json!({"regex": format!("(?i){}", values.iter().map(pattern).collect::<Vec<_>>().join("|"))}),
+        _ => {
+            json!({"regex": format!("(?i){}", values.iter().map(pattern).collect::<Vec<_>>().join("|"))})
+        }
     }
 }
 
 fn translate_plain_path(text: &str, is_stripped: bool, base: &str) -> (Path, Rewrite) {
-    let own = if is_stripped { "" } else { text.trim_end_matches('/') };
+    let own = if is_stripped {
+        ""
+    } else {
+        text.trim_end_matches('/')
+    };
     let to = format!("{base}{own}");
-    let rewrite = if to == text.trim_end_matches('/') { Rewrite::None } else { Rewrite::Prefix(to) };
+    let rewrite = if to == text.trim_end_matches('/') {
+        Rewrite::None
+    } else {
+        Rewrite::Prefix(to)
+    };
     (Path::Start(text.to_owned()), rewrite)
 }
 
 fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
     let Some(whole) = pattern::from_start(found) else {
-        let text =
-            format!("the expression `{found}` uses look-around or back references. Write it without them");
+        let text = format!(
+            "the expression `{found}` uses look-around or back references. Write it without them"
+        );
         rule.close_itself(text);
-        let wider = pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
+        let wider =
+            pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
     // Kong strips the matched part, which is the whole path for such expressions.
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
     let (found, rest) = (found.trim_start_matches('^'), text::group("rest"));
     let parts = |regex: String, new: String| {
-        (Path::Regex(regex), Rewrite::Parts(model::template::escape(base) + &new))
+        (
+            Path::Regex(regex),
+            Rewrite::Parts(model::template::escape(base) + &new),
+        )
     };
     match (is_stripped, base.is_empty()) {
         (false, true) => (Path::Regex(whole), Rewrite::None),
@@ -214,7 +276,9 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
         (true, false) if covers_all => (Path::Regex(whole), Rewrite::Full(base.to_owned())),
         (true, true) => parts(format!("(?:{found})/?(?<rest>.*)"), format!("/{rest}")),
         // Kong inserts a slash between the service path and a remainder that lacks one.
-        (true, false) if found.ends_with('/') => parts(format!("(?:{found})(?<rest>.*)"), format!("/{rest}")),
+        (true, false) if found.ends_with('/') => {
+            parts(format!("(?:{found})(?<rest>.*)"), format!("/{rest}"))
+        }
         (true, false) => {
             let text = format!(
                 "Kong replaces the part of the path that fits `{found}`. End the expression with `/` or `$`"
@@ -243,9 +307,16 @@ routes:
         let mut routes: Vec<&Node> = root.list("routes").iter().collect();
         routes.sort_by_key(|route| {
             let paths = route.texts("paths");
-            std::cmp::Reverse(Priority::new(route, paths.first().map(String::as_str), true))
+            std::cmp::Reverse(Priority::new(
+                route,
+                paths.first().map(String::as_str),
+                true,
+            ))
         });
-        let names: Vec<&str> = routes.iter().filter_map(|route| route.text("name")).collect();
+        let names: Vec<&str> = routes
+            .iter()
+            .filter_map(|route| route.text("name"))
+            .collect();
         assert_eq!(names, ["host", "method", "wildcard", "regex", "path"]);
     }
 }

@@ -4,8 +4,12 @@ use crate::text::literal;
 
 /// The prefixes of headers that Kong sets after authentication. The client's request lacks them, or
 /// has forged values.
-const IDENTITY_HEADERS: [&str; 4] =
-    ["x-consumer-", "x-credential-", "x-authenticated-", "x-anonymous-consumer"];
+const IDENTITY_HEADERS: [&str; 4] = [
+    "x-consumer-",
+    "x-credential-",
+    "x-authenticated-",
+    "x-anonymous-consumer",
+];
 
 /// Translates a value to an expression. Returns `None` if a template in it has no equivalent.
 pub(super) fn translate(mut value: &str) -> Option<String> {
@@ -38,9 +42,17 @@ fn alternatives(lua: &str) -> Option<String> {
 /// Translates `headers.name`, `headers["name"]`, a query parameter or the consumer. Returns the
 /// condition that the value exists, and the value.
 fn entry(operand: &str) -> Option<(String, String)> {
-    let consumer = || ("has(caller.consumer)".to_owned(), "caller.consumer".to_owned());
+    let consumer = || {
+        (
+            "has(caller.consumer)".to_owned(),
+            "caller.consumer".to_owned(),
+        )
+    };
     let (table, rest) = operand.split_at(operand.find(['.', '['])?);
-    let is_name = |name: &&str| name.chars().all(|char| char.is_ascii_alphanumeric() || char == '_');
+    let is_name = |name: &&str| {
+        name.chars()
+            .all(|char| char.is_ascii_alphanumeric() || char == '_')
+    };
     let key = match rest.strip_prefix('[') {
         Some(quoted) => unquote(quoted.strip_suffix(']')?)?,
         None => rest.strip_prefix('.').filter(is_name)?,
@@ -50,7 +62,13 @@ fn entry(operand: &str) -> Option<(String, String)> {
     let (map, key) = match table {
         "consumer" if key == "username" => return Some(consumer()),
         "headers" if header == "x-consumer-username" => return Some(consumer()),
-        "headers" if IDENTITY_HEADERS.iter().any(|prefix| header.starts_with(prefix)) => return None,
+        "headers"
+            if IDENTITY_HEADERS
+                .iter()
+                .any(|prefix| header.starts_with(prefix)) =>
+        {
+            return None;
+        }
         "headers" => ("request.headers", literal(&key.to_ascii_lowercase())),
         "query_params" => ("request.query", literal(key)),
         _ => return None,
@@ -60,7 +78,9 @@ fn entry(operand: &str) -> Option<(String, String)> {
 
 /// Returns the content of a Lua string without escapes.
 fn unquote(text: &str) -> Option<&str> {
-    let content = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote))?;
+    let content = ['"', '\'']
+        .into_iter()
+        .find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote))?;
     (!content.contains(['"', '\'', '\\'])).then_some(content)
 }
 
@@ -71,9 +91,20 @@ mod tests {
     #[test]
     fn identity_headers_are_not_taken_from_the_client() {
         let consumer = translate(r#"$(headers["X-Consumer-Username"] or "anon")"#);
-        assert_eq!(consumer.as_deref(), Some("(has(caller.consumer) ? caller.consumer : 'anon')"));
-        for name in ["x-consumer-id", "x_credential_identifier", "X-Authenticated-Scope"] {
-            assert_eq!(translate(&format!("$(headers['{name}'] or 'a')")), None, "{name}");
+        assert_eq!(
+            consumer.as_deref(),
+            Some("(has(caller.consumer) ? caller.consumer : 'anon')")
+        );
+        for name in [
+            "x-consumer-id",
+            "x_credential_identifier",
+            "X-Authenticated-Scope",
+        ] {
+            assert_eq!(
+                translate(&format!("$(headers['{name}'] or 'a')")),
+                None,
+                "{name}"
+            );
         }
     }
 }

@@ -31,7 +31,9 @@ fn address(service: &Node) -> Option<Address> {
         return Address::parse(url);
     }
     let protocol = service.text("protocol").unwrap_or("http");
-    let port = service.number("port").map_or("80".to_owned(), |port| port.to_string());
+    let port = service
+        .number("port")
+        .map_or("80".to_owned(), |port| port.to_string());
     Address::parse(&format!("{protocol}://{}:{port}", service.text("host")?))
 }
 
@@ -58,14 +60,23 @@ impl<'k> Kong<'k> {
         if let Some(tls) = upstream.get_mut("tls") {
             let authorities = service.texts("ca_certificates");
             let known = self.root.list("ca_certificates").iter();
-            let known = known.filter(|known| authorities.iter().any(|id| is_named(known, Some(id))));
-            let pem: String =
-                known.filter_map(|known| Some(known.text("cert")?.trim().to_owned() + "\n")).collect();
+            let known =
+                known.filter(|known| authorities.iter().any(|id| is_named(known, Some(id))));
+            let pem: String = known
+                .filter_map(|known| Some(known.text("cert")?.trim().to_owned() + "\n"))
+                .collect();
             put(tls, "ca", (!pem.is_empty()).then_some(pem));
         }
-        let limit =
-            |field| milliseconds(service.number(field).unwrap_or(TIMEOUT_MS).clamp(1, TIMEOUT_MS_MAX));
-        upstream["timeout"] = json!({"connect": limit("connect_timeout"), "response": limit("read_timeout")});
+        let limit = |field| {
+            milliseconds(
+                service
+                    .number(field)
+                    .unwrap_or(TIMEOUT_MS)
+                    .clamp(1, TIMEOUT_MS_MAX),
+            )
+        };
+        upstream["timeout"] =
+            json!({"connect": limit("connect_timeout"), "response": limit("read_timeout")});
         if let Some(retries) = service.number("retries") {
             upstream["retry"] = json!({"attempts": retries.min(10)});
         }
@@ -84,18 +95,27 @@ impl<'k> Kong<'k> {
     /// Returns the upstream of Kong with this name.
     fn find_upstream(&self, name: &str) -> Option<&'k Node> {
         let mut upstreams = self.root.list("upstreams").iter();
-        upstreams.find(|upstream| upstream.text("name").is_some_and(|known| known.eq_ignore_ascii_case(name)))
+        upstreams.find(|upstream| {
+            upstream
+                .text("name")
+                .is_some_and(|known| known.eq_ignore_ascii_case(name))
+        })
     }
 
     /// Returns the `Host` that Kong sends to a service.
     pub(super) fn host_of(&self, service: &Node) -> Option<String> {
         let address = address(service)?;
-        let Some(upstream) = self.find_upstream(&address.host) else { return Some(address.authority()) };
+        let Some(upstream) = self.find_upstream(&address.host) else {
+            return Some(address.authority());
+        };
         let only_target = || match upstream.list("targets") {
             [target] => target.text("target").map(str::to_owned),
             _ => None,
         };
-        let host = upstream.text("host_header").map(str::to_owned).or_else(only_target);
+        let host = upstream
+            .text("host_header")
+            .map(str::to_owned)
+            .or_else(only_target);
         Some(host.unwrap_or(address.host))
     }
 
@@ -106,13 +126,20 @@ impl<'k> Kong<'k> {
             .list("targets")
             .iter()
             .filter(|target| is_named(upstream, reference(target, "upstream")));
-        let targets = upstream.list("targets").iter().chain(own).filter_map(|target| {
-            let (host, port) = address::split_port(target.text("target")?, 8000)?;
-            let weight = target.number("weight").unwrap_or(100);
-            Some(json!({"address": format!("{host}:{port}"), "weight": weight}))
-        });
+        let targets = upstream
+            .list("targets")
+            .iter()
+            .chain(own)
+            .filter_map(|target| {
+                let (host, port) = address::split_port(target.text("target")?, 8000)?;
+                let weight = target.number("weight").unwrap_or(100);
+                Some(json!({"address": format!("{host}:{port}"), "weight": weight}))
+            });
         let mut targets: Vec<Value> = targets.collect();
-        if targets.iter().all(|target| target["weight"] == targets[0]["weight"] && target["weight"] != 0) {
+        if targets
+            .iter()
+            .all(|target| target["weight"] == targets[0]["weight"] && target["weight"] != 0)
+        {
             targets
                 .iter_mut()
                 .filter_map(Value::as_object_mut)
@@ -136,10 +163,18 @@ impl<'k> Kong<'k> {
         };
         put(fields, "balance", balance);
         let mut health = json!({});
-        put(&mut health, "active", upstream.at(&["healthchecks", "active"]).and_then(active_check));
+        put(
+            &mut health,
+            "active",
+            upstream
+                .at(&["healthchecks", "active"])
+                .and_then(active_check),
+        );
         let failures = upstream.at(&["healthchecks", "passive", "unhealthy"]);
         let failures = failures.into_iter().flat_map(|unhealthy| {
-            ["http_failures", "tcp_failures", "timeouts"].iter().filter_map(|field| unhealthy.number(field))
+            ["http_failures", "tcp_failures", "timeouts"]
+                .iter()
+                .filter_map(|field| unhealthy.number(field))
         });
         if let Some(failures) = failures.filter(|count| *count > 0).min() {
             health["passive"] = json!({"failures": failures});
@@ -150,11 +185,22 @@ impl<'k> Kong<'k> {
 
 /// Translates active health checks. They are off while the interval is 0.
 fn active_check(active: &Node) -> Option<Value> {
-    let seconds =
-        |path: &[&str]| active.at(path)?.as_text()?.parse::<f64>().ok().filter(|seconds| *seconds > 0.0);
-    let interval = seconds(&["healthy", "interval"]).or_else(|| seconds(&["unhealthy", "interval"]))?;
+    let seconds = |path: &[&str]| {
+        active
+            .at(path)?
+            .as_text()?
+            .parse::<f64>()
+            .ok()
+            .filter(|seconds| *seconds > 0.0)
+    };
+    let interval =
+        seconds(&["healthy", "interval"]).or_else(|| seconds(&["unhealthy", "interval"]))?;
     // The cast saturates for negative and very large numbers.
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "saturates"
+    )]
     let text = |seconds: f64| milliseconds(((seconds * 1_000.0) as u64).clamp(100, TIMEOUT_MS_MAX));
     let path = active.text("http_path").unwrap_or("/");
     let mut check = match active.text("type") {

@@ -8,18 +8,31 @@ use crate::{Effect, field::put, rule::Rule, text::milliseconds};
 /// The maximum `ttl` of the policy `cache`, in milliseconds: a year.
 const TTL_MS_MAX: u64 = 31_536_000_000;
 /// The variables that the key of the policy `cache` covers.
-const KEY_VARIABLES: [&str; 9] =
-    ["scheme", "host", "http_host", "proxy_host", "request_method", "request_uri", "uri", "is_args", "args"];
+const KEY_VARIABLES: [&str; 9] = [
+    "scheme",
+    "host",
+    "http_host",
+    "proxy_host",
+    "request_method",
+    "request_uri",
+    "uri",
+    "is_args",
+    "args",
+];
 
 /// Returns a directive with which nginx keeps responses apart that the policy would share.
 fn find_restriction<'n>(scope: &Scope<'n>) -> Option<&'n Directive> {
     let is_covered = |key: &&Directive| {
         let mut variables = key.first().split('$').skip(1);
-        variables.all(|name| KEY_VARIABLES.contains(&name.trim_matches(|char: char| !char.is_alphabetic())))
+        variables.all(|name| {
+            KEY_VARIABLES.contains(&name.trim_matches(|char: char| !char.is_alphabetic()))
+        })
     };
     let exceptions = [scope.all("proxy_no_cache"), scope.all("proxy_cache_bypass")].concat();
     // Upgrades always bypass the cache.
-    let exception = exceptions.into_iter().find(|exception| exception.arguments != ["$http_upgrade"]);
+    let exception = exceptions
+        .into_iter()
+        .find(|exception| exception.arguments != ["$http_upgrade"]);
     exception.or_else(|| scope.one("proxy_cache_key").filter(|key| !is_covered(key)))
 }
 
@@ -27,7 +40,9 @@ fn find_restriction<'n>(scope: &Scope<'n>) -> Option<&'n Directive> {
 fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
     let mut ttl = Map::new();
     for valid in scope.all("proxy_cache_valid") {
-        let Some((last, statuses)) = valid.arguments.split_last() else { continue };
+        let Some((last, statuses)) = valid.arguments.split_last() else {
+            continue;
+        };
         let Some(duration) = time(last) else { continue };
         let duration = (duration - duration % 1_000).min(TTL_MS_MAX);
         let statuses: Vec<&str> = match statuses {
@@ -36,8 +51,12 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
             _ => statuses.iter().map(String::as_str).collect(),
         };
         // The policy stores whole responses, and answers ranges and conditions from them.
-        for status in statuses.into_iter().filter(|status| !matches!(*status, "206" | "304")) {
-            ttl.entry(status).or_insert_with(|| json!(milliseconds(duration)));
+        for status in statuses
+            .into_iter()
+            .filter(|status| !matches!(*status, "206" | "304"))
+        {
+            ttl.entry(status)
+                .or_insert_with(|| json!(milliseconds(duration)));
         }
     }
     ttl
@@ -46,14 +65,20 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
 impl Nginx<'_> {
     /// Translates `proxy_cache` to the policy `cache`, unless that would share more responses.
     pub(super) fn cache(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
-        let Some(cache) = scope.one("proxy_cache").filter(|cache| cache.first() != "off") else { return };
+        let Some(cache) = scope
+            .one("proxy_cache")
+            .filter(|cache| cache.first() != "off")
+        else {
+            return;
+        };
         if cache.first().contains('$') {
             let text = "`proxy_cache` is left out because its variable can be `off`. Use the policy `cache`";
             return self.report(Effect::Changed, cache, text, rule);
         }
         if let Some(restriction) = find_restriction(scope) {
             let name = &restriction.name;
-            let text = format!("`proxy_cache` is left out because of `{name}`. Use the policy `cache`");
+            let text =
+                format!("`proxy_cache` is left out because of `{name}`. Use the policy `cache`");
             return self.report(Effect::Changed, cache, &text, rule);
         }
         let mut policy = json!({"type": "cache"});
@@ -64,7 +89,10 @@ impl Nginx<'_> {
                     address or headers in `request.headers` bypasses it. It adds `Cache-Status`, and \
                     may change `Accept-Encoding`";
         self.report(Effect::Changed, cache, text, rule);
-        let mut ignored = scope.all("proxy_ignore_headers").into_iter().flat_map(|names| &names.arguments);
+        let mut ignored = scope
+            .all("proxy_ignore_headers")
+            .into_iter()
+            .flat_map(|names| &names.arguments);
         if !ignored.any(|name| name.eq_ignore_ascii_case("x-accel-expires")) {
             let text = "the policy `cache` ignores `X-Accel-Expires`, so it can share a response that nginx did \
                         not store. Targets that send `X-Accel-Expires: 0` must add `Cache-Control: no-store`";

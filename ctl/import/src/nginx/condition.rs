@@ -30,9 +30,22 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
     ) -> (Vec<Rule>, Vec<Rule>) {
         let (mut rules, mut other_hosts) = (Vec::new(), Vec::new());
-        for block in scope.own().iter().filter(|directive| directive.name == "if").map(Directive::mark) {
-            if block.block.iter().all(|directive| is_passive(directive) || self.is_passive_set(directive)) {
-                if block.block.iter().any(|directive| !directive.name.contains("log")) {
+        for block in scope
+            .own()
+            .iter()
+            .filter(|directive| directive.name == "if")
+            .map(Directive::mark)
+        {
+            if block
+                .block
+                .iter()
+                .all(|directive| is_passive(directive) || self.is_passive_set(directive))
+            {
+                if block
+                    .block
+                    .iter()
+                    .any(|directive| !directive.name.contains("log"))
+                {
                     let text = "this `if` is left out, with its changes to responses. For CORS, use the \
                                 policy `cors`";
                     self.report(Effect::Breaking, block, text, rule);
@@ -40,7 +53,8 @@ impl<'n> Nginx<'n> {
                 continue;
             }
             let is_reply = |directive: &Directive| {
-                matches!(directive.name.as_str(), "return" | "rewrite" | "break") || is_passive(directive)
+                matches!(directive.name.as_str(), "return" | "rewrite" | "break")
+                    || is_passive(directive)
             };
             let inner = scope.within(&block.block);
             let reply = inner.own_one("return").or_else(|| inner.own_one("rewrite"));
@@ -48,8 +62,11 @@ impl<'n> Nginx<'n> {
             let text = text.strip_prefix('(').unwrap_or(&text);
             let text = text.strip_suffix(')').unwrap_or(text).trim();
             // A `rewrite` has a condition of its own.
-            let is_plain = |reply: &&Directive| reply.name == "return" || super::rewrite::is_for_all(reply);
-            let reply = reply.filter(is_plain).filter(|_| block.block.iter().all(is_reply));
+            let is_plain =
+                |reply: &&Directive| reply.name == "return" || super::rewrite::is_for_all(reply);
+            let reply = reply
+                .filter(is_plain)
+                .filter(|_| block.block.iter().all(is_reply));
             let branch = |conditions: Vec<Condition>, rule: &Rule| Rule {
                 name: format!("{}-if", rule.name),
                 position: block.position.clone(),
@@ -60,8 +77,13 @@ impl<'n> Nginx<'n> {
             if let (Some(reply), Some((is_negated, named))) = (reply, compare_hosts(text, rule)) {
                 let mut other = branch(vec![Condition::new(path.clone())], rule);
                 let is_rest = |own: &&str| !named.iter().any(|name| name == own);
-                let rest: Vec<String> = rule.patterns().filter(is_rest).map(str::to_owned).collect();
-                let (taken, kept) = if is_negated { (rest, named) } else { (named, Vec::new()) };
+                let rest: Vec<String> =
+                    rule.patterns().filter(is_rest).map(str::to_owned).collect();
+                let (taken, kept) = if is_negated {
+                    (rest, named)
+                } else {
+                    (named, Vec::new())
+                };
                 if taken.is_empty() {
                     continue;
                 }
@@ -76,7 +98,9 @@ impl<'n> Nginx<'n> {
                 }
                 continue;
             }
-            let status = reply.and_then(reply::answer).map_or(0, |(status, _)| status);
+            let status = reply
+                .and_then(reply::answer)
+                .map_or(0, |(status, _)| status);
             match (reply, parse(text, path)) {
                 (Some(reply), Some(Branch::Refused(expression))) if status >= 400 => {
                     if status != 403 {
@@ -88,7 +112,10 @@ impl<'n> Nginx<'n> {
                 }
                 (Some(reply), Some(Branch::Other(conditions, host))) => {
                     // Skip hosts that this server never receives.
-                    if host.as_ref().is_some_and(|host| !rule.patterns().any(|own| host::covers(own, host))) {
+                    if host
+                        .as_ref()
+                        .is_some_and(|host| !rule.patterns().any(|own| host::covers(own, host)))
+                    {
                         continue;
                     }
                     let mut other = branch(conditions, rule);
@@ -99,8 +126,9 @@ impl<'n> Nginx<'n> {
                 }
                 _ => {
                     let start: String = text.chars().take(40).collect();
-                    let text =
-                        format!("`if ({start}…` has no equivalent. Use another route with a condition");
+                    let text = format!(
+                        "`if ({start}…` has no equivalent. Use another route with a condition"
+                    );
                     rule.close(&block.position, text);
                 }
             }
@@ -112,8 +140,12 @@ impl<'n> Nginx<'n> {
 /// Evaluates a comparison of the host with `!=` or a regex. Returns whether it is negated, and the
 /// hosts of the rule that match its value. Returns `None` if these hosts can't be listed.
 fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
-    let rest = text.strip_prefix("$host ").or_else(|| text.strip_prefix("$http_host "))?;
-    let (operator, value) = rest.split_once(' ').filter(|(_, value)| !value.contains(':'))?;
+    let rest = text
+        .strip_prefix("$host ")
+        .or_else(|| text.strip_prefix("$http_host "))?;
+    let (operator, value) = rest
+        .split_once(' ')
+        .filter(|(_, value)| !value.contains(':'))?;
     let regex = match operator.trim_start_matches('!') {
         "=" if operator == "!=" && host::is_valid(value) => format!("^{}$", regex::escape(value)),
         "~" | "~*" => value.to_owned(),
@@ -122,15 +154,24 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<(bool, Vec<String>)> {
     let mut hosts = rule.hosts.clone();
     if rule.patterns().any(|own| own.starts_with('*')) {
         // Only a regex for whole hosts tells which hosts of a wildcard match.
-        let listed =
-            names::expand_regex(&regex).filter(|_| regex.starts_with('^') && regex.ends_with('$'))?;
-        if listed.iter().any(|name| name.contains('*') || !host::is_valid(name)) {
+        let listed = names::expand_regex(&regex)
+            .filter(|_| regex.starts_with('^') && regex.ends_with('$'))?;
+        if listed
+            .iter()
+            .any(|name| name.contains('*') || !host::is_valid(name))
+        {
             return None;
         }
-        hosts = listed.iter().map(|name| name.to_ascii_lowercase()).collect();
+        hosts = listed
+            .iter()
+            .map(|name| name.to_ascii_lowercase())
+            .collect();
         hosts.retain(|name| rule.patterns().any(|own| host::covers(own, name)));
     }
-    let regex = regex::RegexBuilder::new(&regex).case_insensitive(operator.ends_with('*')).build().ok()?;
+    let regex = regex::RegexBuilder::new(&regex)
+        .case_insensitive(operator.ends_with('*'))
+        .build()
+        .ok()?;
     hosts.retain(|name| regex.is_match(name));
     Some((operator.starts_with('!'), hosts))
 }
@@ -149,8 +190,9 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
         return None;
     }
     let mut condition = Condition::new(path.clone());
-    let (is_negated, operator) =
-        operator.strip_prefix('!').map_or((false, operator), |operator| (true, operator));
+    let (is_negated, operator) = operator
+        .strip_prefix('!')
+        .map_or((false, operator), |operator| (true, operator));
     if is_negated && variable == "scheme" && value == "https" {
         condition.scheme = Some("http");
         return Some(Branch::Other(vec![condition], None));
@@ -158,14 +200,19 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     let flags = if operator == "~*" { "(?i)" } else { "" };
     let is_regex = operator.starts_with('~');
     let matcher = || match is_regex {
-        true => regex::Regex::new(value).ok().map(|_| json!({"regex": format!("{flags}.*(?:{value}).*")})),
+        true => regex::Regex::new(value)
+            .ok()
+            .map(|_| json!({"regex": format!("{flags}.*(?:{value}).*")})),
         false => Some(json!({"exact": value})),
     };
     if is_negated {
         let actual = match variable.strip_prefix("http_") {
             _ if variable == "request_method" => "request.method".to_owned(),
             _ if matches!(variable, "host" | "http_host") => "request.host".to_owned(),
-            Some(header) => format!("request.headers[?{}].orValue('')", literal(&header.replace('_', "-"))),
+            Some(header) => format!(
+                "request.headers[?{}].orValue('')",
+                literal(&header.replace('_', "-"))
+            ),
             None => return None,
         };
         regex::Regex::new(value).ok()?;
@@ -176,11 +223,17 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     }
     match variable {
         "host" | "http_host" if !is_regex && host::is_valid(value) => {
-            return Some(Branch::Other(vec![condition], Some(value.to_ascii_lowercase())));
+            return Some(Branch::Other(
+                vec![condition],
+                Some(value.to_ascii_lowercase()),
+            ));
         }
         "scheme" if value == "http" => condition.scheme = Some("http"),
         "request_method" => {
-            let methods = value.trim_matches(['^', '$', '(', ')']).split('|').map(str::to_owned);
+            let methods = value
+                .trim_matches(['^', '$', '(', ')'])
+                .split('|')
+                .map(str::to_owned);
             condition.methods = methods.collect();
             let is_word = |method: &String| method.bytes().all(|byte| byte.is_ascii_uppercase());
             if !condition.methods.iter().all(is_word) {
@@ -203,7 +256,9 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
                 let mut condition = condition.clone();
                 match variable.strip_prefix("http_") {
                     Some(header) => condition.headers.insert(header.replace('_', "-"), matcher),
-                    None => condition.query.insert(variable.strip_prefix("arg_")?.to_owned(), matcher),
+                    None => condition
+                        .query
+                        .insert(variable.strip_prefix("arg_")?.to_owned(), matcher),
                 };
                 Some(condition)
             };

@@ -59,20 +59,48 @@ const HARMLESS: &str = "access_log error_log log_* open_* rewrite_log uninitiali
 /// Directives without a translation: the effect on a route, the names, and what to do. This table
 /// takes precedence over [`HARMLESS`].
 const UNSUPPORTED: &[(Effect, &str, &str)] = &[
-    (Closed, "proxy_method", "Let the target accept the client's method"),
-    (Closed, "proxy_set_body proxy_pass_request_*", "Use the policy `transform`"),
-    (Closed, "more_set_input_headers more_clear_input_headers", "Use `request.headers` of the route"),
-    (Closed, "ssl_crl", "Upload the list with `gwctl certificate set NAME --client-crl FILE`"),
-    (Closed, "modsecurity SecRulesEnabled app_protect_enable", "Use the policy `waf`"),
+    (
+        Closed,
+        "proxy_method",
+        "Let the target accept the client's method",
+    ),
+    (
+        Closed,
+        "proxy_set_body proxy_pass_request_*",
+        "Use the policy `transform`",
+    ),
+    (
+        Closed,
+        "more_set_input_headers more_clear_input_headers",
+        "Use `request.headers` of the route",
+    ),
+    (
+        Closed,
+        "ssl_crl",
+        "Upload the list with `gwctl certificate set NAME --client-crl FILE`",
+    ),
+    (
+        Closed,
+        "modsecurity SecRulesEnabled app_protect_enable",
+        "Use the policy `waf`",
+    ),
     (Closed, "auth_jwt", "Use the policy `jwt`"),
-    (Closed, "auth_ldap auth_pam auth_digest auth_gss", "Use the policy `forward-auth`"),
+    (
+        Closed,
+        "auth_ldap auth_pam auth_digest auth_gss",
+        "Use the policy `forward-auth`",
+    ),
     (
         Closed,
         "js_content js_access perl echo* access_by_lua* rewrite_by_lua* server_rewrite_by_lua* \
          content_by_lua* set_by_lua*",
         "Use expressions, or the policy `forward-auth`",
     ),
-    (Breaking, "sub_filter subs_filter ssi xslt_stylesheet image_filter", "Let the target do this"),
+    (
+        Breaking,
+        "sub_filter subs_filter ssi xslt_stylesheet image_filter",
+        "Let the target do this",
+    ),
     (
         Breaking,
         "js_body_filter js_header_filter body_filter_by_lua* header_filter_by_lua*",
@@ -83,24 +111,92 @@ const UNSUPPORTED: &[(Effect, &str, &str)] = &[
         "proxy_redirect proxy_cookie_path proxy_cookie_domain",
         "Use `response.public_urls` of the route",
     ),
-    (Breaking, "proxy_ssl_certificate grpc_ssl_certificate", "Use `tls.certificate` of the upstream"),
-    (Breaking, "proxy_ssl_trusted_certificate grpc_ssl_trusted_certificate", "Use `tls.ca` of the upstream"),
-    (Breaking, "grpc_ssl_verify grpc_ssl_name proxy_ssl_crl grpc_ssl_crl", "See `tls` of the upstream"),
-    (Breaking, "ssl_verify_client", "Use the policy `client-certificate`"),
-    (Breaking, "proxy_bind grpc_bind", "Let the target accept the addresses of the nodes"),
-    (Changed, "add_before_body add_after_body add_trailer gunzip userid pagespeed", "Let the target do this"),
-    (Changed, "proxy_cookie_flags set_cookie_flag", "Let the target set the flags"),
-    (Changed, "charset security_headers grpc_hide_header", "Use `response.headers` of the route"),
-    (Changed, "proxy_pass_header grpc_pass_header", "Check the headers that clients get"),
-    (Changed, "proxy_ignore_headers grpc_ignore_headers", "See `override` of the policy `cache`"),
-    (Changed, "proxy_intercept_errors grpc_intercept_errors", "Use the policy `error-pages` with `of: all`"),
-    (Changed, "merge_slashes", "Only routes with `raw_path` keep `//`"),
-    (Changed, "proxy_ignore_client_abort", "A request ends when its client disconnects"),
-    (Changed, "grpc_next_upstream* proxy_next_upstream_timeout", "Use `retry` of the upstream"),
-    (Changed, "health_check match", "Use `health` of the upstream"),
+    (
+        Breaking,
+        "proxy_ssl_certificate grpc_ssl_certificate",
+        "Use `tls.certificate` of the upstream",
+    ),
+    (
+        Breaking,
+        "proxy_ssl_trusted_certificate grpc_ssl_trusted_certificate",
+        "Use `tls.ca` of the upstream",
+    ),
+    (
+        Breaking,
+        "grpc_ssl_verify grpc_ssl_name proxy_ssl_crl grpc_ssl_crl",
+        "See `tls` of the upstream",
+    ),
+    (
+        Breaking,
+        "ssl_verify_client",
+        "Use the policy `client-certificate`",
+    ),
+    (
+        Breaking,
+        "proxy_bind grpc_bind",
+        "Let the target accept the addresses of the nodes",
+    ),
+    (
+        Changed,
+        "add_before_body add_after_body add_trailer gunzip userid pagespeed",
+        "Let the target do this",
+    ),
+    (
+        Changed,
+        "proxy_cookie_flags set_cookie_flag",
+        "Let the target set the flags",
+    ),
+    (
+        Changed,
+        "charset security_headers grpc_hide_header",
+        "Use `response.headers` of the route",
+    ),
+    (
+        Changed,
+        "proxy_pass_header grpc_pass_header",
+        "Check the headers that clients get",
+    ),
+    (
+        Changed,
+        "proxy_ignore_headers grpc_ignore_headers",
+        "See `override` of the policy `cache`",
+    ),
+    (
+        Changed,
+        "proxy_intercept_errors grpc_intercept_errors",
+        "Use the policy `error-pages` with `of: all`",
+    ),
+    (
+        Changed,
+        "merge_slashes",
+        "Only routes with `raw_path` keep `//`",
+    ),
+    (
+        Changed,
+        "proxy_ignore_client_abort",
+        "A request ends when its client disconnects",
+    ),
+    (
+        Changed,
+        "grpc_next_upstream* proxy_next_upstream_timeout",
+        "Use `retry` of the upstream",
+    ),
+    (
+        Changed,
+        "health_check match",
+        "Use `health` of the upstream",
+    ),
     (Changed, "mirror post_action", "Use `mirror` of the route"),
-    (Changed, "brotli zstd", "Use `encodings` of the policy `compress`"),
-    (Changed, "limit_rate proxy_limit_rate", "The speed of responses can't be limited"),
+    (
+        Changed,
+        "brotli zstd",
+        "Use `encodings` of the policy `compress`",
+    ),
+    (
+        Changed,
+        "limit_rate proxy_limit_rate",
+        "The speed of responses can't be limited",
+    ),
 ];
 
 /// What an import does with a directive.
@@ -118,8 +214,12 @@ pub(super) enum Handling {
 pub(super) fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|entry| {
         entry == name
-            || entry.strip_suffix('*').is_some_and(|start| name.starts_with(start))
-            || entry.strip_prefix('*').is_some_and(|end| name.ends_with(end))
+            || entry
+                .strip_suffix('*')
+                .is_some_and(|start| name.starts_with(start))
+            || entry
+                .strip_prefix('*')
+                .is_some_and(|end| name.ends_with(end))
     })
 }
 
@@ -128,7 +228,10 @@ pub(super) fn look_up(name: &str) -> Handling {
     if is_listed(READ, name) {
         return Handling::Accepted;
     }
-    match UNSUPPORTED.iter().find(|(_, names, _)| is_listed(names, name)) {
+    match UNSUPPORTED
+        .iter()
+        .find(|(_, names, _)| is_listed(names, name))
+    {
         Some(&(effect, _, advice)) => Handling::Unsupported(effect, advice),
         None if is_listed(HARMLESS, name) => Handling::Accepted,
         None => Handling::Unknown,

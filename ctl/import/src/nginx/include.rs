@@ -23,12 +23,20 @@ const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
 /// Parses a config and expands its includes. An `include` of a missing file is left in place.
 pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {
     let dump = split(text);
-    let folder = dump.first().and_then(|(name, _)| name.rsplit_once('/')).map_or("", |(folder, _)| folder);
+    let folder = dump
+        .first()
+        .and_then(|(name, _)| name.rsplit_once('/'))
+        .map_or("", |(folder, _)| folder);
     let from_dump = |pattern: &str| -> Vec<(String, String)> {
-        let absolute =
-            if pattern.starts_with('/') { pattern.to_owned() } else { format!("{folder}/{pattern}") };
+        let absolute = if pattern.starts_with('/') {
+            pattern.to_owned()
+        } else {
+            format!("{folder}/{pattern}")
+        };
         let names = dump.iter().filter(|(name, _)| matches(&absolute, name));
-        names.map(|(name, text)| ((*name).to_owned(), text.clone())).collect()
+        names
+            .map(|(name, text)| ((*name).to_owned(), text.clone()))
+            .collect()
     };
     let mut count = 0;
     match dump.first() {
@@ -41,7 +49,10 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
 fn split(text: &str) -> Vec<(&str, String)> {
     let mut files: Vec<(&str, String)> = Vec::new();
     for line in text.lines() {
-        if let Some(name) = line.strip_prefix(HEADING).and_then(|name| name.strip_suffix(':')) {
+        if let Some(name) = line
+            .strip_prefix(HEADING)
+            .and_then(|name| name.strip_suffix(':'))
+        {
             files.push((name, String::new()));
         } else if let Some((_, text)) = files.last_mut() {
             text.push_str(line);
@@ -61,8 +72,12 @@ fn expand(
     for mut directive in directives {
         *count += 1;
         if *count > DIRECTIVES_MAX || depth > DEPTH_MAX {
-            let message = "the files include too many others: does a file include itself?".to_owned();
-            return Err(Error { position: directive.position, message });
+            let message =
+                "the files include too many others: does a file include itself?".to_owned();
+            return Err(Error {
+                position: directive.position,
+                message,
+            });
         }
         directive.block = expand(directive.block, files, depth, count)?;
         if directive.name != "include" {
@@ -74,13 +89,23 @@ fn expand(
         if found.is_empty() && pattern.ends_with("proxy_params") {
             expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
         } else if found.is_empty() && !is_harmless(pattern) {
-            if pattern.contains('*') || pattern.rsplit('/').next().is_some_and(|name| name.contains("ssl")) {
+            if pattern.contains('*')
+                || pattern
+                    .rsplit('/')
+                    .next()
+                    .is_some_and(|name| name.contains("ssl"))
+            {
                 MISSING.clone_into(&mut directive.name);
             }
             expanded.push(directive);
         }
         for (name, text) in found {
-            expanded.extend(expand(syntax::parse(&name, &text)?, files, depth + 1, count)?);
+            expanded.extend(expand(
+                syntax::parse(&name, &text)?,
+                files,
+                depth + 1,
+                count,
+            )?);
         }
     }
     Ok(expanded)
@@ -94,7 +119,10 @@ fn is_harmless(path: &str) -> bool {
 
 /// Describes a [`MISSING`] directive.
 pub(super) fn describe_missing(include: &Directive) -> String {
-    format!("no file fits `{}`. If there are some, import the output of `nginx -T`", include.first())
+    format!(
+        "no file fits `{}`. If there are some, import the output of `nginx -T`",
+        include.first()
+    )
 }
 
 /// Reports the missing files that don't cause a route to be closed.
@@ -110,7 +138,11 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
 /// True if a path matches a glob pattern, in which `*` matches within one segment.
 pub fn matches(pattern: &str, path: &str) -> bool {
     let part = |part: &str| regex::escape(part);
-    let pattern = pattern.split('*').map(part).collect::<Vec<_>>().join("[^/]*");
+    let pattern = pattern
+        .split('*')
+        .map(part)
+        .collect::<Vec<_>>()
+        .join("[^/]*");
     regex::Regex::new(&format!("^{pattern}$")).is_ok_and(|regex| regex.is_match(path))
 }
 
@@ -128,22 +160,39 @@ mod tests {
     #[test]
     fn files_replace_their_include() {
         let files = |pattern: &str| match pattern {
-            "conf.d/*.conf" => vec![("a.conf".into(), "\na;".into()), ("b.conf".into(), "b;".into())],
+            "conf.d/*.conf" => vec![
+                ("a.conf".into(), "\na;".into()),
+                ("b.conf".into(), "b;".into()),
+            ],
             "self" => vec![("self".into(), "include self;".into())],
             _ => Vec::new(),
         };
         let text = "include conf.d/*.conf; include mime.types; include x/*; include missing;";
         let read = read("n", text, &files).unwrap();
-        assert_eq!(names(&read), ["a a.conf:2", "b b.conf:1", "missing include n:1", "include n:1"]);
+        assert_eq!(
+            names(&read),
+            [
+                "a a.conf:2",
+                "b b.conf:1",
+                "missing include n:1",
+                "include n:1"
+            ]
+        );
         assert!(super::read("n", "include self;", &files).is_err());
     }
 
     #[test]
     fn a_dump_contains_its_files() {
         let text = "nginx: ok\n# configuration file /etc/nginx/nginx.conf:\ninclude sites/*;\nz;\n\n# configuration file /etc/nginx/sites/a:\n\na;\n";
-        for text in [text.to_owned(), text.replace("include sites", "include /etc/nginx/sites")] {
+        for text in [
+            text.to_owned(),
+            text.replace("include sites", "include /etc/nginx/sites"),
+        ] {
             let read = read("dump", &text, &|_: &str| Vec::new()).unwrap();
-            assert_eq!(names(&read), ["a /etc/nginx/sites/a:2", "z /etc/nginx/nginx.conf:2"]);
+            assert_eq!(
+                names(&read),
+                ["a /etc/nginx/sites/a:2", "z /etc/nginx/nginx.conf:2"]
+            );
         }
     }
 }

@@ -62,17 +62,35 @@ fn parse_location(location: &Directive) -> Option<(Kind, String)> {
     let text = location.arguments.join(" ");
     let rest = |modifier: &str| Some(text.strip_prefix(modifier)?.trim_start().to_owned());
     let insensitive = || Some((Kind::Regex { ignores_case: true }, rest("~*")?));
-    let sensitive = || Some((Kind::Regex { ignores_case: false }, rest("~")?));
+    let sensitive = || {
+        Some((
+            Kind::Regex {
+                ignores_case: false,
+            },
+            rest("~")?,
+        ))
+    };
     let exact = || Some((Kind::Exact, rest("=")?));
     let last = || Some((Kind::Final, rest("^~")?));
-    let found = insensitive().or_else(sensitive).or_else(exact).or_else(last);
+    let found = insensitive()
+        .or_else(sensitive)
+        .or_else(exact)
+        .or_else(last);
     found.or_else(|| text.starts_with('/').then(|| (Kind::Prefix, text.clone())))
 }
 
 impl<'n> Nginx<'n> {
     /// Returns the rules for the locations of a server.
-    pub(super) fn locations(&mut self, server: &'n Directive, base: &Rule, scope: &Scope<'n>) -> Vec<Rule> {
-        let bare = Rule { conditions: vec![Condition::new(Path::ANY)], ..base.clone() };
+    pub(super) fn locations(
+        &mut self,
+        server: &'n Directive,
+        base: &Rule,
+        scope: &Scope<'n>,
+    ) -> Vec<Rule> {
+        let bare = Rule {
+            conditions: vec![Condition::new(Path::ANY)],
+            ..base.clone()
+        };
         let mut whole = bare.clone();
         if let Some(reply) = scope.own_one("return") {
             self.reply(reply, &mut whole, scope);
@@ -82,7 +100,10 @@ impl<'n> Nginx<'n> {
             rules.push(whole);
             return rules;
         }
-        let base = Rule { problems: whole.problems, ..base.clone() };
+        let base = Rule {
+            problems: whole.problems,
+            ..base.clone()
+        };
         let mut found = Vec::new();
         self.collect(server, "", &base, scope, &mut found);
         close_ambiguous_prefixes(&mut found);
@@ -100,11 +121,16 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
         found: &mut Vec<RankedRule>,
     ) {
-        for location in block.block.iter().filter(|directive| directive.name == "location") {
-            let Some((kind, text)) = parse_location(location) else { continue };
+        for location in block
+            .block
+            .iter()
+            .filter(|directive| directive.name == "location")
+        {
+            let Some((kind, text)) = parse_location(location) else {
+                continue;
+            };
             if is_challenge_folder(location, &text) {
-                let text =
-                    "the folder for ACME challenges is left out: the nodes answer their own challenges";
+                let text = "the folder for ACME challenges is left out: the nodes answer their own challenges";
                 self.output.report_change(&location.position, text);
                 continue;
             }
@@ -131,12 +157,19 @@ impl<'n> Nginx<'n> {
             let (mut rules, other_hosts) = self.translate_conditions(&mut rule, &path, &inner);
             rule.conditions = vec![Condition::new(path.clone())];
             let bare = rule.clone();
-            let (choices, inner) = self.choices(&mut rule, &path, &inner).unwrap_or((Vec::new(), inner));
+            let (choices, inner) = self
+                .choices(&mut rule, &path, &inner)
+                .unwrap_or((Vec::new(), inner));
             for choice in choices {
                 let mut chosen = bare.clone();
                 self.content(location, &mut chosen, &choice.scope);
                 let rewritten = self.rewrites(&mut chosen, &bare, &path, &choice.scope);
-                rules.extend(rewritten.into_iter().chain([chosen]).filter_map(|one| choice.restrict(one)));
+                rules.extend(
+                    rewritten
+                        .into_iter()
+                        .chain([chosen])
+                        .filter_map(|one| choice.restrict(one)),
+                );
             }
             self.content(location, &mut rule, &inner);
             rules.extend(self.rewrites(&mut rule, &bare, &path, &inner));
@@ -149,7 +182,10 @@ impl<'n> Nginx<'n> {
             if matches!(path, Path::Start(_)) {
                 // Nested locations take precedence over their parent.
                 self.collect(location, &text, base, &inner, found);
-            } else if let Some(nested) = location.all("location").find(|nested| !is_within(nested, &path)) {
+            } else if let Some(nested) = location
+                .all("location")
+                .find(|nested| !is_within(nested, &path))
+            {
                 let text = "this location is within a regular expression. Move it to the server";
                 rule.close(&nested.position, text);
             } else {
@@ -157,13 +193,24 @@ impl<'n> Nginx<'n> {
             }
             for rule in rules.into_iter().chain([rule]).chain(other_hosts) {
                 let rank = (class, Reverse(prefix.len()), found.len());
-                found.push(RankedRule { rank, rule, prefix: prefix.to_owned(), parent: parent.to_owned() });
+                found.push(RankedRule {
+                    rank,
+                    rule,
+                    prefix: prefix.to_owned(),
+                    parent: parent.to_owned(),
+                });
             }
         }
     }
 
     /// nginx redirects `/a` to `/a/` if a location `/a/` forwards requests.
-    fn add_slash_redirect(&self, block: &Directive, start: &str, rule: &Rule, found: &mut Vec<RankedRule>) {
+    fn add_slash_redirect(
+        &self,
+        block: &Directive,
+        start: &str,
+        rule: &Rule,
+        found: &mut Vec<RankedRule>,
+    ) {
         let path = start.trim_end_matches('/');
         let is_same = |location: &Directive| {
             parse_location(location)
@@ -172,16 +219,28 @@ impl<'n> Nginx<'n> {
         if path.is_empty() || path == start || block.all("location").any(is_same) {
             return;
         }
-        let mut redirect = Rule { is_synthetic: true, ..rule.clone() };
+        let mut redirect = Rule {
+            is_synthetic: true,
+            ..rule.clone()
+        };
         redirect.name.push_str("-slash");
         redirect.conditions = vec![Condition::new(Path::Exact(path.to_owned()))];
         redirect.problems.clear();
         redirect.refused.clear();
-        redirect.treatment =
-            Treatment { https_redirect: rule.treatment.https_redirect, ..Treatment::default() };
-        redirect.treatment.answer("redirect", json!({"status": 301, "path": {"full": start}}));
+        redirect.treatment = Treatment {
+            https_redirect: rule.treatment.https_redirect,
+            ..Treatment::default()
+        };
+        redirect
+            .treatment
+            .answer("redirect", json!({"status": 301, "path": {"full": start}}));
         let rank = (Class::Exact, Reverse(0), found.len());
-        found.push(RankedRule { rank, rule: redirect, prefix: String::new(), parent: String::new() });
+        found.push(RankedRule {
+            rank,
+            rule: redirect,
+            prefix: String::new(),
+            parent: String::new(),
+        });
     }
 }
 
@@ -190,16 +249,27 @@ impl<'n> Nginx<'n> {
 /// the server has regex locations.
 fn close_ambiguous_prefixes(found: &mut [RankedRule]) {
     let has_regex = found.iter().any(|location| location.rank.0 == Class::Regex);
-    let finals = found.iter().filter(|location| location.rank.0 == Class::Final);
-    let finals: Vec<(String, bool)> =
-        finals.map(|last| (last.prefix.clone(), last.prefix == last.parent)).collect();
+    let finals = found
+        .iter()
+        .filter(|location| location.rank.0 == Class::Final);
+    let finals: Vec<(String, bool)> = finals
+        .map(|last| (last.prefix.clone(), last.prefix == last.parent))
+        .collect();
     let has_nested = finals.iter().any(|(_, is_nested)| *is_nested);
-    for RankedRule { rank, rule, prefix, parent } in
-        found.iter_mut().filter(|location| location.rank.0 == Class::Prefix)
+    for RankedRule {
+        rank,
+        rule,
+        prefix,
+        parent,
+    } in found
+        .iter_mut()
+        .filter(|location| location.rank.0 == Class::Prefix)
     {
         // A regex takes precedence over the prefixes in the same location.
         let is_below = |(last, is_nested): &(String, bool)| {
-            prefix.len() > last.len() && prefix.starts_with(last) && !(*is_nested && parent.starts_with(last))
+            prefix.len() > last.len()
+                && prefix.starts_with(last)
+                && !(*is_nested && parent.starts_with(last))
         };
         if !finals.iter().any(is_below) {
             continue;
@@ -215,26 +285,36 @@ fn close_ambiguous_prefixes(found: &mut [RankedRule]) {
 
 /// True if `location` is a regex whose paths are all matched by `outer`.
 fn is_within(location: &Directive, outer: &Path) -> bool {
-    let Some((Kind::Regex { ignores_case }, text)) = parse_location(location) else { return false };
+    let Some((Kind::Regex { ignores_case }, text)) = parse_location(location) else {
+        return false;
+    };
     pattern::whole(&text, ignores_case).is_some_and(|whole| outer.covers(&Path::Regex(whole)))
 }
 
 /// True if the location only serves the files of an ACME client (RFC 8555, section 8.3).
 fn is_challenge_folder(location: &Directive, pattern: &str) -> bool {
-    let decides =
-        |directive: &Directive| directives::is_listed("*_pass return rewrite deny", &directive.name);
+    let decides = |directive: &Directive| {
+        directives::is_listed("*_pass return rewrite deny", &directive.name)
+    };
     let path = pattern.replace(['\\', '^'], "");
-    path.starts_with("/.well-known/acme-challenge") && !path.contains('|') && !location.contains(&decides)
+    path.starts_with("/.well-known/acme-challenge")
+        && !path.contains('|')
+        && !location.contains(&decides)
 }
 
 fn is_proxied(location: &Directive) -> bool {
-    location.block.iter().any(|directive| directive.name.ends_with("_pass"))
+    location
+        .block
+        .iter()
+        .any(|directive| directive.name.ends_with("_pass"))
 }
 
 /// True if no request has this path after it was normalised, however it is encoded.
 fn is_unreachable(path: &str) -> bool {
     !path.starts_with('/')
-        || ["//", "/./", "/../", "\\"].iter().any(|part| path.contains(part))
+        || ["//", "/./", "/../", "\\"]
+            .iter()
+            .any(|part| path.contains(part))
         || path.contains(char::is_control)
 }
 
@@ -254,9 +334,15 @@ fn match_spellings(path: &str) -> String {
 fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
     let Kind::Regex { ignores_case } = kind else {
         if !rule.check_path(text) {
-            return Path::Regex(match_spellings(text) + if kind == Kind::Exact { "" } else { ".*" });
+            return Path::Regex(
+                match_spellings(text) + if kind == Kind::Exact { "" } else { ".*" },
+            );
         }
-        return if kind == Kind::Exact { Path::Exact(text.to_owned()) } else { Path::Start(text.to_owned()) };
+        return if kind == Kind::Exact {
+            Path::Exact(text.to_owned())
+        } else {
+            Path::Start(text.to_owned())
+        };
     };
     let whole = pattern::whole(text, ignores_case).or_else(|| {
         rule.close_itself(format!(

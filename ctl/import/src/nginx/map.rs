@@ -30,11 +30,17 @@ impl Choice<'_> {
     /// Restricts a rule to the requests of this entry. Returns `None` if the rule gets none of them.
     pub(super) fn restrict(&self, mut rule: Rule) -> Option<Rule> {
         if let Some(name) = &self.host {
-            let hosts = rule.patterns().filter_map(|own| host::intersect(own, name)).map(str::to_owned);
+            let hosts = rule
+                .patterns()
+                .filter_map(|own| host::intersect(own, name))
+                .map(str::to_owned);
             rule.hosts = Some(hosts.collect::<Vec<_>>()).filter(|hosts| !hosts.is_empty())?;
         }
         let path = rule.conditions.first()?.path.clone();
-        let with_path = |condition: &Condition| Condition { path: path.clone(), ..condition.clone() };
+        let with_path = |condition: &Condition| Condition {
+            path: path.clone(),
+            ..condition.clone()
+        };
         rule.conditions = self.conditions.iter().map(with_path).collect();
         rule.parents.push(rule.origin());
         rule.name.push_str("-map");
@@ -62,12 +68,14 @@ impl<'n> Nginx<'n> {
             }
             _ => None,
         })?;
-        let is_key =
-            |entry: &&Directive| !matches!(entry.name.as_str(), "default" | "hostnames" | "volatile");
+        let is_key = |entry: &&Directive| {
+            !matches!(entry.name.as_str(), "default" | "hostnames" | "volatile")
+        };
         let mut entries: Vec<&'n Directive> = map.block.iter().filter(is_key).collect();
         if self.map_routes + entries.len() > ROUTES_MAX {
-            let text =
-                format!("maps would give more than {ROUTES_MAX} routes. Use this `map` in fewer locations");
+            let text = format!(
+                "maps would give more than {ROUTES_MAX} routes. Use this `map` in fewer locations"
+            );
             rule.close(&map.position, text);
             return None;
         }
@@ -80,20 +88,32 @@ impl<'n> Nginx<'n> {
         let mut choices = Vec::new();
         for entry in entries {
             let key = entry.name.as_str();
-            let operator = ["~*", "~"].into_iter().find(|operator| key.starts_with(*operator));
+            let operator = ["~*", "~"]
+                .into_iter()
+                .find(|operator| key.starts_with(*operator));
             let key = &key[operator.map_or(0, str::len)..];
             let test = format!("{source} {} {key}", operator.unwrap_or("="));
             // An `include` remains if its file is missing.
             let branch = condition::parse(&test, path).filter(|_| !key.ends_with("include"));
-            let Some(Branch::Other(conditions, host)) = branch else { return None };
+            let Some(Branch::Other(conditions, host)) = branch else {
+                return None;
+            };
             if operator.is_none() && host.is_none() && source != "$request_method" {
                 let text = "`map` ignores the case of its keys. Here the case must match";
                 self.report(Effect::Changed, map, text, rule);
             }
-            choices.push(Choice { scope: scope.with_variable(variable, entry.first()), conditions, host });
+            choices.push(Choice {
+                scope: scope.with_variable(variable, entry.first()),
+                conditions,
+                host,
+            });
         }
         self.map_routes += choices.len();
-        let default = map.block.iter().find(|entry| entry.name == "default").map_or("", Directive::first);
+        let default = map
+            .block
+            .iter()
+            .find(|entry| entry.name == "default")
+            .map_or("", Directive::first);
         Some((choices, scope.with_variable(variable, default)))
     }
 }

@@ -24,8 +24,13 @@ pub(super) fn hosts(name: &str, domains: &[String]) -> Option<Vec<String>> {
             None => hosts.push(pattern),
         }
     }
-    hosts.iter_mut().for_each(|name| name.make_ascii_lowercase());
-    hosts.iter().all(|name| name == host::ANY || host::is_valid(name)).then_some(hosts)
+    hosts
+        .iter_mut()
+        .for_each(|name| name.make_ascii_lowercase());
+    hosts
+        .iter()
+        .all(|name| name == host::ANY || host::is_valid(name))
+        .then_some(hosts)
 }
 
 /// Lists the texts that a regex for hosts matches. `*` stands for a repetition or an open end.
@@ -47,14 +52,20 @@ fn expand(hir: &Hir) -> Option<Vec<String>> {
         HirKind::Empty | HirKind::Look(_) => vec![String::new()],
         HirKind::Literal(literal) => vec![String::from_utf8_lossy(&literal.0).into_owned()],
         // People rarely escape the dots of a host.
-        HirKind::Class(_) if regex_syntax::parse(".").is_ok_and(|dot| dot == *hir) => vec![".".to_owned()],
+        HirKind::Class(_) if regex_syntax::parse(".").is_ok_and(|dot| dot == *hir) => {
+            vec![".".to_owned()]
+        }
         HirKind::Class(_) => return None,
         HirKind::Capture(capture) => expand(&capture.sub)?,
         HirKind::Repetition(optional) if optional.max == Some(1) => {
             [vec![String::new()], expand(&optional.sub)?].concat()
         }
         HirKind::Repetition(_) => vec!["*".to_owned()],
-        HirKind::Alternation(parts) => parts.iter().map(expand).collect::<Option<Vec<_>>>()?.concat(),
+        HirKind::Alternation(parts) => parts
+            .iter()
+            .map(expand)
+            .collect::<Option<Vec<_>>>()?
+            .concat(),
         HirKind::Concat(parts) => {
             let mut texts = vec![String::new()];
             for part in parts {

@@ -19,8 +19,12 @@ const WEB_SERVER_ADVICE: &str =
     "Keep nginx for it on another port, and import again with `--old-gateway http://HOST:PORT`";
 
 /// The headers that the gateway adds to each request.
-const FORWARDING_HEADERS: [&str; 4] =
-    ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-request-id"];
+const FORWARDING_HEADERS: [&str; 4] = [
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-host",
+    "x-request-id",
+];
 
 /// True if the gateway gives a request header this value without any config.
 fn is_default(name: &str, value: &str) -> bool {
@@ -38,18 +42,25 @@ fn is_default(name: &str, value: &str) -> bool {
 
 /// Returns the location with a name such as `@app`.
 fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
-    let mut all = scope.blocks().flatten().filter(|directive| directive.name == "location");
+    let mut all = scope
+        .blocks()
+        .flatten()
+        .filter(|directive| directive.name == "location");
     all.find(|location| location.first() == name)
 }
 
 /// True if `proxy_pass` has variables and a path. That path replaces the whole request path, even
 /// after a `rewrite`.
 pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
-    let Some(pass) = scope.own_one("proxy_pass").filter(|pass| pass.first().contains('$')) else {
+    let Some(pass) = scope
+        .own_one("proxy_pass")
+        .filter(|pass| pass.first().contains('$'))
+    else {
         return false;
     };
     let url = scope.expand_constants(pass.first());
-    url.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '$']))
+    url.split_once("://")
+        .is_some_and(|(_, rest)| rest.contains(['/', '$']))
 }
 
 impl<'n> Nginx<'n> {
@@ -75,19 +86,35 @@ impl<'n> Nginx<'n> {
         self.limits(rule, scope);
         self.responses(rule, scope);
         let own = |name: &str| scope.own_one(name);
-        let advice =
-            self.output.options.old_gateway.as_ref().map_or(WEB_SERVER_ADVICE, |_| "Keep nginx for it");
+        let advice = self
+            .output
+            .options
+            .old_gateway
+            .as_ref()
+            .map_or(WEB_SERVER_ADVICE, |_| "Keep nginx for it");
         if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
             self.cache(rule, scope);
             self.pass(pass, rule, scope);
         } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| own(name)) {
-            rule.close(&pass.position, format!("`{}` does not speak HTTP. {advice}", pass.name));
+            rule.close(
+                &pass.position,
+                format!("`{}` does not speak HTTP. {advice}", pass.name),
+            );
         } else if own("stub_status").is_some() {
-            rule.close(&location.position, "nodes have metrics of their own, at `/metrics` of the admin API");
+            rule.close(
+                &location.position,
+                "nodes have metrics of their own, at `/metrics` of the admin API",
+            );
         } else if let Some(files) = own("try_files") {
-            rule.close(&files.position, format!("nginx looks for files first. {advice}"));
+            rule.close(
+                &files.position,
+                format!("nginx looks for files first. {advice}"),
+            );
         } else if rule.treatment.action.is_empty() {
-            rule.close(&location.position, format!("nginx serves files here. {advice}"));
+            rule.close(
+                &location.position,
+                format!("nginx serves files here. {advice}"),
+            );
         }
     }
 
@@ -95,13 +122,22 @@ impl<'n> Nginx<'n> {
     /// or if the old gateway can serve the files.
     fn skip_files(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
         // Not marked yet: beside `proxy_pass`, no code translates it.
-        let Some(files) = scope.own().iter().find(|files| files.name == "try_files") else { return false };
+        let Some(files) = scope.own().iter().find(|files| files.name == "try_files") else {
+            return false;
+        };
         let fallback = files.arguments.last().filter(|name| name.starts_with('@'));
-        let Some(named) = fallback.and_then(|name| find_named_location(name, scope)) else { return false };
+        let Some(named) = fallback.and_then(|name| find_named_location(name, scope)) else {
+            return false;
+        };
         let has = |name: &str| named.all(name).next().is_some();
-        let is_plain =
-            has("proxy_pass") && !["try_files", "if", "rewrite", "return", "internal"].into_iter().any(has);
-        if !is_plain || scope.own_one("proxy_pass").is_some() || self.output.options.old_gateway.is_some() {
+        let is_plain = has("proxy_pass")
+            && !["try_files", "if", "rewrite", "return", "internal"]
+                .into_iter()
+                .any(has);
+        if !is_plain
+            || scope.own_one("proxy_pass").is_some()
+            || self.output.options.old_gateway.is_some()
+        {
             return false;
         }
         let text = format!(
@@ -112,7 +148,9 @@ impl<'n> Nginx<'n> {
         self.report_unread(&named.mark().block, rule);
         // Both locations inherit the checks of the server.
         let mut seen = HashSet::new();
-        rule.treatment.policies.retain(|policy| seen.insert(policy.clone()));
+        rule.treatment
+            .policies
+            .retain(|policy| seen.insert(policy.clone()));
         true
     }
 
@@ -120,9 +158,12 @@ impl<'n> Nginx<'n> {
     fn pass(&mut self, pass: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let url = scope.expand_constants(pass.first());
         let (without_query, keeps_query) = reply::without_query(&url);
-        let server = ["$request_uri", "$uri"].iter().find_map(|path| without_query.strip_suffix(path));
+        let server = ["$request_uri", "$uri"]
+            .iter()
+            .find_map(|path| without_query.strip_suffix(path));
         let address = reply::address(server.unwrap_or(without_query));
-        let Some(address) = address.filter(|address| server.is_none() || address.path.is_empty()) else {
+        let Some(address) = address.filter(|address| server.is_none() || address.path.is_empty())
+        else {
             let reason = match () {
                 () if url.contains("unix:") => "is a local socket",
                 () if url.contains('$') => "has variables",
@@ -134,18 +175,19 @@ impl<'n> Nginx<'n> {
             );
         };
         if has_own_path(scope) && !keeps_query {
-            let text =
-                "nginx drops the query if `proxy_pass` has variables and a path. Here the target gets it";
+            let text = "nginx drops the query if `proxy_pass` has variables and a path. Here the target gets it";
             self.report(Effect::Changed, pass, text, rule);
         }
         rule.is_path_decoded = !address.path.is_empty() || without_query.ends_with("$uri");
         let upstream = self.upstream(&address, pass, rule, scope);
-        rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
+        rule.treatment
+            .action
+            .insert("upstream".to_owned(), json!(upstream));
         rule.treatment.rewrite = match (&rule.conditions[0].path.clone(), address.path.as_str()) {
             (_, "") => Rewrite::None,
             (condition, path) if path.contains('$') => {
-                let parts =
-                    text::translate_replacement(path).filter(|_| rewrite::has_groups(condition, path));
+                let parts = text::translate_replacement(path)
+                    .filter(|_| rewrite::has_groups(condition, path));
                 parts.map(Rewrite::Parts).unwrap_or_else(|| {
                     rule.close(
                         &pass.position,
@@ -159,7 +201,9 @@ impl<'n> Nginx<'n> {
             (Path::Start(start), path) if start.ends_with('/') && !path.ends_with('/') => {
                 rule.close(
                     &pass.position,
-                    format!("nginx replaces `{start}` by `{path}`, which joins two segments. Add a `/`"),
+                    format!(
+                        "nginx replaces `{start}` by `{path}`, which joins two segments. Add a `/`"
+                    ),
                 );
                 Rewrite::None
             }
@@ -187,13 +231,27 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates the upstream request headers.
-    fn request_headers(&mut self, address: &crate::address::Address, rule: &mut Rule, scope: &Scope<'_>) {
+    fn request_headers(
+        &mut self,
+        address: &crate::address::Address,
+        rule: &mut Rule,
+        scope: &Scope<'_>,
+    ) {
         rule.treatment.host = Some(address.authority());
-        for header in scope.all("proxy_set_header").into_iter().chain(scope.all("grpc_set_header")) {
+        for header in scope
+            .all("proxy_set_header")
+            .into_iter()
+            .chain(scope.all("grpc_set_header"))
+        {
             let name = header.first().to_ascii_lowercase();
             let value = scope.expand_constants(header.arguments.get(1).map_or("", String::as_str));
             if name == "host" {
-                let is_client = ["$host", "$http_host", "$host:$server_port", "$http_host:$server_port"];
+                let is_client = [
+                    "$host",
+                    "$http_host",
+                    "$host:$server_port",
+                    "$http_host:$server_port",
+                ];
                 rule.treatment.host = match value.as_str() {
                     value if is_client.contains(&value) => None,
                     "$proxy_host" => Some(address.authority()),
@@ -221,9 +279,13 @@ impl<'n> Nginx<'n> {
                 continue;
             }
             // The gateway keeps forwarding headers only if a trusted proxy sent them.
-            let is_copy = value.strip_prefix("$http_").is_some_and(|from| from.replace('_', "-") == name);
+            let is_copy = value
+                .strip_prefix("$http_")
+                .is_some_and(|from| from.replace('_', "-") == name);
             if is_copy && FORWARDING_HEADERS.contains(&name.as_str()) {
-                let text = format!("`{name}` is passed on only for `trusted_proxies`: set them on each node");
+                let text = format!(
+                    "`{name}` is passed on only for `trusted_proxies`: set them on each node"
+                );
                 self.report(Effect::Step, header, &text, rule);
                 continue;
             }

@@ -27,16 +27,27 @@ struct Target<'t> {
 impl<'t> Target<'t> {
     fn parse(url: &'t str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
-        let end =
-            rest.find(['/', '?']).or_else(|| PATH_VARIABLES.iter().filter_map(|path| rest.find(path)).min());
+        let end = rest.find(['/', '?']).or_else(|| {
+            PATH_VARIABLES
+                .iter()
+                .filter_map(|path| rest.find(path))
+                .min()
+        });
         let (host, path) = rest.split_at(end.unwrap_or(rest.len()));
         let scheme = match scheme {
             "$scheme" => None,
             "http" | "https" => Some(scheme),
             _ => return None,
         };
-        let host = host.strip_suffix(":443").filter(|_| scheme == Some("https")).unwrap_or(host);
-        let host = if HOST_VARIABLES.contains(&host) { None } else { Some(host) };
+        let host = host
+            .strip_suffix(":443")
+            .filter(|_| scheme == Some("https"))
+            .unwrap_or(host);
+        let host = if HOST_VARIABLES.contains(&host) {
+            None
+        } else {
+            Some(host)
+        };
         Some(Self { scheme, host, path })
     }
 }
@@ -44,7 +55,12 @@ impl<'t> Target<'t> {
 /// Strips trailing query variables from a URL. Also returns whether the URL preserves the request's
 /// query.
 pub(super) fn without_query(url: &str) -> (&str, bool) {
-    let ends = ["$is_args$args", "$is_args$query_string", "?$args", "?$query_string"];
+    let ends = [
+        "$is_args$args",
+        "$is_args$query_string",
+        "?$args",
+        "?$query_string",
+    ];
     ends.iter()
         .find_map(|end| url.strip_suffix(end))
         .map_or((url, url.ends_with("$request_uri")), |url| (url, true))
@@ -56,7 +72,10 @@ pub(super) fn answer(reply: &Directive) -> Option<(u16, String)> {
         ("rewrite", _) => rewrite::redirect(reply),
         (_, [url]) if url.contains("://") => Some((302, url.clone())),
         (_, [status, rest @ ..]) => {
-            let status = status.parse::<u16>().ok().filter(|status| (200..=599).contains(status))?;
+            let status = status
+                .parse::<u16>()
+                .ok()
+                .filter(|status| (200..=599).contains(status))?;
             Some((status, rest.first().cloned().unwrap_or_default()))
         }
         _ => None,
@@ -65,7 +84,9 @@ pub(super) fn answer(reply: &Directive) -> Option<(u16, String)> {
 
 /// True if a `return` or `rewrite` only redirects to the same URL with HTTPS.
 pub(super) fn is_to_https(reply: &Directive) -> bool {
-    let Some((_, url)) = answer(reply) else { return false };
+    let Some((_, url)) = answer(reply) else {
+        return false;
+    };
     let target = Target::parse(without_query(&url).0);
     target.is_some_and(|to| {
         to.scheme == Some("https") && to.host.is_none() && PATH_VARIABLES.contains(&to.path)
@@ -76,10 +97,14 @@ impl Nginx<'_> {
     /// Makes the rule respond like `return` or `rewrite … redirect`. nginx runs these before its
     /// access checks.
     pub(super) fn reply(&mut self, reply: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
-        rule.treatment.policies.retain(|policy| self.output.has_policy(policy, "client-certificate"));
+        rule.treatment
+            .policies
+            .retain(|policy| self.output.has_policy(policy, "client-certificate"));
         let Some((mut status, text)) = answer(reply) else {
-            let text =
-                format!("this `{}` has no equivalent. Use `redirect` or `respond` of a route", reply.name);
+            let text = format!(
+                "this `{}` has no equivalent. Use `redirect` or `respond` of a route",
+                reply.name
+            );
             return rule.close(&reply.position, text);
         };
         if status == 444 {
@@ -89,13 +114,19 @@ impl Nginx<'_> {
         }
         self.report_for_reply(status, rule, scope);
         if reply.name == "rewrite" && text.contains('$') || text.contains("$uri") {
-            let text = format!("nginx decodes the path in this `{}`. Here escapes stay", reply.name);
+            let text = format!(
+                "nginx decodes the path in this `{}`. Here escapes stay",
+                reply.name
+            );
             self.report(Effect::Changed, reply, &text, rule);
         }
         let text = scope.expand_constants(&text);
         let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
         let action = match (is_redirect, text.contains('$')) {
-            (true, false) => Some(("respond", json!({"status": status, "headers": {"location": text}}))),
+            (true, false) => Some((
+                "respond",
+                json!({"status": status, "headers": {"location": text}}),
+            )),
             (true, true) => {
                 let (url, keeps_query) = without_query(&text);
                 if let Some(redirect) = redirect(status, url, rule) {
@@ -105,7 +136,10 @@ impl Nginx<'_> {
                     }
                     Some(("redirect", redirect))
                 } else if let Some(location) = location_template(&text) {
-                    rule.treatment.response.set.insert("location".to_owned(), location);
+                    rule.treatment
+                        .response
+                        .set
+                        .insert("location".to_owned(), location);
                     Some(("respond", json!({"status": status})))
                 } else {
                     None
@@ -115,26 +149,41 @@ impl Nginx<'_> {
             (false, true) => None,
         };
         for header in scope.all("add_header") {
-            let [name, text, ..] = &header.arguments[..] else { continue };
+            let [name, text, ..] = &header.arguments[..] else {
+                continue;
+            };
             let name = name.to_ascii_lowercase();
-            if let Some(text) = self.response_value(header, (name.as_str(), text.as_str()), rule, scope) {
+            if let Some(text) =
+                self.response_value(header, (name.as_str(), text.as_str()), rule, scope)
+            {
                 rule.treatment.response.set.insert(name, text);
             }
         }
         // Only a redirect that keeps the path gets `raw_path`.
-        let is_raw = action.as_ref().is_none_or(|(field, to)| *field == "redirect" && to["path"].is_null());
-        let is_exact = rule.conditions.iter().all(|condition| matches!(condition.path, Path::Exact(_)));
+        let is_raw = action
+            .as_ref()
+            .is_none_or(|(field, to)| *field == "redirect" && to["path"].is_null());
+        let is_exact = rule
+            .conditions
+            .iter()
+            .all(|condition| matches!(condition.path, Path::Exact(_)));
         if status < 400 && !is_raw && !is_exact {
-            let text =
-                format!("paths with `%2F` or `%5C` get 400 instead of the response of `{}`", reply.name);
+            let text = format!(
+                "paths with `%2F` or `%5C` get 400 instead of the response of `{}`",
+                reply.name
+            );
             self.report(Effect::Changed, reply, &text, rule);
         }
         // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
-        rule.treatment.https_redirect &=
-            !action.as_ref().is_some_and(|(_, value)| value["scheme"] == "https");
+        rule.treatment.https_redirect &= !action
+            .as_ref()
+            .is_some_and(|(_, value)| value["scheme"] == "https");
         match action {
             Some((field, value)) => rule.treatment.answer(field, value),
-            None => rule.close(&reply.position, format!("`{text}` has variables without an equivalent")),
+            None => rule.close(
+                &reply.position,
+                format!("`{text}` has variables without an equivalent"),
+            ),
         }
     }
 }
@@ -143,14 +192,20 @@ fn respond(status: u16, body: &str, scope: &Scope<'_>) -> Value {
     if body.is_empty() || matches!(status, 204 | 205 | 304) {
         return json!({"status": status});
     }
-    let kind = scope.one("default_type").map_or("text/plain", Directive::first);
+    let kind = scope
+        .one("default_type")
+        .map_or("text/plain", Directive::first);
     json!({"status": status, "headers": {"content-type": kind}, "body": body})
 }
 
 /// Returns a redirect to a URL with variables. The rule gets a regular expression if the new path needs one.
 fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     let Target { scheme, host, path } = match url.starts_with('/') {
-        true => Target { scheme: None, host: None, path: url },
+        true => Target {
+            scheme: None,
+            host: None,
+            path: url,
+        },
         false => Target::parse(url)?,
     };
     let mut redirect = json!({"status": status});
@@ -163,7 +218,9 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     if PATH_VARIABLES.contains(&path) {
         return Some(redirect);
     }
-    let before = PATH_VARIABLES.iter().find_map(|same| path.strip_suffix(same));
+    let before = PATH_VARIABLES
+        .iter()
+        .find_map(|same| path.strip_suffix(same));
     let full = match (before, &mut rule.conditions[..]) {
         // The redirect prepends a prefix to the request path.
         (Some(before), [condition]) if path::is_normal(before) && !before.contains('$') => {
@@ -185,7 +242,9 @@ fn location_template(url: &str) -> Option<String> {
     // An expression fails if its header or parameter is missing, and then there would be no `Location`.
     let is_optional = |variable: &str| {
         let name = variable.trim_start_matches('{');
-        ["arg_", "http_", "content_", "remote_user"].iter().any(|start| name.starts_with(start))
+        ["arg_", "http_", "content_", "remote_user"]
+            .iter()
+            .any(|start| name.starts_with(start))
             && !name.starts_with("http_host")
     };
     // A `rewrite` joins its own query and that of the request with `&`.
@@ -194,11 +253,18 @@ fn location_template(url: &str) -> Option<String> {
         return None;
     }
     let is_path = url.starts_with('/') || PATH_VARIABLES.iter().any(|path| url.starts_with(path));
-    value::translate(&format!("{}{url}", if is_path { "$scheme://$http_host" } else { "" }))
+    value::translate(&format!(
+        "{}{url}",
+        if is_path { "$scheme://$http_host" } else { "" }
+    ))
 }
 
 /// Parses the address of `proxy_pass` and similar directives.
 pub(super) fn address(url: &str) -> Option<Address> {
-    let url = if url.contains("://") { url.to_owned() } else { format!("grpc://{url}") };
+    let url = if url.contains("://") {
+        url.to_owned()
+    } else {
+        format!("grpc://{url}")
+    };
     Address::parse(&url)
 }

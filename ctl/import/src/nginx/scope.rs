@@ -15,22 +15,34 @@ pub(super) struct Scope<'d> {
 
 impl<'d> Scope<'d> {
     pub(super) fn new(outermost: &'d [Directive]) -> Self {
-        Self { blocks: vec![outermost], mapped: None }
+        Self {
+            blocks: vec![outermost],
+            mapped: None,
+        }
     }
 
     /// Returns the scope of a nested block.
     pub(super) fn within(&self, block: &'d [Directive]) -> Self {
-        Self { blocks: self.blocks.iter().copied().chain([block]).collect(), mapped: self.mapped }
+        Self {
+            blocks: self.blocks.iter().copied().chain([block]).collect(),
+            mapped: self.mapped,
+        }
     }
 
     /// Returns the scope of the enclosing server.
     pub(super) fn server(&self) -> Self {
-        Self { blocks: self.blocks.iter().copied().take(2).collect(), mapped: None }
+        Self {
+            blocks: self.blocks.iter().copied().take(2).collect(),
+            mapped: None,
+        }
     }
 
     /// Returns this scope with a value for a variable. The name includes the `$`.
     pub(super) fn with_variable(&self, name: &'d str, value: &'d str) -> Self {
-        Self { blocks: self.blocks.clone(), mapped: Some((name, value)) }
+        Self {
+            blocks: self.blocks.clone(),
+            mapped: Some((name, value)),
+        }
     }
 
     /// Returns all directives with this name. An inner block replaces inherited directives. Both are
@@ -74,7 +86,10 @@ impl<'d> Scope<'d> {
 
     /// Returns the first directive with this name in the innermost block, and marks it as read.
     pub(super) fn own_one(&self, name: &str) -> Option<&'d Directive> {
-        self.own().iter().find(|directive| directive.name == name).map(Directive::mark)
+        self.own()
+            .iter()
+            .find(|directive| directive.name == name)
+            .map(Directive::mark)
     }
 
     /// Expands the variables to which `set` or an entry of a `map` assigns a constant.
@@ -87,16 +102,27 @@ impl<'d> Scope<'d> {
             _ => None,
         });
         for (name, value) in constants.chain(self.mapped) {
-            let Some(plain) = name.strip_prefix('$').filter(|plain| !plain.is_empty()) else { continue };
-            if text.matches('$').count().saturating_mul(value.len()) + text.len() > VALUE_BYTES_MAX {
+            let Some(plain) = name.strip_prefix('$').filter(|plain| !plain.is_empty()) else {
+                continue;
+            };
+            if text.matches('$').count().saturating_mul(value.len()) + text.len() > VALUE_BYTES_MAX
+            {
                 break;
             }
             let is_name = |char: char| char.is_ascii_alphanumeric() || char == '_';
             let mut parts = text.split('$');
             let mut replaced = parts.next().unwrap_or_default().to_owned();
             for part in parts {
-                let braced = || part.strip_prefix('{')?.strip_prefix(plain)?.strip_prefix('}');
-                match part.strip_prefix(plain).filter(|rest| !rest.starts_with(is_name)).or_else(braced) {
+                let braced = || {
+                    part.strip_prefix('{')?
+                        .strip_prefix(plain)?
+                        .strip_prefix('}')
+                };
+                match part
+                    .strip_prefix(plain)
+                    .filter(|rest| !rest.starts_with(is_name))
+                    .or_else(braced)
+                {
                     Some(rest) => replaced.extend([value, rest]),
                     None => replaced.extend(["$", part]),
                 }

@@ -46,13 +46,23 @@ pub(super) fn replace_own_name(server: &mut Directive) {
     fn replace(block: &mut [Directive], name: &str, first: &str) {
         for directive in block {
             let new = if directive.name == "if" { first } else { name };
-            directive.arguments.iter_mut().for_each(|text| *text = text.replace("$server_name", new));
+            directive
+                .arguments
+                .iter_mut()
+                .for_each(|text| *text = text.replace("$server_name", new));
             replace(&mut directive.block, name, first);
         }
     }
-    let names: Vec<&String> = server.all("server_name").flat_map(|names| &names.arguments).collect();
+    let names: Vec<&String> = server
+        .all("server_name")
+        .flat_map(|names| &names.arguments)
+        .collect();
     let is_literal = |name: &&str| host::is_valid(name) && *name != "_" && !name.contains('*');
-    let Some(first) = names.first().map(|name| name.trim_start_matches('.')).filter(is_literal) else {
+    let Some(first) = names
+        .first()
+        .map(|name| name.trim_start_matches('.'))
+        .filter(is_literal)
+    else {
         return;
     };
     // In a catch-all server, the client chooses `$host`.
@@ -76,24 +86,40 @@ fn describe_unsupported(names: &[String]) -> String {
         true => "Import again with `--domain example.com`, which replaces a `*` at the end",
         false => "List the hosts, or use a wildcard for the first label",
     };
-    format!("`server_name {}` can't be matched. {advice}", names.join(" "))
+    format!(
+        "`server_name {}` can't be matched. {advice}",
+        names.join(" ")
+    )
 }
 
 impl<'n> Server<'n> {
     /// Returns the servers that Phalanx can distinguish.
     pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Vec<Self> {
-        let all: Vec<&Directive> = http.iter().filter(|directive| directive.name == "server").collect();
+        let all: Vec<&Directive> = http
+            .iter()
+            .filter(|directive| directive.name == "server")
+            .collect();
         let everywhere: Vec<Listener> = all.iter().copied().flat_map(listeners).collect();
         let (internal, public) = split_internal(&all);
         let domains = &output.options.domains;
-        let mut candidates: Vec<Self> = public.iter().map(|node| Self::new(node, &public, domains)).collect();
+        let mut candidates: Vec<Self> = public
+            .iter()
+            .map(|node| Self::new(node, &public, domains))
+            .collect();
         // If servers share a host, the usual ports win, and then the servers that forward.
-        candidates.sort_by_key(|server| match has_port(server.node, 80) || has_port(server.node, 443) {
-            true => 0,
-            false => 1 + u8::from(!forwards(server.node)),
+        candidates.sort_by_key(|server| {
+            match has_port(server.node, 80) || has_port(server.node, 443) {
+                true => 0,
+                false => 1 + u8::from(!forwards(server.node)),
+            }
         });
-        let closed = internal.iter().map(|node| Self::new(node, &internal, domains));
-        candidates.extend(closed.map(|server| Self { is_internal: true, ..server }));
+        let closed = internal
+            .iter()
+            .map(|node| Self::new(node, &internal, domains));
+        candidates.extend(closed.map(|server| Self {
+            is_internal: true,
+            ..server
+        }));
         let mut servers: Vec<Self> = Vec::new();
         for mut server in candidates {
             let (node, name) = (server.node, server.name());
@@ -101,7 +127,8 @@ impl<'n> Server<'n> {
             if server.is_internal
                 && (server.hosts.is_empty() || servers.iter().any(|one| one.serves(&server)))
             {
-                let text = format!("this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}");
+                let text =
+                    format!("this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}");
                 skip(node, &name, &text, output);
                 continue;
             }
@@ -111,7 +138,9 @@ impl<'n> Server<'n> {
                     skip(node, &name, &text, output);
                     continue;
                 }
-                output.findings.add_rule(Effect::Missing, &node.position, &text, server.origin());
+                output
+                    .findings
+                    .add_rule(Effect::Missing, &node.position, &text, server.origin());
             }
             if server.hosts.is_empty() && !server.is_default {
                 let text = "this server has no host, and another one is the default of its port";
@@ -119,8 +148,11 @@ impl<'n> Server<'n> {
                 continue;
             }
             let (plain, tls) = (server.accepts_plain, server.accepts_tls);
-            let rivals =
-                || servers.iter().filter(|other| plain && other.accepts_plain || tls && other.accepts_tls);
+            let rivals = || {
+                servers
+                    .iter()
+                    .filter(|other| plain && other.accepts_plain || tls && other.accepts_tls)
+            };
             let is_taken = |host: &String| rivals().any(|other| other.hosts.contains(host));
             let is_lost = match server.hosts.is_empty() {
                 true => rivals().any(|other| other.hosts.is_empty()),
@@ -134,8 +166,11 @@ impl<'n> Server<'n> {
             }
             let taken: Vec<String> = server.hosts.extract_if(.., |host| is_taken(host)).collect();
             for host in taken {
-                let text = format!("`server_name {host}` is left out: another server has this host");
-                output.findings.add_rule(Effect::Missing, &node.position, &text, server.origin());
+                let text =
+                    format!("`server_name {host}` is left out: another server has this host");
+                output
+                    .findings
+                    .add_rule(Effect::Missing, &node.position, &text, server.origin());
             }
             servers.push(server);
         }
@@ -147,19 +182,38 @@ impl<'n> Server<'n> {
     fn report_listeners(all: &[Self], everywhere: &[Listener], output: &mut Output) {
         let servers: Vec<&Self> = all.iter().filter(|server| !server.is_internal).collect();
         for is_tls in [false, true] {
-            let accepts = |server: &&Self| if is_tls { server.accepts_tls } else { server.accepts_plain };
+            let accepts = |server: &&Self| {
+                if is_tls {
+                    server.accepts_tls
+                } else {
+                    server.accepts_plain
+                }
+            };
             let sharing = || servers.iter().copied().filter(accepts);
-            let default = sharing().find(|server| server.is_default).or_else(|| sharing().next());
-            if let Some(default) = default.filter(|_| sharing().all(|server| !server.hosts.is_empty())) {
+            let default = sharing()
+                .find(|server| server.is_default)
+                .or_else(|| sharing().next());
+            if let Some(default) =
+                default.filter(|_| sharing().all(|server| !server.hosts.is_empty()))
+            {
                 let text = "nginx gives requests for unknown hosts to this `server`. Here they get 404, or go to \
                             a route without `hosts`";
-                output.findings.add_rule(Effect::Changed, &default.node.position, text, default.origin());
+                output.findings.add_rule(
+                    Effect::Changed,
+                    &default.node.position,
+                    text,
+                    default.origin(),
+                );
             }
         }
         for server in servers {
             let rule = Rule::new(&server.name(), &server.node.position);
             output.report_reach(&listeners(server.node), everywhere, &rule);
-            if let Some(listen) = server.node.all("listen").find(|listen| listen.has("proxy_protocol")) {
+            if let Some(listen) = server
+                .node
+                .all("listen")
+                .find(|listen| listen.has("proxy_protocol"))
+            {
                 let text = "to accept the PROXY protocol, set on each node: `proxy_protocol: any`";
                 output.report_step(&listen.position, text);
             }
@@ -167,7 +221,12 @@ impl<'n> Server<'n> {
                 if names.arguments.iter().any(|name| name.starts_with('~')) {
                     let text = "a regular expression in `server_name` became `hosts`, which may match more \
                                 or fewer hosts. Check them";
-                    output.findings.add_rule(Effect::Changed, &names.position, text, server.origin());
+                    output.findings.add_rule(
+                        Effect::Changed,
+                        &names.position,
+                        text,
+                        server.origin(),
+                    );
                 }
             }
         }
@@ -178,9 +237,14 @@ impl<'n> Server<'n> {
         let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
         // nginx sends unknown hosts to a port's `default_server`, or else to its first server.
         let is_default = own.iter().any(|listener| {
-            let mut sharing = all.iter().copied().filter(|other| has_port(other, listener.port));
+            let mut sharing = all
+                .iter()
+                .copied()
+                .filter(|other| has_port(other, listener.port));
             let marked = sharing.clone().find(|other| is_marked_default(other));
-            marked.or_else(|| sharing.next()).is_some_and(|default| std::ptr::eq(default, node))
+            marked
+                .or_else(|| sharing.next())
+                .is_some_and(|default| std::ptr::eq(default, node))
         });
         let mut server = Self {
             node,
@@ -196,16 +260,19 @@ impl<'n> Server<'n> {
             let others = all.iter().filter(|other| {
                 !std::ptr::eq(**other, node) && own.iter().any(|one| has_port(other, one.port))
             });
-            let mut names =
-                others.flat_map(|other| other.all("server_name")).flat_map(|names| &names.arguments);
+            let mut names = others
+                .flat_map(|other| other.all("server_name"))
+                .flat_map(|names| &names.arguments);
             names.any(|name| host::is_valid(name) && host::covers(name, found))
         };
         for name in node.all("server_name").flat_map(|names| &names.arguments) {
             let is_weak = name.starts_with('~') || name.ends_with('*');
             match names::hosts(name, domains) {
-                Some(hosts) => {
-                    server.hosts.extend(hosts.into_iter().filter(|one| !(is_weak && is_shadowed(one))))
-                }
+                Some(hosts) => server.hosts.extend(
+                    hosts
+                        .into_iter()
+                        .filter(|one| !(is_weak && is_shadowed(one))),
+                ),
                 None => server.unsupported.push(name.clone()),
             }
         }
@@ -226,8 +293,8 @@ impl<'n> Server<'n> {
             })
         };
         // `localhost` comes from the nginx examples. Most such servers rely on being the default.
-        let is_for_all =
-            is_marked_default(node) || is_default && server.hosts.iter().any(|host| host == "localhost");
+        let is_for_all = is_marked_default(node)
+            || is_default && server.hosts.iter().any(|host| host == "localhost");
         if matches_all || is_for_all && !server.hosts.iter().any(is_covered) {
             server.hosts.clear();
             server.unsupported.clear();
@@ -237,27 +304,42 @@ impl<'n> Server<'n> {
 
     /// A name for the routes of the server.
     fn name(&self) -> String {
-        let named =
-            || self.node.all("server_name").map(Directive::first).find(|name| !text::name(name).is_empty());
-        let first = self.hosts.first().map(|host| host.trim_start_matches("*.")).or_else(named);
+        let named = || {
+            self.node
+                .all("server_name")
+                .map(Directive::first)
+                .find(|name| !text::name(name).is_empty())
+        };
+        let first = self
+            .hosts
+            .first()
+            .map(|host| host.trim_start_matches("*."))
+            .or_else(named);
         text::name(first.unwrap_or("default"))
     }
 
     /// Returns the key by which findings refer to all routes of the server.
     fn origin(&self) -> Origin {
-        Origin { name: self.name(), position: self.node.position.clone() }
+        Origin {
+            name: self.name(),
+            position: self.node.position.clone(),
+        }
     }
 
     /// True if this server is public, and has content for a host of `other`.
     fn serves(&self, other: &Self) -> bool {
         let covers = |host: &String| self.hosts.iter().any(|own| host::covers(own, host));
-        !self.is_internal && (self.hosts.is_empty() && forwards(self.node) || other.hosts.iter().any(covers))
+        !self.is_internal
+            && (self.hosts.is_empty() && forwards(self.node) || other.hosts.iter().any(covers))
     }
 
     /// True if requests that match no route of `other` would fall through to this server.
     fn is_fallback_for(&self, other: &Self) -> bool {
-        let covers =
-            |host: &String| self.hosts.iter().any(|wider| wider != host && host::covers(wider, host));
+        let covers = |host: &String| {
+            self.hosts
+                .iter()
+                .any(|wider| wider != host && host::covers(wider, host))
+        };
         !other.hosts.is_empty() && (self.hosts.is_empty() || other.hosts.iter().any(covers))
     }
 
@@ -266,9 +348,13 @@ impl<'n> Server<'n> {
     fn redirects_to_https(&self) -> bool {
         let returns = |block: &Directive| block.all("return").any(reply::is_to_https);
         let has_rewrite = self.node.all("rewrite").any(reply::is_to_https);
-        let root = self.node.all("location").find(|location| location.arguments == ["/"]);
+        let root = self
+            .node
+            .all("location")
+            .find(|location| location.arguments == ["/"]);
         let by_if = self.node.all("if").any(returns);
-        !self.accepts_tls && (has_rewrite || returns(self.node) || by_if || root.is_some_and(returns))
+        !self.accepts_tls
+            && (has_rewrite || returns(self.node) || by_if || root.is_some_and(returns))
     }
 }
 
@@ -282,12 +368,16 @@ impl<'n> Nginx<'n> {
         base.hosts.clone_from(&server.hosts);
         let shares_host = |other: &&Server<'_>| {
             other.node.position != server.node.position
-                && (other.hosts.is_empty() || server.hosts.iter().any(|host| other.hosts.contains(host)))
+                && (other.hosts.is_empty()
+                    || server.hosts.iter().any(|host| other.hosts.contains(host)))
         };
         let others: Vec<&Server<'_>> = all.iter().filter(shares_host).collect();
         let scheme = self.choose_scheme(server, &others, &mut base);
-        let has_tls_server =
-            |host: &String| others.iter().any(|other| other.accepts_tls && other.hosts.contains(host));
+        let has_tls_server = |host: &String| {
+            others
+                .iter()
+                .any(|other| other.accepts_tls && other.hosts.contains(host))
+        };
         let is_replaced = server.redirects_to_https()
             && !server.hosts.is_empty()
             && server.hosts.iter().all(has_tls_server);
@@ -306,14 +396,20 @@ impl<'n> Nginx<'n> {
         if is_replaced {
             // The other server's routes already redirect to HTTPS.
             let is_redirect = |rule: &Rule| {
-                rule.treatment.action.get("redirect").is_some_and(|redirect| redirect["scheme"] == "https")
+                rule.treatment
+                    .action
+                    .get("redirect")
+                    .is_some_and(|redirect| redirect["scheme"] == "https")
             };
             rules.retain(|rule| !location::is_for_all(rule) && !is_redirect(rule));
         } else if !has_all_paths
             && (!other_hosts.is_empty() || all.iter().any(|other| other.is_fallback_for(server)))
         {
             // Unmatched requests must not fall through to other servers.
-            let mut rest = Rule { is_synthetic: true, ..base };
+            let mut rest = Rule {
+                is_synthetic: true,
+                ..base
+            };
             rest.name.push_str("-rest");
             rest.treatment.answer("respond", json!({"status": 404}));
             rules.push(rest);
@@ -323,7 +419,9 @@ impl<'n> Nginx<'n> {
             if rule.conditions.is_empty() {
                 rule.conditions.push(Condition::new(Path::ANY));
             }
-            rule.conditions.iter_mut().for_each(|condition| condition.scheme = condition.scheme.or(scheme));
+            rule.conditions
+                .iter_mut()
+                .for_each(|condition| condition.scheme = condition.scheme.or(scheme));
             if server.is_internal {
                 rule.close_without_fallback(
                     &server.node.position,
@@ -343,7 +441,10 @@ impl<'n> Nginx<'n> {
         base: &mut Rule,
     ) -> Option<&'static str> {
         if !server.accepts_tls {
-            if others.iter().any(|other| other.accepts_tls && other.hosts == server.hosts) {
+            if others
+                .iter()
+                .any(|other| other.accepts_tls && other.hosts == server.hosts)
+            {
                 return Some("http");
             }
             let text = "this `server` has no TLS, but its routes also take requests over HTTPS. To prevent \
@@ -361,9 +462,10 @@ impl<'n> Nginx<'n> {
                     "the redirect of this `server` became `https_redirect`, which has status 308, and \
                      normalises the path unless the route has `raw_path`",
                 ),
-                None => {
-                    (server.node, "this `server` has only TLS. Requests over HTTP are redirected to HTTPS")
-                }
+                None => (
+                    server.node,
+                    "this `server` has only TLS. Requests over HTTP are redirected to HTTPS",
+                ),
             };
             base.treatment.https_redirect = true;
             self.report(Effect::Changed, node, text, base);
@@ -379,18 +481,36 @@ impl<'n> Nginx<'n> {
         let client = match scope.text("ssl_verify_client") {
             "on" => {
                 let policy = json!({"type": "client-certificate"});
-                self.output.attach(base, "client-certificate", policy, &server.node.position);
-                format!(" --client-ca {}", text::shell(scope.text("ssl_client_certificate")))
+                self.output
+                    .attach(base, "client-certificate", policy, &server.node.position);
+                format!(
+                    " --client-ca {}",
+                    text::shell(scope.text("ssl_client_certificate"))
+                )
             }
             _ => String::new(),
         };
-        if let (Some(chain), Some(key)) = (scope.one("ssl_certificate"), scope.one("ssl_certificate_key")) {
+        if let (Some(chain), Some(key)) = (
+            scope.one("ssl_certificate"),
+            scope.one("ssl_certificate_key"),
+        ) {
             // An authority can't reach an internal host, so the whole order would fail.
-            let words = server.node.all("server_name").flat_map(|names| &names.arguments);
+            let words = server
+                .node
+                .all("server_name")
+                .flat_map(|names| &names.arguments);
             let domains = &self.output.options.domains;
-            let hosts = words.filter(|_| !server.is_internal).filter_map(|word| names::hosts(word, domains));
+            let hosts = words
+                .filter(|_| !server.is_internal)
+                .filter_map(|word| names::hosts(word, domains));
             let hosts: Vec<String> = hosts.flatten().collect();
-            self.output.add_certificate(name, (chain.first(), key.first()), &client, &hosts, &chain.position);
+            self.output.add_certificate(
+                name,
+                (chain.first(), key.first()),
+                &client,
+                &hosts,
+                &chain.position,
+            );
         }
     }
 }

@@ -32,7 +32,9 @@ impl Directive {
 
     /// The value of an argument such as `weight=2`.
     pub(super) fn option(&self, name: &str) -> Option<&str> {
-        self.arguments.iter().find_map(|argument| argument.strip_prefix(name)?.strip_prefix('='))
+        self.arguments
+            .iter()
+            .find_map(|argument| argument.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// True if any argument equals `word`.
@@ -47,7 +49,9 @@ impl Directive {
 
     /// Returns the child directives with this name.
     pub(super) fn all<'d>(&'d self, name: &'d str) -> impl Iterator<Item = &'d Self> {
-        self.block.iter().filter(move |directive| directive.name == name)
+        self.block
+            .iter()
+            .filter(move |directive| directive.name == name)
     }
 }
 
@@ -145,17 +149,25 @@ impl Lexer<'_> {
 /// Parses a file.
 pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
     let file: Arc<str> = file.into();
-    let mut lexer = Lexer { rest: text.chars().peekable(), line: 1 };
+    let mut lexer = Lexer {
+        rest: text.chars().peekable(),
+        line: 1,
+    };
     let mut open: Vec<Directive> = Vec::new();
     let mut done: Vec<Directive> = Vec::new();
     let mut words: Vec<String> = Vec::new();
     let mut start = 1;
     loop {
         let fail = |line, message: &str| Error {
-            position: SourcePosition { file: file.clone(), line },
+            position: SourcePosition {
+                file: file.clone(),
+                line,
+            },
             message: message.to_owned(),
         };
-        let Some((token, line)) = lexer.token().map_err(|message| fail(start, &message))? else { break };
+        let Some((token, line)) = lexer.token().map_err(|message| fail(start, &message))? else {
+            break;
+        };
         if let Token::Word(word) = &token {
             if words.is_empty() {
                 start = line;
@@ -169,7 +181,10 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
         }
         let mut parts = std::mem::take(&mut words).into_iter();
         let name = parts.next();
-        let position = SourcePosition { file: file.clone(), line: start };
+        let position = SourcePosition {
+            file: file.clone(),
+            line: start,
+        };
         let mut directive = name.map(|name| Directive {
             name,
             arguments: parts.collect(),
@@ -177,9 +192,16 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
             position,
             is_read: Cell::new(false),
         });
-        if let Some(rewrite) = directive.as_mut().filter(|directive| directive.name == "rewrite") {
+        if let Some(rewrite) = directive
+            .as_mut()
+            .filter(|directive| directive.name == "rewrite")
+        {
             // Remove the redundant escapes of slashes that are common in `rewrite` regexes.
-            rewrite.arguments.iter_mut().take(1).for_each(|found| *found = found.replace("\\/", "/"));
+            rewrite
+                .arguments
+                .iter_mut()
+                .take(1)
+                .for_each(|found| *found = found.replace("\\/", "/"));
         }
         let finished = match (token, directive) {
             (Token::Open, Some(_)) if open.len() >= DEPTH_MAX => {
@@ -190,17 +212,24 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
                 continue;
             }
             (Token::Open, None) => return Err(fail(line, "a block has no name")),
-            (Token::Close, None) => open.pop().ok_or_else(|| fail(line, "there is a `}` too many"))?,
-            (Token::Close, Some(_)) => return Err(fail(start, "the directive does not end with `;`")),
+            (Token::Close, None) => open
+                .pop()
+                .ok_or_else(|| fail(line, "there is a `}` too many"))?,
+            (Token::Close, Some(_)) => {
+                return Err(fail(start, "the directive does not end with `;`"));
+            }
             (Token::End | Token::Word(_), Some(directive)) => directive,
             (Token::End | Token::Word(_), None) => continue,
         };
-        open.last_mut().map_or(&mut done, |block| &mut block.block).push(finished);
+        open.last_mut()
+            .map_or(&mut done, |block| &mut block.block)
+            .push(finished);
     }
     match open.last() {
-        Some(block) => {
-            Err(Error { position: block.position.clone(), message: "the block is not closed".to_owned() })
-        }
+        Some(block) => Err(Error {
+            position: block.position.clone(),
+            message: "the block is not closed".to_owned(),
+        }),
         None if !words.is_empty() => Err(Error {
             position: SourcePosition { file, line: start },
             message: "the directive does not end with `;`".to_owned(),
@@ -219,15 +248,26 @@ mod tests {
     fn directives_have_arguments_and_blocks() {
         let text = "# a\nserver {\n  listen 80; # b\n  location ~ \"a{2}\" { return 200 'it\\'s'; }\n}\nset $a ${b}c;\naccess_by_lua_block { if a then { } end }\nx;";
         let parsed = parse("a", text).unwrap();
-        let names: Vec<&str> = parsed.iter().map(|directive| directive.name.as_str()).collect();
+        let names: Vec<&str> = parsed
+            .iter()
+            .map(|directive| directive.name.as_str())
+            .collect();
         assert_eq!(names, ["server", "set", "access_by_lua_block", "x"]);
         let location = &parsed[0].block[1];
-        assert_eq!((location.arguments.join(" "), location.position.line), ("~ a{2}".to_owned(), 4));
+        assert_eq!(
+            (location.arguments.join(" "), location.position.line),
+            ("~ a{2}".to_owned(), 4)
+        );
         assert_eq!(location.block[0].arguments, ["200", "it's"]);
         assert_eq!(parsed[1].arguments, ["$a", "${b}c"]);
-        for (text, line) in
-            [("a {\nb;", 1), ("a;\n}", 2), ("a", 1), ("a;\n{", 2), ("'a", 1), ("a {\n b }", 2)]
-        {
+        for (text, line) in [
+            ("a {\nb;", 1),
+            ("a;\n}", 2),
+            ("a", 1),
+            ("a;\n{", 2),
+            ("'a", 1),
+            ("a {\n b }", 2),
+        ] {
             assert_eq!(parse("a", text).unwrap_err().position.line, line, "{text}");
         }
     }

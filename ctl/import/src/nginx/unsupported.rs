@@ -28,17 +28,41 @@ fn is_neutral(directive: &Directive) -> bool {
 
 impl Nginx<'_> {
     /// Reports how a directive affects a route.
-    pub(super) fn report(&mut self, effect: Effect, directive: &Directive, text: &str, rule: &Rule) {
+    pub(super) fn report(
+        &mut self,
+        effect: Effect,
+        directive: &Directive,
+        text: &str,
+        rule: &Rule,
+    ) {
         self.output.report(effect, &directive.position, text, rule);
     }
 
     /// Reports a header that is left out, and ranks the loss by the header's name.
-    pub(super) fn report_lost_header(&mut self, directive: &Directive, name: &str, text: &str, rule: &Rule) {
-        let name = name.split(':').next().unwrap_or_default().to_ascii_lowercase();
+    pub(super) fn report_lost_header(
+        &mut self,
+        directive: &Directive,
+        name: &str,
+        text: &str,
+        rule: &Rule,
+    ) {
+        let name = name
+            .split(':')
+            .next()
+            .unwrap_or_default()
+            .to_ascii_lowercase();
         let is_cors = name.starts_with("access-control-");
         let is_vital = is_cors || directives::is_listed(VITAL_HEADERS, &name);
-        let effect = if is_vital { Effect::Breaking } else { Effect::Changed };
-        let advice = if is_cors { ". Use the policy `cors`" } else { "" };
+        let effect = if is_vital {
+            Effect::Breaking
+        } else {
+            Effect::Changed
+        };
+        let advice = if is_cors {
+            ". Use the policy `cors`"
+        } else {
+            ""
+        };
         self.report(effect, directive, &format!("{text}{advice}"), rule);
     }
 
@@ -58,20 +82,34 @@ impl Nginx<'_> {
                         continue;
                     }
                     if effect == Effect::Closed {
-                        rule.close(&directive.position, format!("`{name}` has no equivalent. {advice}"));
+                        rule.close(
+                            &directive.position,
+                            format!("`{name}` has no equivalent. {advice}"),
+                        );
                     } else {
-                        self.report(effect, directive, &format!("`{name}` is left out. {advice}"), rule);
+                        self.report(
+                            effect,
+                            directive,
+                            &format!("`{name}` is left out. {advice}"),
+                            rule,
+                        );
                     }
                 }
                 Handling::Unknown if name == include::MISSING => {
-                    self.report(Effect::Changed, directive, &include::describe_missing(directive), rule);
+                    self.report(
+                        Effect::Changed,
+                        directive,
+                        &include::describe_missing(directive),
+                        rule,
+                    );
                 }
                 Handling::Unknown if is_neutral(directive) => {}
                 // Missing includes in `http` are reported only once, and rarely contain access checks.
                 Handling::Unknown if name == "include" && self.http.contains(directive) => {}
                 Handling::Unknown if name == "include" => {
                     let file = directive.first();
-                    let text = format!("the file `{file}` is missing. Import the output of `nginx -T`");
+                    let text =
+                        format!("the file `{file}` is missing. Import the output of `nginx -T`");
                     rule.close(&directive.position, text);
                 }
                 Handling::Unknown => {
@@ -88,7 +126,11 @@ impl Nginx<'_> {
         }
         for (name, ignored) in directives::IGNORED_PARAMETERS {
             for directive in scope.all(name) {
-                for word in directive.arguments.iter().filter(|word| directives::is_listed(ignored, word)) {
+                for word in directive
+                    .arguments
+                    .iter()
+                    .filter(|word| directives::is_listed(ignored, word))
+                {
                     self.report(
                         Effect::Changed,
                         directive,
@@ -107,7 +149,10 @@ impl Nginx<'_> {
             return;
         }
         let forwards = rule.treatment.action.contains_key("upstream");
-        for directive in block.iter().filter(|directive| !directive.is_read.get() && !is_neutral(directive)) {
+        for directive in block
+            .iter()
+            .filter(|directive| !directive.is_read.get() && !is_neutral(directive))
+        {
             let (name, first) = (directive.name.as_str(), directive.first());
             let what = match name {
                 // Other variables are expanded or reported where they are used.
@@ -120,7 +165,9 @@ impl Nginx<'_> {
             };
             let text = format!("`{what}` is left out: it is not translated here");
             match name {
-                "add_header" | "more_set_headers" => self.report_lost_header(directive, first, &text, rule),
+                "add_header" | "more_set_headers" => {
+                    self.report_lost_header(directive, first, &text, rule)
+                }
                 "set" | "try_files" | "rewrite" | "set_real_ip_from" => {
                     self.report(Effect::Breaking, directive, &text, rule);
                 }
@@ -131,12 +178,23 @@ impl Nginx<'_> {
 
     /// Reports the directives that nginx applies to the response of a `return` with this status.
     pub(super) fn report_for_reply(&mut self, status: u16, rule: &Rule, scope: &Scope<'_>) {
-        for page in scope.all("error_page").into_iter().filter(|page| page.has(&status.to_string())) {
+        for page in scope
+            .all("error_page")
+            .into_iter()
+            .filter(|page| page.has(&status.to_string()))
+        {
             self.report_error_page(page, rule);
         }
-        for name in ["more_set_headers", "more_clear_headers", "expires", "charset"] {
+        for name in [
+            "more_set_headers",
+            "more_clear_headers",
+            "expires",
+            "charset",
+        ] {
             if let Some(directive) = scope.one(name).filter(|directive| !is_neutral(directive)) {
-                let text = format!("`{name}` is left out for `return`. Use `response.headers` of the route");
+                let text = format!(
+                    "`{name}` is left out for `return`. Use `response.headers` of the route"
+                );
                 self.report_lost_header(directive, directive.first(), &text, rule);
             }
         }
@@ -158,11 +216,20 @@ impl Nginx<'_> {
     pub(super) fn report_internal(&mut self, location: &Directive, rule: &Rule, scope: &Scope<'_>) {
         let path = location.arguments.last().map_or("", String::as_str);
         let refers = |directive: &Directive| {
-            directives::is_listed("auth_request error_page try_files rewrite mirror", &directive.name)
-                && directive.arguments.iter().any(|argument| argument.starts_with(path))
+            directives::is_listed(
+                "auth_request error_page try_files rewrite mirror",
+                &directive.name,
+            ) && directive
+                .arguments
+                .iter()
+                .any(|argument| argument.starts_with(path))
         };
         let server = scope.server();
-        if !self.http.iter().any(refers) && !server.own().iter().any(|directive| directive.contains(&refers))
+        if !self.http.iter().any(refers)
+            && !server
+                .own()
+                .iter()
+                .any(|directive| directive.contains(&refers))
         {
             let text = "no directive refers to this `internal` location, so a target probably sends \
                         `X-Accel-Redirect`. Clients get that header and an empty body. Let the target send \

@@ -17,7 +17,11 @@ pub(super) fn translate(value: &str) -> Option<String> {
         let end = after.find(|char| !is_name(char)).unwrap_or(after.len());
         let (name, tail) = after.split_at(end);
         text.push_str(&model::template::from_nginx_variable(name)?);
-        rest = if value.contains("${") { tail.strip_prefix('}').unwrap_or(tail) } else { tail };
+        rest = if value.contains("${") {
+            tail.strip_prefix('}').unwrap_or(tail)
+        } else {
+            tail
+        };
     }
     Some(text + &rest.replace('{', "{{").replace('}', "}}"))
 }
@@ -25,13 +29,20 @@ pub(super) fn translate(value: &str) -> Option<String> {
 /// Translates the value of a header. With `underscores_in_headers`, `$http_a_b` reads `a-b` or `a_b`.
 pub(super) fn translate_header(value: &str, scope: &Scope<'_>) -> Option<String> {
     let mut text = translate(value)?;
-    for rest in value.split("http_").skip(1).filter(|_| scope.is_on("underscores_in_headers")) {
-        let name = rest.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').next()?;
+    for rest in value
+        .split("http_")
+        .skip(1)
+        .filter(|_| scope.is_on("underscores_in_headers"))
+    {
+        let name = rest
+            .split(|char: char| !char.is_ascii_alphanumeric() && char != '_')
+            .next()?;
         // Another spelling must not get around `trusted_proxies`.
         if name.contains('_') && !directives::is_listed("x_forwarded_* x_real_ip", name) {
             let dashed = name.replace('_', "-");
             let first = format!("request.headers['{dashed}']");
-            let both = format!("{{'{dashed}' in request.headers ? {first} : request.headers['{name}']}}");
+            let both =
+                format!("{{'{dashed}' in request.headers ? {first} : request.headers['{name}']}}");
             text = text.replace(&format!("{{{first}}}"), &both);
         }
     }
@@ -46,9 +57,15 @@ mod tests {
     fn variables_become_expressions() {
         for (value, want) in [
             ("on", Some("on")),
-            ("$scheme://${host}/x", Some("{request.scheme}://{request.host}/x")),
+            (
+                "$scheme://${host}/x",
+                Some("{request.scheme}://{request.host}/x"),
+            ),
             ("$http_user_agent", Some("{request.headers['user-agent']}")),
-            ("$remote_addr $http_host", Some("{request.address} {request.authority}")),
+            (
+                "$remote_addr $http_host",
+                Some("{request.address} {request.authority}"),
+            ),
             ("$remote_port", None),
             ("{a} $uri", Some("{{a}} {request.path}")),
         ] {

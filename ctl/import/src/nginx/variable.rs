@@ -14,14 +14,21 @@ pub(super) fn is_passive(directive: &Directive) -> bool {
 /// True if `text` may refer to a variable. The name includes the `$`.
 fn mentions(text: &str, variable: &str) -> bool {
     text.contains('$')
-        && text.replace("${", "$").to_ascii_lowercase().contains(&variable.to_ascii_lowercase())
+        && text
+            .replace("${", "$")
+            .to_ascii_lowercase()
+            .contains(&variable.to_ascii_lowercase())
 }
 
 /// Adds the variables whose values depend on `variable`. Returns false if `variable` affects more
 /// than variables, response headers and logs.
 fn follow<'n>(block: &'n [Directive], variable: &str, found: &mut Vec<&'n str>) -> bool {
     for directive in block {
-        if directive.arguments.iter().any(|argument| mentions(argument, variable)) {
+        if directive
+            .arguments
+            .iter()
+            .any(|argument| mentions(argument, variable))
+        {
             let affected = match directive.name.as_str() {
                 "if" => directive.block.as_slice(),
                 _ => std::slice::from_ref(directive),
@@ -68,14 +75,19 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'_>,
     ) -> Option<String> {
         let directive = &header.name;
-        let Some(translated) = value::translate_header(&scope.expand_constants(value), scope) else {
-            let text =
-                format!("`{directive}` is left out for `{name}`: its value `{value}` has no equivalent");
+        let Some(translated) = value::translate_header(&scope.expand_constants(value), scope)
+        else {
+            let text = format!(
+                "`{directive}` is left out for `{name}`: its value `{value}` has no equivalent"
+            );
             self.report_lost_header(header, name, &text, rule);
             return None;
         };
         let conditions = scope.blocks().flatten().filter(|block| block.name == "if");
-        if conditions.flat_map(|block| block.all("set")).any(|set| mentions(value, set.first())) {
+        if conditions
+            .flat_map(|block| block.all("set"))
+            .any(|set| mentions(value, set.first()))
+        {
             let text = format!(
                 "`{directive}` gives `{name}` the same value for all requests: `set` in `if` is left out"
             );

@@ -17,11 +17,18 @@ pub(super) struct Source<'s> {
 
 impl<'s> Source<'s> {
     pub(super) fn new(file: &str, text: &'s str) -> Self {
-        Self { file: file.into(), text, breaks: text.match_indices('\n').map(|(at, _)| at).collect() }
+        Self {
+            file: file.into(),
+            text,
+            breaks: text.match_indices('\n').map(|(at, _)| at).collect(),
+        }
     }
 
     fn position(&self, offset: usize) -> SourcePosition {
-        SourcePosition { file: self.file.clone(), line: 1 + self.breaks.partition_point(|at| *at < offset) }
+        SourcePosition {
+            file: self.file.clone(),
+            line: 1 + self.breaks.partition_point(|at| *at < offset),
+        }
     }
 
     /// Returns the position of a value, or an error if the value is nested too deeply.
@@ -49,10 +56,13 @@ impl<'s> Source<'s> {
         };
         let content = match text.bytes().next() {
             Some(b'{') => {
-                let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(invalid)?;
+                let fields: BTreeMap<String, &RawValue> =
+                    serde_json::from_str(text).map_err(invalid)?;
                 let mut fields = Vec::from_iter(fields);
                 fields.sort_by_key(|(_, value)| value.get().as_ptr().addr());
-                let fields = fields.into_iter().map(|(key, value)| Ok((key, self.json(value, depth + 1)?)));
+                let fields = fields
+                    .into_iter()
+                    .map(|(key, value)| Ok((key, self.json(value, depth + 1)?)));
                 Content::Map(fields.collect::<Result<_, Error>>()?)
             }
             Some(b'[') => {
@@ -64,7 +74,11 @@ impl<'s> Source<'s> {
             Some(b'n') => Content::Null,
             _ => Content::Scalar(text.to_owned()),
         };
-        Ok(Node { position, content, usage: Rc::default() })
+        Ok(Node {
+            position,
+            content,
+            usage: Rc::default(),
+        })
     }
 
     pub(super) fn parse_toml(&self) -> Result<Node, Error> {
@@ -88,7 +102,9 @@ impl<'s> Source<'s> {
                 Content::Map(fields)
             }
             DeValue::Array(items) => {
-                let items = items.iter().map(|item| self.toml(item.get_ref(), item.span().start, depth + 1));
+                let items = items
+                    .iter()
+                    .map(|item| self.toml(item.get_ref(), item.span().start, depth + 1));
                 Content::List(items.collect::<Result<_, Error>>()?)
             }
             DeValue::String(text) => Content::Scalar(text.to_string()),
@@ -97,6 +113,10 @@ impl<'s> Source<'s> {
             DeValue::Boolean(flag) => Content::Scalar(flag.to_string()),
             DeValue::Datetime(time) => Content::Scalar(time.to_string()),
         };
-        Ok(Node { position, content, usage: Rc::default() })
+        Ok(Node {
+            position,
+            content,
+            usage: Rc::default(),
+        })
     }
 }

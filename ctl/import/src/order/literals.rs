@@ -8,23 +8,35 @@ use crate::{Effect, output::Output, path::Path, rule::Rule};
 
 /// Turns paths that look like patterns into regexes, and removes methods such as `ANY`.
 pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
-    while let Some(at) = rule.conditions.iter().position(|condition| looks_like_pattern(&condition.path)) {
+    while let Some(at) = rule
+        .conditions
+        .iter()
+        .position(|condition| looks_like_pattern(&condition.path))
+    {
         let text = "a path seems to have a wildcard or a placeholder, but is compared literally. If you \
                     meant a pattern, use `prefix` or `template`";
         output.report(Effect::Step, &rule.position, text, rule);
         if regexes::convert(rule, at).is_none() {
             // A closed rule has no rewrite, so the next conversion succeeds.
-            rule.close_itself("the prefix of such a path can't be replaced. Use `request.path.full`");
+            rule.close_itself(
+                "the prefix of such a path can't be replaced. Use `request.path.full`",
+            );
         }
     }
 
     rule.conditions.retain_mut(|condition| {
         let is_for_all_methods = condition.methods.is_empty();
-        condition.methods.retain(|method| !foreign_syntax::is_method_wildcard(method));
+        condition
+            .methods
+            .retain(|method| !foreign_syntax::is_method_wildcard(method));
         is_for_all_methods || !condition.methods.is_empty()
     });
     if rule.conditions.is_empty() && !rule.is_synthetic {
-        output.skip(&rule.position, &rule.name, "no request has the method `ANY` or `ALL`");
+        output.skip(
+            &rule.position,
+            &rule.name,
+            "no request has the method `ANY` or `ALL`",
+        );
     }
 }
 
@@ -45,7 +57,10 @@ pub(super) fn preserve_regex(path: &mut Path) {
     let text = regex.trim_start_matches("(?i)");
     let looks_like_prefix =
         text.starts_with('^') || text.ends_with('/') || !text.contains(['[', '(', '*', '+']);
-    if looks_like_prefix && !text.ends_with('$') && !text.trim_end_matches([')', '?']).ends_with(".*") {
+    if looks_like_prefix
+        && !text.ends_with('$')
+        && !text.trim_end_matches([')', '?']).ends_with(".*")
+    {
         regex.push('$');
     }
     if foreign_syntax::check_regex(&regex).is_err() {

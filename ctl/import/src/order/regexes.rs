@@ -19,8 +19,12 @@ pub(super) fn convert(rule: &mut Rule, at: usize) -> Option<()> {
 /// Converts a rule with a prefix rewrite to a regex rewrite. Returns `None` unless its only
 /// condition is a prefix.
 fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
-    let Rewrite::Prefix(new) = &rule.treatment.rewrite else { return None };
-    let [Condition { path, .. }] = &mut rule.conditions[..] else { return None };
+    let Rewrite::Prefix(new) = &rule.treatment.rewrite else {
+        return None;
+    };
+    let [Condition { path, .. }] = &mut rule.conditions[..] else {
+        return None;
+    };
     let (old, rest, slash) = match (&*path, new.is_empty()) {
         (Path::Inside(old), _) => (old, "/(.*)", "/"),
         (Path::Below(old), true) => (old, "(?:/(.*))?", "/"),
@@ -28,8 +32,11 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
         _ => return None,
     };
     *path = Path::Regex(regex::escape(old) + rest);
-    rule.treatment.rewrite =
-        Rewrite::Parts(format!("{}{slash}{}", model::template::escape(new), text::group("1")));
+    rule.treatment.rewrite = Rewrite::Parts(format!(
+        "{}{slash}{}",
+        model::template::escape(new),
+        text::group("1")
+    ));
     Some(())
 }
 
@@ -83,8 +90,14 @@ pub(super) fn pad(rules: &mut [Rule]) {
 fn length_to_win(rules: &[Rule], rule: &Rule, condition: &Condition) -> usize {
     let rank = condition.path.rank();
     let mut length = 0;
-    for later in rules.iter().filter(|other| other.rank > rule.rank && !other.treats_alike(rule)) {
-        if !rule.patterns().any(|one| later.patterns().any(|other| one == other)) {
+    for later in rules
+        .iter()
+        .filter(|other| other.rank > rule.rank && !other.treats_alike(rule))
+    {
+        if !rule
+            .patterns()
+            .any(|one| later.patterns().any(|other| one == other))
+        {
             continue;
         }
         for other in &later.conditions {

@@ -8,17 +8,26 @@ use super::Output;
 use crate::{SourcePosition, host, text};
 
 /// The folders in which ACME clients keep certificates, without a leading dot.
-const ACME_FOLDERS: [&str; 6] = ["letsencrypt", "certbot", "acme.sh", "acme", "dehydrated", "lego"];
+const ACME_FOLDERS: [&str; 6] = [
+    "letsencrypt",
+    "certbot",
+    "acme.sh",
+    "acme",
+    "dehydrated",
+    "lego",
+];
 /// The maximum number of hosts in a certificate of Let's Encrypt.
 const ACME_HOSTS_MAX: usize = 100;
 
 /// Top-level domains for which no public authority issues certificates.
-const PRIVATE_DOMAINS: &str =
-    "arpa consul corp home internal intranet invalid lan local localdomain localhost private svc test";
+const PRIVATE_DOMAINS: &str = "arpa consul corp home internal intranet invalid lan local localdomain localhost private svc test";
 
 fn is_public(name: &str) -> bool {
     let is_private = |top: &str| PRIVATE_DOMAINS.split(' ').any(|domain| domain == top);
-    name.parse::<IpAddr>().is_err() && name.rsplit_once('.').is_some_and(|(_, top)| !is_private(top))
+    name.parse::<IpAddr>().is_err()
+        && name
+            .rsplit_once('.')
+            .is_some_and(|(_, top)| !is_private(top))
 }
 
 /// A certificate of the old gateway.
@@ -47,15 +56,28 @@ impl Output {
         position: &SourcePosition,
     ) {
         if chain.contains('$') {
-            let text = format!("`{chain}` has variables: add each certificate with `gwctl certificate add`");
+            let text = format!(
+                "`{chain}` has variables: add each certificate with `gwctl certificate add`"
+            );
             return self.report_step(position, text);
         }
-        let files = format!(" --chain {} --key {}{options}", text::shell(chain), text::shell(key));
-        if let Some(known) = self.certificates.iter_mut().find(|known| known.files == files) {
+        let files = format!(
+            " --chain {} --key {}{options}",
+            text::shell(chain),
+            text::shell(key)
+        );
+        if let Some(known) = self
+            .certificates
+            .iter_mut()
+            .find(|known| known.files == files)
+        {
             return known.hosts.extend_from_slice(hosts);
         }
-        let is_acme = chain.split('/').any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
-        let (preferred_name, hosts, position) = (preferred_name.to_owned(), hosts.to_vec(), position.clone());
+        let is_acme = chain
+            .split('/')
+            .any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
+        let (preferred_name, hosts, position) =
+            (preferred_name.to_owned(), hosts.to_vec(), position.clone());
         self.certificates.push(Certificate {
             preferred_name,
             chain: chain.to_owned(),
@@ -71,8 +93,15 @@ impl Output {
         // A wildcard must not keep the other hosts from getting their certificate.
         let (wildcards, exact): (Vec<String>, Vec<String>) =
             hosts.iter().cloned().partition(|host| host.contains('*'));
-        for hosts in [exact, wildcards].into_iter().filter(|part| !part.is_empty() || hosts.is_empty()) {
-            if !self.certificates.iter().any(|known| known.files.is_empty() && known.hosts == hosts) {
+        for hosts in [exact, wildcards]
+            .into_iter()
+            .filter(|part| !part.is_empty() || hosts.is_empty())
+        {
+            if !self
+                .certificates
+                .iter()
+                .any(|known| known.files.is_empty() && known.hosts == hosts)
+            {
                 let preferred_name = hosts.first().cloned().unwrap_or_default();
                 let (files, position) = (String::new(), position.clone());
                 self.certificates.push(Certificate {
@@ -97,14 +126,29 @@ impl Output {
     /// Limits certificates to the hosts of their servers, if they share their files but not their client
     /// CA. Otherwise each would serve all names in the file.
     fn separate_shared_files(&mut self) {
-        let chains: Vec<String> = self.certificates.iter().map(|known| known.chain.clone()).collect();
-        for certificate in self.certificates.iter_mut().filter(|known| !known.chain.is_empty()) {
-            if chains.iter().filter(|chain| **chain == certificate.chain).count() == 1 {
+        let chains: Vec<String> = self
+            .certificates
+            .iter()
+            .map(|known| known.chain.clone())
+            .collect();
+        for certificate in self
+            .certificates
+            .iter_mut()
+            .filter(|known| !known.chain.is_empty())
+        {
+            if chains
+                .iter()
+                .filter(|chain| **chain == certificate.chain)
+                .count()
+                == 1
+            {
                 continue;
             }
             for name in &certificate.hosts {
                 if host::is_valid(name) && name.parse::<IpAddr>().is_err() {
-                    certificate.files.push_str(&format!(" --host {}", text::shell(name)));
+                    certificate
+                        .files
+                        .push_str(&format!(" --host {}", text::shell(name)));
                 }
             }
         }
@@ -113,8 +157,14 @@ impl Output {
     /// Adds the commands for all certificates to the script.
     pub(super) fn write_certificates(&mut self) {
         self.separate_shared_files();
-        for Certificate { preferred_name, files, is_acme, mut hosts, position, .. } in
-            std::mem::take(&mut self.certificates)
+        for Certificate {
+            preferred_name,
+            files,
+            is_acme,
+            mut hosts,
+            position,
+            ..
+        } in std::mem::take(&mut self.certificates)
         {
             let name = self.certificate_name(&preferred_name);
             hosts.retain(|name| host::is_valid(name));
@@ -126,9 +176,14 @@ impl Output {
                 );
                 self.report_step(&position, text);
             }
-            let options: String = hosts.iter().map(|host| format!(" --host {}", text::shell(host))).collect();
-            let (add, set) =
-                (format!("gwctl certificate add {name}"), format!("gwctl certificate set {name}"));
+            let options: String = hosts
+                .iter()
+                .map(|host| format!(" --host {}", text::shell(host)))
+                .collect();
+            let (add, set) = (
+                format!("gwctl certificate add {name}"),
+                format!("gwctl certificate set {name}"),
+            );
             let mut commands = Vec::from_iter((!files.is_empty()).then(|| format!("{set}{files}")));
             if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
                 self.report_no_renewal(&position);
@@ -141,21 +196,31 @@ impl Output {
                 self.report_step(&position, text);
             } else {
                 // `set` needs an existing certificate, and `add` fails if the script runs again.
-                let create =
-                    if files.is_empty() { format!("{add} --acme{options} || ") } else { String::new() };
+                let create = if files.is_empty() {
+                    format!("{add} --acme{options} || ")
+                } else {
+                    String::new()
+                };
                 commands.push(format!("{create}{set} --acme{options}"));
                 let renew = format!("gwctl certificate renew {name}");
                 commands.push(format!("echo 'After the DNS change, run: {renew}'"));
-                let text =
-                    format!("the script turns on ACME (Let's Encrypt). After the DNS change, run `{renew}`");
+                let text = format!(
+                    "the script turns on ACME (Let's Encrypt). After the DNS change, run `{renew}`"
+                );
                 self.report_step(&position, text);
             }
-            self.script.extend((!commands.is_empty()).then(|| commands.join("\n")));
+            self.script
+                .extend((!commands.is_empty()).then(|| commands.join("\n")));
         }
     }
 
     /// Reserves a name for a certificate of the script.
     pub(crate) fn certificate_name(&mut self, preferred_name: &str) -> String {
-        self.add(Kind::Certificate, preferred_name, serde_json::Value::Null, Vec::new())
+        self.add(
+            Kind::Certificate,
+            preferred_name,
+            serde_json::Value::Null,
+            Vec::new(),
+        )
     }
 }

@@ -45,20 +45,40 @@ const GENERAL: &str = "unusual paths and forwarding headers are treated differen
 impl Output {
     /// Returns the path mode of each rule.
     pub(super) fn choose_path_modes(&self, rules: &[Rule], source: Source) -> Vec<PathMode> {
-        let delegated: Vec<&Rule> =
-            rules.iter().filter(|rule| self.old_gateway_for(rule).is_some()).collect();
+        let delegated: Vec<&Rule> = rules
+            .iter()
+            .filter(|rule| self.old_gateway_for(rule).is_some())
+            .collect();
         let choose = |rule: &Rule| {
-            let scrubbing = rules.iter().filter(|other| scrubs_more_headers(other, rule));
-            let keeps_path = rule.treatment.action.get("redirect").is_some_and(|to| to.get("path").is_none());
-            let is_exact = rule.conditions.iter().all(|condition| matches!(condition.path, Path::Exact(_)));
+            let scrubbing = rules
+                .iter()
+                .filter(|other| scrubs_more_headers(other, rule));
+            let keeps_path = rule
+                .treatment
+                .action
+                .get("redirect")
+                .is_some_and(|to| to.get("path").is_none());
+            let is_exact = rule
+                .conditions
+                .iter()
+                .all(|condition| matches!(condition.path, Path::Exact(_)));
             let is_decoded = rule.is_path_decoded || rule.treatment.rewrite != Rewrite::None;
             if matches!(source, Source::GatewayApi | Source::OpenApi) || is_exact {
                 PathMode::Normal
             } else if !rule.treatment.forwards() {
-                if keeps_path { PathMode::Raw } else { PathMode::Normal }
+                if keeps_path {
+                    PathMode::Raw
+                } else {
+                    PathMode::Normal
+                }
             } else if source == Source::Nginx && is_decoded {
                 PathMode::Decoded
-            } else if delegated.iter().copied().chain(scrubbing).any(|other| could_bypass(rule, other)) {
+            } else if delegated
+                .iter()
+                .copied()
+                .chain(scrubbing)
+                .any(|other| could_bypass(rule, other))
+            {
                 PathMode::Unsafe
             } else {
                 PathMode::Raw
@@ -72,14 +92,22 @@ impl Output {
     /// to forward them.
     pub(super) fn report_trailing_slashes(&mut self, rules: &[Rule]) {
         for guard in rules {
-            let status = guard.treatment.action.get("respond").and_then(|respond| respond["status"].as_u64());
+            let status = guard
+                .treatment
+                .action
+                .get("respond")
+                .and_then(|respond| respond["status"].as_u64());
             let is_error = match guard.problems.is_empty() {
                 true => status.is_some_and(|status| status >= 400),
                 false => self.old_gateway_for(guard).is_none(),
             };
             for condition in &guard.conditions {
-                let Path::Exact(path) = &condition.path else { continue };
-                let Some((rule, open)) = find_route_with_slash(rules, guard, path) else { continue };
+                let Path::Exact(path) = &condition.path else {
+                    continue;
+                };
+                let Some((rule, open)) = find_route_with_slash(rules, guard, path) else {
+                    continue;
+                };
                 if !is_error && !self.has_further_policy(guard, rule) {
                     continue;
                 }
@@ -102,8 +130,11 @@ impl Output {
 
     /// True if the route of `guard` is no redirect, and has a policy that the route of `than` lacks.
     fn has_further_policy(&self, guard: &Rule, than: &Rule) -> bool {
-        let mut further =
-            guard.treatment.policies.iter().filter(|name| !than.treatment.policies.contains(name));
+        let mut further = guard
+            .treatment
+            .policies
+            .iter()
+            .filter(|name| !than.treatment.policies.contains(name));
         if !guard.problems.is_empty() {
             // A route to the old gateway keeps only these policies.
             return further.any(|name| self.has_policy(name, "ip"));
@@ -116,9 +147,13 @@ impl Output {
     pub(super) fn report_forwarding(&mut self, rule: &Rule, mode: PathMode, source: Source) {
         match mode {
             PathMode::Decoded => {
-                self.findings.add_route(Effect::Changed, &rule.position, DECODED, &rule.name)
+                self.findings
+                    .add_route(Effect::Changed, &rule.position, DECODED, &rule.name)
             }
-            PathMode::Unsafe => self.findings.add_route(Effect::Breaking, &rule.position, UNSAFE, &rule.name),
+            PathMode::Unsafe => {
+                self.findings
+                    .add_route(Effect::Breaking, &rule.position, UNSAFE, &rule.name)
+            }
             PathMode::Normal | PathMode::Raw => {}
         }
         // This concerns most routes, so a list of routes would only make the report longer.
@@ -130,12 +165,22 @@ impl Output {
 
 /// Returns the rule and condition that forward `path` with a trailing slash, if they also match
 /// `path`.
-fn find_route_with_slash<'r>(rules: &'r [Rule], guard: &Rule, path: &str) -> Option<(&'r Rule, &'r Path)> {
+fn find_route_with_slash<'r>(
+    rules: &'r [Rule],
+    guard: &Rule,
+    path: &str,
+) -> Option<(&'r Rule, &'r Path)> {
     let with_slash = Path::Exact(format!("{path}/"));
-    let matching = rules.iter().filter(|rule| rule.shares_host(guard)).filter_map(|rule| {
-        let condition = rule.conditions.iter().find(|condition| condition.path.may_overlap(&with_slash))?;
-        Some((rule, &condition.path))
-    });
+    let matching = rules
+        .iter()
+        .filter(|rule| rule.shares_host(guard))
+        .filter_map(|rule| {
+            let condition = rule
+                .conditions
+                .iter()
+                .find(|condition| condition.path.may_overlap(&with_slash))?;
+            Some((rule, &condition.path))
+        });
     let (rule, found) = matching.min_by_key(|(rule, _)| rule.rank)?;
     let matches_both = matches!(found, Path::Inside(_)) || found.matches(path);
     (matches_both && rule.problems.is_empty() && rule.treatment.forwards()).then_some((rule, found))
@@ -165,10 +210,13 @@ fn could_bypass(rule: &Rule, other: &Rule) -> bool {
         && rule.conditions.iter().any(|condition| {
             // All readings of a path stay below its prefix, where only earlier rules win. But they
             // can leave a regex: `/[^/]+` matches `/admin%2Fusers`.
-            let can_lose =
-                other.rank < rule.rank || matches!(condition.path, Path::Regex(_) | Path::Template(_));
+            let can_lose = other.rank < rule.rank
+                || matches!(condition.path, Path::Regex(_) | Path::Template(_));
             let start = condition.path.start();
-            let mut others = other.conditions.iter().map(|condition| condition.path.start());
+            let mut others = other
+                .conditions
+                .iter()
+                .map(|condition| condition.path.start());
             can_lose && others.any(|other| other.starts_with(&start) || start.starts_with(&other))
         })
 }

@@ -30,13 +30,19 @@ impl Output {
     pub(crate) fn skip(&mut self, position: &SourcePosition, name: &str, text: &str) {
         self.routes += 1;
         self.closed += 1;
-        self.findings.add_route(Effect::Missing, position, text, name);
+        self.findings
+            .add_route(Effect::Missing, position, text, name);
     }
 
     /// Reports an open rule whose listeners `own` are not for all clients. `all` has the listeners of
     /// the whole config.
     pub(crate) fn report_reach(&mut self, own: &[Listener], all: &[Listener], rule: &Rule) {
-        let Some(widest) = own.iter().max_by_key(|one| (one.reach, one.host.is_empty())) else { return };
+        let Some(widest) = own
+            .iter()
+            .max_by_key(|one| (one.reach, one.host.is_empty()))
+        else {
+            return;
+        };
         let is_other = |other: &Listener| {
             other.reach == Reach::Public && own.iter().all(|listener| listener.host != other.host)
         };
@@ -48,7 +54,11 @@ impl Output {
             );
             self.report(Effect::Step, &rule.position, &text, rule);
         } else if !host.is_empty() && all.iter().any(is_other) || listener::is_internal(own, all) {
-            let place = if host.is_empty() { format!("port {}", widest.port) } else { format!("`{host}`") };
+            let place = if host.is_empty() {
+                format!("port {}", widest.port)
+            } else {
+                format!("`{host}`")
+            };
             let text = format!(
                 "clients reached this only at {place}, and now reach it at all addresses of the nodes. If a \
                  firewall protected it, add a policy `ip`"
@@ -59,9 +69,16 @@ impl Output {
 
     /// Returns the address of the old gateway if this rule is closed and forwards to it.
     pub(super) fn old_gateway_for(&self, rule: &Rule) -> Option<Address> {
-        let can_forward =
-            !rule.problems.is_empty() && !rule.problems.iter().any(|problem| problem.needs_client_address);
-        self.options.old_gateway.as_deref().filter(|_| can_forward).and_then(Address::parse)
+        let can_forward = !rule.problems.is_empty()
+            && !rule
+                .problems
+                .iter()
+                .any(|problem| problem.needs_client_address);
+        self.options
+            .old_gateway
+            .as_deref()
+            .filter(|_| can_forward)
+            .and_then(Address::parse)
     }
 
     fn add_rule(&mut self, mut rule: Rule, mode: PathMode, source: Source) {
@@ -80,12 +97,23 @@ impl Output {
         }
 
         if !rule.refused.is_empty() && rule.problems.is_empty() {
-            let deny: Vec<Value> = rule.refused.iter().map(|when| json!({"when": when})).collect();
+            let deny: Vec<Value> = rule
+                .refused
+                .iter()
+                .map(|when| json!({"when": when}))
+                .collect();
             let policy = json!({"type": "authorize", "deny": deny});
-            let comment =
-                format!("Requests that another route took before, although they fit `{}`.", rule.name);
+            let comment = format!(
+                "Requests that another route took before, although they fit `{}`.",
+                rule.name
+            );
             let preferred_name = format!("{}-not", rule.name);
-            rule.treatment.policies.push(self.add(Kind::Policy, &preferred_name, policy, vec![comment]));
+            rule.treatment.policies.push(self.add(
+                Kind::Policy,
+                &preferred_name,
+                policy,
+                vec![comment],
+            ));
         }
         let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
@@ -94,7 +122,11 @@ impl Output {
         if rule.conditions != [Condition::new(Path::ANY)] {
             route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
         }
-        put(&mut route, "https_redirect", rule.treatment.https_redirect.then_some(true));
+        put(
+            &mut route,
+            "https_redirect",
+            rule.treatment.https_redirect.then_some(true),
+        );
         let mut action = forwarding_fields(&rule);
         if mode == PathMode::Raw {
             action.insert("raw_path".to_owned(), json!(true));
@@ -125,19 +157,30 @@ impl Output {
                 false => format!(" ({})", problem.position),
             };
             comments.push(format!("Closed: {}{position}", problem.text));
-            self.findings.add_route(Effect::Closed, &problem.position, &problem.text, &rule.name);
+            self.findings
+                .add_route(Effect::Closed, &problem.position, &problem.text, &rule.name);
         }
         let field = match self.old_gateway_for(rule) {
             Some(old) => {
                 let name = match self.get(Kind::Upstream, "old-gateway") {
                     Some(_) => "old-gateway".to_owned(),
                     None => {
-                        let comment = "The old gateway, for everything that is not imported yet.".to_owned();
-                        self.add(Kind::Upstream, "old-gateway", old.upstream(false), vec![comment])
+                        let comment =
+                            "The old gateway, for everything that is not imported yet.".to_owned();
+                        self.add(
+                            Kind::Upstream,
+                            "old-gateway",
+                            old.upstream(false),
+                            vec![comment],
+                        )
                     }
                 };
                 // The old gateway checks everything except the client's address, which it does not see.
-                let kept = rule.treatment.policies.iter().filter(|name| self.has_policy(name, "ip"));
+                let kept = rule
+                    .treatment
+                    .policies
+                    .iter()
+                    .filter(|name| self.has_policy(name, "ip"));
                 put(route, "policies", kept.cloned().collect::<Vec<_>>());
                 action.remove("raw_path");
                 route["raw_path"] = json!(true);
@@ -146,13 +189,18 @@ impl Output {
             }
             None => {
                 put(route, "policies", action.remove("policies"));
-                route["respond"] = json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"});
+                route["respond"] =
+                    json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"});
                 "respond"
             }
         };
         if !action.is_empty() {
             let is_complete = action.contains_key("upstream") || rule.treatment.responds_directly();
-            let rest = if is_complete { "" } else { " an `upstream` of your own, and" };
+            let rest = if is_complete {
+                ""
+            } else {
+                " an `upstream` of your own, and"
+            };
             comments.push(format!("When this is solved, replace `{field}` by{rest}:"));
             let text = yaml::to_string(&action).unwrap_or_default();
             comments.extend(text.lines().map(|line| format!("  {line}")));
@@ -177,10 +225,15 @@ fn close_if_refused(rule: &mut Rule, is_raw: bool) {
 
 /// `https_redirect` only applies to routes that match both schemes.
 fn resolve_https_redirect(rule: &mut Rule) {
-    let is_only = |scheme| rule.conditions.iter().all(|condition| condition.scheme == Some(scheme));
+    let is_only = |scheme| {
+        rule.conditions
+            .iter()
+            .all(|condition| condition.scheme == Some(scheme))
+    };
     if rule.treatment.https_redirect && is_only("http") {
         rule.treatment = Treatment::default();
-        rule.treatment.answer("redirect", json!({"status": 308, "scheme": "https"}));
+        rule.treatment
+            .answer("redirect", json!({"status": 308, "scheme": "https"}));
     } else if is_only("https") {
         rule.treatment.https_redirect = false;
     }
@@ -194,8 +247,18 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
         fields.insert("policies".to_owned(), json!(treatment.policies));
     }
     let mut request = Map::new();
-    request.extend(treatment.request.to_json().map(|headers| ("headers".to_owned(), headers)));
-    request.extend(treatment.host.as_ref().map(|host| ("host".to_owned(), json!(host))));
+    request.extend(
+        treatment
+            .request
+            .to_json()
+            .map(|headers| ("headers".to_owned(), headers)),
+    );
+    request.extend(
+        treatment
+            .host
+            .as_ref()
+            .map(|host| ("host".to_owned(), json!(host))),
+    );
     let path = match &treatment.rewrite {
         Rewrite::None => None,
         Rewrite::Prefix(path) if path.is_empty() => Some(json!({"prefix": "/"})),

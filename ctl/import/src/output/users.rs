@@ -41,7 +41,12 @@ impl Output {
             ),
         };
         self.report(Effect::Step, position, &text, rule);
-        self.attach(rule, "basic", json!({"type": "basic", "hide": hide}), position);
+        self.attach(
+            rule,
+            "basic",
+            json!({"type": "basic", "hide": hide}),
+            position,
+        );
         let only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
         self.attach(rule, &format!("only-{group}"), only, position);
     }

@@ -14,7 +14,10 @@ const PLAIN: [&str; 2] = ["web", "http"];
 const SECURE: [&str; 4] = ["websecure", "https", "web-secure", "web_secure"];
 
 fn address(config: Option<&Node>) -> &str {
-    config.and_then(|config| config.text("address")).unwrap_or_default().trim_end_matches("/tcp")
+    config
+        .and_then(|config| config.text("address"))
+        .unwrap_or_default()
+        .trim_end_matches("/tcp")
 }
 
 /// Returns the listener of an entry point. Without an address, its name stands for one.
@@ -27,7 +30,9 @@ fn find_listener(name: &str, settings: &Node) -> Listener {
     });
     listener.is_tls |= listener.port == 8443;
     // The usual names stand in for the standard ports, unless an entry point has one.
-    let mut all = settings.entries("entrypoints").map(|(_, config)| address(Some(config)));
+    let mut all = settings
+        .entries("entrypoints")
+        .map(|(_, config)| address(Some(config)));
     if is_usual && !all.any(|one| standard_port(one).is_some()) {
         listener.port = 80;
     }
@@ -40,7 +45,9 @@ fn usual_listeners(settings: &Node) -> Vec<Listener> {
         let address = address(Some(*config));
         !address.is_empty() && is_secure(name, address).is_some()
     });
-    known.map(|(name, _)| find_listener(name, settings)).collect()
+    known
+        .map(|(name, _)| find_listener(name, settings))
+        .collect()
 }
 
 /// Returns the port if the address names 80 or 443.
@@ -60,18 +67,29 @@ fn is_secure(name: &str, address: &str) -> Option<bool> {
 
 /// True if the router may be internal. `http` has all routers.
 pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
-    let has_addresses = settings.entries("entrypoints").any(|(_, config)| !address(Some(config)).is_empty());
+    let has_addresses = settings
+        .entries("entrypoints")
+        .any(|(_, config)| !address(Some(config)).is_empty());
     let listeners = |router: &Node| {
         let mut names = names(router, settings);
         names.retain(|name| {
             !has_addresses || !address(settings.at(&["entrypoints", name.as_str()])).is_empty()
         });
-        names.iter().map(|name| find_listener(name, settings)).collect::<Vec<_>>()
+        names
+            .iter()
+            .map(|name| find_listener(name, settings))
+            .collect::<Vec<_>>()
     };
     // Without addresses, two names may just be the entry points for HTTP and HTTPS.
-    let is_peer = |other: &&Node| has_addresses || own_tls(other).is_some() == own_tls(router).is_some();
+    let is_peer =
+        |other: &&Node| has_addresses || own_tls(other).is_some() == own_tls(router).is_some();
     let mut all = usual_listeners(settings);
-    all.extend(http.entries("routers").map(|(_, other)| other).filter(is_peer).flat_map(listeners));
+    all.extend(
+        http.entries("routers")
+            .map(|(_, other)| other)
+            .filter(is_peer)
+            .flat_map(listeners),
+    );
     listener::is_internal(&listeners(router), &all)
 }
 
@@ -100,7 +118,10 @@ fn own_tls(router: &Node) -> Option<&Node> {
 fn effective_tls<'e>(router: &'e Node, entry_points: &[EntryPoint<'e>]) -> Vec<&'e Node> {
     match own_tls(router) {
         Some(own) => vec![own],
-        None => entry_points.iter().filter_map(|entry_point| entry_point.http()?.get("tls")).collect(),
+        None => entry_points
+            .iter()
+            .filter_map(|entry_point| entry_point.http()?.get("tls"))
+            .collect(),
     }
 }
 
@@ -118,7 +139,10 @@ impl<'e> EntryPoint<'e> {
         let address = address(config);
         let is_internal = !address.is_empty()
             && listener::is_internal(&[find_listener(name, settings)], &usual_listeners(settings));
-        Some(Self { is_secure: is_secure(name, address).filter(|_| !is_internal)?, config })
+        Some(Self {
+            is_secure: is_secure(name, address).filter(|_| !is_internal)?,
+            config,
+        })
     }
 
     fn http(&self) -> Option<&'e Node> {
@@ -127,16 +151,22 @@ impl<'e> EntryPoint<'e> {
 
     /// True if the entry point redirects all requests to HTTPS.
     fn redirects(&self) -> bool {
-        let redirect = self.http().and_then(|http| http.at(&["redirections", "entrypoint"]));
+        let redirect = self
+            .http()
+            .and_then(|http| http.at(&["redirections", "entrypoint"]));
         redirect.is_some_and(|redirect| {
-            let is_https = redirect.text("scheme").is_none_or(|scheme| scheme == "https");
+            let is_https = redirect
+                .text("scheme")
+                .is_none_or(|scheme| scheme == "https");
             redirect.get("to").is_some() && is_https && !self.is_secure
         })
     }
 
     /// Returns the middlewares that run before those of each router.
     pub(super) fn middlewares(&self) -> Vec<String> {
-        self.http().map(|http| texts(http, "middlewares")).unwrap_or_default()
+        self.http()
+            .map(|http| texts(http, "middlewares"))
+            .unwrap_or_default()
     }
 }
 
@@ -168,7 +198,9 @@ pub(super) struct Exposure<'e> {
 impl<'e> Exposure<'e> {
     pub(super) fn new(router: &'e Node, settings: &'e Node) -> Self {
         let names = names(router, settings);
-        let public = names.iter().filter_map(|name| EntryPoint::find(name, settings));
+        let public = names
+            .iter()
+            .filter_map(|name| EntryPoint::find(name, settings));
         let (redirecting, entry_points): (Vec<_>, Vec<_>) = public.partition(EntryPoint::redirects);
         let tls = effective_tls(router, &entry_points);
         let has = |is_secure: bool| entry_points.iter().any(|one| one.is_secure == is_secure);
@@ -177,7 +209,12 @@ impl<'e> Exposure<'e> {
             (true, false) => Some("http"),
             (false, _) => Some("https"),
         };
-        Self { entry_points, is_redirected: redirecting.len() == names.len(), tls, scheme }
+        Self {
+            entry_points,
+            is_redirected: redirecting.len() == names.len(),
+            tls,
+            scheme,
+        }
     }
 
     /// Takes the entry points that were not recognised. For configs in which no router is public.
@@ -186,20 +223,44 @@ impl<'e> Exposure<'e> {
             let config = settings.at(&["entrypoints", name]);
             let is_taken = EntryPoint::find(name, settings).is_none();
             let tls = own_tls(router).or_else(|| config?.at(&["http", "tls"]));
-            is_taken.then_some(EntryPoint { is_secure: tls.is_some(), config })
+            is_taken.then_some(EntryPoint {
+                is_secure: tls.is_some(),
+                config,
+            })
         };
-        let entry_points: Vec<_> = names(router, settings).iter().filter_map(entry_point).collect();
-        let scheme = entry_points.iter().all(|one| one.is_secure).then_some("https");
-        Self { tls: effective_tls(router, &entry_points), entry_points, is_redirected: false, scheme }
+        let entry_points: Vec<_> = names(router, settings)
+            .iter()
+            .filter_map(entry_point)
+            .collect();
+        let scheme = entry_points
+            .iter()
+            .all(|one| one.is_secure)
+            .then_some("https");
+        Self {
+            tls: effective_tls(router, &entry_points),
+            entry_points,
+            is_redirected: false,
+            scheme,
+        }
     }
 
     /// Reports a router with addresses of its own, or that expects TLS on the port for plain HTTP.
     pub(super) fn report_listeners(&self, settings: &Node, rule: &Rule, output: &mut Output) {
-        let addresses = self.entry_points.iter().map(|one| address(one.config)).filter(|one| !one.is_empty());
+        let addresses = self
+            .entry_points
+            .iter()
+            .map(|one| address(one.config))
+            .filter(|one| !one.is_empty());
         // The ports were compared when the router was opened.
-        let own: Vec<Listener> = addresses.map(|one| Listener { port: 80, ..Listener::parse(one) }).collect();
+        let own: Vec<Listener> = addresses
+            .map(|one| Listener {
+                port: 80,
+                ..Listener::parse(one)
+            })
+            .collect();
         output.report_reach(&own, &usual_listeners(settings), rule);
-        let is_plain = !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
+        let is_plain =
+            !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
         if is_plain && self.scheme == Some("https") {
             let text = "the router has `tls`, but its `entryPoints` are for HTTP. The route takes requests \
                         on the port for HTTPS instead";

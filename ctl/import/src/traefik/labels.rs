@@ -20,16 +20,27 @@ pub(super) fn pairs(node: &Node, field: &str, variables: &Variables<'_>) -> Vec<
     let listed = node.list(field).iter().filter_map(|item| {
         let text = item.as_text()?;
         // A command may be a single string.
-        let words: Vec<&str> =
-            if field == "command" { text.split_whitespace().collect() } else { vec![text] };
-        Some(words.into_iter().map(move |word| (word.split_once('=').unwrap_or((word, "true")), item)))
+        let words: Vec<&str> = if field == "command" {
+            text.split_whitespace().collect()
+        } else {
+            vec![text]
+        };
+        Some(
+            words
+                .into_iter()
+                .map(move |word| (word.split_once('=').unwrap_or((word, "true")), item)),
+        )
     });
     let mapped = node.entries(field);
     let mapped = mapped.map(|(key, value)| ((key, value.as_text().unwrap_or_default()), value));
     let pairs = listed.flatten().chain(mapped).map(|((key, value), item)| {
         let mut unset = None;
         let value = Node::scalar(&item.position, &variables.expand(value, &mut unset));
-        Pair { key: variables.expand(key.trim(), &mut None).to_ascii_lowercase(), value, unset }
+        Pair {
+            key: variables.expand(key.trim(), &mut None).to_ascii_lowercase(),
+            value,
+            unset,
+        }
     });
     pairs.collect()
 }
@@ -46,7 +57,12 @@ pub(super) fn read(
     let container = *parts.first()?;
     let mut labels: Vec<Pair> = Vec::new();
     // Swarm has the labels in `deploy`.
-    for owner in parts.iter().copied().flat_map(|part| [Some(part), part.get("deploy")]).flatten() {
+    for owner in parts
+        .iter()
+        .copied()
+        .flat_map(|part| [Some(part), part.get("deploy")])
+        .flatten()
+    {
         for label in pairs(owner, "labels", variables) {
             labels.retain(|earlier| earlier.key != label.key);
             labels.push(label);
@@ -67,19 +83,33 @@ pub(super) fn read(
             && !key.starts_with("traefik.http.")
             && key.ends_with(".frontend.rule")
         {
-            output.skip(&value.position, name, "labels of Traefik 1 can't be read. Write the route by hand");
+            output.skip(
+                &value.position,
+                name,
+                "labels of Traefik 1 can't be read. Write the route by hand",
+            );
         }
-        let Some(path) = key.strip_prefix("traefik.http.") else { continue };
+        let Some(path) = key.strip_prefix("traefik.http.") else {
+            continue;
+        };
         let path: Vec<&str> = path.splitn(DEPTH_MAX, '.').collect();
         http.insert(&path, value.clone());
         if let (Some(variable), [kind, object, ..]) = (unset, &path[..]) {
-            http.insert(&[*kind, *object, UNSET], Node::scalar(&value.position, variable));
+            http.insert(
+                &[*kind, *object, UNSET],
+                Node::scalar(&value.position, variable),
+            );
         }
     }
-    let names = |kind: &str| -> Vec<String> { http.entries(kind).map(|(name, _)| name.to_owned()).collect() };
+    let names = |kind: &str| -> Vec<String> {
+        http.entries(kind)
+            .map(|(name, _)| name.to_owned())
+            .collect()
+    };
     let (mut routers, mut services) = (names("routers"), names("services"));
     if routers.is_empty() && is_enabled == Some(true) && http.get("middlewares").is_none() {
-        let text = "the container has no router for HTTP. If it relies on `defaultRule`, give it a `rule`";
+        let text =
+            "the container has no router for HTTP. If it relies on `defaultRule`, give it a `rule`";
         output.report_step(&container.position, text);
     }
     routers.retain(|router| http.at(&["routers", router, "service"]).is_none());
@@ -87,38 +117,69 @@ pub(super) fn read(
         services.push(name.to_ascii_lowercase());
     }
     // A container may use the network of another one.
-    let mode = parts.iter().rev().find_map(|part| part.text("network_mode"));
-    let host = mode.and_then(|mode| mode.strip_prefix("service:")).unwrap_or(name);
+    let mode = parts
+        .iter()
+        .rev()
+        .find_map(|part| part.text("network_mode"));
+    let host = mode
+        .and_then(|mode| mode.strip_prefix("service:"))
+        .unwrap_or(name);
     for service in &services {
         let server = http.at(&["services", service, "loadbalancer", "server"]);
-        let option = |key: &str| server.and_then(|server| server.text(key)).map(str::to_owned);
+        let option = |key: &str| {
+            server
+                .and_then(|server| server.text(key))
+                .map(str::to_owned)
+        };
         let url = option("url").unwrap_or_else(|| {
-            let port = option("port").unwrap_or_else(|| exposed_port(name, parts, variables, output));
-            format!("{}://{host}:{port}", option("scheme").as_deref().unwrap_or("http"))
+            let port =
+                option("port").unwrap_or_else(|| exposed_port(name, parts, variables, output));
+            format!(
+                "{}://{host}:{port}",
+                option("scheme").as_deref().unwrap_or("http")
+            )
         });
         let url = Node::scalar(&server.unwrap_or(container).position, &url);
-        http.insert(&["services", service, "loadbalancer", "servers", "url"], url);
+        http.insert(
+            &["services", service, "loadbalancer", "servers", "url"],
+            url,
+        );
     }
     // With several services, Traefik does not choose one.
     if let [service] = &services[..] {
         for router in &routers {
-            http.insert(&["routers", router, "service"], Node::scalar(&container.position, service));
+            http.insert(
+                &["routers", router, "service"],
+                Node::scalar(&container.position, service),
+            );
         }
     }
     Some(http)
 }
 
 /// Returns the lowest port of a container, which Traefik uses if the labels have none.
-fn exposed_port(name: &str, parts: &[&Node], variables: &Variables<'_>, output: &mut Output) -> String {
-    let ports = parts.iter().flat_map(|part| part.list("expose").iter().chain(part.list("ports")));
+fn exposed_port(
+    name: &str,
+    parts: &[&Node],
+    variables: &Variables<'_>,
+    output: &mut Output,
+) -> String {
+    let ports = parts
+        .iter()
+        .flat_map(|part| part.list("expose").iter().chain(part.list("ports")));
     let ports = ports.filter_map(|port| {
         let port = variables.expand(port.as_text().or_else(|| port.text("target"))?, &mut None);
-        port.rsplit(':').next()?.trim_end_matches("/tcp").parse::<u16>().ok()
+        port.rsplit(':')
+            .next()?
+            .trim_end_matches("/tcp")
+            .parse::<u16>()
+            .ok()
     });
     let ports: Vec<u16> = ports.collect();
     let port = ports.iter().min().copied().unwrap_or(80);
     if let Some(container) = parts.first().filter(|_| ports.len() != 1) {
-        let text = format!("Traefik asks Docker for the port of `{name}`. Here it is {port}: check that");
+        let text =
+            format!("Traefik asks Docker for the port of `{name}`. Here it is {port}: check that");
         output.report_step(&container.position, text);
     }
     port.to_string()

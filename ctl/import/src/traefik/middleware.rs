@@ -20,7 +20,10 @@ use crate::{
 };
 
 /// The option that finds the client's address behind proxies, with its replacement.
-const IP_STRATEGY: (&str, &str) = ("ipStrategy", "Name the proxies in the setting `trusted_proxies`");
+const IP_STRATEGY: (&str, &str) = (
+    "ipStrategy",
+    "Name the proxies in the setting `trusted_proxies`",
+);
 /// The maximum number of middlewares of a router, including the members of chains.
 const MIDDLEWARES_MAX: usize = 200;
 
@@ -30,8 +33,12 @@ impl Traefik<'_> {
         names.reverse();
         for _ in 0..MIDDLEWARES_MAX {
             // No request gets past a redirect.
-            let Some(name) = names.pop().filter(|_| !rule.treatment.responds_directly()) else { return };
-            let Some(middleware) = self.find("middlewares", &name, rule) else { continue };
+            let Some(name) = names.pop().filter(|_| !rule.treatment.responds_directly()) else {
+                return;
+            };
+            let Some(middleware) = self.find("middlewares", &name, rule) else {
+                continue;
+            };
             for (kind, config) in middleware.fields() {
                 match kind {
                     "chain" => {
@@ -50,7 +57,8 @@ impl Traefik<'_> {
         for (name, advice) in options {
             if let Some(option) = config.get(&name.to_ascii_lowercase()) {
                 let text = format!("`{name}` is left out. {advice}");
-                self.output.report(Effect::Breaking, &option.position, &text, rule);
+                self.output
+                    .report(Effect::Breaking, &option.position, &text, rule);
             }
         }
     }
@@ -62,10 +70,14 @@ impl Traefik<'_> {
         policy["by"] = match (header, source.and_then(|source| source.flag("requesthost"))) {
             (Some(header), _) => json!({"header": header}),
             (None, Some(true)) => json!({"expression": "request.host"}),
-            _ if source.is_some_and(|source| source.get("ipstrategy").is_some()) => json!("address"),
+            _ if source.is_some_and(|source| source.get("ipstrategy").is_some()) => {
+                json!("address")
+            }
             _ => by,
         };
-        source.into_iter().for_each(|source| self.report_options(source, &[IP_STRATEGY], rule));
+        source
+            .into_iter()
+            .for_each(|source| self.report_options(source, &[IP_STRATEGY], rule));
         let name = format!("{}-{name}", rule.name);
         self.output.attach(rule, &name, policy, &config.position);
     }
@@ -80,7 +92,8 @@ impl Traefik<'_> {
                     );
                     rule.close(position, text);
                 } else if kind.starts_with("replacepath") {
-                    let text = format!("`{kind}` no longer sends the old path in `X-Replaced-Path`");
+                    let text =
+                        format!("`{kind}` no longer sends the old path in `X-Replaced-Path`");
                     self.output.report(Effect::Changed, position, &text, rule);
                 }
             }
@@ -96,7 +109,11 @@ impl Traefik<'_> {
                 let status = if config.is_on("permanent") { 301 } else { 302 };
                 let mut redirect =
                     json!({"status": status, "scheme": config.text("scheme").unwrap_or("https")});
-                put(&mut redirect, "port", config.number("port").filter(|port| *port != 443));
+                put(
+                    &mut redirect,
+                    "port",
+                    config.number("port").filter(|port| *port != 443),
+                );
                 rule.treatment.answer("redirect", redirect);
                 let text = format!(
                     "`redirectScheme` now has status {status} for all methods, so clients may repeat a POST \
@@ -115,10 +132,14 @@ impl Traefik<'_> {
             "basicauth" => {
                 let hide = config.is_on("removeheader");
                 let users = texts(config, "users");
-                let users: Vec<&str> = users.iter().filter_map(|user| user.split(':').next()).collect();
+                let users: Vec<&str> = users
+                    .iter()
+                    .filter_map(|user| user.split(':').next())
+                    .collect();
                 let list = config.text("usersfile").unwrap_or(name);
                 self.output.add_users(rule, list, &users, hide, position);
-                let text = "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
+                let text =
+                    "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
                 self.output.report(Effect::Changed, position, text, rule);
                 if let Some(header) = config.text("headerfield") {
                     rule.treatment
@@ -131,17 +152,26 @@ impl Traefik<'_> {
                 let Some(address) = config.text("address").and_then(Address::parse) else {
                     return rule.close(position, "the address of `forwardAuth` can't be read");
                 };
-                let skips_check = config.get("tls").is_some_and(|tls| tls.is_on("insecureskipverify"));
+                let skips_check = config
+                    .get("tls")
+                    .is_some_and(|tls| tls.is_on("insecureskipverify"));
                 let upstream = address.upstream(!skips_check);
-                let upstream = self.output.share(Kind::Upstream, &address.host, upstream, position);
+                let upstream = self
+                    .output
+                    .share(Kind::Upstream, &address.host, upstream, position);
                 let options = [
                     ("authResponseHeadersRegex", "Name the headers in `take`"),
                     ("addAuthCookiesToResponse", "Use `client_headers`"),
                     ("forwardBody", "The service gets no body"),
                 ];
                 self.report_options(config, &options, rule);
-                let path = if address.path.is_empty() { "/" } else { &address.path };
-                let mut policy = json!({"type": "forward-auth", "upstream": upstream, "path": path});
+                let path = if address.path.is_empty() {
+                    "/"
+                } else {
+                    &address.path
+                };
+                let mut policy =
+                    json!({"type": "forward-auth", "upstream": upstream, "path": path});
                 put(&mut policy, "take", texts(config, "authresponseheaders"));
                 put(&mut policy, "send", texts(config, "authrequestheaders"));
                 self.output.attach(rule, "forward-auth", policy, position);
@@ -152,13 +182,17 @@ impl Traefik<'_> {
                 self.output.attach(rule, "ip", policy, position);
             }
             "ratelimit" => {
-                let Some(average) = config.number("average").filter(|average| *average > 0) else { return };
+                let Some(average) = config.number("average").filter(|average| *average > 0) else {
+                    return;
+                };
                 let seconds = || config.number("period").map(Duration::from_secs);
                 let period = config
                     .text("period")
                     .and_then(|period| model::duration::parse(period).ok())
                     .or_else(seconds);
-                let per = period.and_then(|period| u64::try_from(period.as_millis()).ok()).unwrap_or(1_000);
+                let per = period
+                    .and_then(|period| u64::try_from(period.as_millis()).ok())
+                    .unwrap_or(1_000);
                 let burst = burst(config.number("burst").unwrap_or(1), average, per);
                 let limit = json!({"requests": average, "per": milliseconds(per), "burst": burst});
                 let policy = json!({"type": "rate-limit", "limit": limit});
@@ -166,15 +200,31 @@ impl Traefik<'_> {
             }
             "inflightreq" => {
                 let policy = json!({"type": "concurrency", "limit": config.number("amount")});
-                self.count(name, policy, json!({"expression": "request.host"}), config, rule);
+                self.count(
+                    name,
+                    policy,
+                    json!({"expression": "request.host"}),
+                    config,
+                    rule,
+                );
             }
-            "buffering" if config.number("maxrequestbodybytes").is_some_and(|size| size > 0) => {
+            "buffering"
+                if config
+                    .number("maxrequestbodybytes")
+                    .is_some_and(|size| size > 0) =>
+            {
                 let size = config.number("maxrequestbodybytes").unwrap_or_default();
                 let policy = json!({"type": "body-limit", "max": model::size::format(size)});
                 self.output.attach(rule, "body-limit", policy, position);
             }
-            "compress" => self.output.attach(rule, "compress", json!({"type": "compress"}), position),
-            "grpcweb" => self.output.attach(rule, "grpc-web", json!({"type": "grpc-web"}), position),
+            "compress" => {
+                self.output
+                    .attach(rule, "compress", json!({"type": "compress"}), position)
+            }
+            "grpcweb" => {
+                self.output
+                    .attach(rule, "grpc-web", json!({"type": "grpc-web"}), position)
+            }
             "buffering" | "contenttype" => {}
             "retry" | "circuitbreaker" | "errors" => {
                 let text = format!(
@@ -182,9 +232,19 @@ impl Traefik<'_> {
                 );
                 return self.output.report(Effect::Changed, position, &text, rule);
             }
-            _ => return rule.close(position, format!("the middleware `{kind}` has no equivalent")),
+            _ => {
+                return rule.close(
+                    position,
+                    format!("the middleware `{kind}` has no equivalent"),
+                );
+            }
         }
-        self.report_unread(&format!("the middleware `{kind}`"), config, &["permanent"], rule);
+        self.report_unread(
+            &format!("the middleware `{kind}`"),
+            config,
+            &["permanent"],
+            rule,
+        );
     }
 
     fn headers(&mut self, config: &Node, rule: &mut Rule) {
@@ -204,16 +264,22 @@ impl Traefik<'_> {
                 match value.as_text().unwrap_or_default() {
                     "" => headers.remove.push(name.to_owned()),
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
-                    value => drop(headers.set.insert(name.to_owned(), model::template::escape(value))),
+                    value => drop(
+                        headers
+                            .set
+                            .insert(name.to_owned(), model::template::escape(value)),
+                    ),
                 }
             }
         }
-        let mut set = |name: &str, value: String| drop(treatment.response.set.insert(name.to_owned(), value));
+        let mut set =
+            |name: &str, value: String| drop(treatment.response.set.insert(name.to_owned(), value));
         if let Some(seconds) = config.number("stsseconds").filter(|seconds| *seconds > 0) {
             let mut value = format!("max-age={seconds}");
-            for (field, directive) in
-                [("stsincludesubdomains", "; includeSubDomains"), ("stspreload", "; preload")]
-            {
+            for (field, directive) in [
+                ("stsincludesubdomains", "; includeSubDomains"),
+                ("stspreload", "; preload"),
+            ] {
                 if config.is_on(field) {
                     value.push_str(directive);
                 }
@@ -233,7 +299,10 @@ impl Traefik<'_> {
             ("customframeoptionsvalue", "x-frame-options"),
             ("custombrowserxssvalue", "x-xss-protection"),
             ("contentsecuritypolicy", "content-security-policy"),
-            ("contentsecuritypolicyreportonly", "content-security-policy-report-only"),
+            (
+                "contentsecuritypolicyreportonly",
+                "content-security-policy-report-only",
+            ),
             ("referrerpolicy", "referrer-policy"),
             ("permissionspolicy", "permissions-policy"),
         ] {
@@ -244,9 +313,11 @@ impl Traefik<'_> {
         if config.is_on("sslredirect") {
             treatment.https_redirect = true;
         }
-        let origins =
-            [texts(config, "accesscontrolalloworiginlist"), texts(config, "accesscontrolalloworigin")]
-                .concat();
+        let origins = [
+            texts(config, "accesscontrolalloworiginlist"),
+            texts(config, "accesscontrolalloworigin"),
+        ]
+        .concat();
         let regexes = texts(config, "accesscontrolalloworiginlistregex");
         if origins.is_empty() && regexes.is_empty() {
             return;
@@ -256,16 +327,37 @@ impl Traefik<'_> {
             "*" if credentials => json!({"regex": ".*"}),
             _ => json!(origin),
         });
-        let origins: Vec<Value> =
-            origins.chain(regexes.iter().map(|regex| json!({"regex": format!(".*(?:{regex}).*")}))).collect();
+        let origins: Vec<Value> = origins
+            .chain(
+                regexes
+                    .iter()
+                    .map(|regex| json!({"regex": format!(".*(?:{regex}).*")})),
+            )
+            .collect();
         // Unlike the policy, Traefik allows no further methods or headers by default.
         let mut policy = json!({"type": "cors", "origins": origins, "methods": [], "headers": []});
-        put(&mut policy, "methods", texts(config, "accesscontrolallowmethods"));
-        put(&mut policy, "headers", texts(config, "accesscontrolallowheaders"));
-        put(&mut policy, "expose", texts(config, "accesscontrolexposeheaders"));
+        put(
+            &mut policy,
+            "methods",
+            texts(config, "accesscontrolallowmethods"),
+        );
+        put(
+            &mut policy,
+            "headers",
+            texts(config, "accesscontrolallowheaders"),
+        );
+        put(
+            &mut policy,
+            "expose",
+            texts(config, "accesscontrolexposeheaders"),
+        );
         put(&mut policy, "credentials", credentials.then_some(true));
         let max_age = config.number("accesscontrolmaxage");
-        put(&mut policy, "max_age", max_age.map(|age| format!("{}s", age.min(86_400))));
+        put(
+            &mut policy,
+            "max_age",
+            max_age.map(|age| format!("{}s", age.min(86_400))),
+        );
         self.output.attach(rule, "cors", policy, &config.position);
     }
 }

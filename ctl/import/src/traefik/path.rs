@@ -33,17 +33,20 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
         "addprefix" => format!("{}{start}", config.text("prefix")?.trim_end_matches('/')),
         _ => {
             let prefixes = texts(config, "prefixes");
-            let may_fit =
-                |prefix: &&String| start.starts_with(*prefix) || !is_whole && prefix.starts_with(&start);
-            let Some(prefix) = prefixes.iter().find(may_fit) else { return Some(()) };
+            let may_fit = |prefix: &&String| {
+                start.starts_with(*prefix) || !is_whole && prefix.starts_with(&start)
+            };
+            let Some(prefix) = prefixes.iter().find(may_fit) else {
+                return Some(());
+            };
             let rest = start.strip_prefix(prefix.trim_end_matches('/'))?;
             if !rest.is_empty() && !rest.starts_with('/') {
                 return None;
             }
-            rule.treatment
-                .request
-                .set
-                .insert("x-forwarded-prefix".to_owned(), model::template::escape(prefix));
+            rule.treatment.request.set.insert(
+                "x-forwarded-prefix".to_owned(),
+                model::template::escape(prefix),
+            );
             rest.to_owned()
         }
     };
@@ -58,9 +61,17 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
 /// Translates `replacePathRegex` if its regex is the rule's prefix plus one capture group.
 fn replace_by_regex(config: &Node, matched: &Path, rule: &mut Rule) -> Option<()> {
     let regex = config.text("regex")?;
-    let Path::Start(start) = matched else { return None };
-    let old = regex.strip_prefix('^')?.trim_end_matches('$').strip_suffix("(.*)")?;
-    if rule.treatment.rewrite != Rewrite::None || old != start || pattern::literal_start(old) != *start {
+    let Path::Start(start) = matched else {
+        return None;
+    };
+    let old = regex
+        .strip_prefix('^')?
+        .trim_end_matches('$')
+        .strip_suffix("(.*)")?;
+    if rule.treatment.rewrite != Rewrite::None
+        || old != start
+        || pattern::literal_start(old) != *start
+    {
         return None;
     }
     let new = text::translate_replacement(&config.text("replacement")?.replace("${1}", "$1"))?;

@@ -25,19 +25,32 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     // The new origin of each request, or `None` if the request passes.
     let mut origins = Vec::new();
     for host in &rule.hosts {
-        for (scheme, path) in schemes.iter().flat_map(|scheme| PROBES.map(|path| (*scheme, path))) {
+        for (scheme, path) in schemes
+            .iter()
+            .flat_map(|scheme| PROBES.map(|path| (*scheme, path)))
+        {
             let old = format!("{scheme}://{host}{path}");
             let new = regex.replace_all(&old, replacement);
-            origins.push(if new == old { None } else { Some(new.strip_suffix(path)?.to_owned()) });
+            origins.push(if new == old {
+                None
+            } else {
+                Some(new.strip_suffix(path)?.to_owned())
+            });
         }
     }
     origins.dedup();
     let [origin] = &origins[..] else { return None };
-    let Some(origin) = origin else { return Some(()) };
+    let Some(origin) = origin else {
+        return Some(());
+    };
     let to = Address::parse(origin).filter(|to| to.path.is_empty())?;
     let status = if config.is_on("permanent") { 301 } else { 302 };
     let mut redirect = json!({"status": status, "scheme": to.scheme, "host": to.host});
-    put(&mut redirect, "port", (to.authority() != to.host).then_some(to.port));
+    put(
+        &mut redirect,
+        "port",
+        (to.authority() != to.host).then_some(to.port),
+    );
     rule.treatment.answer("redirect", redirect);
     Some(())
 }
@@ -46,8 +59,14 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
 fn ignores_path(pattern: &str) -> bool {
     let pattern = pattern.replace("\\/", "/").replace("[^/]", "x");
     let pattern = pattern.trim_end_matches('$');
-    let origin = ["(.*)", "(.+)", "(/.*)"].iter().find_map(|rest| pattern.strip_suffix(*rest));
-    origin.and_then(|origin| origin.split_once("://")).is_some_and(|(_, host)| {
-        !["/", ".*", ".+"].iter().any(|part| host.trim_end_matches('/').contains(*part))
-    })
+    let origin = ["(.*)", "(.+)", "(/.*)"]
+        .iter()
+        .find_map(|rest| pattern.strip_suffix(*rest));
+    origin
+        .and_then(|origin| origin.split_once("://"))
+        .is_some_and(|(_, host)| {
+            !["/", ".*", ".+"]
+                .iter()
+                .any(|part| host.trim_end_matches('/').contains(*part))
+        })
 }

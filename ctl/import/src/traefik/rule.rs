@@ -61,7 +61,10 @@ impl Alternative {
 
 /// Parses a rule.
 pub(super) fn parse(text: &str) -> Result<Vec<Alternative>, String> {
-    let mut parser = Parser { rest: text.trim_start(), depth: 0 };
+    let mut parser = Parser {
+        rest: text.trim_start(),
+        depth: 0,
+    };
     let alternatives = parser.any_of()?;
     match parser.rest {
         "" => Ok(alternatives),
@@ -98,7 +101,9 @@ impl Parser<'_> {
             if alternatives.len() * others.len() > ALTERNATIVES_MAX {
                 return Err("too many alternatives".to_owned());
             }
-            let pairs = alternatives.iter().flat_map(|one| others.iter().map(move |other| one.and(other)));
+            let pairs = alternatives
+                .iter()
+                .flat_map(|one| others.iter().map(move |other| one.and(other)));
             alternatives = pairs.collect::<Result<_, _>>()?;
         }
         Ok(alternatives)
@@ -115,13 +120,19 @@ impl Parser<'_> {
             let path = alternative.condition.path.clone();
             if path == Path::ANY
                 || alternative
-                    != (Alternative { condition: Condition::new(path.clone()), ..Alternative::any() })
+                    != (Alternative {
+                        condition: Condition::new(path.clone()),
+                        ..Alternative::any()
+                    })
             {
                 return Err(refused());
             }
             excluded.push(path);
         }
-        Ok(vec![Alternative { excluded, ..Alternative::any() }])
+        Ok(vec![Alternative {
+            excluded,
+            ..Alternative::any()
+        }])
     }
 
     fn part(&mut self) -> Result<Vec<Alternative>, String> {
@@ -135,9 +146,16 @@ impl Parser<'_> {
             }
             let inner = self.any_of()?;
             self.depth -= 1;
-            return if self.take(")") { Ok(inner) } else { Err("a missing `)`".to_owned()) };
+            return if self.take(")") {
+                Ok(inner)
+            } else {
+                Err("a missing `)`".to_owned())
+            };
         }
-        let end = self.rest.find('(').ok_or_else(|| format!("`{}`", self.rest))?;
+        let end = self
+            .rest
+            .find('(')
+            .ok_or_else(|| format!("`{}`", self.rest))?;
         let name = self.rest[..end].trim().to_ascii_lowercase();
         self.rest = self.rest[end + 1..].trim_start();
         let mut arguments = Vec::new();
@@ -159,12 +177,21 @@ impl Parser<'_> {
 }
 
 fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String> {
-    let with_path = |path: Path| Alternative { condition: Condition::new(path), ..Alternative::any() };
-    let paths =
-        |path: fn(String) -> Path| Ok(arguments.iter().map(|text| with_path(path(text.clone()))).collect());
+    let with_path = |path: Path| Alternative {
+        condition: Condition::new(path),
+        ..Alternative::any()
+    };
+    let paths = |path: fn(String) -> Path| {
+        Ok(arguments
+            .iter()
+            .map(|text| with_path(path(text.clone())))
+            .collect())
+    };
     let pair = || match arguments {
         [name, value] => Some((name.clone(), value.clone())),
-        [both] => both.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())),
+        [both] => both
+            .split_once('=')
+            .map(|(name, value)| (name.to_owned(), value.to_owned())),
         _ => None,
     };
     let mut one = Alternative::any();
@@ -177,7 +204,9 @@ fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String
         }
         "hostregexp" => {
             for text in arguments {
-                one.hosts.push(wildcard(text).ok_or_else(|| format!("the expression `{text}` for hosts"))?);
+                one.hosts.push(
+                    wildcard(text).ok_or_else(|| format!("the expression `{text}` for hosts"))?,
+                );
             }
             if one.hosts.iter().any(|host| host == host::ANY) {
                 one.hosts.clear();
@@ -196,13 +225,17 @@ fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String
         "pathprefix" => return paths(Path::Start),
         "pathregexp" => {
             let regex = |text: &String| {
-                let whole = pattern::whole(text, false).ok_or_else(|| format!("the expression `{text}`"))?;
+                let whole = pattern::whole(text, false)
+                    .ok_or_else(|| format!("the expression `{text}`"))?;
                 Ok(with_path(Path::Regex(whole)))
             };
             return arguments.iter().map(regex).collect();
         }
         "method" => {
-            one.condition.methods = arguments.iter().map(|method| method.to_ascii_uppercase()).collect()
+            one.condition.methods = arguments
+                .iter()
+                .map(|method| method.to_ascii_uppercase())
+                .collect()
         }
         "header" | "headers" | "headerregexp" | "headersregexp" | "query" | "queryregexp" => {
             let (key, value) = pair().ok_or_else(|| format!("`{name}`"))?;
@@ -210,9 +243,19 @@ fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String
                 true => json!({"regex": format!(".*(?:{value}).*")}),
                 false => json!({"exact": value}),
             };
-            let values =
-                if name.starts_with("query") { &mut one.condition.query } else { &mut one.condition.headers };
-            values.insert(if name.starts_with("query") { key } else { key.to_ascii_lowercase() }, value);
+            let values = if name.starts_with("query") {
+                &mut one.condition.query
+            } else {
+                &mut one.condition.headers
+            };
+            values.insert(
+                if name.starts_with("query") {
+                    key
+                } else {
+                    key.to_ascii_lowercase()
+                },
+                value,
+            );
         }
         "clientip" => one.addresses = arguments.to_vec(),
         _ => return Err(format!("`{name}`")),
@@ -222,7 +265,10 @@ fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String
 
 /// Translates the common any-subdomain regexes to a wildcard host.
 fn wildcard(text: &str) -> Option<String> {
-    let text = text.trim_start_matches('^').trim_end_matches('$').replace("\\.", ".");
+    let text = text
+        .trim_start_matches('^')
+        .trim_end_matches('$')
+        .replace("\\.", ".");
     let rest = match text.strip_prefix('{') {
         Some(variable) => variable.split_once('}')?.1,
         None => ["[a-z0-9-]+", "[a-zA-Z0-9-]+", "[^.]+", ".+", ".*"]
@@ -240,7 +286,9 @@ fn with_variables(path: &str) -> String {
         regex.push_str(&regex::escape(literal));
         let (variable, tail) = after.split_once('}').unwrap_or((after, ""));
         match variable.split_once(':') {
-            Some((_, pattern)) if pattern.contains('|') => regex.push_str(&format!("(?:{pattern})")),
+            Some((_, pattern)) if pattern.contains('|') => {
+                regex.push_str(&format!("(?:{pattern})"))
+            }
             Some((_, pattern)) => regex.push_str(pattern),
             None => regex.push_str("[^/]+"),
         }
@@ -257,7 +305,8 @@ mod tests {
 
     #[test]
     fn rules_become_alternatives() {
-        let rule = "Host(`a.example`, `b.example`) && (PathPrefix(`/a`) || Path(`/b`)) && Method(`GET`)";
+        let rule =
+            "Host(`a.example`, `b.example`) && (PathPrefix(`/a`) || Path(`/b`)) && Method(`GET`)";
         let parsed = parse(rule).unwrap();
         assert_eq!(parsed.len(), 2);
         assert_eq!(parsed[0].hosts, ["a.example", "b.example"]);
@@ -266,12 +315,24 @@ mod tests {
             (&parsed[1].condition.path, parsed[1].condition.methods.len()),
             (&Path::Exact("/b".into()), 1)
         );
-        assert_eq!(parse("HostRegexp(`{sub:[a-z]+}.example`)").unwrap()[0].hosts, ["*.example"]);
         assert_eq!(
-            parse("PathPrefix(`/{id:[0-9]+}/a`)").unwrap()[0].condition.path,
+            parse("HostRegexp(`{sub:[a-z]+}.example`)").unwrap()[0].hosts,
+            ["*.example"]
+        );
+        assert_eq!(
+            parse("PathPrefix(`/{id:[0-9]+}/a`)").unwrap()[0]
+                .condition
+                .path,
             Path::Regex("/[0-9]+/a.*".into())
         );
-        for bad in ["!Host(`a`)", "Host(`a`", "Host(a)", "Host(`a`) x", "", "Path(`/a`) && Path(`/b`)"] {
+        for bad in [
+            "!Host(`a`)",
+            "Host(`a`",
+            "Host(a)",
+            "Host(`a`) x",
+            "",
+            "Path(`/a`) && Path(`/b`)",
+        ] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }

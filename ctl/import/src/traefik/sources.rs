@@ -29,8 +29,16 @@ pub(super) struct Sources {
 /// Returns the name with its provider. The default is the provider of `owner`, the object that has
 /// the reference.
 pub(super) fn qualify(name: &str, owner: &str) -> String {
-    let provider = name.split_once('@').or_else(|| owner.split_once('@')).map_or("file", |(_, of)| of);
-    format!("{}@{}", unqualified(name), provider.replace("swarm", "docker")).to_ascii_lowercase()
+    let provider = name
+        .split_once('@')
+        .or_else(|| owner.split_once('@'))
+        .map_or("file", |(_, of)| of);
+    format!(
+        "{}@{}",
+        unqualified(name),
+        provider.replace("swarm", "docker")
+    )
+    .to_ascii_lowercase()
 }
 
 /// Returns the name without its provider.
@@ -49,22 +57,34 @@ struct Container<'c> {
 
 /// True for the main file of a Compose project, which other files override.
 fn is_main_file(file: &str) -> bool {
-    Path::new(file).file_stem().is_some_and(|stem| stem == "compose" || stem == "docker-compose")
+    Path::new(file)
+        .file_stem()
+        .is_some_and(|stem| stem == "compose" || stem == "docker-compose")
 }
 
 /// Parses a file. Like Traefik, expands templates only in a dynamic config.
 fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>, Error> {
     let is_dynamic = |documents: &[Node]| {
-        let mut keys = documents.iter().flat_map(Node::fields).map(|(key, _)| key.to_ascii_lowercase());
+        let mut keys = documents
+            .iter()
+            .flat_map(Node::fields)
+            .map(|(key, _)| key.to_ascii_lowercase());
         keys.any(|key| ["http", "tcp", "udp", "tls"].contains(&key.as_str()))
     };
     // A dynamic config may be valid only after the expansion.
     let plain = Node::parse_with_toml(file, text);
-    if plain.as_deref().is_ok_and(|documents| !is_dynamic(documents)) {
+    if plain
+        .as_deref()
+        .is_ok_and(|documents| !is_dynamic(documents))
+    {
         return plain;
     }
     let expanded = Node::parse_with_toml(file, &variables.expand_templates(text))?;
-    if is_dynamic(&expanded) { Ok(expanded) } else { plain }
+    if is_dynamic(&expanded) {
+        Ok(expanded)
+    } else {
+        plain
+    }
 }
 
 impl Sources {
@@ -80,9 +100,16 @@ impl Sources {
             Some(value)
         };
         let empty = || Node::null(&SourcePosition::default());
-        let mut sources = Self { http: empty(), tls: empty(), settings: empty() };
+        let mut sources = Self {
+            http: empty(),
+            tls: empty(),
+            settings: empty(),
+        };
         let mut parsed: Vec<(&str, Vec<Node>, Variables<'_>)> = Vec::new();
-        let mut configs: Vec<_> = files.iter().filter(|(file, _)| !variables::is_env_file(file)).collect();
+        let mut configs: Vec<_> = files
+            .iter()
+            .filter(|(file, _)| !variables::is_env_file(file))
+            .collect();
         configs.sort_by_key(|(file, _)| !is_main_file(file));
         for (file, text) in configs {
             let variables = Variables::new(file, files, &environment);
@@ -96,43 +123,78 @@ impl Sources {
         let mut all: Vec<Container<'_>> = Vec::new();
         for (file, documents, variables) in &parsed {
             let folder = Path::new(file.trim_start_matches("./")).parent();
-            for (name, part) in documents.iter().flat_map(|document| document.entries("services")) {
-                match all.iter_mut().find(|known| known.name == name && known.folder == folder) {
+            for (name, part) in documents
+                .iter()
+                .flat_map(|document| document.entries("services"))
+            {
+                match all
+                    .iter_mut()
+                    .find(|known| known.name == name && known.folder == folder)
+                {
                     Some(known) => known.parts.push(part),
-                    None => all.push(Container { name, folder, parts: vec![part], variables }),
+                    None => all.push(Container {
+                        name,
+                        folder,
+                        parts: vec![part],
+                        variables,
+                    }),
                 }
             }
         }
         sources.add_labels(&all, output);
-        parsed.iter().try_for_each(|(file, _, variables)| variables.check_size(file))?;
+        parsed
+            .iter()
+            .try_for_each(|(file, _, variables)| variables.check_size(file))?;
         let names = Vec::from_iter(taken.take()).join(", ");
         let router = sources.http.entries("routers").next();
         if let Some((_, router)) = router.filter(|_| !names.is_empty()) {
             let text = format!(
                 "these variables were taken from the environment, so the document may have their values: {names}"
             );
-            output.report_change(&SourcePosition { line: 1, ..router.position.clone() }, text);
+            output.report_change(
+                &SourcePosition {
+                    line: 1,
+                    ..router.position.clone()
+                },
+                text,
+            );
         }
         Ok(sources)
     }
 
     fn add_labels(&mut self, containers: &[Container<'_>], output: &mut Output) {
         let is_exposed = !DOCKER_PROVIDERS.into_iter().any(|provider| {
-            self.settings.at(&["providers", provider, "exposedbydefault"]).is_some_and(Node::is_false)
+            self.settings
+                .at(&["providers", provider, "exposedbydefault"])
+                .is_some_and(Node::is_false)
         });
         let providers = self.settings.get("providers");
-        let reads_labels =
-            providers.is_none_or(|all| all.fields().any(|(name, _)| DOCKER_PROVIDERS.contains(&name)));
+        let reads_labels = providers.is_none_or(|all| {
+            all.fields()
+                .any(|(name, _)| DOCKER_PROVIDERS.contains(&name))
+        });
         for container in containers {
-            let http =
-                labels::read(container.name, &container.parts, is_exposed, container.variables, output);
+            let http = labels::read(
+                container.name,
+                &container.parts,
+                is_exposed,
+                container.variables,
+                output,
+            );
             if reads_labels {
                 merge(http.as_ref(), "docker", &mut self.http, output);
                 continue;
             }
-            for (name, router) in http.iter().filter_map(|http| http.get("routers")).flat_map(Node::fields) {
-                let text = "the labels are left out: Traefik ignores them without `providers.docker`";
-                output.findings.add_route(Effect::Changed, &router.position, text, name);
+            for (name, router) in http
+                .iter()
+                .filter_map(|http| http.get("routers"))
+                .flat_map(Node::fields)
+            {
+                let text =
+                    "the labels are left out: Traefik ignores them without `providers.docker`";
+                output
+                    .findings
+                    .add_route(Effect::Changed, &router.position, text, name);
             }
         }
     }
@@ -149,9 +211,13 @@ impl Sources {
             }
         }
         for (_, container) in document.entries("services") {
-            for (field, prefix, separator) in [("command", "--", '.'), ("environment", "traefik_", '_')] {
+            for (field, prefix, separator) in
+                [("command", "--", '.'), ("environment", "traefik_", '_')]
+            {
                 for Pair { key, value, .. } in labels::pairs(container, field, variables) {
-                    let Some(path) = key.strip_prefix(prefix) else { continue };
+                    let Some(path) = key.strip_prefix(prefix) else {
+                        continue;
+                    };
                     let path: Vec<&str> = path.splitn(DEPTH_MAX, separator).collect();
                     if matches!(path[..], [section, _, ..] if SECTIONS.contains(&section)) {
                         self.settings.insert(&path, value);
@@ -164,10 +230,19 @@ impl Sources {
     fn add_dynamic(&mut self, document: &Node, output: &mut Output) {
         merge(document.get("http"), "file", &mut self.http, output);
         merge(document.get("tls"), "file", &mut self.tls, output);
-        for routers in ["tcp", "udp"].iter().filter_map(|&kind| document.at(&[kind, "routers"])) {
-            routers.fields().for_each(|(name, router)| output.skip(&router.position, name, TCP_ADVICE));
+        for routers in ["tcp", "udp"]
+            .iter()
+            .filter_map(|&kind| document.at(&[kind, "routers"]))
+        {
+            routers
+                .fields()
+                .for_each(|(name, router)| output.skip(&router.position, name, TCP_ADVICE));
         }
-        for files in document.get("tls").into_iter().flat_map(|tls| tls.list("certificates")) {
+        for files in document
+            .get("tls")
+            .into_iter()
+            .flat_map(|tls| tls.list("certificates"))
+        {
             if let (Some(chain), Some(key)) = (files.text("certfile"), files.text("keyfile")) {
                 output.add_certificate("certificate", (chain, key), "", &[], &files.position);
             }
@@ -190,7 +265,9 @@ fn merge(section: Option<&Node>, provider: &str, all: &mut Node, output: &mut Ou
                     );
                     match kind {
                         "routers" => output.skip(&object.position, unqualified(&name), &text),
-                        _ => output.findings.add(Effect::Breaking, &object.position, text),
+                        _ => output
+                            .findings
+                            .add(Effect::Breaking, &object.position, text),
                     }
                 }
             }

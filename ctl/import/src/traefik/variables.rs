@@ -24,7 +24,9 @@ pub(super) struct Variables<'v> {
 
 /// True if the file has variables.
 pub(super) fn is_env_file(file: &str) -> bool {
-    Path::new(file).file_name().is_some_and(|name| name == ".env")
+    Path::new(file)
+        .file_name()
+        .is_some_and(|name| name == ".env")
 }
 
 impl<'v> Variables<'v> {
@@ -34,12 +36,24 @@ impl<'v> Variables<'v> {
         files: &[(&str, &str)],
         environment: &'v dyn Fn(&str) -> Option<String>,
     ) -> Self {
-        let mut variables = Self { environment, defaults: HashMap::new(), inserted: Cell::new(0) };
+        let mut variables = Self {
+            environment,
+            defaults: HashMap::new(),
+            inserted: Cell::new(0),
+        };
         let nearest = Path::new(file).ancestors().find_map(|folder| {
-            files.iter().find(|(name, _)| is_env_file(name) && Path::new(name).parent() == Some(folder))
+            files
+                .iter()
+                .find(|(name, _)| is_env_file(name) && Path::new(name).parent() == Some(folder))
         });
-        for line in nearest.map_or("", |(_, text)| *text).trim_start_matches('\u{feff}').lines() {
-            let Some((name, value)) = line.split_once('=') else { continue };
+        for line in nearest
+            .map_or("", |(_, text)| *text)
+            .trim_start_matches('\u{feff}')
+            .lines()
+        {
+            let Some((name, value)) = line.split_once('=') else {
+                continue;
+            };
             let value = value.trim();
             let quoted = |quote: char| Some(value.strip_prefix(quote)?.split_once(quote)?.0);
             let mut unset = None;
@@ -48,7 +62,9 @@ impl<'v> Variables<'v> {
                 variables.expand(quoted('"').unwrap_or(plain), &mut unset)
             });
             if unset.is_none() && value.len() <= VALUE_BYTES_MAX {
-                variables.defaults.insert(name.trim().trim_start_matches("export ").to_owned(), value);
+                variables
+                    .defaults
+                    .insert(name.trim().trim_start_matches("export ").to_owned(), value);
             }
         }
         variables
@@ -84,7 +100,11 @@ impl<'v> Variables<'v> {
         let mut expanded = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let replaced = part.split_once("}}").and_then(|(action, rest)| {
-                let name = action.trim().strip_prefix("env ")?.trim().trim_matches(['"', '`']);
+                let name = action
+                    .trim()
+                    .strip_prefix("env ")?
+                    .trim()
+                    .trim_matches(['"', '`']);
                 Some(self.get(name)? + rest)
             });
             expanded.push_str(&replaced.unwrap_or_else(|| ["{{", part].concat()));
@@ -100,14 +120,17 @@ impl<'v> Variables<'v> {
 
     fn expand_nested(&self, mut text: &str, unset: &mut Option<String>, depth: usize) -> String {
         let name_end = |text: &str| {
-            text.find(|char: char| !char.is_ascii_alphanumeric() && char != '_').unwrap_or(text.len())
+            text.find(|char: char| !char.is_ascii_alphanumeric() && char != '_')
+                .unwrap_or(text.len())
         };
         let mut expanded = String::new();
         while let Some((before, after)) = text.split_once('$') {
             expanded.push_str(before);
             let (variable, rest) = match after.strip_prefix('{') {
                 Some(inner) => split_at_closing_brace(inner),
-                None if after.starts_with(|char: char| char.is_ascii_alphabetic() || char == '_') => {
+                None if after
+                    .starts_with(|char: char| char.is_ascii_alphabetic() || char == '_') =>
+                {
                     after.split_at(name_end(after))
                 }
                 None => {
@@ -119,7 +142,9 @@ impl<'v> Variables<'v> {
             text = rest;
             let (name, modifier) = variable.split_at(name_end(variable));
             // After a colon, an empty value counts as unset.
-            let value = self.get(name).filter(|value| !value.is_empty() || !modifier.starts_with(':'));
+            let value = self
+                .get(name)
+                .filter(|value| !value.is_empty() || !modifier.starts_with(':'));
             match (modifier.trim_start_matches(':').split_at_checked(1), value) {
                 (Some(("-", other)), None) | (Some(("+", other)), Some(_)) if depth < DEPTH_MAX => {
                     expanded.push_str(&self.expand_nested(other, unset, depth + 1));

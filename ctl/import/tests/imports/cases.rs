@@ -14,8 +14,16 @@ use crate::{config, route};
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
 /// An upstream and a secret that documents refer to.
 const REFERENCES: [(Kind, &str, &str); 2] = [
-    (Kind::Upstream, "api", r#"{"targets":[{"address":"10.0.0.1:80"}]}"#),
-    (Kind::Secret, "jwt-robot-https-idp.example", r#"{"value":"0123456789abcdef0123456789abcdef"}"#),
+    (
+        Kind::Upstream,
+        "api",
+        r#"{"targets":[{"address":"10.0.0.1:80"}]}"#,
+    ),
+    (
+        Kind::Secret,
+        "jwt-robot-https-idp.example",
+        r#"{"value":"0123456789abcdef0123456789abcdef"}"#,
+    ),
 ];
 
 /// Reads the files that a config of nginx includes.
@@ -25,7 +33,10 @@ fn files(pattern: &str) -> Vec<(String, String)> {
         "htpasswd" => "htpasswd",
         _ => return Vec::new(),
     };
-    vec![(name.to_owned(), fs::read_to_string(Path::new(CASES).join(name)).unwrap())]
+    vec![(
+        name.to_owned(),
+        fs::read_to_string(Path::new(CASES).join(name)).unwrap(),
+    )]
 }
 
 fn translate(file: &str, options: &Options) -> Imported {
@@ -41,7 +52,8 @@ fn translate(file: &str, options: &Options) -> Imported {
 }
 
 fn check_document(name: &str, imported: &Imported) {
-    let expected = fs::read_to_string(Path::new(CASES).join(format!("{name}.document.yaml"))).unwrap();
+    let expected =
+        fs::read_to_string(Path::new(CASES).join(format!("{name}.document.yaml"))).unwrap();
     assert!(
         imported.document == expected,
         "{name}.document.yaml differs. Run `cargo xtask generate`, and review its changes."
@@ -50,12 +62,18 @@ fn check_document(name: &str, imported: &Imported) {
 
 fn check_routes(name: &str, imported: &Imported) {
     let config = config(&imported.document, &REFERENCES);
-    let plan = Plan::new(policies_standard::standard()).install(&config).unwrap();
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config)
+        .unwrap();
     let requests = fs::read_to_string(Path::new(CASES).join(format!("{name}.requests"))).unwrap();
     for line in requests.lines().filter(|line| !line.starts_with('#')) {
         let (request, want) = line.split_once(" -> ").unwrap();
         let (method, url) = request.split_once(' ').unwrap();
-        assert_eq!(route(&plan, method, url).as_deref().unwrap_or("-"), want, "{name}: {request}");
+        assert_eq!(
+            route(&plan, method, url).as_deref().unwrap_or("-"),
+            want,
+            "{name}: {request}"
+        );
     }
 }
 
@@ -94,11 +112,17 @@ fn gateway_api() {
 
 #[test]
 fn closed_routes_forward_to_the_old_gateway() {
-    let options = Options { old_gateway: Some("http://10.0.0.5:8080".to_owned()), ..Options::default() };
+    let options = Options {
+        old_gateway: Some("http://10.0.0.5:8080".to_owned()),
+        ..Options::default()
+    };
     let imported = translate("nginx.conf", &options);
     let routes = &imported.value["routes"];
     assert_eq!(routes["www.example-php"]["upstream"], "old-gateway");
-    assert_eq!(imported.value["upstreams"]["old-gateway"]["targets"][0]["address"], "10.0.0.5:8080");
+    assert_eq!(
+        imported.value["upstreams"]["old-gateway"]["targets"][0]["address"],
+        "10.0.0.5:8080"
+    );
     assert!(!imported.document.contains("--old-gateway"));
     // The old gateway does not see the client's address.
     let admin = &translate("nginx.conf", &Options::default()).value["routes"]["www.example-admin"];
@@ -110,33 +134,52 @@ fn closed_routes_forward_to_the_old_gateway() {
 fn credentials_are_only_in_the_script() {
     let imported = translate("kong.yml", &Options::default());
     assert!(
-        imported.credentials.contains("gwctl key import - --consumer acme <<'END0'\nacme-key-12345\nEND0\n")
+        imported
+            .credentials
+            .contains("gwctl key import - --consumer acme <<'END0'\nacme-key-12345\nEND0\n")
     );
-    assert!(!imported.document.contains("acme-key-12345") && !imported.document.contains("0123456789abcdef"));
+    assert!(
+        !imported.document.contains("acme-key-12345")
+            && !imported.document.contains("0123456789abcdef")
+    );
 }
 
 #[test]
 fn a_named_provider_replaces_only_credentials_that_the_file_lacks() {
     let import = |issuer: Option<&str>, consumers: &str| {
         let plugin = "{name: jwt, config: {key_claim_name: azp}}";
-        let service =
-            format!("{{name: s, url: 'http://a', routes: [{{name: r, paths: [/]}}], plugins: [{plugin}]}}");
-        let text = format!("{{_format_version: '3.0', services: [{service}], consumers: [{consumers}]}}");
-        let options = Options { issuer: issuer.map(str::to_owned), ..Options::default() };
+        let service = format!(
+            "{{name: s, url: 'http://a', routes: [{{name: r, paths: [/]}}], plugins: [{plugin}]}}"
+        );
+        let text =
+            format!("{{_format_version: '3.0', services: [{service}], consumers: [{consumers}]}}");
+        let options = Options {
+            issuer: issuer.map(str::to_owned),
+            ..Options::default()
+        };
         let imported = import::kong("kong.yml", &text, &options).unwrap();
         config(&imported.document, &[]);
-        (imported.closed > 0, imported.document.contains("idp.example"))
+        (
+            imported.closed > 0,
+            imported.document.contains("idp.example"),
+        )
     };
     assert_eq!(import(None, ""), (true, false));
     assert_eq!(import(Some("https://idp.example"), ""), (false, true));
     // This file accepts only one client of the provider.
     let one_client = "{username: app, jwt_secrets: [{key: app, secret: a}]}";
-    assert_eq!(import(Some("https://idp.example"), one_client), (true, false));
+    assert_eq!(
+        import(Some("https://idp.example"), one_client),
+        (true, false)
+    );
 }
 
 #[test]
 fn the_report_names_the_script() {
-    let options = Options { credentials_file: Some("keys.sh".to_owned()), ..Options::default() };
+    let options = Options {
+        credentials_file: Some("keys.sh".to_owned()),
+        ..Options::default()
+    };
     let document = translate("kong.yml", &options).document;
     assert!(document.contains("run `sh keys.sh`") && !document.contains("--credentials"));
 }

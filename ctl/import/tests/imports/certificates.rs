@@ -13,22 +13,47 @@ fn nginx(folder: &str, names: &[&str]) -> Imported {
         )
     };
     let servers: Vec<String> = names.iter().map(server).collect();
-    import::nginx("n", &servers.concat(), &|_: &str| Vec::new(), &Options::default()).unwrap()
+    import::nginx(
+        "n",
+        &servers.concat(),
+        &|_: &str| Vec::new(),
+        &Options::default(),
+    )
+    .unwrap()
 }
 
 fn commands(imported: &Imported) -> Vec<&str> {
-    imported.credentials.lines().filter(|line| line.starts_with("gwctl ")).collect()
+    imported
+        .credentials
+        .lines()
+        .filter(|line| line.starts_with("gwctl "))
+        .collect()
 }
 
 fn reports(imported: &Imported, part: &str) -> bool {
-    imported.findings.iter().any(|finding| finding.text.contains(part))
+    imported
+        .findings
+        .iter()
+        .any(|finding| finding.text.contains(part))
 }
 
 #[test]
 fn a_certificate_of_an_acme_client_is_stored_and_then_renewed_for_all_its_hosts() {
-    for folder in ["/etc/letsencrypt/live/a", "/root/.acme.sh/a", "/var/lib/dehydrated/certs", "/srv/.lego"] {
-        let imported = nginx(folder, &["a.example", "b.example localhost 192.0.2.1 c.internal d.home.arpa"]);
-        let store = format!("gwctl certificate set a.example --chain {folder}/c.pem --key {folder}/k.pem");
+    for folder in [
+        "/etc/letsencrypt/live/a",
+        "/root/.acme.sh/a",
+        "/var/lib/dehydrated/certs",
+        "/srv/.lego",
+    ] {
+        let imported = nginx(
+            folder,
+            &[
+                "a.example",
+                "b.example localhost 192.0.2.1 c.internal d.home.arpa",
+            ],
+        );
+        let store =
+            format!("gwctl certificate set a.example --chain {folder}/c.pem --key {folder}/k.pem");
         let order = "gwctl certificate set a.example --acme --host a.example --host b.example";
         assert_eq!(commands(&imported), [store.as_str(), order]);
         assert!(!reports(&imported, "nothing renews"));
@@ -48,7 +73,10 @@ fn a_certificate_without_renewal_is_reported() {
     ] {
         let imported = nginx(folder, &[name]);
         assert!(reports(&imported, part), "{name}");
-        assert!(commands(&imported).len() == 1 && !imported.credentials.contains("--acme"), "{name}");
+        assert!(
+            commands(&imported).len() == 1 && !imported.credentials.contains("--acme"),
+            "{name}"
+        );
     }
 }
 
@@ -57,20 +85,31 @@ fn a_certificate_without_files_is_created_in_spite_of_a_wildcard() {
     let text = "services: [{url: 'http://s', routes: [{paths: [/]}]}]
 plugins: [{name: acme, config: {domains: [a.example, '*.b.example']}}]";
     let imported = import::kong("k", text, &Options::default()).unwrap();
-    assert!(commands(&imported)[0].starts_with("gwctl certificate add a.example --acme --host a.example ||"));
-    assert!(reports(&imported, "`gwctl certificate add b.example --acme --host '*.b.example'`"));
+    assert!(
+        commands(&imported)[0]
+            .starts_with("gwctl certificate add a.example --acme --host a.example ||")
+    );
+    assert!(reports(
+        &imported,
+        "`gwctl certificate add b.example --acme --host '*.b.example'`"
+    ));
 }
 
 #[test]
 fn servers_that_share_a_certificate_keep_their_own_mtls() {
-    let shared =
-        "listen 443 ssl; ssl_certificate c.pem; ssl_certificate_key k.pem; location / { return 204; }";
+    let shared = "listen 443 ssl; ssl_certificate c.pem; ssl_certificate_key k.pem; location / { return 204; }";
     let text = format!(
         "server {{ server_name a.example; {shared} }}
          server {{ server_name b.example; {shared} ssl_verify_client on; ssl_client_certificate ca.pem; }}"
     );
     let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap();
     let commands = commands(&imported);
-    assert!(commands[0].ends_with("k.pem --host a.example"), "{commands:?}");
-    assert!(commands[1].ends_with("ca.pem --host b.example"), "{commands:?}");
+    assert!(
+        commands[0].ends_with("k.pem --host a.example"),
+        "{commands:?}"
+    );
+    assert!(
+        commands[1].ends_with("ca.pem --host b.example"),
+        "{commands:?}"
+    );
 }

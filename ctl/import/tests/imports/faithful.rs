@@ -27,14 +27,21 @@ fn traefik(routers: &str, rest: &str) -> Imported {
 
 /// Returns the route for a request such as `GET /a`, or null.
 fn matched_route(imported: &Imported, request: &str) -> Value {
-    let plan = Plan::new(policies_standard::standard()).install(&config(&imported.document, &[])).unwrap();
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap();
     let (method, path) = request.split_once(' ').unwrap();
     let name = route(&plan, method, &format!("http://a.example{path}"));
-    name.map_or(Value::Null, |name| imported.value["routes"][name.as_str()].clone())
+    name.map_or(Value::Null, |name| {
+        imported.value["routes"][name.as_str()].clone()
+    })
 }
 
 fn reports(imported: &Imported, part: &str) -> bool {
-    imported.findings.iter().any(|finding| finding.text.contains(part))
+    imported
+        .findings
+        .iter()
+        .any(|finding| finding.text.contains(part))
 }
 
 #[test]
@@ -44,32 +51,56 @@ fn nested_locations_of_nginx_win_only_within_their_parent() {
           location ^~ /files/public/ { proxy_pass http://public; }
           location ~ ^/(a|b)/ { proxy_pass http://outer; location ~ ^/a/login { proxy_pass http://inner; } }",
     );
-    assert_eq!(matched_route(&imported, "GET /files/.git")["respond"]["status"], 403);
+    assert_eq!(
+        matched_route(&imported, "GET /files/.git")["respond"]["status"],
+        403
+    );
     for (request, upstream) in [
         ("GET /files/x", "files"),
         ("GET /files/public/.git", "public"),
         ("GET /a/login", "inner"),
         ("GET /b/login", "outer"),
     ] {
-        assert_eq!(matched_route(&imported, request)["upstream"], upstream, "{request}");
+        assert_eq!(
+            matched_route(&imported, request)["upstream"],
+            upstream,
+            "{request}"
+        );
     }
 }
 
 #[test]
 fn headers_with_underscores_need_a_setting_on_each_node() {
     for (value, is_reported) in [("on", true), ("off", false)] {
-        let imported = locations(&format!("underscores_in_headers {value}; location / {{ return 204; }}"));
-        assert_eq!(reports(&imported, "`underscores_in_headers: on`"), is_reported);
+        let imported = locations(&format!(
+            "underscores_in_headers {value}; location / {{ return 204; }}"
+        ));
+        assert_eq!(
+            reports(&imported, "`underscores_in_headers: on`"),
+            is_reported
+        );
     }
 }
 
 #[test]
 fn rewrites_of_nginx_give_the_same_path_or_close_the_route() {
     for (location, request, path) in [
-        (r"/api/users { rewrite ^\/api\/(.*)$ /$1 break;", "/api/users/7", json!({"prefix": "/users"})),
+        (
+            r"/api/users { rewrite ^\/api\/(.*)$ /$1 break;",
+            "/api/users/7",
+            json!({"prefix": "/users"}),
+        ),
         ("/api { rewrite ^/api/(.*)$ /$1 break;", "/api", Value::Null),
-        ("/a/ { rewrite ^/a/([0-9]+)/x$ /x/$1 break;", "/a/7/x", json!({"full": "/x/{request.params['1']}"})),
-        ("/a/ { rewrite ^/a/([0-9]+)/x$ /x/$1 break;", "/a/7/y", Value::Null),
+        (
+            "/a/ { rewrite ^/a/([0-9]+)/x$ /x/$1 break;",
+            "/a/7/x",
+            json!({"full": "/x/{request.params['1']}"}),
+        ),
+        (
+            "/a/ { rewrite ^/a/([0-9]+)/x$ /x/$1 break;",
+            "/a/7/y",
+            Value::Null,
+        ),
         (
             "~ ^/api/(a|b) { rewrite ^/api/(.*) /$1 break;",
             "/api/b",
@@ -80,24 +111,44 @@ fn rewrites_of_nginx_give_the_same_path_or_close_the_route() {
             &locations(&format!("location {location} proxy_pass http://t; }}")),
             &format!("GET {request}"),
         );
-        assert_eq!((&route["upstream"], &route["request"]["path"]), (&json!("t"), &path), "{location}");
+        assert_eq!(
+            (&route["upstream"], &route["request"]["path"]),
+            (&json!("t"), &path),
+            "{location}"
+        );
     }
     let again = locations("location /a/ { rewrite ^/a/(.*)$ /b/$1 last; proxy_pass http://t; }");
     assert_eq!(matched_route(&again, "GET /a/x")["respond"]["status"], 501);
     let variable = locations("location /a/ { set $t http://t; proxy_pass $t/b/; }");
-    assert_eq!(matched_route(&variable, "GET /a/x")["request"]["path"], json!({"full": "/b/"}));
+    assert_eq!(
+        matched_route(&variable, "GET /a/x")["request"]["path"],
+        json!({"full": "/b/"})
+    );
 }
 
 #[test]
 fn conditions_of_nginx_keep_their_meaning() {
     let with = |test: &str| {
-        matched_route(&locations(&format!("location / {{ {test} proxy_pass http://t; }}")), "GET /")
+        matched_route(
+            &locations(&format!("location / {{ {test} proxy_pass http://t; }}")),
+            "GET /",
+        )
     };
-    assert_eq!(with(r#"if ($http_authorization = "") { return 401; }"#)["respond"]["status"], 401);
-    assert_eq!(with("if ($host != b.example) { return 301 https://b.example; }")["respond"]["status"], 301);
+    assert_eq!(
+        with(r#"if ($http_authorization = "") { return 401; }"#)["respond"]["status"],
+        401
+    );
+    assert_eq!(
+        with("if ($host != b.example) { return 301 https://b.example; }")["respond"]["status"],
+        301
+    );
     assert_eq!(with("proxy_method POST;")["respond"]["status"], 501);
-    let named = locations("server_name b.example a.example; return 301 https://$server_name$request_uri;");
-    assert_eq!(matched_route(&named, "GET /")["redirect"]["host"], "b.example");
+    let named =
+        locations("server_name b.example a.example; return 301 https://$server_name$request_uri;");
+    assert_eq!(
+        matched_route(&named, "GET /")["redirect"]["host"],
+        "b.example"
+    );
 }
 
 #[test]
@@ -111,7 +162,10 @@ fn internal_listeners_are_not_published() {
         "",
     );
     for imported in [local, internal] {
-        assert_eq!((matched_route(&imported, "GET /"), imported.closed), (Value::Null, 1));
+        assert_eq!(
+            (matched_route(&imported, "GET /"), imported.closed),
+            (Value::Null, 1)
+        );
     }
 }
 
@@ -125,9 +179,18 @@ consumers: [{{username: nobody, {consumer}}}]"
         ))
     };
     let terminated = with("plugins: [{name: request-termination}]");
-    assert_eq!(matched_route(&terminated, "GET /")["policies"], json!(["credentials"]));
-    assert_eq!(terminated.value["policies"]["credentials"]["otherwise"], Value::Null);
-    assert_eq!(matched_route(&with("tags: []"), "GET /")["policies"], json!(["optional-credentials"]));
+    assert_eq!(
+        matched_route(&terminated, "GET /")["policies"],
+        json!(["credentials"])
+    );
+    assert_eq!(
+        terminated.value["policies"]["credentials"]["otherwise"],
+        Value::Null
+    );
+    assert_eq!(
+        matched_route(&with("tags: []"), "GET /")["policies"],
+        json!(["optional-credentials"])
+    );
     assert_eq!(with("acls: [{group: guests}]").closed, 1);
 }
 
@@ -162,12 +225,30 @@ fn routes_of_kong_take_the_same_requests() {
   - {url: 'http://t', routes: [{paths: [/]}]}
 routes: [{paths: [/lost], service: elsewhere}]",
     );
-    for (request, upstream) in [("GET /a/x", "s"), ("GET /a", "t"), ("POST /usersx", "s"), ("GET /x", "t")] {
-        assert_eq!(matched_route(&imported, request)["upstream"], upstream, "{request}");
+    for (request, upstream) in [
+        ("GET /a/x", "s"),
+        ("GET /a", "t"),
+        ("POST /usersx", "s"),
+        ("GET /x", "t"),
+    ] {
+        assert_eq!(
+            matched_route(&imported, request)["upstream"],
+            upstream,
+            "{request}"
+        );
     }
-    assert_eq!(matched_route(&imported, "GET /fixed/x")["request"]["path"], json!({"full": "/other"}));
-    assert_eq!(matched_route(&imported, "GET /lost")["respond"]["status"], 501);
-    assert_eq!(imported.value["policies"]["cors"]["origins"], json!([{"regex": r"https://.*\.a\.example"}]));
+    assert_eq!(
+        matched_route(&imported, "GET /fixed/x")["request"]["path"],
+        json!({"full": "/other"})
+    );
+    assert_eq!(
+        matched_route(&imported, "GET /lost")["respond"]["status"],
+        501
+    );
+    assert_eq!(
+        imported.value["policies"]["cors"]["origins"],
+        json!([{"regex": r"https://.*\.a\.example"}])
+    );
     assert!(reports(&imported, "`expression`"));
 }
 
@@ -179,8 +260,10 @@ fn routers_of_traefik_keep_their_exclusions_and_checks() {
     );
     assert_eq!(matched_route(&negated, "GET /x")["upstream"], "s");
     assert_eq!(matched_route(&negated, "GET /api/x")["upstream"], "t");
-    let mutual =
-        traefik("a: {rule: 'Path(`/`)', tls: {}, service: s}", "tls: {options: {default: {clientAuth: {}}}}");
+    let mutual = traefik(
+        "a: {rule: 'Path(`/`)', tls: {}, service: s}",
+        "tls: {options: {default: {clientAuth: {}}}}",
+    );
     assert_eq!(mutual.closed, 1);
     let asking = traefik(
         "a: {rule: 'Path(`/`)', middlewares: [m], service: s}",
@@ -201,8 +284,9 @@ fn an_attached_policy_closes_its_route() {
 
 #[test]
 fn braces_in_a_json_string_are_no_expression() {
-    let imported =
-        locations(r#"location / { proxy_pass http://a; proxy_set_header X-A '"{request.host}"'; }"#);
+    let imported = locations(
+        r#"location / { proxy_pass http://a; proxy_set_header X-A '"{request.host}"'; }"#,
+    );
     assert_eq!(
         matched_route(&imported, "GET /")["request"]["headers"]["set"]["x-a"],
         r#""{{request.host}}""#
@@ -213,12 +297,28 @@ fn braces_in_a_json_string_are_no_expression() {
 fn hostile_files_add_no_objects_and_end() {
     let injected = kong(r#"{services: [], consumers: [{username: "a\nsinks: {}\nb: "}]}"#);
     assert_eq!(document::parse(&injected.document).unwrap(), injected.value);
-    let chain = format!("  middlewares: {{m: {{chain: {{middlewares: [{}]}}}}}}", "m,".repeat(20));
-    assert_eq!(traefik("a: {rule: 'Path(`/`)', middlewares: [m], service: s}", &chain).closed, 1);
-    let label = format!("services: {{a: {{labels: ['traefik.http.routers.{}=b']}}}}", "a.".repeat(200_000));
+    let chain = format!(
+        "  middlewares: {{m: {{chain: {{middlewares: [{}]}}}}}}",
+        "m,".repeat(20)
+    );
+    assert_eq!(
+        traefik(
+            "a: {rule: 'Path(`/`)', middlewares: [m], service: s}",
+            &chain
+        )
+        .closed,
+        1
+    );
+    let label = format!(
+        "services: {{a: {{labels: ['traefik.http.routers.{}=b']}}}}",
+        "a.".repeat(200_000)
+    );
     assert!(import::traefik(&[("t", label.as_str())], &|_| None, &Options::default()).is_ok());
     let sets = "set $a $a$a$a$a; ".repeat(100);
-    assert_eq!(locations(&format!("location / {{ {sets} proxy_pass http://$a; }}")).closed, 1);
+    assert_eq!(
+        locations(&format!("location / {{ {sets} proxy_pass http://$a; }}")).closed,
+        1
+    );
 }
 
 #[test]
@@ -232,7 +332,10 @@ fn nginx_headers_keep_their_values_or_are_reported() {
     );
     let headers = &matched_route(&imported, "GET /")["request"]["headers"];
     assert_eq!(headers["set"]["x-real-ip"], "{request.address}");
-    assert_eq!(headers["set"]["x-forwarded-host"], "{request.authority}/office");
+    assert_eq!(
+        headers["set"]["x-forwarded-host"],
+        "{request.authority}/office"
+    );
     assert_eq!(headers["remove"], json!(["accept-encoding"]));
     for part in ["`proxy_pass_header`", "`$mapped`", "`te`"] {
         assert!(reports(&imported, part), "{part}");
@@ -251,11 +354,30 @@ fn implicit_headers_and_unread_options_are_reproduced_or_reported() {
            plugins: [{name: cors, config: {private_network: true}}]}]",
     );
     for (imported, port, parts) in [
-        (of_traefik, "1", &["`X-Forwarded-Server`", "left out: `featurepolicy`"][..]),
-        (of_kong, "{request.port}", &["`X-Forwarded-Path`", "`response_buffering`", "`private_network`"]),
+        (
+            of_traefik,
+            "1",
+            &["`X-Forwarded-Server`", "left out: `featurepolicy`"][..],
+        ),
+        (
+            of_kong,
+            "{request.port}",
+            &[
+                "`X-Forwarded-Path`",
+                "`response_buffering`",
+                "`private_network`",
+            ],
+        ),
     ] {
         let want = json!({"x-real-ip": "{request.address}", "x-forwarded-port": port});
-        assert_eq!(matched_route(&imported, "GET /")["request"]["headers"]["set"], want);
-        assert!(parts.iter().all(|part| reports(&imported, part)), "{:?}", imported.findings);
+        assert_eq!(
+            matched_route(&imported, "GET /")["request"]["headers"]["set"],
+            want
+        );
+        assert!(
+            parts.iter().all(|part| reports(&imported, part)),
+            "{:?}",
+            imported.findings
+        );
     }
 }

@@ -15,7 +15,10 @@ fn import_rule(kind: &str, rule: &str) -> Imported {
 }
 
 fn unread(imported: &Imported) -> Option<&str> {
-    let mut texts = imported.findings.iter().map(|finding| finding.text.as_str());
+    let mut texts = imported
+        .findings
+        .iter()
+        .map(|finding| finding.text.as_str());
     texts.find_map(|text| text.strip_prefix("these options of the rule are left out: "))
 }
 
@@ -26,7 +29,8 @@ fn filters_of_a_backend_and_retries_are_imported() {
         "retry: {attempts: 2, codes: [503]}, backendRefs: [{name: s, port: 80, filters: [
            {type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: X-A, value: 1}]}}]}]",
     );
-    let entry = json!({"upstream": "s", "weight": 1, "request": {"headers": {"set": {"x-a": "1"}}}});
+    let entry =
+        json!({"upstream": "s", "weight": 1, "request": {"headers": {"set": {"x-a": "1"}}}});
     assert_eq!(imported.value["routes"]["a"]["upstreams"], json!([entry]));
     assert_eq!(imported.value["upstreams"]["s"]["retry"]["attempts"], 2);
     assert_eq!((imported.closed, unread(&imported)), (0, None));
@@ -44,14 +48,26 @@ fn filters_get_numbers_and_booleans() {
     assert_eq!(route["mirror"], json!([{"upstream": "m", "percent": 25}]));
     assert_eq!(route["policies"], json!(["cors"]));
     let policy = &imported.value["policies"]["cors"];
-    assert_eq!((&policy["credentials"], &policy["max_age"]), (&json!(true), &json!("5s")));
-    assert_eq!((&policy["methods"], &policy["headers"]), (&json!([]), &json!([])));
+    assert_eq!(
+        (&policy["credentials"], &policy["max_age"]),
+        (&json!(true), &json!("5s"))
+    );
+    assert_eq!(
+        (&policy["methods"], &policy["headers"]),
+        (&json!([]), &json!([]))
+    );
 }
 
 #[test]
 fn a_grpc_route_matches_methods_and_uses_http2() {
-    let imported = import_rule("GRPCRoute", "matches: [{method: {method: Get}}], backendRefs: [{name: s}]");
-    assert_eq!(imported.value["routes"]["a"]["match"][0]["path"], json!({"template": "/{service}/Get"}));
+    let imported = import_rule(
+        "GRPCRoute",
+        "matches: [{method: {method: Get}}], backendRefs: [{name: s}]",
+    );
+    assert_eq!(
+        imported.value["routes"]["a"]["match"][0]["path"],
+        json!({"template": "/{service}/Get"})
+    );
     assert_eq!(imported.value["upstreams"]["s"]["protocol"], "http2");
 }
 
@@ -66,7 +82,10 @@ fn a_part_without_an_equivalent_closes_the_rule() {
         "matches: [{path: {type: RegularExpression, value: '/(?!a)'}}]",
     ] {
         let imported = import_rule("HTTPRoute", &format!("backendRefs: [{{name: s}}], {part}"));
-        assert_eq!(imported.value["routes"]["a"]["respond"]["status"], 501, "{part}");
+        assert_eq!(
+            imported.value["routes"]["a"]["respond"]["status"], 501,
+            "{part}"
+        );
     }
 }
 
@@ -84,11 +103,19 @@ fn a_tls_route_without_a_host_of_its_listener_is_left_out() {
 ---
 {kind: TLSRoute, metadata: {name: r},
   spec: {parentRefs: [{name: g}], hostnames: [b.test], rules: [{backendRefs: [{name: s}]}]}}";
-    assert!(import::gateway_api("g", text, &Options::default()).unwrap().value["tcp_routes"].is_null());
+    assert!(
+        import::gateway_api("g", text, &Options::default())
+            .unwrap()
+            .value["tcp_routes"]
+            .is_null()
+    );
 }
 
 #[test]
 fn unknown_fields_are_reported_at_any_depth() {
-    let imported = import_rule("HTTPRoute", "matches: [{port: 1}], backendRefs: [{name: s, odd: 1}]");
+    let imported = import_rule(
+        "HTTPRoute",
+        "matches: [{port: 1}], backendRefs: [{name: s, odd: 1}]",
+    );
     assert_eq!(unread(&imported), Some("`backendRefs.odd`, `matches.port`"));
 }

@@ -27,22 +27,42 @@ const PAIRS: [(&str, &str, [bool; 2]); 15] = [
 /// Imports the servers `a.example` and `b.example` with these directives.
 fn nginx(a: &str, b: &str) -> Imported {
     let server = |name: &str, head: &str| {
-        format!("server {{ {head}; server_name {name}.example; location / {{ proxy_pass http://{name}; }} }}")
+        format!(
+            "server {{ {head}; server_name {name}.example; location / {{ proxy_pass http://{name}; }} }}"
+        )
     };
-    let options = Options { old_gateway: Some("http://10.0.0.5".to_owned()), ..Options::default() };
-    import::nginx("n", &(server("a", a) + &server("b", b)), &|_: &str| Vec::new(), &options).unwrap()
+    let options = Options {
+        old_gateway: Some("http://10.0.0.5".to_owned()),
+        ..Options::default()
+    };
+    import::nginx(
+        "n",
+        &(server("a", a) + &server("b", b)),
+        &|_: &str| Vec::new(),
+        &options,
+    )
+    .unwrap()
 }
 
 /// Returns whether any route forwards to `a`, and to `b`.
 fn opened(imported: &Imported) -> [bool; 2] {
     config(&imported.document, &[]);
-    let routes = || imported.value["routes"].as_object().into_iter().flat_map(|routes| routes.values());
+    let routes = || {
+        imported.value["routes"]
+            .as_object()
+            .into_iter()
+            .flat_map(|routes| routes.values())
+    };
     assert!(routes().all(|route| route["upstream"] != "old-gateway"));
     ["a", "b"].map(|name| routes().any(|route| route["upstream"] == name))
 }
 
 fn effect(imported: &Imported, part: &str) -> Option<Effect> {
-    imported.findings.iter().find(|finding| finding.text.contains(part)).map(|finding| finding.effect)
+    imported
+        .findings
+        .iter()
+        .find(|finding| finding.text.contains(part))
+        .map(|finding| finding.effect)
 }
 
 #[test]
@@ -54,7 +74,11 @@ fn nginx_opens_only_the_most_public_servers() {
         ("*:80", "intranet:80", [true, false]),
         ("80", "10.0.0.5 default_server", [true, false]),
         ("80", "10.0.0.5:80; listen 203.0.113.5:80", [true, true]),
-        ("10.0.0.5:80; listen [fd00::5]:80", "10.0.0.5:80; listen [fd00::5]:80", [true, true]),
+        (
+            "10.0.0.5:80; listen [fd00::5]:80",
+            "10.0.0.5:80; listen [fd00::5]:80",
+            [true, true],
+        ),
     ];
     for (a, b, want) in PAIRS.into_iter().chain(own) {
         let imported = nginx(&format!("listen {a}"), &format!("listen {b}"));
@@ -70,12 +94,16 @@ fn nginx_opens_only_the_most_public_servers() {
 #[test]
 fn traefik_opens_only_the_most_public_entry_points() {
     for (a, b, want) in PAIRS {
-        let settings = json!({"entryPoints": {"a": {"address": a}, "b": {"address": b}}}).to_string();
+        let settings =
+            json!({"entryPoints": {"a": {"address": a}, "b": {"address": b}}}).to_string();
         let router = |name: &str| json!({"rule": format!("Host(`{name}.example`)"), "entryPoints": [name], "service": name});
         let service = json!({"loadBalancer": {"servers": [{"url": "http://s"}]}});
         let http = json!({"routers": {"a": router("a"), "b": router("b")}, "services": {"a": service, "b": service}});
         let dynamic = json!({"http": http}).to_string();
-        let files = [("traefik.yml", settings.as_str()), ("dynamic.yml", dynamic.as_str())];
+        let files = [
+            ("traefik.yml", settings.as_str()),
+            ("dynamic.yml", dynamic.as_str()),
+        ];
         let imported = import::traefik(&files, &|_| None, &Options::default()).unwrap();
         assert_eq!(opened(&imported), want, "{a} {b}");
     }
@@ -96,27 +124,51 @@ fn the_gateway_api_opens_only_the_most_public_listeners() {
     };
     for (a, b, want) in PAIRS {
         let text = format!("{}---\n{}", manifests("a", a), manifests("b", b));
-        assert_eq!(opened(&import::gateway_api("g", &text, &Options::default()).unwrap()), want, "{a} {b}");
+        assert_eq!(
+            opened(&import::gateway_api("g", &text, &Options::default()).unwrap()),
+            want,
+            "{a} {b}"
+        );
     }
 }
 
 #[test]
 fn an_internal_listen_gives_a_public_server_no_scheme_and_no_hosts() {
-    let imported = nginx("listen 10.0.0.5:80 default_server; listen 443 ssl", "listen 443 ssl");
+    let imported = nginx(
+        "listen 10.0.0.5:80 default_server; listen 443 ssl",
+        "listen 443 ssl",
+    );
     let route = &imported.value["routes"]["a.example"];
-    assert_eq!((&route["hosts"], &route["https_redirect"]), (&json!(["a.example"]), &json!(true)));
+    assert_eq!(
+        (&route["hosts"], &route["https_redirect"]),
+        (&json!(["a.example"]), &json!(true))
+    );
 }
 
 #[test]
 fn an_open_server_that_gains_clients_is_reported() {
     for (a, b, part, want) in [
-        ("10.0.0.5:80", "10.0.0.5:80", "only at `10.0.0.5`", Some(Effect::Step)),
-        ("80", "203.0.113.5:80", "only at `203.0.113.5`", Some(Effect::Breaking)),
+        (
+            "10.0.0.5:80",
+            "10.0.0.5:80",
+            "only at `10.0.0.5`",
+            Some(Effect::Step),
+        ),
+        (
+            "80",
+            "203.0.113.5:80",
+            "only at `203.0.113.5`",
+            Some(Effect::Breaking),
+        ),
         ("203.0.113.5:80", "203.0.113.5:80", "only at", None),
         ("80", "443 ssl", "has no TLS", Some(Effect::Changed)),
         ("80", "443 ssl", "has only TLS", Some(Effect::Changed)),
     ] {
-        assert_eq!(effect(&nginx(&format!("listen {a}"), &format!("listen {b}")), part), want, "{a} {b}");
+        assert_eq!(
+            effect(&nginx(&format!("listen {a}"), &format!("listen {b}")), part),
+            want,
+            "{a} {b}"
+        );
     }
 }
 
@@ -124,14 +176,27 @@ fn an_open_server_that_gains_clients_is_reported() {
 fn a_server_that_is_no_site_closes_only_loopback_sites() {
     let redirect = "listen 80 default_server; return 301 https://$host$request_uri;";
     for (listen, other, is_open, part) in [
-        ("10.0.0.5:80", "listen 8080; location /healthz { return 200; }", true, "only at `10.0.0.5`"),
+        (
+            "10.0.0.5:80",
+            "listen 8080; location /healthz { return 200; }",
+            true,
+            "only at `10.0.0.5`",
+        ),
         ("10.0.0.5:443", redirect, true, "only at `10.0.0.5`"),
-        ("8081", "listen 80; server_name b.example; root /www;", false, "may be internal"),
+        (
+            "8081",
+            "listen 80; server_name b.example; root /www;",
+            false,
+            "may be internal",
+        ),
         ("127.0.0.1:80", redirect, false, "may be internal"),
     ] {
-        let site = format!("listen {listen}; server_name a.example; location / {{ proxy_pass http://a; }}");
+        let site = format!(
+            "listen {listen}; server_name a.example; location / {{ proxy_pass http://a; }}"
+        );
         let text = format!("server {{ {site} }} server {{ {other} }}");
-        let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap();
+        let imported =
+            import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap();
         assert_eq!(opened(&imported), [is_open, false], "{text}");
         assert!(effect(&imported, part).is_some(), "{text}");
     }
@@ -150,16 +215,39 @@ fn a_gateway_with_an_internal_load_balancer_is_not_opened() {
     };
     for (class, annotation, is_open) in [
         ("gke-l7-rilb", "", false),
-        ("x", "service.beta.kubernetes.io/aws-load-balancer-scheme: internal", false),
-        ("x", "service.beta.kubernetes.io/aws-load-balancer-scheme: internet-facing", true),
-        ("x", "service.beta.kubernetes.io/azure-load-balancer-internal: 'true'", false),
-        ("x", "service.beta.kubernetes.io/azure-load-balancer-internal: 'false'", true),
+        (
+            "x",
+            "service.beta.kubernetes.io/aws-load-balancer-scheme: internal",
+            false,
+        ),
+        (
+            "x",
+            "service.beta.kubernetes.io/aws-load-balancer-scheme: internet-facing",
+            true,
+        ),
+        (
+            "x",
+            "service.beta.kubernetes.io/azure-load-balancer-internal: 'true'",
+            false,
+        ),
+        (
+            "x",
+            "service.beta.kubernetes.io/azure-load-balancer-internal: 'false'",
+            true,
+        ),
         ("x", "networking.gke.io/load-balancer-type: Internal", false),
     ] {
-        let text = format!("{}---\n{}", manifests("a", "x", ""), manifests("b", class, annotation));
+        let text = format!(
+            "{}---\n{}",
+            manifests("a", "x", ""),
+            manifests("b", class, annotation)
+        );
         let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
         assert_eq!(opened(&imported), [true, is_open], "{class} {annotation}");
-        let note = imported.findings.iter().find(|finding| finding.text.contains("all gateways"));
+        let note = imported
+            .findings
+            .iter()
+            .find(|finding| finding.text.contains("all gateways"));
         assert_eq!(note.unwrap().routes.len(), 1 + usize::from(is_open));
     }
 }

@@ -18,24 +18,37 @@ use model::{Change, Config, Kind, Name, Op, api::ExplainRequest, document::Docum
 
 /// Returns the config of a valid document. Objects that the document only refers to are created.
 fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
-    let document = Document::read(document).unwrap_or_else(|violations| panic!("{violations:?}\n{document}"));
+    let document =
+        Document::read(document).unwrap_or_else(|violations| panic!("{violations:?}\n{document}"));
     let mut config = Config::default();
     let put = |(kind, name, doc): &(Kind, &str, &str)| Op::Put {
         kind: *kind,
         name: Name::new(name).unwrap(),
         doc: doc.as_bytes().into(),
     };
-    config.apply(&Change { base: config.revision, ops: references.iter().map(put).collect() });
+    config.apply(&Change {
+        base: config.revision,
+        ops: references.iter().map(put).collect(),
+    });
     let change = document.change(&config, false);
-    assert_eq!(model::check::check(&config, &change, &policies_standard::standard()), []);
-    assert_eq!(gateway_proxy::check(&policies_standard::standard(), &config, &change), []);
+    assert_eq!(
+        model::check::check(&config, &change, &policies_standard::standard()),
+        []
+    );
+    assert_eq!(
+        gateway_proxy::check(&policies_standard::standard(), &config, &change),
+        []
+    );
     config.apply(&change);
     config
 }
 
 /// Returns the name of the route for a request.
 fn route(plan: &Plan, method: &str, url: &str) -> Option<String> {
-    let request =
-        ExplainRequest { method: method.to_owned(), url: url.to_owned(), ..ExplainRequest::default() };
+    let request = ExplainRequest {
+        method: method.to_owned(),
+        url: url.to_owned(),
+        ..ExplainRequest::default()
+    };
     plan.explain(&request).route.map(|name| name.to_string())
 }

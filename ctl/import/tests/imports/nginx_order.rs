@@ -12,15 +12,20 @@ type Location = (&'static str, String);
 /// Returns the location that nginx chooses
 /// (<https://nginx.org/en/docs/http/ngx_http_core_module.html#location>).
 fn chosen(locations: &[Location], path: &str) -> Option<usize> {
-    if let Some(exact) = locations.iter().position(|(kind, text)| *kind == "=" && text == path) {
+    if let Some(exact) = locations
+        .iter()
+        .position(|(kind, text)| *kind == "=" && text == path)
+    {
         return Some(exact);
     }
     let prefixes = locations.iter().enumerate();
-    let prefixes =
-        prefixes.filter(|(_, (kind, text))| matches!(*kind, "" | "^~") && path.starts_with(text.as_str()));
+    let prefixes = prefixes
+        .filter(|(_, (kind, text))| matches!(*kind, "" | "^~") && path.starts_with(text.as_str()));
     let longest = prefixes.max_by_key(|(_, (_, text))| text.len());
     if longest.is_none_or(|(_, (kind, _))| *kind != "^~") {
-        let finds = |(kind, text): &Location| *kind == "~" && regex::Regex::new(text).unwrap().is_match(path);
+        let finds = |(kind, text): &Location| {
+            *kind == "~" && regex::Regex::new(text).unwrap().is_match(path)
+        };
         if let Some(regex) = locations.iter().position(finds) {
             return Some(regex);
         }
@@ -55,16 +60,30 @@ fn locations() -> impl Strategy<Value = Vec<Location>> {
 fn check(locations: &[Location], paths: &[String]) -> Result<(), TestCaseError> {
     let mut text = "server { server_name a.example;\n".to_owned();
     for (at, (kind, path)) in locations.iter().enumerate() {
-        text.push_str(&format!("location {kind} \"{path}\" {{ proxy_pass http://t{at}:80; }}\n"));
+        text.push_str(&format!(
+            "location {kind} \"{path}\" {{ proxy_pass http://t{at}:80; }}\n"
+        ));
     }
-    let imported = import::nginx("n", &(text + "}"), &|_: &str| Vec::new(), &Options::default()).unwrap();
-    let plan = Plan::new(policies_standard::standard()).install(&config(&imported.document, &[])).unwrap();
+    let imported = import::nginx(
+        "n",
+        &(text + "}"),
+        &|_: &str| Vec::new(),
+        &Options::default(),
+    )
+    .unwrap();
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap();
     for path in paths {
         let route = route(&plan, "GET", &format!("http://a.example{path}"));
-        let got = route.as_ref().map(|name| &imported.value["routes"][name.as_str()]);
+        let got = route
+            .as_ref()
+            .map(|name| &imported.value["routes"][name.as_str()]);
         // nginx redirects `/a` to `/a/` if only that exists.
         let slash = format!("{path}/");
-        let is_redirected = locations.iter().any(|(kind, text)| matches!(*kind, "" | "^~") && *text == slash);
+        let is_redirected = locations
+            .iter()
+            .any(|(kind, text)| matches!(*kind, "" | "^~") && *text == slash);
         match (chosen(locations, path), got) {
             (_, Some(route)) if route.get("redirect").is_some() => {
                 prop_assert!(is_redirected, "{} {}", path, imported.document)
@@ -81,7 +100,9 @@ fn check(locations: &[Location], paths: &[String]) -> Result<(), TestCaseError> 
                 );
             }
             (None, None) => {}
-            (want, got) => prop_assert!(false, "{} {:?} {:?} {}", path, want, got, imported.document),
+            (want, got) => {
+                prop_assert!(false, "{} {:?} {:?} {}", path, want, got, imported.document)
+            }
         }
     }
     Ok(())
@@ -95,16 +116,41 @@ fn two_locations_may_differ_only_in_a_final_slash() {
 
 #[test]
 fn an_earlier_regex_wins_against_a_longer_literal_beginning() {
-    let locations = [("~", r"\.b$"), ("~", "^/a/b"), ("", "/a/b/a"), ("", "/b"), ("^~", "/bb/"), ("", "/")];
-    let paths = ["/a/b.b", "/a/b/a", "/a/b/a.b", "/b/a.b", "/b/a", "/bb/a.b", "/a"];
-    check(&locations.map(|(kind, text)| (kind, text.to_owned())), &paths.map(String::from)).unwrap();
+    let locations = [
+        ("~", r"\.b$"),
+        ("~", "^/a/b"),
+        ("", "/a/b/a"),
+        ("", "/b"),
+        ("^~", "/bb/"),
+        ("", "/"),
+    ];
+    let paths = [
+        "/a/b.b", "/a/b/a", "/a/b/a.b", "/b/a.b", "/b/a", "/bb/a.b", "/a",
+    ];
+    check(
+        &locations.map(|(kind, text)| (kind, text.to_owned())),
+        &paths.map(String::from),
+    )
+    .unwrap();
 }
 
 #[test]
 fn a_location_that_looks_like_a_pattern_keeps_its_meaning() {
-    let locations = [("", "/a/*"), ("=", "/b/:id"), ("~", "^/c/*$"), ("~", "^/d/$"), ("", "/")];
-    let paths = ["/a/*", "/a/*/b", "/a/b", "/b/:id", "/b/7", "/c", "/c/7", "/d/", "/d/7"];
-    check(&locations.map(|(kind, text)| (kind, text.to_owned())), &paths.map(String::from)).unwrap();
+    let locations = [
+        ("", "/a/*"),
+        ("=", "/b/:id"),
+        ("~", "^/c/*$"),
+        ("~", "^/d/$"),
+        ("", "/"),
+    ];
+    let paths = [
+        "/a/*", "/a/*/b", "/a/b", "/b/:id", "/b/7", "/c", "/c/7", "/d/", "/d/7",
+    ];
+    check(
+        &locations.map(|(kind, text)| (kind, text.to_owned())),
+        &paths.map(String::from),
+    )
+    .unwrap();
 }
 
 proptest! {

@@ -23,15 +23,24 @@ fn site(more: &str) -> Imported {
 
 /// Returns the route for a URL without its scheme, or null.
 fn get(imported: &Imported, url: &str) -> Value {
-    let plan = Plan::new(policies_standard::standard()).install(&config(&imported.document, &[])).unwrap();
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap();
     let name = route(&plan, "GET", &format!("http://{url}"));
-    name.map_or(Value::Null, |name| imported.value["routes"][name.as_str()].clone())
+    name.map_or(Value::Null, |name| {
+        imported.value["routes"][name.as_str()].clone()
+    })
 }
 
 /// Returns the effect of the finding that contains `part` and names a route.
 fn effect(imported: &Imported, part: &str) -> Option<Effect> {
-    let mut findings = imported.findings.iter().filter(|finding| !finding.routes.is_empty());
-    findings.find(|finding| finding.text.contains(part)).map(|finding| finding.effect)
+    let mut findings = imported
+        .findings
+        .iter()
+        .filter(|finding| !finding.routes.is_empty());
+    findings
+        .find(|finding| finding.text.contains(part))
+        .map(|finding| finding.effect)
 }
 
 #[test]
@@ -49,8 +58,16 @@ fn directives_are_ranked_by_their_harm() {
         ("made_up on", Some(Effect::Closed)),
     ] {
         let imported = site(&format!("{line};"));
-        assert_eq!(effect(&imported, line.split(' ').next().unwrap()), want, "{line}");
-        assert_eq!(imported.closed, usize::from(want == Some(Effect::Closed)), "{line}");
+        assert_eq!(
+            effect(&imported, line.split(' ').next().unwrap()),
+            want,
+            "{line}"
+        );
+        assert_eq!(
+            imported.closed,
+            usize::from(want == Some(Effect::Closed)),
+            "{line}"
+        );
     }
 }
 
@@ -58,8 +75,17 @@ fn directives_are_ranked_by_their_harm() {
 fn a_domain_completes_a_wildcard_at_the_end() {
     let text = format!("server {{ server_name git.*; {APP} location /a {{ return 204; }} }}");
     let without = nginx(&text);
-    assert_eq!((effect(&without, "--domain"), without.closed), (Some(Effect::Missing), 2));
-    let with = import_with(&text, &Options { domains: vec!["example".to_owned()], ..Options::default() });
+    assert_eq!(
+        (effect(&without, "--domain"), without.closed),
+        (Some(Effect::Missing), 2)
+    );
+    let with = import_with(
+        &text,
+        &Options {
+            domains: vec!["example".to_owned()],
+            ..Options::default()
+        },
+    );
     assert_eq!(get(&with, "git.example/")["upstream"], "app");
 }
 
@@ -74,12 +100,25 @@ fn the_server_on_a_usual_port_wins() {
 
 #[test]
 fn a_negated_host_redirects_only_the_other_hosts() {
-    for names in ["server_name b.example;", "server_name *.example;", "listen 80 default_server;"] {
+    for names in [
+        "server_name b.example;",
+        "server_name *.example;",
+        "listen 80 default_server;",
+    ] {
         for test in ["!= a.example", r"!~* ^(www\.)?a\.example$"] {
-            let imported =
-                site(&format!("{names} if ($host {test}) {{ return 301 http://a.example$request_uri; }}"));
-            assert_eq!(get(&imported, "a.example/x")["upstream"], "app", "{names} {test}");
-            assert_eq!(get(&imported, "b.example/x")["redirect"]["host"], "a.example", "{names} {test}");
+            let imported = site(&format!(
+                "{names} if ($host {test}) {{ return 301 http://a.example$request_uri; }}"
+            ));
+            assert_eq!(
+                get(&imported, "a.example/x")["upstream"],
+                "app",
+                "{names} {test}"
+            );
+            assert_eq!(
+                get(&imported, "b.example/x")["redirect"]["host"],
+                "a.example",
+                "{names} {test}"
+            );
         }
     }
 }
@@ -87,7 +126,10 @@ fn a_negated_host_redirects_only_the_other_hosts() {
 #[test]
 fn redirects_may_have_variables() {
     let to = |url: &str| get(&site(&format!("return 301 {url};")), "a.example/");
-    assert_eq!(to("https://$host:443$request_uri")["redirect"], json!({"status": 301, "scheme": "https"}));
+    assert_eq!(
+        to("https://$host:443$request_uri")["redirect"],
+        json!({"status": 301, "scheme": "https"})
+    );
     let location = &to("https://www.$host$uri")["response"]["headers"]["set"]["location"];
     assert_eq!(location, "https://www.{request.host}{request.path}");
     assert_eq!(to("https://$arg_to/")["respond"]["status"], 501);
@@ -99,26 +141,47 @@ fn each_entry_of_a_map_becomes_a_route() {
         "map $arg_format $to { default http://html; ~json http://json; }
          server { location / { proxy_pass $to; } }",
     );
-    assert_eq!(get(&imported, "a.example/?format=json5")["upstream"], "json");
+    assert_eq!(
+        get(&imported, "a.example/?format=json5")["upstream"],
+        "json"
+    );
     assert_eq!(get(&imported, "a.example/")["upstream"], "html");
 }
 
 #[test]
 fn an_internal_location_is_reported_unless_a_directive_refers_to_it() {
-    for (more, want) in [("", Some(Effect::Breaking)), ("error_page 404 /private/404;", None)] {
-        let imported = site(&format!("{more} location /private/ {{ internal; return 204; }}"));
+    for (more, want) in [
+        ("", Some(Effect::Breaking)),
+        ("error_page 404 /private/404;", None),
+    ] {
+        let imported = site(&format!(
+            "{more} location /private/ {{ internal; return 204; }}"
+        ));
         assert_eq!(effect(&imported, "X-Accel-Redirect"), want);
-        assert_eq!(get(&imported, "a.example/private/a")["respond"]["status"], 404);
+        assert_eq!(
+            get(&imported, "a.example/private/a")["respond"]["status"],
+            404
+        );
     }
 }
 
 #[test]
 fn a_cache_is_imported_unless_it_depends_on_the_client() {
     let cached = site("proxy_cache c; proxy_cache_valid 404 5s; proxy_cache_valid any 1m;");
-    assert_eq!(get(&cached, "a.example/")["policies"], json!(["body-1m", "cache"]));
+    assert_eq!(
+        get(&cached, "a.example/")["policies"],
+        json!(["body-1m", "cache"])
+    );
     assert_eq!(cached.value["policies"]["cache"]["ttl"]["404"], "5s");
-    for line in ["proxy_cache_key $uri$cookie_user;", "proxy_no_cache $arg_preview;", "proxy_cache $zone;"] {
-        assert_eq!(site(&format!("proxy_cache c; {line}")).value["policies"]["cache"], Value::Null);
+    for line in [
+        "proxy_cache_key $uri$cookie_user;",
+        "proxy_no_cache $arg_preview;",
+        "proxy_cache $zone;",
+    ] {
+        assert_eq!(
+            site(&format!("proxy_cache c; {line}")).value["policies"]["cache"],
+            Value::Null
+        );
     }
 }
 
@@ -127,7 +190,10 @@ fn try_files_forwards_like_its_named_location() {
     let imported = site(
         "location /a/ { try_files $uri @b; } location @b { proxy_pass http://b; proxy_set_header X-A b; }",
     );
-    assert_eq!(get(&imported, "a.example/a/x")["request"]["headers"]["set"]["x-a"], "b");
+    assert_eq!(
+        get(&imported, "a.example/a/x")["request"]["headers"]["set"]["x-a"],
+        "b"
+    );
     assert_eq!(effect(&imported, "try_files"), Some(Effect::Breaking));
 }
 
@@ -140,11 +206,19 @@ fn a_rewrite_of_a_server_closes_only_its_paths() {
 
 #[test]
 fn an_if_that_only_sets_response_headers_closes_no_route() {
-    let sets = "set $b deny; if ($args ~ x) { set $a 1; } if ($a) { set $b allow; } add_header X-B $b;";
+    let sets =
+        "set $b deny; if ($args ~ x) { set $a 1; } if ($a) { set $b allow; } add_header X-B $b;";
     let imported = site(sets);
-    assert_eq!(get(&imported, "a.example/")["response"]["headers"]["add"]["x-b"], "deny");
+    assert_eq!(
+        get(&imported, "a.example/")["response"]["headers"]["add"]["x-b"],
+        "deny"
+    );
     assert_eq!(effect(&imported, "`x-b`"), Some(Effect::Breaking));
-    for more in ["if ($B = deny) { return 403; }", "proxy_set_header X-B ${b};", "set $args $b;"] {
+    for more in [
+        "if ($B = deny) { return 403; }",
+        "proxy_set_header X-B ${b};",
+        "set $args $b;",
+    ] {
         assert_eq!(site(&format!("{sets} {more}")).closed, 1, "{more}");
     }
 }
@@ -152,21 +226,41 @@ fn an_if_that_only_sets_response_headers_closes_no_route() {
 #[test]
 fn findings_name_their_route_and_directive() {
     for (line, part) in [
-        ("proxy_set_header X-A $remote_port;", "`proxy_set_header` is left out for `x-a`"),
-        ("proxy_set_header X-Forwarded-Proto $proto;", "own value in `x-forwarded-proto`"),
-        ("add_header X-A $remote_port;", "`add_header` is left out for `x-a`"),
+        (
+            "proxy_set_header X-A $remote_port;",
+            "`proxy_set_header` is left out for `x-a`",
+        ),
+        (
+            "proxy_set_header X-Forwarded-Proto $proto;",
+            "own value in `x-forwarded-proto`",
+        ),
+        (
+            "add_header X-A $remote_port;",
+            "`add_header` is left out for `x-a`",
+        ),
         ("expires @15h;", "`expires`"),
         ("expires 1y;", "`Expires`"),
         ("proxy_redirect off;", "`Location`"),
-        ("rewrite ^ https://b.example$request_uri? permanent;", "decodes the path in this `rewrite`"),
+        (
+            "rewrite ^ https://b.example$request_uri? permanent;",
+            "decodes the path in this `rewrite`",
+        ),
         ("proxy_cache c;", "`Cache-Status`"),
         ("location /a { return 444; }", "444"),
-        ("location /a { limit_except GET { deny all; } return 204; }", "`limit_except`"),
-        ("location /a { return 200; }", "400 instead of the response of `return`"),
+        (
+            "location /a { limit_except GET { deny all; } return 204; }",
+            "`limit_except`",
+        ),
+        (
+            "location /a { return 200; }",
+            "400 instead of the response of `return`",
+        ),
     ] {
         assert_eq!(effect(&site(line), part), Some(Effect::Changed), "{line}");
     }
-    let pool = nginx(&format!("upstream app {{ server a max_conns=1; }} server {{ {APP} }}"));
+    let pool = nginx(&format!(
+        "upstream app {{ server a max_conns=1; }} server {{ {APP} }}"
+    ));
     assert_eq!(effect(&pool, "`max_conns`"), Some(Effect::Changed));
 }
 
@@ -178,21 +272,36 @@ fn unknown_hosts_are_reported_for_each_scheme() {
     ));
     assert_eq!(get(&imported, "b.example/")["redirect"]["scheme"], "https");
     assert_eq!(effect(&imported, "unknown hosts"), Some(Effect::Changed));
-    assert_eq!(effect(&imported, "`https_redirect`, which has status 308"), Some(Effect::Changed));
+    assert_eq!(
+        effect(&imported, "`https_redirect`, which has status 308"),
+        Some(Effect::Changed)
+    );
 }
 
 #[test]
 fn a_location_that_is_not_normalised_closes_only_itself() {
     let imported = site("location /a//b { return 204; } location '/c d' { deny all; }");
-    assert_eq!(get(&imported, "a.example/c%20d/e")["respond"]["status"], 501);
+    assert_eq!(
+        get(&imported, "a.example/c%20d/e")["respond"]["status"],
+        501
+    );
     assert_eq!(get(&imported, "a.example/c")["upstream"], "app");
     assert_eq!(effect(&imported, "`location /a//b`"), Some(Effect::Missing));
 }
 
 #[test]
 fn a_cache_reports_that_targets_cannot_opt_out_as_before() {
-    for (more, want) in [("", Some(Effect::Breaking)), ("proxy_ignore_headers X-Accel-Expires;", None)] {
-        assert_eq!(effect(&site(&format!("proxy_cache c; {more}")), "`X-Accel-Expires: 0`"), want);
+    for (more, want) in [
+        ("", Some(Effect::Breaking)),
+        ("proxy_ignore_headers X-Accel-Expires;", None),
+    ] {
+        assert_eq!(
+            effect(
+                &site(&format!("proxy_cache c; {more}")),
+                "`X-Accel-Expires: 0`"
+            ),
+            want
+        );
     }
 }
 
@@ -200,12 +309,20 @@ fn a_cache_reports_that_targets_cannot_opt_out_as_before() {
 fn the_client_cannot_choose_the_name_of_a_catch_all_server() {
     let to = |head: &str| {
         get(
-            &nginx(&format!("server {{ {head} return 301 https://$server_name$request_uri; }}")),
+            &nginx(&format!(
+                "server {{ {head} return 301 https://$server_name$request_uri; }}"
+            )),
             "evil.example/",
         )
     };
-    assert_eq!(to("listen 80 default_server; server_name a.example;")["redirect"]["host"], "a.example");
-    assert_eq!(to("server_name localhost;")["redirect"]["host"], "localhost");
+    assert_eq!(
+        to("listen 80 default_server; server_name a.example;")["redirect"]["host"],
+        "a.example"
+    );
+    assert_eq!(
+        to("server_name localhost;")["redirect"]["host"],
+        "localhost"
+    );
     assert_eq!(to("server_name _;")["respond"]["status"], 501);
 }
 
@@ -217,21 +334,29 @@ fn a_missing_capture_group_closes_the_route() {
         ("~* /x { return 301 /$1; }", 1),
         ("/x { rewrite ^/x/(a)$ /$2 break; proxy_pass http://b; }", 1),
     ] {
-        assert_eq!(site(&format!("location {location}")).closed, closed, "{location}");
+        assert_eq!(
+            site(&format!("location {location}")).closed,
+            closed,
+            "{location}"
+        );
     }
 }
 
 #[test]
 fn locations_are_closed_when_maps_give_too_many_routes() {
     let entries: Vec<String> = (0..60).map(|at| format!("k{at} b;")).collect();
-    let locations: Vec<String> =
-        (0..6).map(|at| format!("location = /{at} {{ proxy_pass http://$to; }}")).collect();
+    let locations: Vec<String> = (0..6)
+        .map(|at| format!("location = /{at} {{ proxy_pass http://$to; }}"))
+        .collect();
     let imported = nginx(&format!(
         "map $http_x $to {{ default a; {} }} server {{ {} }}",
         entries.concat(),
         locations.concat()
     ));
-    assert_eq!((effect(&imported, "more than 256 routes"), imported.closed), (Some(Effect::Closed), 2));
+    assert_eq!(
+        (effect(&imported, "more than 256 routes"), imported.closed),
+        (Some(Effect::Closed), 2)
+    );
 }
 
 #[test]
@@ -241,37 +366,94 @@ fn a_limit_by_server_name_has_one_counter_for_each_server() {
          server {{ listen 80 default_server; server_name _; {APP} }} server {{ server_name *.example; {APP} }}"
     ));
     config(&imported.document, &[]);
-    assert_eq!(imported.value["policies"]["z"]["by"], json!({"expression": "'_'"}));
-    assert_eq!(imported.value["policies"]["z-2"]["by"], json!({"expression": "'*.example'"}));
+    assert_eq!(
+        imported.value["policies"]["z"]["by"],
+        json!({"expression": "'_'"})
+    );
+    assert_eq!(
+        imported.value["policies"]["z-2"]["by"],
+        json!({"expression": "'*.example'"})
+    );
 }
 
 #[test]
 fn a_directive_that_no_code_reads_is_reported_unless_it_has_no_effect() {
     for (line, part, want) in [
-        ("location /a { try_files $uri /b; proxy_pass http://b; }", "`try_files`", Some(Effect::Breaking)),
-        ("location /a { set $args a; proxy_pass http://b; }", "`set $args`", Some(Effect::Breaking)),
-        ("location /a { sub_filter a b; return 200 a; }", "`sub_filter`", Some(Effect::Changed)),
-        ("location /a { deny all; add_header A b always; }", "`add_header`", Some(Effect::Changed)),
-        ("if ($http_a != b) { add_header A b always; return 403; }", "`add_header`", Some(Effect::Changed)),
-        ("location @a { return 204; }", "`location @a`", Some(Effect::Changed)),
-        ("set_real_ip_from 10.0.0.1;", "`set_real_ip_from`", Some(Effect::Breaking)),
-        ("proxy_next_upstream_timeout 1s;", "`proxy_next_upstream_timeout`", Some(Effect::Changed)),
-        ("more_set_headers -s 404 'A: b';", "`-s`", Some(Effect::Changed)),
-        ("location /a { proxy_set_header A b; return 204; }", "`proxy_set_header`", None),
+        (
+            "location /a { try_files $uri /b; proxy_pass http://b; }",
+            "`try_files`",
+            Some(Effect::Breaking),
+        ),
+        (
+            "location /a { set $args a; proxy_pass http://b; }",
+            "`set $args`",
+            Some(Effect::Breaking),
+        ),
+        (
+            "location /a { sub_filter a b; return 200 a; }",
+            "`sub_filter`",
+            Some(Effect::Changed),
+        ),
+        (
+            "location /a { deny all; add_header A b always; }",
+            "`add_header`",
+            Some(Effect::Changed),
+        ),
+        (
+            "if ($http_a != b) { add_header A b always; return 403; }",
+            "`add_header`",
+            Some(Effect::Changed),
+        ),
+        (
+            "location @a { return 204; }",
+            "`location @a`",
+            Some(Effect::Changed),
+        ),
+        (
+            "set_real_ip_from 10.0.0.1;",
+            "`set_real_ip_from`",
+            Some(Effect::Breaking),
+        ),
+        (
+            "proxy_next_upstream_timeout 1s;",
+            "`proxy_next_upstream_timeout`",
+            Some(Effect::Changed),
+        ),
+        (
+            "more_set_headers -s 404 'A: b';",
+            "`-s`",
+            Some(Effect::Changed),
+        ),
+        (
+            "location /a { proxy_set_header A b; return 204; }",
+            "`proxy_set_header`",
+            None,
+        ),
         ("set $a b; gzip_types text/css;", "not translated", None),
     ] {
         assert_eq!(effect(&site(line), part), want, "{line}");
     }
-    let pool = nginx(&format!("upstream app {{ server a slow_start=1s; }} server {{ {APP} }}"));
+    let pool = nginx(&format!(
+        "upstream app {{ server a slow_start=1s; }} server {{ {APP} }}"
+    ));
     assert_eq!(effect(&pool, "`slow_start`"), Some(Effect::Changed));
 }
 
 #[test]
 fn a_lost_header_is_ranked_by_its_name() {
     for (line, part) in [
-        ("add_header Access-Control-Allow-Origin $cors always;", "policy `cors`"),
-        ("location /a { deny all; add_header Access-Control-Allow-Origin * always; }", "policy `cors`"),
-        ("more_set_headers 'Content-Security-Policy: $csp';", "`content-security-policy`"),
+        (
+            "add_header Access-Control-Allow-Origin $cors always;",
+            "policy `cors`",
+        ),
+        (
+            "location /a { deny all; add_header Access-Control-Allow-Origin * always; }",
+            "policy `cors`",
+        ),
+        (
+            "more_set_headers 'Content-Security-Policy: $csp';",
+            "`content-security-policy`",
+        ),
         ("proxy_set_header Authorization $token;", "`authorization`"),
     ] {
         assert_eq!(effect(&site(line), part), Some(Effect::Breaking), "{line}");
@@ -286,9 +468,14 @@ fn named_groups_work_like_numbered_ones() {
         "location /old/ { rewrite ^/old/(GROUP.*)$ /VALUE break; proxy_pass http://b; }",
         "rewrite ^/old/(GROUP.*)$ /new/VALUE permanent;",
     ] {
-        let with = |group: &str, value: &str| site(&line.replace("GROUP", group).replace("VALUE", value));
+        let with =
+            |group: &str, value: &str| site(&line.replace("GROUP", group).replace("VALUE", value));
         for named in [with("?<id>", "$id"), with("?P<id>", "${id}")] {
-            assert_eq!((named.closed, named.value), (0, with("", "$1").value), "{line}");
+            assert_eq!(
+                (named.closed, named.value),
+                (0, with("", "$1").value),
+                "{line}"
+            );
         }
     }
 }
@@ -302,8 +489,13 @@ fn grpc_has_its_own_timeouts() {
 #[test]
 fn a_header_variable_reads_both_spellings_if_nginx_does() {
     for (setting, want) in [("on", true), ("off", false)] {
-        let imported = site(&format!("underscores_in_headers {setting}; proxy_set_header A $http_api_key;"));
+        let imported = site(&format!(
+            "underscores_in_headers {setting}; proxy_set_header A $http_api_key;"
+        ));
         let value = get(&imported, "a.example/")["request"]["headers"]["set"]["a"].to_string();
-        assert_eq!((value.contains("'api-key'"), value.contains("'api_key'")), (true, want));
+        assert_eq!(
+            (value.contains("'api-key'"), value.contains("'api_key'")),
+            (true, want)
+        );
     }
 }

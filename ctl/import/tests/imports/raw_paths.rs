@@ -12,7 +12,9 @@ fn nginx(locations: &str, options: &Options) -> Imported {
 
 /// Returns the name of the route that takes a path, or `None` if the path is refused.
 fn route_for(imported: &Imported, path: &str) -> Option<String> {
-    let plan = Plan::new(policies_standard::standard()).install(&config(&imported.document, &[])).unwrap();
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap();
     route(&plan, "GET", &format!("http://a.example{path}"))
 }
 
@@ -22,7 +24,10 @@ fn upstream_for<'i>(imported: &'i Imported, path: &str) -> Option<&'i str> {
 
 /// Returns the finding that names both `raw_path` and routes.
 fn finding(imported: &Imported) -> Option<&Finding> {
-    imported.findings.iter().find(|finding| finding.text.contains("raw_path") && !finding.routes.is_empty())
+    imported
+        .findings
+        .iter()
+        .find(|finding| finding.text.contains("raw_path") && !finding.routes.is_empty())
 }
 
 #[test]
@@ -35,8 +40,15 @@ fn nginx_keeps_encoded_slashes_unless_it_rewrites_the_path() {
         ("proxy_pass http://t/b/;", false),
         ("rewrite ^/a/(.*)$ /b/$1 break; proxy_pass http://t;", false),
     ] {
-        let imported = nginx(&format!("location /a/ {{ {content} }}"), &Options::default());
-        assert_eq!(upstream_for(&imported, "/a/b%2Fc"), is_raw.then_some("t"), "{content}");
+        let imported = nginx(
+            &format!("location /a/ {{ {content} }}"),
+            &Options::default(),
+        );
+        assert_eq!(
+            upstream_for(&imported, "/a/b%2Fc"),
+            is_raw.then_some("t"),
+            "{content}"
+        );
         assert_eq!(finding(&imported).is_none(), is_raw, "{content}");
     }
 }
@@ -49,22 +61,29 @@ fn traefik_and_kong_keep_encoded_slashes_when_they_strip_a_prefix() {
   services: {t: {loadBalancer: {servers: [{url: 'http://t'}]}}}";
     let kong = "services: [{name: t, url: 'http://t', routes: [{paths: [/a/]}]}]";
     let options = Options::default();
-    for imported in
-        [import::traefik(&[("t", traefik)], &|_| None, &options), import::kong("k", kong, &options)]
-    {
+    for imported in [
+        import::traefik(&[("t", traefik)], &|_| None, &options),
+        import::kong("k", kong, &options),
+    ] {
         assert_eq!(upstream_for(&imported.unwrap(), "/a/b%2Fc"), Some("t"));
     }
 }
 
 #[test]
 fn a_redirect_to_another_host_accepts_encoded_slashes() {
-    let imported = nginx("return 301 https://b.example$request_uri;", &Options::default());
+    let imported = nginx(
+        "return 301 https://b.example$request_uri;",
+        &Options::default(),
+    );
     assert!(route_for(&imported, "/a%2Fb").is_some());
 }
 
 #[test]
 fn no_spelling_of_a_path_bypasses_a_protected_route() {
-    let with_old = Options { old_gateway: Some("http://old".to_owned()), ..Options::default() };
+    let with_old = Options {
+        old_gateway: Some("http://old".to_owned()),
+        ..Options::default()
+    };
     for (check, options, is_reported) in [
         ("allow 10.0.0.0/8; deny all;", &Options::default(), false),
         ("unknown_check on;", &Options::default(), false),
@@ -76,10 +95,21 @@ fn no_spelling_of_a_path_bypasses_a_protected_route() {
         );
         let imported = nginx(&locations, options);
         for path in ["//admin/x", "/admin%2Fx", "/%61dmin/x", "/x/../admin/x"] {
-            assert_ne!(upstream_for(&imported, path), Some("open"), "{check} {path}");
+            assert_ne!(
+                upstream_for(&imported, path),
+                Some("open"),
+                "{check} {path}"
+            );
         }
-        assert_eq!(upstream_for(&imported, "/api/a%2Fb"), Some("api"), "{check}");
-        assert_eq!(finding(&imported).map(|finding| finding.effect), is_reported.then_some(Effect::Breaking));
+        assert_eq!(
+            upstream_for(&imported, "/api/a%2Fb"),
+            Some("api"),
+            "{check}"
+        );
+        assert_eq!(
+            finding(&imported).map(|finding| finding.effect),
+            is_reported.then_some(Effect::Breaking)
+        );
         if is_reported {
             assert_eq!(upstream_for(&imported, "/admin/a%2Fb"), Some("old-gateway"));
         }
@@ -91,19 +121,41 @@ fn findings_name_all_routes_of_a_location_by_their_final_names() {
     let locations = "location = /a { proxy_pass http://t; }
         location /a/ { rewrite ^/a/([0-9]+)/x$ /x/$1 break; mirror /m; proxy_pass http://t; }";
     let imported = nginx(locations, &Options::default());
-    let found = imported.findings.iter().find(|finding| finding.text.contains("`mirror`")).unwrap();
-    assert!(found.routes.contains(&route_for(&imported, "/a/7/x").unwrap()), "{found}");
-    assert!(found.routes.contains(&route_for(&imported, "/a/y").unwrap()), "{found}");
-    assert!(!found.routes.contains(&route_for(&imported, "/a").unwrap()), "{found}");
+    let found = imported
+        .findings
+        .iter()
+        .find(|finding| finding.text.contains("`mirror`"))
+        .unwrap();
+    assert!(
+        found
+            .routes
+            .contains(&route_for(&imported, "/a/7/x").unwrap()),
+        "{found}"
+    );
+    assert!(
+        found
+            .routes
+            .contains(&route_for(&imported, "/a/y").unwrap()),
+        "{found}"
+    );
+    assert!(
+        !found.routes.contains(&route_for(&imported, "/a").unwrap()),
+        "{found}"
+    );
 }
 
 #[test]
 fn the_report_abridges_the_routes_of_a_finding_and_the_document_lists_all() {
-    let locations = ["a", "b", "c"].map(|name| format!("location /{name}/ {{ proxy_pass http://t/; }}"));
+    let locations =
+        ["a", "b", "c"].map(|name| format!("location /{name}/ {{ proxy_pass http://t/; }}"));
     let imported = nginx(&locations.concat(), &Options::default());
     let finding = finding(&imported).unwrap();
     assert!(finding.to_string().ends_with(" and 1 more)"), "{finding}");
-    assert!(imported.document.contains(&format!("(routes {})", finding.routes.join(", "))));
+    assert!(
+        imported
+            .document
+            .contains(&format!("(routes {})", finding.routes.join(", ")))
+    );
 }
 
 #[test]
@@ -120,7 +172,11 @@ fn no_spelling_of_a_path_bypasses_changes_to_request_headers() {
              location / {{ proxy_set_header {outer}; proxy_pass http://outer; }}"
         );
         let imported = nginx(&locations, &Options::default());
-        assert_eq!(upstream_for(&imported, "/api//int/x") == Some("outer"), is_raw, "{locations}");
+        assert_eq!(
+            upstream_for(&imported, "/api//int/x") == Some("outer"),
+            is_raw,
+            "{locations}"
+        );
         assert_eq!(finding(&imported).is_none(), is_raw, "{locations}");
     }
 }
@@ -134,11 +190,23 @@ fn a_trailing_slash_that_another_route_blocks_is_reported() {
         ("deny 10.0.0.1; proxy_pass http://t;", true),
         ("proxy_pass http://u;", false),
     ] {
-        let locations =
-            format!("location = /upload {{ {content} }} location /upload/ {{ proxy_pass http://t; }}");
+        let locations = format!(
+            "location = /upload {{ {content} }} location /upload/ {{ proxy_pass http://t; }}"
+        );
         let imported = nginx(&locations, &Options::default());
-        assert_eq!(route_for(&imported, "/upload/").is_none(), is_blocked, "{content}");
-        let found = imported.findings.iter().find(|finding| finding.text.contains("`/upload/` gets 400"));
-        assert_eq!(found.map(|finding| finding.effect), is_blocked.then_some(Effect::Breaking), "{content}");
+        assert_eq!(
+            route_for(&imported, "/upload/").is_none(),
+            is_blocked,
+            "{content}"
+        );
+        let found = imported
+            .findings
+            .iter()
+            .find(|finding| finding.text.contains("`/upload/` gets 400"));
+        assert_eq!(
+            found.map(|finding| finding.effect),
+            is_blocked.then_some(Effect::Breaking),
+            "{content}"
+        );
     }
 }

@@ -15,8 +15,13 @@ fn traefik(files: &[(&str, &str)]) -> Imported {
 
 /// Returns the routes of the finding that contains this text.
 fn routes_of<'i>(imported: &'i Imported, part: &str) -> &'i [String] {
-    let finding = imported.findings.iter().find(|finding| finding.text.contains(part));
-    &finding.unwrap_or_else(|| panic!("no finding has {part}:\n{}", imported.document)).routes
+    let finding = imported
+        .findings
+        .iter()
+        .find(|finding| finding.text.contains(part));
+    &finding
+        .unwrap_or_else(|| panic!("no finding has {part}:\n{}", imported.document))
+        .routes
 }
 
 #[test]
@@ -24,14 +29,18 @@ fn a_repeated_router_keeps_only_its_own_hosts() {
     let routers = "a: {rule: 'Host(`a.example`)', service: s, priority: 99},
         b: {rule: 'Host(`a.example`)', service: s},
         c: {rule: 'Host(`a.example`, `c.example`)', service: s}";
-    let imported = traefik(&[("t.yml", &format!("http: {{routers: {{{routers}}}, {SERVICE}}}"))]);
+    let imported = traefik(&[(
+        "t.yml",
+        &format!("http: {{routers: {{{routers}}}, {SERVICE}}}"),
+    )]);
     assert_eq!(imported.value["routes"]["c"]["hosts"], json!(["c.example"]));
     assert_eq!(routes_of(&imported, "not needed"), ["b"]);
 }
 
 #[test]
 fn a_router_may_be_named_frontend() {
-    let compose = "services: {a: {labels: ['traefik.http.routers.frontend.rule=Host(`a.example`)']}}";
+    let compose =
+        "services: {a: {labels: ['traefik.http.routers.frontend.rule=Host(`a.example`)']}}";
     let imported = traefik(&[("compose.yml", compose)]);
     assert_eq!((imported.routes, imported.closed), (1, 0));
 }
@@ -45,16 +54,31 @@ fn compose_files_of_one_folder_override_each_other() {
     labels: [traefik.enable=true, 'traefik.http.routers.a.rule=Host(`${UNSET}`)']";
     let deploy = "services: {app: {labels: {traefik.http.routers.a.rule: 'Host(`a.example`)'}}}";
     let other = deploy.replace("a.example", "b.example");
-    let imported = traefik(&[("compose.deploy.yml", deploy), ("./compose.yml", main), ("b/b.yml", &other)]);
-    assert_eq!((imported.routes, imported.closed), (1, 0), "{}", imported.document);
+    let imported = traefik(&[
+        ("compose.deploy.yml", deploy),
+        ("./compose.yml", main),
+        ("b/b.yml", &other),
+    ]);
+    assert_eq!(
+        (imported.routes, imported.closed),
+        (1, 0),
+        "{}",
+        imported.document
+    );
     assert_eq!(imported.value["routes"]["a"]["hosts"], json!(["a.example"]));
-    assert_eq!(imported.value["upstreams"]["app"]["targets"][0]["address"], "app:3000");
+    assert_eq!(
+        imported.value["upstreams"]["app"]["targets"][0]["address"],
+        "app:3000"
+    );
 }
 
 #[test]
 fn labels_need_the_docker_provider() {
     let compose = "services: {a: {labels: ['traefik.http.routers.a.rule=Host(`a.example`)']}}";
-    let imported = traefik(&[("compose.yml", compose), ("traefik.yml", "providers: {file: {filename: a}}")]);
+    let imported = traefik(&[
+        ("compose.yml", compose),
+        ("traefik.yml", "providers: {file: {filename: a}}"),
+    ]);
     assert_eq!(imported.routes, 0);
     assert_eq!(routes_of(&imported, "`providers.docker`"), ["a"]);
 }
@@ -64,7 +88,8 @@ fn changes_of_ports_redirects_and_headers_are_reported() {
     let settings = "entryPoints:
   web: {address: ':80', http: {redirections: {entryPoint: {to: websecure}}}}
   http: {address: '192.0.2.1:80'}";
-    let router = "{rule: 'Host(`a.example`)', entryPoints: [http], tls: {}, middlewares: [m], service: s}";
+    let router =
+        "{rule: 'Host(`a.example`)', entryPoints: [http], tls: {}, middlewares: [m], service: s}";
     let login = "middlewares: {m: {basicAuth: {users: ['ann:x']}}}";
     let dynamic = format!("http: {{routers: {{a: {router}}}, {login}, {SERVICE}}}");
     let imported = traefik(&[("traefik.yml", settings), ("dynamic.yml", &dynamic)]);
@@ -77,12 +102,19 @@ fn changes_of_ports_redirects_and_headers_are_reported() {
 fn middlewares_report_a_lost_header_and_a_changed_status() {
     for (middleware, part) in [
         ("replacePath: {path: /b}", "`X-Replaced-Path`"),
-        ("redirectScheme: {scheme: https, permanent: true}", "status 301 for all methods"),
+        (
+            "redirectScheme: {scheme: https, permanent: true}",
+            "status 301 for all methods",
+        ),
     ] {
-        let router = "{rule: 'Host(`a.example`)', entryPoints: [web], middlewares: [m], service: s}";
+        let router =
+            "{rule: 'Host(`a.example`)', entryPoints: [web], middlewares: [m], service: s}";
         let middlewares = format!("middlewares: {{m: {{{middleware}}}}}");
         let dynamic = format!("http: {{routers: {{a: {router}}}, {middlewares}, {SERVICE}}}");
-        assert_eq!(routes_of(&traefik(&[("dynamic.yml", &dynamic)]), part), ["a"]);
+        assert_eq!(
+            routes_of(&traefik(&[("dynamic.yml", &dynamic)]), part),
+            ["a"]
+        );
     }
 }
 
@@ -100,24 +132,41 @@ fn with_entry_points(entry_points: &str, router: &str) -> Imported {
   middlewares: {{lan: {{ipAllowList: {{sourceRange: [10.0.0.0/8]}}}}}}}}
 tls: {{options: {{mtls: {{clientAuth: {{caFiles: [ca.pem]}}}}}}}}"
     );
-    traefik(&[("traefik.yml", &format!("entryPoints: {{{entry_points}}}")), ("dynamic.yml", &dynamic)])
+    traefik(&[
+        ("traefik.yml", &format!("entryPoints: {{{entry_points}}}")),
+        ("dynamic.yml", &dynamic),
+    ])
 }
 
 #[test]
 fn an_unrecognised_entry_point_keeps_its_options() {
-    let imported = with_entry_points("main: {address: ':8443', odd: 1, http: {middlewares: [lan@file]}}", "");
+    let imported = with_entry_points(
+        "main: {address: ':8443', odd: 1, http: {middlewares: [lan@file]}}",
+        "",
+    );
     assert_eq!(imported.value["routes"]["a"]["policies"], json!(["ip"]));
     assert_eq!(routes_of(&imported, "`odd`"), ["a"]);
-    let two = "a: {address: ':1', http: {tls: {}}}, b: {address: ':2', http: {tls: {options: mtls}}}";
-    assert_eq!(routes_of(&with_entry_points(two, ""), "`clientAuth`"), ["a"]);
+    let two =
+        "a: {address: ':1', http: {tls: {}}}, b: {address: ':2', http: {tls: {options: mtls}}}";
+    assert_eq!(
+        routes_of(&with_entry_points(two, ""), "`clientAuth`"),
+        ["a"]
+    );
 }
 
 #[test]
 fn the_port_of_an_entry_point_counts_more_than_its_name() {
     let web = "web: {address: '10.0.0.5:8081'}";
     assert_eq!(with_entry_points(web, "entryPoints: [web]").closed, 0);
-    let imported = with_entry_points(&format!("{web}, pub: {{address: ':80'}}"), "entryPoints: [web]");
-    assert!(imported.value["routes"]["a"].is_null(), "{}", imported.document);
+    let imported = with_entry_points(
+        &format!("{web}, pub: {{address: ':80'}}"),
+        "entryPoints: [web]",
+    );
+    assert!(
+        imported.value["routes"]["a"].is_null(),
+        "{}",
+        imported.document
+    );
     assert_eq!(imported.closed, 1);
 }
 
@@ -134,26 +183,52 @@ fn compose_with_header(value: &str) -> String {
 #[test]
 fn the_environment_is_not_read_silently() {
     let document = |text: &str| {
-        let imported =
-            import::traefik(&[("t.yml", text)], &|_| Some("hunter2".to_owned()), &Options::default());
+        let imported = import::traefik(
+            &[("t.yml", text)],
+            &|_| Some("hunter2".to_owned()),
+            &Options::default(),
+        );
         let imported = imported.unwrap();
-        let is_named = imported.findings.iter().any(|finding| finding.text.ends_with("values: `A`"));
+        let is_named = imported
+            .findings
+            .iter()
+            .any(|finding| finding.text.ends_with("values: `A`"));
         (imported.document.contains("hunter2"), is_named)
     };
     assert_eq!(document(&compose_with_header("$A")), (true, true));
-    assert_eq!(document(&compose_with_header("${PHALANX_TOKEN}")), (false, false));
-    assert_eq!(document(&compose_with_header("{{ env `A` }}")), (false, false));
+    assert_eq!(
+        document(&compose_with_header("${PHALANX_TOKEN}")),
+        (false, false)
+    );
+    assert_eq!(
+        document(&compose_with_header("{{ env `A` }}")),
+        (false, false)
+    );
     let router = r#"{rule: 'Host(`{{ env "A" }}.example`)', service: s}"#;
-    assert_eq!(document(&format!("http: {{routers: {{a: {router}}}, {SERVICE}}}")), (true, true));
+    assert_eq!(
+        document(&format!("http: {{routers: {{a: {router}}}, {SERVICE}}}")),
+        (true, true)
+    );
 }
 
 #[test]
 fn an_env_file_may_have_a_bom_but_not_expand_without_limit() {
     let compose = compose_with_header("$A");
-    assert_eq!(traefik(&[("compose.yml", &compose), (".env", "\u{feff}A=1")]).closed, 0);
+    assert_eq!(
+        traefik(&[("compose.yml", &compose), (".env", "\u{feff}A=1")]).closed,
+        0
+    );
     let variables = format!("A={}\nB={}", "a".repeat(4_000), "$A".repeat(2_000));
-    let files = [("compose.yml", compose.as_str()), (".env", variables.as_str())];
-    assert!(import::traefik(&files, &|_| None, &Options::default()).unwrap_err().message.contains("4 MiB"));
+    let files = [
+        ("compose.yml", compose.as_str()),
+        (".env", variables.as_str()),
+    ];
+    assert!(
+        import::traefik(&files, &|_| None, &Options::default())
+            .unwrap_err()
+            .message
+            .contains("4 MiB")
+    );
 }
 
 #[test]

@@ -36,7 +36,11 @@ rejectStatusCode = 404
 ";
 
 fn traefik(variables: &str, domain: Option<&str>) -> Imported {
-    let files = [("compose.yml", COMPOSE), ("rules/a.toml", RULES), (".env", variables)];
+    let files = [
+        ("compose.yml", COMPOSE),
+        ("rules/a.toml", RULES),
+        (".env", variables),
+    ];
     let environment = |name: &str| domain.filter(|_| name == "DOMAIN").map(str::to_owned);
     let imported = import::traefik(&files, &environment, &Options::default()).unwrap();
     config(&imported.document, &[]);
@@ -46,21 +50,45 @@ fn traefik(variables: &str, domain: Option<&str>) -> Imported {
 #[test]
 fn labels_flags_and_files_of_traefik_work_together() {
     let imported = traefik("DOMAIN=a.example # public", None);
-    assert_eq!((imported.routes, imported.closed), (1, 0), "{}", imported.document);
+    assert_eq!(
+        (imported.routes, imported.closed),
+        (1, 0),
+        "{}",
+        imported.document
+    );
     let routes = imported.value["routes"].as_object().unwrap();
-    let route = |host: &str| routes.values().find(|route| route["hosts"] == json!([host])).unwrap();
+    let route = |host: &str| {
+        routes
+            .values()
+            .find(|route| route["hosts"] == json!([host]))
+            .unwrap()
+    };
     assert_eq!(route("a.example")["policies"], json!(["ip"]));
     assert_eq!(route("a.example")["https_redirect"], true);
     assert_eq!(route("www.a.example")["redirect"]["host"], "a.example");
-    assert_eq!(imported.value["upstreams"]["app"]["targets"][0]["address"], "app:3000");
-    let unread = imported.findings.iter().find(|finding| finding.effect == Effect::Breaking).unwrap();
-    assert!(unread.to_string().starts_with("rules/a.toml:5: "), "{unread}");
+    assert_eq!(
+        imported.value["upstreams"]["app"]["targets"][0]["address"],
+        "app:3000"
+    );
+    let unread = imported
+        .findings
+        .iter()
+        .find(|finding| finding.effect == Effect::Breaking)
+        .unwrap();
+    assert!(
+        unread.to_string().starts_with("rules/a.toml:5: "),
+        "{unread}"
+    );
     assert_eq!(unread.routes, ["app", "app-2"]);
 }
 
 #[test]
 fn the_environment_wins_and_unset_variables_are_named() {
-    assert!(traefik("DOMAIN=a.example", Some("b.example")).document.contains("www.b.example"));
+    assert!(
+        traefik("DOMAIN=a.example", Some("b.example"))
+            .document
+            .contains("www.b.example")
+    );
     let unset = traefik("", None);
     assert_eq!(unset.closed, 1);
     assert!(unset.findings[0].text.contains("`DOMAIN` is not set"));
@@ -70,9 +98,9 @@ fn the_environment_wins_and_unset_variables_are_named() {
 fn a_credential_of_kong_is_translated_or_closes_the_route() {
     let with = |value: &str| {
         let headers = json!({"headers": [format!("Authorization: {value}")]});
-        let plugin = json!({"name": "request-transformer", "config": {"add": headers, "replace": headers}});
-        let service =
-            json!({"url": "http://s", "routes": [{"name": "r", "paths": ["/"]}], "plugins": [plugin]});
+        let plugin =
+            json!({"name": "request-transformer", "config": {"add": headers, "replace": headers}});
+        let service = json!({"url": "http://s", "routes": [{"name": "r", "paths": ["/"]}], "plugins": [plugin]});
         let text = json!({"services": [service]}).to_string();
         let imported = import::kong("k", &text, &Options::default()).unwrap();
         config(&imported.document, &[]);
@@ -90,8 +118,12 @@ fn odd_openapi_descriptions_can_be_applied() {
     let text = r#"{"openapi": "3.0.0", "paths": {
         "/x": {"get": {"summary": "\ud83d\udc4d"}}, "/x#lock": {"put": {}}, "/{a}/{a}": {"get": {}},
         "/a//b": {"get": {}}}}"#;
-    let imported = import::openapi("o", text, &"api".parse().unwrap(), &Options::default()).unwrap();
-    config(&imported.document, &[(Kind::Upstream, "api", r#"{"targets":[{"address":"a:80"}]}"#)]);
+    let imported =
+        import::openapi("o", text, &"api".parse().unwrap(), &Options::default()).unwrap();
+    config(
+        &imported.document,
+        &[(Kind::Upstream, "api", r#"{"targets":[{"address":"a:80"}]}"#)],
+    );
     assert_eq!((imported.routes, imported.closed), (4, 1));
     assert_eq!(imported.findings[0].positions[0].line, 3);
 }
@@ -109,8 +141,14 @@ services: [{url: 'http://pool', odd: 1, routes: [{name: a, paths: [/a], odd: 1},
 upstreams: [{name: pool, odd: 1, targets: [{target: 's:80'}]}]
 plugins: [{name: cors, route: b, config: {odd: 1}}]";
     let manifest = "{kind: HTTPRoute, metadata: {name: a}, spec: {rules: [{odd: 1}]}}";
-    let mut findings = import::kong("k", kong, &Options::default()).unwrap().findings;
-    findings.extend(import::gateway_api("g", manifest, &Options::default()).unwrap().findings);
+    let mut findings = import::kong("k", kong, &Options::default())
+        .unwrap()
+        .findings;
+    findings.extend(
+        import::gateway_api("g", manifest, &Options::default())
+            .unwrap()
+            .findings,
+    );
     for (what, routes) in [
         ("the service", "a b"),
         ("the route", "a"),
@@ -119,7 +157,10 @@ plugins: [{name: cors, route: b, config: {odd: 1}}]";
         ("the rule", "a"),
     ] {
         let start = format!("these options of {what} ");
-        let finding = findings.iter().find(|finding| finding.text.starts_with(&start)).unwrap();
+        let finding = findings
+            .iter()
+            .find(|finding| finding.text.starts_with(&start))
+            .unwrap();
         assert_eq!(finding.routes.join(" "), routes, "{what}");
     }
 }
@@ -129,10 +170,21 @@ fn a_second_document_of_kong_or_openapi_is_refused() {
     let options = Options::default();
     let kong = "services: [{url: 'http://s'}]\n---\n";
     assert!(import::kong("k", kong, &options).is_ok());
-    let error = import::kong("k", &format!("{kong}plugins: [{{name: key-auth}}]"), &options).unwrap_err();
+    let error = import::kong(
+        "k",
+        &format!("{kong}plugins: [{{name: key-auth}}]"),
+        &options,
+    )
+    .unwrap_err();
     assert_eq!(error.position.line, 3);
     let api = "openapi: 3.0.0\n---\nopenapi: 3.0.0";
-    assert_eq!(import::openapi("o", api, &"api".parse().unwrap(), &options).unwrap_err().position.line, 3);
+    assert_eq!(
+        import::openapi("o", api, &"api".parse().unwrap(), &options)
+            .unwrap_err()
+            .position
+            .line,
+        3
+    );
 }
 
 #[test]
@@ -143,7 +195,14 @@ paths:
   /x:
     get: {operationId: read}
     delete: {operationId: remove, servers: [{url: 'https://admin.example'}]}";
-    let imported = import::openapi("o", text, &"api".parse().unwrap(), &Options::default()).unwrap();
-    assert_eq!(imported.value["routes"]["read"]["hosts"], json!(["a.example"]));
-    assert_eq!(imported.value["routes"]["remove"]["hosts"], json!(["admin.example"]));
+    let imported =
+        import::openapi("o", text, &"api".parse().unwrap(), &Options::default()).unwrap();
+    assert_eq!(
+        imported.value["routes"]["read"]["hosts"],
+        json!(["a.example"])
+    );
+    assert_eq!(
+        imported.value["routes"]["remove"]["hosts"],
+        json!(["admin.example"])
+    );
 }

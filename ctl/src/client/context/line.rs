@@ -10,7 +10,8 @@ const PREFIX: &str = "gwc1.";
 
 /// Encodes a context, including its token, for [`decode`].
 pub(crate) fn encode(context: &Context) -> Result<String, Failure> {
-    let json = serde_json::to_vec(context).map_err(|error| Failure::refused(format!("not JSON: {error}")))?;
+    let json = serde_json::to_vec(context)
+        .map_err(|error| Failure::refused(format!("not JSON: {error}")))?;
     Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json)))
 }
 
@@ -22,12 +23,18 @@ pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
     })?;
     let json = URL_SAFE_NO_PAD.decode(encoded).ok();
     let context: Option<Context> = json.and_then(|json| serde_json::from_slice(&json).ok());
-    check(context.ok_or_else(|| Failure::usage("the line is incomplete or mistyped").hint("copy it again"))?)
+    check(context.ok_or_else(|| {
+        Failure::usage("the line is incomplete or mistyped").hint("copy it again")
+    })?)
 }
 
 /// Fails if the addresses or the CA certificate are invalid.
 pub(crate) fn check(context: Context) -> Result<Context, Failure> {
-    if let Some(wrong) = context.addresses.iter().find(|address| client::host(address).is_none()) {
+    if let Some(wrong) = context
+        .addresses
+        .iter()
+        .find(|address| client::host(address).is_none())
+    {
         return Err(Failure::usage(format!(
             "{wrong:?} is not an address: write HOST:PORT, as 10.0.0.1:9000"
         )));
@@ -42,13 +49,35 @@ mod tests {
 
     #[test]
     fn incomplete_and_wrong_lines_are_refused() {
-        let context =
-            Context { addresses: vec!["[::1]:9000".into()], token: "gwa1.a".into(), ca: "x".into() };
+        let context = Context {
+            addresses: vec!["[::1]:9000".into()],
+            token: "gwa1.a".into(),
+            ca: "x".into(),
+        };
         let line = encode(&context).unwrap();
-        assert!(line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)), "{line}");
+        assert!(
+            line.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)),
+            "{line}"
+        );
         // The line itself is valid, but its CA certificate is not.
-        assert!(decode(&format!(" {line}\n")).unwrap_err().text.contains("CA certificate"));
-        assert!(decode(&line[..line.len() - 5]).unwrap_err().text.contains("incomplete"));
-        assert!(decode("gwa1.a.b").unwrap_err().text.contains("begins with gwc1."));
+        assert!(
+            decode(&format!(" {line}\n"))
+                .unwrap_err()
+                .text
+                .contains("CA certificate")
+        );
+        assert!(
+            decode(&line[..line.len() - 5])
+                .unwrap_err()
+                .text
+                .contains("incomplete")
+        );
+        assert!(
+            decode("gwa1.a.b")
+                .unwrap_err()
+                .text
+                .contains("begins with gwc1.")
+        );
     }
 }

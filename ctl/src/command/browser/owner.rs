@@ -17,14 +17,19 @@ pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
 fn is_same_user_in(table: &str, server: SocketAddr, client: SocketAddr) -> bool {
     let (server, client) = (format(server), format(client));
     let listener = find_socket_owner(table, &server, "00000000:0000");
-    find_socket_owner(table, &client, &server).is_some_and(|user| user == ROOT || Some(user) == listener)
+    find_socket_owner(table, &client, &server)
+        .is_some_and(|user| user == ROOT || Some(user) == listener)
 }
 
 /// Formats an address as the kernel's socket table does (proc_net(5)).
 fn format(address: SocketAddr) -> String {
     match address {
         SocketAddr::V4(address) => {
-            format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
+            format!(
+                "{:08X}:{:04X}",
+                u32::from_ne_bytes(address.ip().octets()),
+                address.port()
+            )
         }
         SocketAddr::V6(_) => String::new(),
     }
@@ -32,13 +37,17 @@ fn format(address: SocketAddr) -> String {
 
 /// Returns the user id that owns the socket with these addresses.
 fn find_socket_owner<'t>(table: &'t str, local: &str, remote: &str) -> Option<&'t str> {
-    table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        // Skip closed sockets: they have no inode, and are listed as owned by root.
-        [_, from, to, _, _, _, _, user, _, inode, ..] if from == local && to == remote && inode != "0" => {
-            Some(user)
-        }
-        _ => None,
-    })
+    table.lines().find_map(
+        |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            // Skip closed sockets: they have no inode, and are listed as owned by root.
+            [_, from, to, _, _, _, _, user, _, inode, ..]
+                if from == local && to == remote && inode != "0" =>
+            {
+                Some(user)
+            }
+            _ => None,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -51,7 +60,10 @@ mod tests {
     fn only_open_connections_of_the_same_user_and_of_root_count() {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let row = |local: u16, remote: &str, user: u32, inode: u32| {
-            format!("0: {} {remote} 01 0:0 0:0 0 {user} 0 {inode} 1\n", format(address(local)))
+            format!(
+                "0: {} {remote} 01 0:0 0:0 0 {user} 0 {inode} 1\n",
+                format(address(local))
+            )
         };
         let mut table = row(80, "00000000:0000", 1000, 7);
         for (port, user, inode) in [(1, 1000, 8), (2, 0, 9), (3, 1001, 10), (4, 0, 0)] {
@@ -65,6 +77,9 @@ mod tests {
     fn a_connection_of_this_process_is_recognised() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        assert!(is_same_user(client.peer_addr().unwrap(), client.local_addr().unwrap()));
+        assert!(is_same_user(
+            client.peer_addr().unwrap(),
+            client.local_addr().unwrap()
+        ));
     }
 }

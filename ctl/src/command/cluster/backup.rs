@@ -34,28 +34,45 @@ impl Backup {
         let failed = |error: std::io::Error| Failure::refused(format!("{file}: {error}"));
         let is_stdout = self.file == Path::new("-");
         if is_stdout && std::io::stdout().is_terminal() {
-            return Err(Failure::usage("a backup is a binary file and cannot be shown on a terminal")
-                .hint("redirect the output to a file or a pipe, as in `gwctl cluster backup - | ssh …`"));
+            return Err(Failure::usage(
+                "a backup is a binary file and cannot be shown on a terminal",
+            )
+            .hint(
+                "redirect the output to a file or a pipe, as in `gwctl cluster backup - | ssh …`",
+            ));
         }
         if !is_stdout && self.file.exists() {
-            return Err(Failure::usage(format!("{file} already exists")).hint("choose another name"));
+            return Err(
+                Failure::usage(format!("{file} already exists")).hint("choose another name")
+            );
         }
         // Deriving a key from a passphrase takes a second. Do this before the download, so that the
         // node does not have to wait.
         let encryptor = self.encryption.encryptor()?;
         let encrypted = encryptor.is_some();
-        let backup = GetBackup { stale: Some(self.stale) };
+        let backup = GetBackup {
+            stale: Some(self.stale),
+        };
         let mut backup =
-            global.client()?.download(&backup).await.map_err(|failure| match &*failure.code {
-                "no_quorum" => {
-                    failure.hint("--stale backs up the state of this node, which may lack recent changes")
-                }
-                _ => failure,
-            })?;
-        let secrets = backup.headers().get("x-phalanx-secrets").map(|secrets| secrets.as_bytes());
-        let secrets: Vec<StoredSecrets> =
-            secrets.and_then(|secrets| serde_json::from_slice(secrets).ok()).unwrap_or_default();
-        let count = |name: &str| -> Option<u64> { backup.headers().get(name)?.to_str().ok()?.parse().ok() };
+            global
+                .client()?
+                .download(&backup)
+                .await
+                .map_err(|failure| match &*failure.code {
+                    "no_quorum" => failure.hint(
+                        "--stale backs up the state of this node, which may lack recent changes",
+                    ),
+                    _ => failure,
+                })?;
+        let secrets = backup
+            .headers()
+            .get("x-phalanx-secrets")
+            .map(|secrets| secrets.as_bytes());
+        let secrets: Vec<StoredSecrets> = secrets
+            .and_then(|secrets| serde_json::from_slice(secrets).ok())
+            .unwrap_or_default();
+        let count =
+            |name: &str| -> Option<u64> { backup.headers().get(name)?.to_str().ok()?.parse().ok() };
         let traffic = describe_traffic(count("x-phalanx-traffic-days"), count("x-phalanx-silent"));
 
         let mut to = Output::create(&self.file, encryptor).map_err(failed)?;
@@ -64,13 +81,17 @@ impl Backup {
         }
         let bytes = to.finish(&self.file).map_err(failed)?;
         match is_stdout {
-            true => output::note((summary("backup", bytes, encrypted, &secrets) + &traffic).trim_end()),
+            true => {
+                output::note((summary("backup", bytes, encrypted, &secrets) + &traffic).trim_end())
+            }
             false => {
                 let check = format!(
                     "To check the file: gwnode restore --check {file}{}\n",
                     self.encryption.restore_option()
                 );
-                output::write(&(summary(&file.to_string(), bytes, encrypted, &secrets) + &traffic + &check))?;
+                output::write(
+                    &(summary(&file.to_string(), bytes, encrypted, &secrets) + &traffic + &check),
+                )?;
             }
         }
         Ok(())
@@ -92,7 +113,9 @@ fn summary(file: &str, bytes: u64, encrypted: bool, secrets: &[StoredSecrets]) -
     let mut text = match encrypted {
         true => format!("{file}: {bytes} bytes, encrypted. It contains these secrets:\n"),
         false => {
-            format!("{file}: {bytes} bytes, NOT encrypted. Anyone who can read it knows these secrets:\n")
+            format!(
+                "{file}: {bytes} bytes, NOT encrypted. Anyone who can read it knows these secrets:\n"
+            )
         }
     };
     for secrets in secrets {
@@ -102,7 +125,9 @@ fn summary(file: &str, bytes: u64, encrypted: bool, secrets: &[StoredSecrets]) -
         text.push_str("  the CA key and all other secrets of the cluster\n");
     }
     if !encrypted {
-        text.push_str("To encrypt a backup, use --encrypt-to PUBLIC-KEY or --passphrase-file FILE.\n");
+        text.push_str(
+            "To encrypt a backup, use --encrypt-to PUBLIC-KEY or --passphrase-file FILE.\n",
+        );
     }
     text
 }

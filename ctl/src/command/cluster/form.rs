@@ -36,7 +36,12 @@ pub(crate) struct Join {
     /// `host:port` of the peer port of any member.
     address: String,
     /// A join token. Other users can see it in the process list: prefer --token-file.
-    #[arg(long, env = "PHALANX_JOIN_TOKEN", hide_env_values = true, required_unless_present = "token_file")]
+    #[arg(
+        long,
+        env = "PHALANX_JOIN_TOKEN",
+        hide_env_values = true,
+        required_unless_present = "token_file"
+    )]
     token: Option<String>,
     /// File with a join token, or `-` for a line of standard input.
     #[arg(long, value_name = "FILE|-")]
@@ -56,7 +61,11 @@ pub(crate) struct Join {
 /// not appear in the process list. If gwctl runs under sudo, the command uses sudo too.
 pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
     let is_under_sudo = std::env::var_os("SUDO_USER").is_some_and(|user| !user.is_empty());
-    let (user, sudo) = if is_under_sudo { ("", "sudo ") } else { (" as the same user", "") };
+    let (user, sudo) = if is_under_sudo {
+        ("", "sudo ")
+    } else {
+        (" as the same user", "")
+    };
     format!(
         "On a new machine, start gwnode, and then run{user}:\n\n\
          echo {} | {sudo}gwctl cluster join {} --token-file - --data {}\n\n\
@@ -70,7 +79,11 @@ pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
 /// Quotes a word for the shell, if necessary.
 fn shell_quote(word: &str) -> String {
     let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte);
-    if word.bytes().all(is_simple) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    if word.bytes().all(is_simple) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''"))
+    }
 }
 
 impl Init {
@@ -80,14 +93,20 @@ impl Init {
         // admin token could be lost.
         let path = path()?;
         Contexts::load(&path)?;
-        let request = InitRequest { advertise: self.advertise };
+        let request = InitRequest {
+            advertise: self.advertise,
+        };
         let client = self.local.client(global);
         let formed = client.call_with(&InitCluster {}, &request).await?;
         // Load the file again, because other commands may have changed it in the meantime.
         let mut contexts = Contexts::load(&path)?;
         let name = global.context.clone().unwrap_or_else(|| {
             let wanted = "default".to_owned();
-            if contexts.contexts.contains_key(&wanted) { formed.cluster_id.clone() } else { wanted }
+            if contexts.contexts.contains_key(&wanted) {
+                formed.cluster_id.clone()
+            } else {
+                wanted
+            }
         });
         let context = Context {
             addresses: vec![formed.admin.clone()],
@@ -97,7 +116,9 @@ impl Init {
         contexts.contexts.insert(name.clone(), context);
         contexts.current = Some(name.clone());
         // A container may have no home directory. There, gwctl uses the socket.
-        let name = contexts.save(&path).map_or_else(|error| format!("not saved: {error}"), |()| name);
+        let name = contexts
+            .save(&path)
+            .map_or_else(|error| format!("not saved: {error}"), |()| name);
         let (data, names) = (self.local.data(), client.node_names().await);
         output::print(global.output, &formed, |formed| {
             format!(
@@ -118,11 +139,17 @@ impl Join {
         let client = self.local.client(global);
         let token = match &self.token_file {
             Some(file) => secret(file, Form::Token)?,
-            None => {
-                clean_secret("--token or PHALANX_JOIN_TOKEN", self.token.unwrap_or_default(), Form::Token)?
-            }
+            None => clean_secret(
+                "--token or PHALANX_JOIN_TOKEN",
+                self.token.unwrap_or_default(),
+                Form::Token,
+            )?,
         };
-        let request = JoinRequest { address: self.address, token, advertise: self.advertise };
+        let request = JoinRequest {
+            address: self.address,
+            token,
+            advertise: self.advertise,
+        };
         let joined = client.call_with(&JoinCluster {}, &request).await?;
         let wait = async {
             let mut tick = tokio::time::interval(Duration::from_millis(250));
@@ -133,11 +160,17 @@ impl Join {
                 let Ok(status) = client.call(&GetCluster {}).await else {
                     continue;
                 };
-                let id = status.node_id.filter(|_| joined.restarts).unwrap_or(joined.node_id);
+                let id = status
+                    .node_id
+                    .filter(|_| joined.restarts)
+                    .unwrap_or(joined.node_id);
                 let must_restart = joined.restarts && id == joined.node_id;
                 if status.quorum
                     && !must_restart
-                    && status.members.iter().any(|m| m.id == id && m.role != "learner")
+                    && status
+                        .members
+                        .iter()
+                        .any(|m| m.id == id && m.role != "learner")
                 {
                     return (status, id);
                 }
@@ -171,9 +204,10 @@ mod tests {
 
     #[test]
     fn the_join_command_is_quoted_for_the_shell() {
-        for (data, word) in
-            [("/var/lib/phalanx", "--data /var/lib/phalanx\n"), ("/a b/it's", "--data '/a b/it'\\''s'\n")]
-        {
+        for (data, word) in [
+            ("/var/lib/phalanx", "--data /var/lib/phalanx\n"),
+            ("/a b/it's", "--data '/a b/it'\\''s'\n"),
+        ] {
             let command = join_command("n1:7000", "gwj1.a", data);
             assert!(command.contains(word), "{command}");
         }

@@ -12,7 +12,10 @@ use crate::{
 
 /// Removes the node to which `client` is connected.
 pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
-    client.call(&LeaveCluster {}).await.map_err(explain_timeout)?;
+    client
+        .call(&LeaveCluster {})
+        .await
+        .map_err(explain_timeout)?;
     output::write("The node has left the cluster. You can stop it now.\n")
 }
 
@@ -21,7 +24,11 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     let mut status = status::fetch_and_update_contexts(global).await?;
     let names = NodeNames::from(&status);
     let id = names.id(node)?;
-    let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
+    let member = status
+        .members
+        .iter()
+        .position(|member| member.id == id)
+        .map(|at| status.members.remove(at));
     let (client, removal) = (global.client()?, RemoveMember { id });
     if let Some(member) = &member {
         client.addresses.avoid(&member.admin);
@@ -30,18 +37,23 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     client.call(&removal).await.map_err(explain_timeout)?;
     members::update_contexts(&client, &status).await;
     let address = member.as_ref().map_or("", |member| &member.admin);
-    let is_confirmed = client.is_local() || is_confirmed_by_second_node(&client, &removal, address).await?;
+    let is_confirmed =
+        client.is_local() || is_confirmed_by_second_node(&client, &removal, address).await?;
     if member.is_none() && !status.leaving.contains(&id) {
         let text = format!("no member has the id {id}: it was removed earlier, or never existed");
         return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the members"));
     }
-    let mut text =
-        format!("Node {} is no longer a member. Its id {id} is never used again.\n", names.name(id));
+    let mut text = format!(
+        "Node {} is no longer a member. Its id {id} is never used again.\n",
+        names.name(id)
+    );
     if !is_confirmed {
         text += "No second node has confirmed this. If the node was stolen, check the members on a node that you \
                  trust, with --socket.\n";
     }
-    output::write(&(text + "If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"))
+    output::write(
+        &(text + "If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"),
+    )
 }
 
 /// Repeats the removal at other nodes until one succeeds, because the first response may have come

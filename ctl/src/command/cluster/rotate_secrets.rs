@@ -30,14 +30,24 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let rotated = client.call(&RotateSecrets {}).await?;
     let mut updated = Vec::new();
     let of_cluster = |context: &Context| members::is_same_ca(&context.ca, &old_ca);
-    for (name, context) in contexts.contexts.iter_mut().filter(|(_, context)| of_cluster(context)) {
+    for (name, context) in contexts
+        .contexts
+        .iter_mut()
+        .filter(|(_, context)| of_cluster(context))
+    {
         context.ca.clone_from(&rotated.ca_certificate);
         updated.push(name.clone());
     }
-    let saved = if updated.is_empty() { Ok(()) } else { contexts.save(&path) };
+    let saved = if updated.is_empty() {
+        Ok(())
+    } else {
+        contexts.save(&path)
+    };
     // Print the result even if the file could not be written, because the new certificate is stored
     // nowhere else.
-    output::print(global.output, &rotated, |rotated| text(rotated, &updated, &names))?;
+    output::print(global.output, &rotated, |rotated| {
+        text(rotated, &updated, &names)
+    })?;
     Ok(saved?)
 }
 
@@ -62,7 +72,12 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
         );
     }
     for (id, address) in &rotated.members {
-        let _ = writeln!(text, "  node {} (id {id}) at {}", names.name(*id), sanitize(address));
+        let _ = writeln!(
+            text,
+            "  node {} (id {id}) at {}",
+            names.name(*id),
+            sanitize(address)
+        );
     }
     if rotated.was_node_removed {
         text.push_str(
@@ -78,7 +93,11 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -
     for secrets in &rotated.remaining {
         let _ = writeln!(text, "  {}", sanitize(&secrets.to_string()));
     }
-    if rotated.remaining.iter().any(|secrets| secrets.kind == CERTIFICATES) {
+    if rotated
+        .remaining
+        .iter()
+        .any(|secrets| secrets.kind == CERTIFICATES)
+    {
         text.push_str(
             "A certificate from an ACME authority gets a new key with: gwctl certificate renew NAME\n",
         );
@@ -105,8 +124,11 @@ mod tests {
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
         .unwrap();
-        let text =
-            text(&rotated, &["default".to_owned()], &NodeNames::from_iter([(model::NodeId(7), "gw-3")]));
+        let text = text(
+            &rotated,
+            &["default".to_owned()],
+            &NodeNames::from_iter([(model::NodeId(7), "gw-3")]),
+        );
         for part in [
             "WARNING",
             "Node gw-3 still",

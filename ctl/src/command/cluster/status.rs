@@ -30,7 +30,11 @@ const FIRST_GOSSIP_MAX: Duration = Duration::from_secs(4);
 /// Returns the status of a node that has just joined, once the node has heard all running members.
 pub(super) async fn settle(client: &Client, mut status: ClusterStatus) -> ClusterStatus {
     let until = Instant::now() + FIRST_GOSSIP_MAX;
-    while Instant::now() < until && status.expected_members().any(|member| member.health != "healthy") {
+    while Instant::now() < until
+        && status
+            .expected_members()
+            .any(|member| member.health != "healthy")
+    {
         tokio::time::sleep(WAIT_INTERVAL).await;
         status = client.call(&GetCluster {}).await.unwrap_or(status);
     }
@@ -70,11 +74,15 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     let (mut healthy_since, mut revision) = (None, None);
     loop {
         let result = fetch_and_update_contexts(global).await;
-        if result.as_ref().is_err_and(|failure| matches!(failure.exit, AUTH | USAGE)) {
+        if result
+            .as_ref()
+            .is_err_and(|failure| matches!(failure.exit, AUTH | USAGE))
+        {
             return result.map(drop);
         }
         let status = result.as_ref().ok();
-        let status = status.filter(|status| is_complete(status, *revision.get_or_insert(status.revision)));
+        let status =
+            status.filter(|status| is_complete(status, *revision.get_or_insert(status.revision)));
         healthy_since = status.and(healthy_since.or_else(|| Some(Instant::now())));
         if let (Some(status), Some(since)) = (status, healthy_since)
             && since.elapsed() >= STABLE_FOR
@@ -84,7 +92,9 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
         if Instant::now() + WAIT_INTERVAL > until {
             let status = result?;
             print(global, &status)?;
-            return Err(Failure::unknown(format!("the cluster is not healthy after {timeout:?}")));
+            return Err(Failure::unknown(format!(
+                "the cluster is not healthy after {timeout:?}"
+            )));
         }
         tokio::time::sleep(WAIT_INTERVAL).await;
     }
@@ -104,7 +114,10 @@ fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
 
 /// Returns the responding node if its disk has a fault. Its view of the cluster may then be old.
 fn faulty_responder(status: &ClusterStatus) -> Option<&MemberStatus> {
-    status.members.iter().find(|member| Some(member.id) == status.node_id && member.health == "faulty")
+    status
+        .members
+        .iter()
+        .find(|member| Some(member.id) == status.node_id && member.health == "faulty")
 }
 
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
@@ -112,28 +125,45 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     if status.quorum && !status.removed {
         return None;
     }
-    let voters = status.members.iter().filter(|member| matches!(&*member.role, "leader" | "voter"));
+    let voters = status
+        .members
+        .iter()
+        .filter(|member| matches!(&*member.role, "leader" | "voter"));
     let (healthy, missing): (Vec<_>, Vec<_>) =
         voters.partition(|member| matches!(&*member.health, "healthy" | "behind"));
     let needed = ((healthy.len() + missing.len()) / 2 + 1).saturating_sub(healthy.len());
     let missing: Vec<_> = missing.iter().map(|voter| voter.id).collect();
-    let is_behind =
-        status.members.iter().any(|member| Some(member.id) == status.node_id && member.health == "behind");
+    let is_behind = status
+        .members
+        .iter()
+        .any(|member| Some(member.id) == status.node_id && member.health == "behind");
     let repair = |action: &str| match needed {
         // A node that lacks changes may also lack a change of the voters.
         _ if is_behind => {
-            "start all nodes: the responding node is behind, and may not know the present voters".to_owned()
+            "start all nodes: the responding node is behind, and may not know the present voters"
+                .to_owned()
         }
         0 => "check that the voters reach each other on the peer port, by TCP".to_owned(),
-        _ => format!("{action} {needed} of these voters: {}", NodeNames::from(status).list(&missing)),
+        _ => format!(
+            "{action} {needed} of these voters: {}",
+            NodeNames::from(status).list(&missing)
+        ),
     };
     Some(if status.removed {
         Failure::unavailable("the responding node was removed from the cluster")
             .hint("use another node: --address HOST:PORT")
     } else if let Some(MemberStatus { problem, .. }) = faulty_responder(status) {
-        Failure::unavailable(format!("the responding node refuses changes, because {}", sanitize(problem)))
-            .hint("repair its disk. The other nodes may still accept changes: --address HOST:PORT")
-    } else if status.members.iter().any(|member| member.health == "faulty") && !status.is_electing {
+        Failure::unavailable(format!(
+            "the responding node refuses changes, because {}",
+            sanitize(problem)
+        ))
+        .hint("repair its disk. The other nodes may still accept changes: --address HOST:PORT")
+    } else if status
+        .members
+        .iter()
+        .any(|member| member.health == "faulty")
+        && !status.is_electing
+    {
         Failure::unavailable("the cluster refuses changes: too few of its members can store them")
             .hint(repair("repair or start"))
     } else if status.is_electing {
@@ -147,7 +177,9 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
 
 fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     output::print(global.output, status, |status| {
-        let leader = status.leader.map_or("none".to_owned(), |leader| NodeNames::from(status).name(leader));
+        let leader = status.leader.map_or("none".to_owned(), |leader| {
+            NodeNames::from(status).name(leader)
+        });
         format!(
             "{}\ncluster {} epoch {} leader {leader} term {} revision {} feature level {}\n{}\n{}{}",
             summary(status),
@@ -168,28 +200,46 @@ fn format_notes(status: &ClusterStatus) -> String {
     let (mut notes, names) = (String::new(), NodeNames::from(status));
     notes += match status.tolerates_zone {
         Some(true) => "The cluster tolerates the loss of any one zone.\n",
-        Some(false) => "The loss of one zone can stop changes: keep voters running in three zones.\n",
+        Some(false) => {
+            "The loss of one zone can stop changes: keep voters running in three zones.\n"
+        }
         None => "",
     };
     if let Some(freeze) = &status.freeze {
-        notes += &format!("The config is frozen by {}: {}\n", sanitize(&freeze.by), sanitize(&freeze.reason));
+        notes += &format!(
+            "The config is frozen by {}: {}\n",
+            sanitize(&freeze.by),
+            sanitize(&freeze.reason)
+        );
     }
     if let Some(revision) = status.unconfirmed {
-        notes += &format!("Revision {revision} will be reverted unless it is confirmed: see gwctl history\n");
+        notes += &format!(
+            "Revision {revision} will be reverted unless it is confirmed: see gwctl history\n"
+        );
     }
     // A removed node does not learn that a removal has ended.
     for id in status.leaving.iter().filter(|_| !status.removed) {
-        notes += &format!("The removal of node {id} is not complete. The quorum may still need this node.\n");
+        notes += &format!(
+            "The removal of node {id} is not complete. The quorum may still need this node.\n"
+        );
     }
     for MemberStatus { id, transfer, .. } in &status.members {
         let Some(transfer) = transfer else { continue };
-        let what = if transfer.kind == TransferKind::Snapshot { "a snapshot" } else { "changes" };
+        let what = if transfer.kind == TransferKind::Snapshot {
+            "a snapshot"
+        } else {
+            "changes"
+        };
         let (done, total) = (size(transfer.done_bytes), size(transfer.total_bytes));
-        notes += &format!("Node {} is receiving {what}: {done} of {total}\n", names.name(*id));
+        notes += &format!(
+            "Node {} is receiving {what}: {done} of {total}\n",
+            names.name(*id)
+        );
     }
     if !status.held_back_by.is_empty() {
         let nodes = names.list(&status.held_back_by);
-        notes += &format!("New features wait until these nodes are upgraded and running: {nodes}\n");
+        notes +=
+            &format!("New features wait until these nodes are upgraded and running: {nodes}\n");
     }
     notes
 }
@@ -197,12 +247,23 @@ fn format_notes(status: &ClusterStatus) -> String {
 /// Lists the problems of unhealthy members after an empty line.
 fn format_problems(status: &ClusterStatus) -> String {
     let (mut lines, names) = (String::new(), NodeNames::from(status));
-    for MemberStatus { id, health, problem, .. } in &status.members {
+    for MemberStatus {
+        id,
+        health,
+        problem,
+        ..
+    } in &status.members
+    {
         if !problem.is_empty() {
-            lines += &(sanitize(&format!("node {} is {health}: {problem}", names.name(*id))) + "\n");
+            lines +=
+                &(sanitize(&format!("node {} is {health}: {problem}", names.name(*id))) + "\n");
         }
     }
-    if lines.is_empty() { lines } else { format!("\n{lines}") }
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\n{lines}")
+    }
 }
 
 /// Fetches the status from a member. A removed or faulty node is skipped, unless there is no other
@@ -212,12 +273,18 @@ pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
     let mut status = ask().await?;
     while status.removed && client.addresses.skip_current() {
         status = ask().await.map_err(|mut failure| {
-            failure.lines.push("a node has responded, but it was removed from the cluster".to_owned());
+            failure
+                .lines
+                .push("a node has responded, but it was removed from the cluster".to_owned());
             failure
         })?;
     }
     if faulty_responder(&status).is_some() && client.addresses.skip_current() {
-        return Ok(ask().await.ok().filter(|other| !other.removed).unwrap_or(status));
+        return Ok(ask()
+            .await
+            .ok()
+            .filter(|other| !other.removed)
+            .unwrap_or(status));
     }
     Ok(status)
 }
@@ -225,24 +292,37 @@ pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
 /// Summarizes the state of the cluster in one line.
 pub(crate) fn summary(status: &ClusterStatus) -> String {
     if status.removed {
-        let name = status.node_id.map_or("?".to_owned(), |id| NodeNames::from(status).name(id));
+        let name = status
+            .node_id
+            .map_or("?".to_owned(), |id| NodeNames::from(status).name(id));
         return format!(
             "Node {name} responded, but was REMOVED from the cluster. This is the state before the removal"
         );
     }
-    let healthy = status.members.iter().filter(|member| member.health == "healthy").count();
+    let healthy = status
+        .members
+        .iter()
+        .filter(|member| member.health == "healthy")
+        .count();
     let all = status.expected_members().count();
     let stopped = match status.members.len() - all {
         0 => String::new(),
         count => format!(", {count} stopped"),
     };
-    let failures = if status.tolerates == 1 { "failure" } else { "failures" };
+    let failures = if status.tolerates == 1 {
+        "failure"
+    } else {
+        "failures"
+    };
     let quorum = match (status.quorum, status.is_electing) {
         (true, _) => "",
         (false, true) => ", electing a leader",
         (false, false) => ", NO QUORUM",
     };
-    format!("Cluster {healthy}/{all} healthy{stopped}, tolerates {} {failures}{quorum}", status.tolerates)
+    format!(
+        "Cluster {healthy}/{all} healthy{stopped}, tolerates {} {failures}{quorum}",
+        status.tolerates
+    )
 }
 
 fn table(status: &ClusterStatus) -> String {
@@ -252,19 +332,34 @@ fn table(status: &ClusterStatus) -> String {
         .column("ROLE", |member| &member.role)
         .column("HEALTH", |member| &member.health)
         .column("PHASE", |member| &member.phase)
-        .column("CONTACT", |member| optional(member.last_contact_ms.map(|ms| format!("{ms}ms"))))
-        .column("RTT", |member| optional(member.round_trip_ms.map(|ms| format!("{ms}ms"))))
+        .column("CONTACT", |member| {
+            optional(member.last_contact_ms.map(|ms| format!("{ms}ms")))
+        })
+        .column("RTT", |member| {
+            optional(member.round_trip_ms.map(|ms| format!("{ms}ms")))
+        })
         .column("APPLIED", |member| optional(member.applied))
         .column("INSTALLED", |member| optional(member.installed))
         .column("LAG", |member| optional(member.lag))
         .column("VERSION", |member| &member.version)
-        .column("CERTIFICATE", |member| optional(member.certificate_expires_at_ms.map(format_expiry)))
+        .column("CERTIFICATE", |member| {
+            optional(member.certificate_expires_at_ms.map(format_expiry))
+        })
         .column("PEER", |member| &member.address)
         .column("ADMIN", |member| &member.admin)
         .column("ZONE", |member| &member.zone);
-    if status.members.iter().any(|member| !member.floating_ips.is_empty()) {
+    if status
+        .members
+        .iter()
+        .any(|member| !member.floating_ips.is_empty())
+    {
         columns = columns.column("FLOATING IPS", |member| {
-            member.floating_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+            member
+                .floating_ips
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(",")
         });
     }
     columns.text()
@@ -306,7 +401,10 @@ mod tests {
             }],
         });
         let notes = format_notes(&serde_json::from_value(status).unwrap());
-        assert_eq!(notes, "Node n3 is receiving a snapshot: 1.5 MiB of 18.0 MiB\n");
+        assert_eq!(
+            notes,
+            "Node n3 is receiving a snapshot: 1.5 MiB of 18.0 MiB\n"
+        );
     }
 
     #[test]
@@ -331,11 +429,17 @@ mod tests {
                 "phase": "ready", "installed": 7,
             })
         };
-        let members =
-            [member("leader", "healthy"), member("non-voter", "healthy"), member("non-voter", "stopped")];
+        let members = [
+            member("leader", "healthy"),
+            member("non-voter", "healthy"),
+            member("non-voter", "stopped"),
+        ];
         let status = serde_json::json!({"node_id": 1, "quorum": true, "tolerates": 0, "revision": 7, "members": members});
         let status: ClusterStatus = serde_json::from_value(status).unwrap();
-        assert_eq!(summary(&status), "Cluster 2/2 healthy, 1 stopped, tolerates 0 failures");
+        assert_eq!(
+            summary(&status),
+            "Cluster 2/2 healthy, 1 stopped, tolerates 0 failures"
+        );
         assert!(is_complete(&status, status.revision));
     }
 
@@ -366,10 +470,16 @@ mod tests {
         ];
         let status = serde_json::json!({"node_id": 2, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
         let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
-        assert_eq!(refusal.hint.unwrap(), "start or reconnect 1 of these voters: n3, n4");
+        assert_eq!(
+            refusal.hint.unwrap(),
+            "start or reconnect 1 of these voters: n3, n4"
+        );
 
-        let members =
-            [member(1, "voter", "behind"), member(2, "voter", "healthy"), member(3, "voter", "down")];
+        let members = [
+            member(1, "voter", "behind"),
+            member(2, "voter", "healthy"),
+            member(3, "voter", "down"),
+        ];
         let status = serde_json::json!({"node_id": 1, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
         let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
         assert!(refusal.hint.unwrap().starts_with("start all nodes"));
@@ -385,10 +495,20 @@ mod tests {
                     "problem": "its disk is stalled",
                 }],
             });
-            change_refusal(&serde_json::from_value(status).unwrap()).unwrap().text
+            change_refusal(&serde_json::from_value(status).unwrap())
+                .unwrap()
+                .text
         };
-        assert!(refusal(1).contains("because its disk is stalled"), "{}", refusal(1));
-        assert!(refusal(2).contains("too few of its members can store them"), "{}", refusal(2));
+        assert!(
+            refusal(1).contains("because its disk is stalled"),
+            "{}",
+            refusal(1)
+        );
+        assert!(
+            refusal(2).contains("too few of its members can store them"),
+            "{}",
+            refusal(2)
+        );
     }
 
     #[test]
@@ -401,8 +521,16 @@ mod tests {
             serde_json::from_value(status).unwrap()
         };
         assert!(change_refusal(&status(true, false, false)).is_none());
-        for refusing in [status(false, false, false), status(false, true, false), status(true, false, true)] {
-            assert_eq!(change_refusal(&refusing).unwrap().exit, crate::failure::UNAVAILABLE, "{refusing:?}");
+        for refusing in [
+            status(false, false, false),
+            status(false, true, false),
+            status(true, false, true),
+        ] {
+            assert_eq!(
+                change_refusal(&refusing).unwrap().exit,
+                crate::failure::UNAVAILABLE,
+                "{refusing:?}"
+            );
         }
         assert!(summary(&status(false, true, false)).ends_with("electing a leader"));
     }

@@ -6,32 +6,58 @@ use std::{
 };
 
 /// The usual nginx config directories. For a copied config, they map to its own directory.
-const FOLDERS: [&str; 4] =
-    ["/etc/nginx", "/usr/local/nginx/conf", "/usr/local/openresty/nginx/conf", "/usr/local/etc/nginx"];
+const FOLDERS: [&str; 4] = [
+    "/etc/nginx",
+    "/usr/local/nginx/conf",
+    "/usr/local/openresty/nginx/conf",
+    "/usr/local/etc/nginx",
+];
 
 /// Returns the name and content of each file that an `include` matches. `config` is the main file.
 /// Only the last component of the pattern may contain `*`.
 pub(super) fn read_included(config: &str, pattern: &str) -> Vec<(String, String)> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
     let here = |path: &Path| {
-        let relative = FOLDERS.iter().find_map(|folder| path.strip_prefix(folder).ok());
+        let relative = FOLDERS
+            .iter()
+            .find_map(|folder| path.strip_prefix(folder).ok());
         relative.map(|relative| base.join(relative))
     };
     let direct = base.join(pattern);
     let locations = [Some(direct.clone()), here(&direct)];
-    let found = locations.into_iter().flatten().map(|path| read(&path, &here));
-    found.into_iter().find(|files| !files.is_empty()).unwrap_or_default()
+    let found = locations
+        .into_iter()
+        .flatten()
+        .map(|path| read(&path, &here));
+    found
+        .into_iter()
+        .find(|files| !files.is_empty())
+        .unwrap_or_default()
 }
 
 fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String, String)> {
-    let (Some(folder), Some(text)) = (pattern.parent(), pattern.to_str()) else { return Vec::new() };
-    let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| {
-        // Strip `./`, because patterns don't have it.
-        pattern.with_file_name(entry.file_name())
-    });
-    let mut paths: Vec<PathBuf> =
-        entries.filter(|path| path.to_str().is_some_and(|path| import::matches(text, path))).collect();
+    let (Some(folder), Some(text)) = (pattern.parent(), pattern.to_str()) else {
+        return Vec::new();
+    };
+    let folder = if folder.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        folder
+    };
+    let entries = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| {
+            // Strip `./`, because patterns don't have it.
+            pattern.with_file_name(entry.file_name())
+        });
+    let mut paths: Vec<PathBuf> = entries
+        .filter(|path| {
+            path.to_str()
+                .is_some_and(|path| import::matches(text, path))
+        })
+        .collect();
     paths.sort();
     let read = paths.into_iter().filter_map(|path| {
         // In a copy, symlinks into `/etc/nginx/sites-available` dangle, so remap their targets.
@@ -57,9 +83,12 @@ mod tests {
     #[test]
     fn files_are_found_in_a_copy_of_the_folder() {
         let folder = tempfile::tempdir().unwrap();
-        for (path, text) in
-            [("conf.d/b.conf", "b"), ("conf.d/a.conf", "a"), ("conf.d/c.txt", "c"), ("sites/x", "x")]
-        {
+        for (path, text) in [
+            ("conf.d/b.conf", "b"),
+            ("conf.d/a.conf", "a"),
+            ("conf.d/c.txt", "c"),
+            ("sites/x", "x"),
+        ] {
             let path = folder.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
@@ -67,7 +96,10 @@ mod tests {
         symlink("/etc/nginx/sites/x", folder.path().join("conf.d/x.conf")).unwrap();
         let config = folder.path().join("nginx.conf");
         let texts = |pattern: &str| -> Vec<String> {
-            read_included(config.to_str().unwrap(), pattern).into_iter().map(|(_, text)| text).collect()
+            read_included(config.to_str().unwrap(), pattern)
+                .into_iter()
+                .map(|(_, text)| text)
+                .collect()
         };
         assert_eq!(texts("conf.d/*.conf"), ["a", "b", "x"]);
         assert_eq!(texts("/etc/nginx/conf.d/a.conf"), ["a"]);

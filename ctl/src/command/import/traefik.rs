@@ -14,17 +14,34 @@ pub(super) fn read<'a>(
         if path.is_dir() {
             let mut configs = Vec::new();
             // Traefik ignores names such as `a.yml.bak` too, so they are no problem.
-            input::folder::list(path, &["yml", "yaml", "toml"], 0, &mut configs, &mut Vec::new())?;
+            input::folder::list(
+                path,
+                &["yml", "yaml", "toml"],
+                0,
+                &mut configs,
+                &mut Vec::new(),
+            )?;
             paths.extend(configs.into_iter().map(PathBuf::from));
         } else {
             paths.push(path.to_owned());
         }
     }
-    let variables: Vec<PathBuf> =
-        paths.iter().map(|path| path.with_file_name(".env")).filter(|path| path.is_file()).collect();
+    let variables: Vec<PathBuf> = paths
+        .iter()
+        .map(|path| path.with_file_name(".env"))
+        .filter(|path| path.is_file())
+        .collect();
     let mut files: Vec<(String, String)> = Vec::new();
-    for path in paths.iter().chain(&variables).map(|path| path.display().to_string()) {
-        let name = if path == "-" { "standard input" } else { path.as_str() };
+    for path in paths
+        .iter()
+        .chain(&variables)
+        .map(|path| path.display().to_string())
+    {
+        let name = if path == "-" {
+            "standard input"
+        } else {
+            path.as_str()
+        };
         if files.iter().all(|(known, _)| known != name) {
             files.push((name.to_owned(), input::read(&path)?));
         }
@@ -57,7 +74,9 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, name).unwrap();
         }
-        let Ok(files) = read([folder.path().display().to_string()].iter()) else { panic!("unreadable") };
+        let Ok(files) = read([folder.path().display().to_string()].iter()) else {
+            panic!("unreadable")
+        };
         let texts: Vec<&str> = files.iter().map(|(_, text)| text.as_str()).collect();
         assert_eq!(texts, ["a.yml", "rules/b.toml", ".env"]);
     }

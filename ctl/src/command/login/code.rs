@@ -58,8 +58,11 @@ pub(super) async fn authorize(
     ];
     let url = login_url(endpoint, &parameters)?;
     let has_browser = opens_browser && browser::open(&url);
-    let action =
-        if has_browser { "Log in with the browser that has opened" } else { "Open this URL in a browser" };
+    let action = if has_browser {
+        "Log in with the browser that has opened"
+    } else {
+        "Open this URL in a browser"
+    };
     output::note(&format!(
         "{action}:\n\n{url}\n\nIf the browser is on another machine, it ends at a page that does not load.\n\
          Paste the URL of that page here."
@@ -86,20 +89,29 @@ fn challenge(verifier: &str) -> String {
 fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, Failure> {
     let is_web = endpoint.starts_with("https://") || endpoint.starts_with("http://");
     if !is_web || !endpoint.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(Failure::refused(format!("the provider's login page is no HTTP(S) URL: {endpoint:?}"))
-            .hint("check `authorization_endpoint` in the provider's discovery document"));
+        return Err(Failure::refused(format!(
+            "the provider's login page is no HTTP(S) URL: {endpoint:?}"
+        ))
+        .hint("check `authorization_endpoint` in the provider's discovery document"));
     }
-    let pairs: Vec<String> =
-        parameters.iter().map(|(name, value)| format!("{name}={}", encode_component(value))).collect();
+    let pairs: Vec<String> = parameters
+        .iter()
+        .map(|(name, value)| format!("{name}={}", encode_component(value)))
+        .collect();
     let separator = if endpoint.contains('?') { '&' } else { '?' };
     Ok(format!("{endpoint}{separator}{}", pairs.join("&")))
 }
 
 /// Waits until the browser requests the callback URL, or the user pastes it.
-async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) -> Result<Callback, Failure> {
+async fn wait_for_code(
+    listener: TcpListener,
+    state: String,
+    has_browser: bool,
+) -> Result<Callback, Failure> {
     let (sender, mut results) = mpsc::unbounded_channel::<Result<Callback, Failure>>();
-    let accept =
-        move |url: &str| read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok());
+    let accept = move |url: &str| {
+        read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok())
+    };
     let accept_pasted = accept.clone();
     // A read of standard input can't be cancelled. The runtime would wait for a task, but not for a thread.
     std::thread::spawn(move || {
@@ -110,9 +122,10 @@ async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) 
         }
     });
     let handle = async move |request: Request<Incoming>| match accept(&request.uri().to_string()) {
-        true => {
-            text_response(StatusCode::OK, "You can close this page. gwctl shows the result of the login.")
-        }
+        true => text_response(
+            StatusCode::OK,
+            "You can close this page. gwctl shows the result of the login.",
+        ),
         false => text_response(StatusCode::BAD_REQUEST, STRAY),
     };
     let serving = browser::serve(listener, has_browser.then_some(OTHER_USER), handle);
@@ -127,21 +140,35 @@ async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) 
 /// Returns the code or the provider's error in a callback URL (RFC 6749, section 4.1.2). Returns
 /// `None` if the URL does not belong to the login with this `state`.
 fn read_callback(url: &str, state: &str) -> Option<Result<Callback, Failure>> {
-    let (_, query) =
-        url.split('#').next()?.split_once('?').filter(|(path, _)| path.ends_with("/callback"))?;
+    let (_, query) = url
+        .split('#')
+        .next()?
+        .split_once('?')
+        .filter(|(path, _)| path.ends_with("/callback"))?;
     let parameter = |name: &str| {
-        let value = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+        let value = query
+            .split('&')
+            .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
         Some(String::from_utf8_lossy(&decode_form(value)).into_owned())
     };
     match (parameter("state"), parameter("error")) {
         (Some(other), _) if other != state => None,
         // Some providers omit the state in errors. Such a URL can only end the login.
         (_, Some(error)) => {
-            let failure =
-                Failure::unauthenticated(format!("the identity provider refused the login: {error}"));
-            Some(Err(Failure { lines: parameter("error_description").into_iter().collect(), ..failure }))
+            let failure = Failure::unauthenticated(format!(
+                "the identity provider refused the login: {error}"
+            ));
+            Some(Err(Failure {
+                lines: parameter("error_description").into_iter().collect(),
+                ..failure
+            }))
         }
-        (Some(_), None) => parameter("code").map(|code| Ok(Callback { code, iss: parameter("iss") })),
+        (Some(_), None) => parameter("code").map(|code| {
+            Ok(Callback {
+                code,
+                iss: parameter("iss"),
+            })
+        }),
         (None, None) => None,
     }
 }
@@ -154,16 +181,31 @@ mod tests {
     #[test]
     fn the_challenge_is_the_digest_of_the_verifier() {
         let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
-        assert_eq!(challenge(verifier), "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM");
+        assert_eq!(
+            challenge(verifier),
+            "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM"
+        );
     }
 
     #[test]
     fn only_web_pages_are_opened() {
         let url = |endpoint: &str| login_url(endpoint, &[("scope", "a b&c")]).ok();
-        assert_eq!(url("https://idp/auth").unwrap(), "https://idp/auth?scope=a%20b%26c");
-        assert_eq!(url("http://idp/auth?p=1").unwrap(), "http://idp/auth?p=1&scope=a%20b%26c");
-        for endpoint in ["file:///etc/passwd", "--help", "ssh://a", "https://a/\u{1b}[2J", "https://a b", ""]
-        {
+        assert_eq!(
+            url("https://idp/auth").unwrap(),
+            "https://idp/auth?scope=a%20b%26c"
+        );
+        assert_eq!(
+            url("http://idp/auth?p=1").unwrap(),
+            "http://idp/auth?p=1&scope=a%20b%26c"
+        );
+        for endpoint in [
+            "file:///etc/passwd",
+            "--help",
+            "ssh://a",
+            "https://a/\u{1b}[2J",
+            "https://a b",
+            "",
+        ] {
             assert_eq!(url(endpoint), None, "{endpoint:?}");
         }
     }
@@ -171,19 +213,38 @@ mod tests {
     #[test]
     fn a_code_needs_the_state_of_the_login() {
         let read = |url: &str| read_callback(url, "s");
-        let callback =
-            |code: &str, iss: Option<&str>| Callback { code: code.to_owned(), iss: iss.map(str::to_owned) };
+        let callback = |code: &str, iss: Option<&str>| Callback {
+            code: code.to_owned(),
+            iss: iss.map(str::to_owned),
+        };
         assert_eq!(
             read("/callback?code=a&state=s&iss=https%3A%2F%2Fidp"),
             Some(Ok(callback("a", Some("https://idp"))))
         );
-        assert_eq!(read("/callback?session_state=x&code=a%2Fb&state=s"), Some(Ok(callback("a/b", None))));
-        assert_eq!(read("http://127.0.0.1:1/callback?state=s&code=a#_=_"), Some(Ok(callback("a", None))));
-        for query in ["code=a", "code=a&state=", "code=a&state=t", "error=a&state=t", "state=s"] {
+        assert_eq!(
+            read("/callback?session_state=x&code=a%2Fb&state=s"),
+            Some(Ok(callback("a/b", None)))
+        );
+        assert_eq!(
+            read("http://127.0.0.1:1/callback?state=s&code=a#_=_"),
+            Some(Ok(callback("a", None)))
+        );
+        for query in [
+            "code=a",
+            "code=a&state=",
+            "code=a&state=t",
+            "error=a&state=t",
+            "state=s",
+        ] {
             assert_eq!(read(&format!("/callback?{query}")), None, "{query}");
         }
         assert_eq!(read("/other?code=a&state=s"), None);
-        let failure = read("/callback?error=access_denied&error_description=no+way").unwrap().unwrap_err();
-        assert!(failure.text.ends_with("access_denied") && failure.lines == ["no way"], "{failure}");
+        let failure = read("/callback?error=access_denied&error_description=no+way")
+            .unwrap()
+            .unwrap_err();
+        assert!(
+            failure.text.ends_with("access_denied") && failure.lines == ["no way"],
+            "{failure}"
+        );
     }
 }

@@ -35,7 +35,15 @@ pub(crate) struct Edit {
 impl Edit {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        run(global, &global.client()?, self.kind, &self.name, &self.wait, &self.confirm).await
+        run(
+            global,
+            &global.client()?,
+            self.kind,
+            &self.name,
+            &self.wait,
+            &self.confirm,
+        )
+        .await
     }
 }
 
@@ -43,10 +51,13 @@ impl Edit {
 fn parse_kind(text: &str) -> Result<Kind, String> {
     let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Key);
     let asked = text.replace('-', "_");
-    kinds.clone().find(|kind| kind.singular() == asked || kind.plural() == asked).ok_or_else(|| {
-        let known: Vec<String> = kinds.map(command_name).collect();
-        format!("the kind must be one of {}", known.join(", "))
-    })
+    kinds
+        .clone()
+        .find(|kind| kind.singular() == asked || kind.plural() == asked)
+        .ok_or_else(|| {
+            let known: Vec<String> = kinds.map(command_name).collect();
+            format!("the kind must be one of {}", known.join(", "))
+        })
 }
 
 /// Opens an object in an editor and applies the changes. If they are refused, the edited text is
@@ -59,7 +70,10 @@ pub(super) async fn run(
     wait: &Wait,
     confirm: &Confirm,
 ) -> Result<(), Failure> {
-    let put = PutObject { kind, name: parse_name(name)? };
+    let put = PutObject {
+        kind,
+        name: parse_name(name)?,
+    };
     let object = fetch_existing(client, kind, name).await?;
     let revision = object.changed.0;
     let mut spec = object.spec;
@@ -88,21 +102,31 @@ pub(super) async fn run(
     };
     match applied.await {
         Ok(applied) => confirm.report(global, &applied).await,
-        Err(failure) => {
-            Err(save_edits(failure, file, &format!("{} set {name}", command_name(kind)), revision))
-        }
+        Err(failure) => Err(save_edits(
+            failure,
+            file,
+            &format!("{} set {name}", command_name(kind)),
+            revision,
+        )),
     }
 }
 
 /// Returns the command that starts the user's editor.
 fn editor() -> String {
-    let set = |name| std::env::var(name).ok().filter(|command| !command.trim().is_empty());
-    set("VISUAL").or_else(|| set("EDITOR")).unwrap_or_else(|| "vi".to_owned())
+    let set = |name| {
+        std::env::var(name)
+            .ok()
+            .filter(|command| !command.trim().is_empty())
+    };
+    set("VISUAL")
+        .or_else(|| set("EDITOR"))
+        .unwrap_or_else(|| "vi".to_owned())
 }
 
 /// Opens the text in the editor, in a file that only the user can read. Returns the edited text.
 fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath), Failure> {
-    let failed = |error: std::io::Error| Failure::usage(format!("cannot edit a temporary file: {error}"));
+    let failed =
+        |error: std::io::Error| Failure::usage(format!("cannot edit a temporary file: {error}"));
     let mut file = tempfile::Builder::new()
         .prefix(&format!("gwctl-{name}-"))
         .suffix(".yaml")
@@ -111,10 +135,17 @@ fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath)
     file.write_all(text.as_bytes()).map_err(failed)?;
     let path = file.into_temp_path();
     // The variable may contain arguments, as in `code --wait`.
-    let status = Command::new("sh").arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(&path).status();
+    let status = Command::new("sh")
+        .arg("-c")
+        .arg(format!("{editor} \"$1\""))
+        .arg("sh")
+        .arg(&path)
+        .status();
     if !status.map_err(failed)?.success() {
-        return Err(Failure::refused(format!("the editor `{editor}` failed; nothing was changed"))
-            .hint("set $VISUAL or $EDITOR to your editor"));
+        return Err(
+            Failure::refused(format!("the editor `{editor}` failed; nothing was changed"))
+                .hint("set $VISUAL or $EDITOR to your editor"),
+        );
     }
     let text = input::read(&path.display().to_string())?;
     Ok((text, path))
@@ -126,7 +157,9 @@ fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) ->
     let path = match file.keep() {
         Ok(path) => path.display().to_string(),
         Err(error) => {
-            failure.lines.push(format!("your text could not be saved: {}", error.error));
+            failure
+                .lines
+                .push(format!("your text could not be saved: {}", error.error));
             return failure;
         }
     };
@@ -151,9 +184,15 @@ mod tests {
     fn the_edited_text_is_returned_and_kept_on_failure() {
         let (text, path) = run_editor("sed -i s/a/b/", "orders", "a: 1\n").unwrap();
         assert_eq!(text, "b: 1\n");
-        let kept = save_edits(Failure::refused("wrong"), path, "route set orders", 7).hint.unwrap();
+        let kept = save_edits(Failure::refused("wrong"), path, "route set orders", 7)
+            .hint
+            .unwrap();
         assert!(kept.contains("--if-match 7"), "{kept}");
-        let file = kept.split_whitespace().find(|word| word.starts_with('/')).unwrap().trim_end_matches(':');
+        let file = kept
+            .split_whitespace()
+            .find(|word| word.starts_with('/'))
+            .unwrap()
+            .trim_end_matches(':');
         assert_eq!(std::fs::read_to_string(file).unwrap(), "b: 1\n");
         std::fs::remove_file(file).unwrap();
         assert!(run_editor("false", "orders", "a: 1\n").is_err());

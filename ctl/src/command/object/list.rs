@@ -40,7 +40,11 @@ pub(crate) struct List {
 
 impl List {
     /// Runs the command.
-    pub(super) async fn run<S: Spec>(self, global: &Global, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn run<S: Spec>(
+        self,
+        global: &Global,
+        client: &Client,
+    ) -> Result<(), Failure> {
         let list = ListObjects {
             q: self.filter.clone(),
             sort: self.sort,
@@ -49,7 +53,12 @@ impl List {
         };
         let (items, omitted, silent) = if list.sort.is_some() {
             // A sorted list has only one page.
-            let page = client.call(&ListObjects { limit: Some(10_000), ..list }).await?;
+            let page = client
+                .call(&ListObjects {
+                    limit: Some(10_000),
+                    ..list
+                })
+                .await?;
             let omitted = page.total.saturating_sub(page.items.len());
             (page.items, omitted, page.silent.into_iter().collect())
         } else {
@@ -63,15 +72,19 @@ impl List {
             Kind::FloatingIp => Some(client.call(&GetCluster {}).await?),
             _ => None,
         };
-        output::print_list(global.output, &items, |items| match (&status, self.traffic) {
-            (Some(status), _) => table_with_holders(items, &status.members),
-            (None, Some(_)) => table_with_traffic::<S>(items),
-            (None, None) => super::table::<S>(items),
+        output::print_list(global.output, &items, |items| {
+            match (&status, self.traffic) {
+                (Some(status), _) => table_with_holders(items, &status.members),
+                (None, Some(_)) => table_with_traffic::<S>(items),
+                (None, None) => super::table::<S>(items),
+            }
         })?;
         omitted_rows(omitted).lines().for_each(output::note);
         for id in silent {
             let node = client.node_names().await.name(id);
-            output::note(&format!("node {node}: no response, so its requests are missing here"));
+            output::note(&format!(
+                "node {node}: no response, so its requests are missing here"
+            ));
         }
         Ok(())
     }
@@ -80,14 +93,24 @@ impl List {
 /// Fails if a word of the filter names an unknown field. Call this only if the filter matches no
 /// object, because such a word is searched as text, and `CN=api` can be a part of an alias.
 fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
-    let known = [ListObjects::text_fields(kind), &ListObjects::NUMERIC_FIELDS[..]].concat();
+    let known = [
+        ListObjects::text_fields(kind),
+        &ListObjects::NUMERIC_FIELDS[..],
+    ]
+    .concat();
     for word in filter.split_whitespace() {
-        let Some((field, value)) = word.split_once([':', '=', '<', '>']) else { continue };
-        let is_name = !field.is_empty() && field.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        let is_address = word.contains("://") || (word.contains(':') && value.parse::<u16>().is_ok());
+        let Some((field, value)) = word.split_once([':', '=', '<', '>']) else {
+            continue;
+        };
+        let is_name =
+            !field.is_empty() && field.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_address =
+            word.contains("://") || (word.contains(':') && value.parse::<u16>().is_ok());
         if is_name && !is_address && !known.contains(&field) {
-            return Err(Failure::not_found(unknown_name("field", field, known.iter().copied()))
-                .hint(format!("the fields are {}", known.join(", "))));
+            return Err(
+                Failure::not_found(unknown_name("field", field, known.iter().copied()))
+                    .hint(format!("the fields are {}", known.join(", "))),
+            );
         }
     }
     Ok(())
@@ -99,22 +122,34 @@ fn table_with_holders(items: &[Object], members: &[MemberStatus]) -> String {
         .column("NAME", |item| &item.name)
         .column("IP", |item| item.spec["ip"].as_str().unwrap_or_default())
         .column("HOLDER", |item| {
-            let ip = item.spec["ip"].as_str().and_then(|text| text.parse::<IpAddr>().ok());
-            let holders =
-                members.iter().filter(|member| ip.is_some_and(|ip| member.floating_ips.contains(&ip)));
-            holders.map(|member| member.name.as_str()).collect::<Vec<_>>().join(",")
+            let ip = item.spec["ip"]
+                .as_str()
+                .and_then(|text| text.parse::<IpAddr>().ok());
+            let holders = members
+                .iter()
+                .filter(|member| ip.is_some_and(|ip| member.floating_ips.contains(&ip)));
+            holders
+                .map(|member| member.name.as_str())
+                .collect::<Vec<_>>()
+                .join(",")
         })
         .text()
 }
 
 fn table_with_traffic<S: Spec>(items: &[Object]) -> String {
-    let time = if S::KIND == Kind::Route { "P99" } else { "AVERAGE" };
+    let time = if S::KIND == Kind::Route {
+        "P99"
+    } else {
+        "AVERAGE"
+    };
     let columns = ["REQUESTS", "4XX", "ERRORS", time, "LAST"];
-    let mut table =
-        Table::new(&[&["NAME"][..], &columns[..], S::COLUMNS].concat()).with_optional(S::OPTIONAL_COLUMNS);
+    let mut table = Table::new(&[&["NAME"][..], &columns[..], S::COLUMNS].concat())
+        .with_optional(S::OPTIONAL_COLUMNS);
     let unused = TrafficRow::default();
     for item in items {
-        let traffic = columns.iter().map(|column| cell(item.traffic.as_ref().unwrap_or(&unused), column));
+        let traffic = columns
+            .iter()
+            .map(|column| cell(item.traffic.as_ref().unwrap_or(&unused), column));
         let mut cells = super::row::<S>(item);
         let rest = cells.split_off(1);
         table.row(cells.into_iter().chain(traffic).chain(rest));
@@ -129,10 +164,20 @@ mod tests {
     #[test]
     fn an_unknown_field_is_an_error_but_an_address_is_not() {
         let failure = check_fields(Kind::Route, "shop polcy:keys").unwrap_err();
-        assert_eq!(failure.text, "there is no field polcy: did you mean policy?");
+        assert_eq!(
+            failure.text,
+            "there is no field polcy: did you mean policy?"
+        );
         assert!(failure.hint.unwrap().contains("host, path, upstream"));
         assert!(check_fields(Kind::Upstream, "erors>1").is_err());
-        for filter in ["", "policy:keys errors>1", "orders:8080", "https://a.example", "/a:b", "[::1]:80"] {
+        for filter in [
+            "",
+            "policy:keys errors>1",
+            "orders:8080",
+            "https://a.example",
+            "/a:b",
+            "[::1]:80",
+        ] {
             assert_eq!(check_fields(Kind::Route, filter), Ok(()), "{filter}");
         }
     }

@@ -6,7 +6,8 @@ use clap::Args;
 use model::{
     Kind, Name,
     api::{
-        Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, Unprotected, WriteResult,
+        Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, Unprotected,
+        WriteResult,
     },
 };
 use serde_json::{Value, json};
@@ -105,16 +106,22 @@ impl Fields {
 
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
     fn suggest_file(&self, failure: Failure) -> Failure {
-        let mut pairs = self.set.iter().chain(&self.add).filter_map(|text| text.split_once('='));
+        let mut pairs = self
+            .set
+            .iter()
+            .chain(&self.add)
+            .filter_map(|text| text.split_once('='));
         let forgotten = pairs.find(|&(path, value)| {
-            let is_one_word = !value.is_empty() && !value.starts_with('@') && !value.contains([' ', '\n']);
+            let is_one_word =
+                !value.is_empty() && !value.starts_with('@') && !value.contains([' ', '\n']);
             let mut errors = failure.lines.iter().filter(|line| line.contains(path));
-            is_one_word && errors.any(|line| line.contains("-----BEGIN") || Path::new(value).is_file())
+            is_one_word
+                && errors.any(|line| line.contains("-----BEGIN") || Path::new(value).is_file())
         });
         match forgotten {
-            Some((path, file)) => {
-                failure.hint(format!("to read the value from a file, write {path}=@{file}"))
-            }
+            Some((path, file)) => failure.hint(format!(
+                "to read the value from a file, write {path}=@{file}"
+            )),
             None => failure,
         }
     }
@@ -149,35 +156,54 @@ struct Write {
 
 impl<S: Spec> Put<S> {
     /// Applies the change. With `add`, fails if the object exists.
-    pub(super) async fn run(self, global: &Global, client: &Client, add: bool) -> Result<(), Failure> {
+    pub(super) async fn run(
+        self,
+        global: &Global,
+        client: &Client,
+        add: bool,
+    ) -> Result<(), Failure> {
         let name = parse_name(&self.name)?;
         let name = name.as_str();
         let source = self.file.as_deref().map(Source::read).transpose()?;
-        let file = source.as_ref().map(|source| from_file(source, S::KIND, name)).transpose()?;
+        let file = source
+            .as_ref()
+            .map(|source| from_file(source, S::KIND, name))
+            .transpose()?;
         if !add && file.as_ref().is_some_and(|file| file.is_copy) {
             // One of the two names is probably mistyped. Only `add` creates copies.
             fetch_existing(client, S::KIND, name).await?;
         }
         let with_upstream = self.spec.change_upstream(&mut json!({}))?;
         if with_upstream && self.if_match.is_some() {
-            return Err(Failure::usage("--if-match can't be combined with --to").hint("use --upstream NAME"));
+            return Err(Failure::usage("--if-match can't be combined with --to")
+                .hint("use --upstream NAME"));
         }
         // Don't retry a change that is pinned to a revision, or that has consumed standard input
         // (for example with `--chain -`).
-        let is_repeatable =
-            || with_upstream || !add && self.if_match.is_none() && file.is_none() && !input::is_stdin_read();
+        let is_repeatable = || {
+            with_upstream
+                || !add && self.if_match.is_none() && file.is_none() && !input::is_stdin_read()
+        };
         let mut attempts = 1;
         loop {
             let Write { call, document } = match with_upstream {
-                true => self.request_with_upstream(global, client, name, file.clone(), add).await?,
-                false => self.request(global, client, name, file.clone(), add).await?,
+                true => {
+                    self.request_with_upstream(global, client, name, file.clone(), add)
+                        .await?
+                }
+                false => {
+                    self.request(global, client, name, file.clone(), add)
+                        .await?
+                }
             };
             // A new route without a policy, such as for `/health`, is usual in scripts.
             if !add && !Box::pin(self.is_accepted(global, client, &document)).await? {
                 return output::write("Nothing was changed.\n");
             }
             match client.send(call).await {
-                Err(failure) if failure.is_collision() && is_repeatable() && attempts < ATTEMPTS_MAX => {
+                Err(failure)
+                    if failure.is_collision() && is_repeatable() && attempts < ATTEMPTS_MAX =>
+                {
                     attempts += 1
                 }
                 Err(failure) if failure.is_collision() && add && !with_upstream => {
@@ -189,7 +215,10 @@ impl<S: Spec> Put<S> {
                         let spec = &document[S::KIND.plural()][name];
                         return Err(guide::explain_errors(S::KIND, name, spec, failure));
                     };
-                    source.locate_object_errors(&format!("{}.{name}", S::KIND.plural()), &mut failure.lines);
+                    source.locate_object_errors(
+                        &format!("{}.{name}", S::KIND.plural()),
+                        &mut failure.lines,
+                    );
                     return Err(failure);
                 }
                 Ok(applied) => return self.confirm.report(global, &applied).await,
@@ -199,14 +228,24 @@ impl<S: Spec> Put<S> {
 
     /// Asks the user if requests lose a protection that the options don't name. Returns false if
     /// the user declines.
-    async fn is_accepted(&self, global: &Global, client: &Client, document: &Value) -> Result<bool, Failure> {
+    async fn is_accepted(
+        &self,
+        global: &Global,
+        client: &Client,
+        document: &Value,
+    ) -> Result<bool, Failure> {
         let protects = matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement);
         // With --one-node-first, no other node may compile the change, as a dry run would.
         if self.yes || !protects || self.file.is_some() || self.confirm.one_node_first.is_some() {
             return Ok(true);
         }
-        let request = ApplyRequest { document: document.to_string(), prune: false, dry_run: true };
-        let is_intended = |loss: &Unprotected| loss.policies.iter().all(|name| self.fields.disables(name));
+        let request = ApplyRequest {
+            document: document.to_string(),
+            prune: false,
+            dry_run: true,
+        };
+        let is_intended =
+            |loss: &Unprotected| loss.policies.iter().all(|name| self.fields.disables(name));
         match client.send(Call::new(&Apply {}, &request, &self.wait.parameters(global))).await {
             Ok(planned) if planned.unprotected.iter().all(is_intended) => Ok(true),
             Ok(planned) => {
@@ -224,7 +263,12 @@ impl<S: Spec> Put<S> {
 
     /// Fetches the object. Options that change only a part need an existing object, so that a
     /// mistyped name creates nothing.
-    async fn fetch(&self, client: &Client, name: &str, add: bool) -> Result<Option<Object>, Failure> {
+    async fn fetch(
+        &self,
+        client: &Client,
+        name: &str,
+        add: bool,
+    ) -> Result<Option<Object>, Failure> {
         match add || self.file.is_some() || self.spec.is_whole() {
             true => fetch_latest(client, S::KIND, name).await,
             false => fetch_existing(client, S::KIND, name).await.map(Some),
@@ -263,8 +307,15 @@ impl<S: Spec> Put<S> {
         }
         let spec = self.changed(name, before.spec.as_ref())?;
         let document = json!({"version": 1, S::KIND.plural(): {name: spec}});
-        let put = PutObject { kind: S::KIND, name: parse_name(name)? };
-        let call = Call::new(&put, &ObjectSpec(spec), &self.confirm.parameters(&self.wait, global));
+        let put = PutObject {
+            kind: S::KIND,
+            name: parse_name(name)?,
+        };
+        let call = Call::new(
+            &put,
+            &ObjectSpec(spec),
+            &self.confirm.parameters(&self.wait, global),
+        );
         let call = match self.if_match.or(before.changed) {
             _ if add => call.if_missing(),
             None if !is_whole => call.if_missing(),
@@ -285,8 +336,14 @@ impl<S: Spec> Put<S> {
     ) -> Result<Write, Failure> {
         // Fetch the revision first. If it is still current when the document is applied, both
         // objects are unchanged.
-        let list = ListObjects { limit: Some(1), ..ListObjects::new(S::KIND) };
-        let base = client.send(Call::new(&list, &NoBody, &linearizable())).await?.revision;
+        let list = ListObjects {
+            limit: Some(1),
+            ..ListObjects::new(S::KIND)
+        };
+        let base = client
+            .send(Call::new(&list, &NoBody, &linearizable()))
+            .await?
+            .revision;
         let object = self.fetch(client, name, add).await?;
         let upstream = fetch_latest(client, Kind::Upstream, name).await?;
         for (kind, there) in [(S::KIND, &object), (Kind::Upstream, &upstream)] {
@@ -294,22 +351,37 @@ impl<S: Spec> Put<S> {
                 return Err(already_exists(kind, name));
             }
         }
-        if let (Some(wanted), Some(object)) = (file.as_ref().and_then(|file| file.changed), &object) {
+        if let (Some(wanted), Some(object)) = (file.as_ref().and_then(|file| file.changed), &object)
+        {
             check_unchanged_since(wanted, object.changed.0, S::KIND, name)?;
         }
         let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec.as_ref())?;
         let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
         self.spec.change_upstream(&mut pool)?;
-        let document = json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}});
-        let request = ApplyRequest { document: document.to_string(), prune: false, dry_run: false };
-        let call = Call::new(&Apply {}, &request, &self.confirm.parameters(&self.wait, global));
-        Ok(Write { call: call.if_match(Some(base.0)), document })
+        let document =
+            json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}});
+        let request = ApplyRequest {
+            document: document.to_string(),
+            prune: false,
+            dry_run: false,
+        };
+        let call = Call::new(
+            &Apply {},
+            &request,
+            &self.confirm.parameters(&self.wait, global),
+        );
+        Ok(Write {
+            call: call.if_match(Some(base.0)),
+            document,
+        })
     }
 }
 
 fn already_exists(kind: Kind, name: &str) -> Failure {
-    Failure::conflict(format!("{} {name} already exists", command_name(kind)))
-        .hint(format!("`gwctl {} set {name}` changes it", command_name(kind)))
+    Failure::conflict(format!("{} {name} already exists", command_name(kind))).hint(format!(
+        "`gwctl {} set {name}` changes it",
+        command_name(kind)
+    ))
 }
 
 /// Fails if the object was last changed at another revision than `wanted`.
@@ -317,7 +389,10 @@ fn check_unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> R
     if wanted == changed {
         return Ok(());
     }
-    let text = format!("{} {name} was last changed at revision {changed}, not {wanted}", command_name(kind));
+    let text = format!(
+        "{} {name} was last changed at revision {changed}, not {wanted}",
+        command_name(kind)
+    );
     Err(Failure::conflict(text).hint("fetch the object again and repeat your change"))
 }
 
@@ -326,17 +401,29 @@ fn check_unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> R
 fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, Failure> {
     let refused = |what: String| Failure::refused(format!("{}: {what}", source.name));
     let value = source.parse()?;
-    if !["kind", "name", "spec"].into_iter().all(|field| value.get(field).is_some()) {
-        return Ok(PreviousObject { spec: Some(value), changed: None, is_copy: false });
+    if !["kind", "name", "spec"]
+        .into_iter()
+        .all(|field| value.get(field).is_some())
+    {
+        return Ok(PreviousObject {
+            spec: Some(value),
+            changed: None,
+            is_copy: false,
+        });
     }
-    let object: Object = serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
+    let object: Object =
+        serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
     if object.kind != kind {
         let (found, wanted) = (command_name(object.kind), command_name(kind));
         return Err(refused(format!("this is a {found}, not a {wanted}")));
     }
     // A revision from the file only applies if the file describes the same object.
     let changed = (object.name.as_str() == name).then_some(object.changed.0);
-    Ok(PreviousObject { spec: Some(object.spec), changed, is_copy: changed.is_none() })
+    Ok(PreviousObject {
+        spec: Some(object.spec),
+        changed,
+        is_copy: changed.is_none(),
+    })
 }
 
 #[cfg(test)]
@@ -347,33 +434,73 @@ mod tests {
     fn a_list_takes_single_values_but_not_the_same_field_twice() {
         let change = |set: &[&str]| {
             let set = set.iter().map(|text| (*text).to_owned()).collect();
-            let fields = Fields { set, add: vec!["audience=7".to_owned()], remove: Vec::new() };
+            let fields = Fields {
+                set,
+                add: vec!["audience=7".to_owned()],
+                remove: Vec::new(),
+            };
             let mut spec = json!({"type": "jwt"});
-            fields.change::<crate::command::policy::PolicySpec>(&mut spec).map(|()| spec)
+            fields
+                .change::<crate::command::policy::PolicySpec>(&mut spec)
+                .map(|()| spec)
         };
-        assert_eq!(change(&["audience=a"]).unwrap()["audience"], json!(["a", "7"]));
-        assert!(change(&["audience=a", "audience=b"]).unwrap_err().hint.unwrap().contains("--add audience="));
+        assert_eq!(
+            change(&["audience=a"]).unwrap()["audience"],
+            json!(["a", "7"])
+        );
+        assert!(
+            change(&["audience=a", "audience=b"])
+                .unwrap_err()
+                .hint
+                .unwrap()
+                .contains("--add audience=")
+        );
     }
 
     #[test]
     fn an_added_name_becomes_an_object_only_in_a_list_of_objects() {
         use crate::command::{registry::RegistrySpec, route::RouteSpec};
-        let add = |text: &str| Fields { set: Vec::new(), add: vec![text.to_owned()], remove: Vec::new() };
+        let add = |text: &str| Fields {
+            set: Vec::new(),
+            add: vec![text.to_owned()],
+            remove: Vec::new(),
+        };
         let (mut route, mut registry) = (json!({}), json!({"type": "kubernetes"}));
-        add("upstreams=legacy").change::<RouteSpec>(&mut route).unwrap();
+        add("upstreams=legacy")
+            .change::<RouteSpec>(&mut route)
+            .unwrap();
         assert_eq!(route["upstreams"], json!([{"upstream": "legacy"}]));
-        add("gateway_api.uses.upstreams=legacy").change::<RegistrySpec>(&mut registry).unwrap();
-        assert_eq!(registry["gateway_api"]["uses"]["upstreams"], json!(["legacy"]));
+        add("gateway_api.uses.upstreams=legacy")
+            .change::<RegistrySpec>(&mut registry)
+            .unwrap();
+        assert_eq!(
+            registry["gateway_api"]["uses"]["upstreams"],
+            json!(["legacy"])
+        );
     }
 
     #[test]
     fn the_name_of_a_file_without_an_at_sign_gets_a_hint() {
         let hint = |set: &str, line: &str| {
-            let fields = Fields { set: vec![set.to_owned()], add: Vec::new(), remove: Vec::new() };
-            fields.suggest_file(Failure { lines: vec![line.to_owned()], ..Failure::refused("invalid") }).hint
+            let fields = Fields {
+                set: vec![set.to_owned()],
+                add: Vec::new(),
+                remove: Vec::new(),
+            };
+            fields
+                .suggest_file(Failure {
+                    lines: vec![line.to_owned()],
+                    ..Failure::refused("invalid")
+                })
+                .hint
         };
-        let no_pem = "upstreams.u.tls.ca: contains no certificate (no line -----BEGIN CERTIFICATE-----)";
-        assert!(hint("tls.ca=ca.pem", no_pem).unwrap().ends_with("write tls.ca=@ca.pem"));
+        let no_pem =
+            "upstreams.u.tls.ca: contains no certificate (no line -----BEGIN CERTIFICATE-----)";
+        assert!(
+            hint("tls.ca=ca.pem", no_pem)
+                .unwrap()
+                .ends_with("write tls.ca=@ca.pem")
+        );
         assert_eq!(hint("tls.ca=@ca.pem", no_pem), None);
         assert_eq!(hint("protocol=http2", no_pem), None);
     }

@@ -18,32 +18,55 @@ use crate::{
 
 /// Describes the open change, the canaries and the default guard.
 pub(super) fn status(status: &RolloutStatus) -> String {
-    let change = status.change.as_ref().map_or_else(|| "No open change\n".to_owned(), open_change);
+    let change = status
+        .change
+        .as_ref()
+        .map_or_else(|| "No open change\n".to_owned(), open_change);
     let canaries = match &status.canaries[..] {
         [] => "No canaries\n".to_owned(),
         canaries => {
-            let sides = canaries.iter().map(|one| (one.route.to_string(), [one.stable, one.canary]));
+            let sides = canaries
+                .iter()
+                .map(|one| (one.route.to_string(), [one.stable, one.canary]));
             let traffic = comparison(["ROUTE", "VERSION"], ["stable", "canary"], sides);
-            let notes: String =
-                canaries.iter().map(|one| detail(one.route.as_str(), one.note.as_deref())).collect();
+            let notes: String = canaries
+                .iter()
+                .map(|one| detail(one.route.as_str(), one.note.as_deref()))
+                .collect();
             format!("{}{notes}\n{traffic}", canary_states(canaries))
         }
     };
-    format!("{change}\n{canaries}\n{}", default_guard(status.default_guard))
+    format!(
+        "{change}\n{canaries}\n{}",
+        default_guard(status.default_guard)
+    )
 }
 
 fn open_change(change: &OpenChange) -> String {
-    let OpenChange { revision, author, message, objects, note, .. } = change;
+    let OpenChange {
+        revision,
+        author,
+        message,
+        objects,
+        note,
+        ..
+    } = change;
     let (place, left) = (place(change), format_time(change.left_ms));
     let state = match change.guard_ms {
         Some(_) => format!("is guarded on {place}: {left} left"),
         None => format!("is reverted in {left}, unless somebody confirms it"),
     };
-    paragraph("", &format!("Revision {revision} by {author} {state}"), line_width())
-        + &detail("Message", Some(message.as_str()))
+    paragraph(
+        "",
+        &format!("Revision {revision} by {author} {state}"),
+        line_width(),
+    ) + &detail("Message", Some(message.as_str()))
         + &detail("Objects", Some(objects.join(", ").as_str()))
         + &detail("Note", note.as_deref())
-        + &format!("{}To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n", rows(&change.rows))
+        + &format!(
+            "{}To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n",
+            rows(&change.rows)
+        )
 }
 
 /// Formats an indented line with a label. Returns nothing if the text is missing or empty.
@@ -60,11 +83,20 @@ pub(super) fn phase(change: &OpenChange) -> String {
 
 /// Describes the progress of a guard in one line, with the first row: a worse one, or the busiest.
 pub(super) fn progress(change: &OpenChange) -> String {
-    let mut line = format!("Guard on {}: {} left", place(change), format_time(change.left_ms));
-    if let Some(row @ GuardRow { after, .. }) = change.rows.first().filter(|row| row.after.requests > 0) {
+    let mut line = format!(
+        "Guard on {}: {} left",
+        place(change),
+        format_time(change.left_ms)
+    );
+    if let Some(row @ GuardRow { after, .. }) =
+        change.rows.first().filter(|row| row.after.requests > 0)
+    {
         let (requests, errors) = (count(after.requests), part(after.errors, after.requests));
         let client_errors = part(after.client_errors, after.requests);
-        line.push_str(&format!("; {}: {errors} errors, {client_errors} 4xx of {requests}", routes(row)));
+        line.push_str(&format!(
+            "; {}: {errors} errors, {client_errors} 4xx of {requests}",
+            routes(row)
+        ));
     }
     sanitize(&line)
 }
@@ -96,7 +128,9 @@ pub(crate) fn rows(rows: &[GuardRow]) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let sides = rows.iter().map(|row| (routes(row), [row.before, row.after]));
+    let sides = rows
+        .iter()
+        .map(|row| (routes(row), [row.before, row.after]));
     comparison(["ROUTES", "WHEN"], ["before", "after"], sides)
 }
 
@@ -110,9 +144,20 @@ fn comparison(
     let mut table = Table::new(&head).with_numbers(2..7);
     for (name, counts) in items {
         for (side, counts) in sides.into_iter().zip(counts) {
-            let ResponseCounts { requests, errors, client_errors, redirects, slow, .. } = counts;
+            let ResponseCounts {
+                requests,
+                errors,
+                client_errors,
+                redirects,
+                slow,
+                ..
+            } = counts;
             let shares = [errors, client_errors, redirects, slow].map(|some| part(some, requests));
-            table.row([name.clone(), side.to_owned(), count(requests)].into_iter().chain(shares));
+            table.row(
+                [name.clone(), side.to_owned(), count(requests)]
+                    .into_iter()
+                    .chain(shares),
+            );
         }
     }
     table.text()
@@ -135,7 +180,9 @@ pub(super) fn canary_states(canaries: &[CanaryStatus]) -> String {
 
 /// Describes the default guard of the cluster.
 pub(super) fn default_guard(guard: Option<DefaultGuard>) -> String {
-    let Some(guard) = guard else { return "No default guard\n".to_owned() };
+    let Some(guard) = guard else {
+        return "No default guard\n".to_owned();
+    };
     let time = duration::format(guard.duration);
     match guard.one_node_first {
         true => format!("Default guard: {time} on one node, then {time} on all nodes\n"),
@@ -148,9 +195,10 @@ pub(crate) fn verdict(event: &Event) -> Option<&'static str> {
     let report = event.action.guard.as_ref()?;
     match report.verdict {
         // A revert also has the report of the change that it has undone.
-        Verdict::Reverted => {
-            report.message.starts_with(&format!("revision {} ", event.revision?)).then_some("reverted")
-        }
+        Verdict::Reverted => report
+            .message
+            .starts_with(&format!("revision {} ", event.revision?))
+            .then_some("reverted"),
         Verdict::Passed => Some("passed"),
         Verdict::Undecided => Some("undecided"),
         Verdict::Confirmed => Some("confirmed"),
@@ -214,18 +262,30 @@ Default guard: 5m on one node, then 5m on all nodes
         (canary.state, canary.percent, canary.reason) = (CanaryState::Running, 100, None);
         (canary.left_ms, canary.note) = (Some(90_000), Some("too few requests".to_owned()));
         let text = status(&rollouts);
-        assert!(text.contains("running  100 %    shop-v2  1m30s  -\n  shop: too few requests\n"), "{text}");
+        assert!(
+            text.contains("running  100 %    shop-v2  1m30s  -\n  shop: too few requests\n"),
+            "{text}"
+        );
     }
 
     #[test]
     fn empty_details_of_a_change_are_left_out() {
-        let change = OpenChange { message: String::new(), note: None, ..example().change.unwrap() };
-        assert!(open_change(&change).contains(" left\n  Objects: policy plan, route orders\nROUTES"));
+        let change = OpenChange {
+            message: String::new(),
+            note: None,
+            ..example().change.unwrap()
+        };
+        assert!(
+            open_change(&change).contains(" left\n  Objects: policy plan, route orders\nROUTES")
+        );
     }
 
     #[test]
     fn a_change_without_a_guard_waits_for_a_person() {
-        let change = OpenChange { guard_ms: None, ..example().change.unwrap() };
+        let change = OpenChange {
+            guard_ms: None,
+            ..example().change.unwrap()
+        };
         assert!(open_change(&change).starts_with("Revision 42 by ana is reverted in 49s, unless"));
     }
 
@@ -236,17 +296,27 @@ Default guard: 5m on one node, then 5m on all nodes
             progress(&change),
             "Guard on node gw-2: 49s left; orders: 38.0 % errors, 0.0 % 4xx of 1,000"
         );
-        let quiet = OpenChange { phase: RolloutPhase::AllNodes, rows: Vec::new(), ..change };
+        let quiet = OpenChange {
+            phase: RolloutPhase::AllNodes,
+            rows: Vec::new(),
+            ..change
+        };
         assert_eq!(progress(&quiet), "Guard on all nodes: 49s left");
     }
 
     #[test]
     fn a_phase_is_announced_with_its_whole_duration() {
-        assert_eq!(phase(&example().change.unwrap()), "Guard on node gw-2 for 1m00s");
+        assert_eq!(
+            phase(&example().change.unwrap()),
+            "Guard on node gw-2 for 1m00s"
+        );
     }
 
     #[test]
     fn times_have_minutes_and_seconds() {
-        assert_eq!([0, 295_100, 300_000].map(format_time), ["1s", "4m56s", "5m00s"]);
+        assert_eq!(
+            [0, 295_100, 300_000].map(format_time),
+            ["1s", "4m56s", "5m00s"]
+        );
     }
 }

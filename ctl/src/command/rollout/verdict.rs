@@ -7,7 +7,10 @@ use std::{
 
 use model::{
     Revision,
-    api::{CommonParameters, Consistency, GetChange, GetRollouts, NoBody, OpenChange, WaitFor, WriteResult},
+    api::{
+        CommonParameters, Consistency, GetChange, GetRollouts, NoBody, OpenChange, WaitFor,
+        WriteResult,
+    },
     rollout::{GuardReport, Verdict},
 };
 use serde::Serialize;
@@ -45,7 +48,9 @@ struct GuardedResult<'r> {
 
 /// Says how to follow a guard that gwctl does not wait for.
 pub(crate) fn follow_hint(revision: Revision) -> String {
-    format!("the cluster continues alone; see `gwctl rollout status`, and then `gwctl history {revision}`")
+    format!(
+        "the cluster continues alone; see `gwctl rollout status`, and then `gwctl history {revision}`"
+    )
 }
 
 /// Prints the result of a guarded write, waits for the verdict and prints it. Fails if the change
@@ -66,9 +71,15 @@ pub(crate) async fn report(
         Ok(()) = tokio::signal::ctrl_c() => Err(Failure::unknown("interrupted before the verdict")),
         outcome = wait(global, applied.revision) => outcome,
     };
-    let document = GuardedResult { result: applied, guard: outcome.as_ref().ok() };
+    let document = GuardedResult {
+        result: applied,
+        guard: outcome.as_ref().ok(),
+    };
     output::print(global.output, &document, |document| {
-        document.guard.map(|guard| format::rows(&guard.rows)).unwrap_or_default()
+        document
+            .guard
+            .map(|guard| format::rows(&guard.rows))
+            .unwrap_or_default()
     })?;
     let guard = outcome.map_err(|failure| failure.hint(follow_hint(applied.revision)))?;
     if guard.verdict == Verdict::Reverted {
@@ -81,7 +92,9 @@ pub(crate) async fn report(
         output::note(&sentence);
     }
     if guard.verdict == Verdict::Undecided && needs_confirmation {
-        output::note("This change is reverted unless it is confirmed in time. To keep it: gwctl confirm");
+        output::note(
+            "This change is reverted unless it is confirmed in time. To keep it: gwctl confirm",
+        );
     }
     check_lagging(&applied.lagging)
 }
@@ -95,7 +108,10 @@ enum GuardState {
 /// Polls until there is a verdict. Waits without a limit for nodes and for a quorum.
 async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failure> {
     let client = global.client()?.with_timeout(POLL_TIMEOUT);
-    let mut progress = ProgressLine { is_terminal: std::io::stderr().is_terminal(), shown: String::new() };
+    let mut progress = ProgressLine {
+        is_terminal: std::io::stderr().is_terminal(),
+        shown: String::new(),
+    };
     let (mut polls, mut misses) = (0_u64, 0);
     loop {
         polls += 1;
@@ -103,7 +119,11 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
             Ok(GuardState::Ended(report)) => return Ok(report),
             Ok(GuardState::Running(change)) => {
                 misses = 0;
-                let describe = if progress.is_terminal { format::progress } else { format::phase };
+                let describe = if progress.is_terminal {
+                    format::progress
+                } else {
+                    format::phase
+                };
                 progress.show(describe(&change));
             }
             Err(failure) => {
@@ -113,7 +133,10 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
                     misses += 1;
                 }
                 if misses == MISSES_MAX {
-                    return Err(Failure::unknown(format!("the verdict is unknown: {}", failure.text)));
+                    return Err(Failure::unknown(format!(
+                        "the verdict is unknown: {}",
+                        failure.text
+                    )));
                 }
                 client.addresses.rotate();
             }
@@ -139,11 +162,16 @@ async fn poll(client: &Client, revision: Revision, must_read: bool) -> Result<Gu
             wait: Some(WaitFor::All),
             ..CommonParameters::default()
         };
-        if let Some(report) = client.send(Call::new(&GetChange { revision }, &NoBody, &common)).await?.guard {
+        if let Some(report) = client
+            .send(Call::new(&GetChange { revision }, &NoBody, &common))
+            .await?
+            .guard
+        {
             return Ok(GuardState::Ended(report));
         }
     }
-    let change = running.ok_or_else(|| Failure::not_found(format!("revision {revision} has no guard")))?;
+    let change =
+        running.ok_or_else(|| Failure::not_found(format!("revision {revision} has no guard")))?;
     Ok(GuardState::Running(change))
 }
 
@@ -158,7 +186,10 @@ struct ProgressLine {
 impl ProgressLine {
     fn show(&mut self, line: String) {
         if self.is_terminal {
-            redraw(&shorten(&line, fit::terminal_width().unwrap_or(DEFAULT_WIDTH) - 1));
+            redraw(&shorten(
+                &line,
+                fit::terminal_width().unwrap_or(DEFAULT_WIDTH) - 1,
+            ));
         } else if self.shown != line {
             output::note(&line);
             self.shown = line;
@@ -185,9 +216,17 @@ mod tests {
 
     #[test]
     fn the_verdict_is_a_member_of_the_result() {
-        let result = WriteResult { revision: Revision(42), guarded: true, ..WriteResult::default() };
+        let result = WriteResult {
+            revision: Revision(42),
+            guarded: true,
+            ..WriteResult::default()
+        };
         let guard = GuardReport::reverted_by("ana", result.revision);
-        let json = serde_json::to_value(GuardedResult { result: &result, guard: Some(&guard) }).unwrap();
+        let json = serde_json::to_value(GuardedResult {
+            result: &result,
+            guard: Some(&guard),
+        })
+        .unwrap();
         assert_eq!(json["revision"], 42);
         assert_eq!(json["guard"]["verdict"], "reverted");
     }
@@ -195,8 +234,15 @@ mod tests {
     #[test]
     fn only_outages_are_waited_for_without_a_limit() {
         for (status, expected) in [(503, true), (504, true), (401, false), (404, false)] {
-            assert_eq!(is_outage(&Failure::from_response(status, b"")), expected, "{status}");
+            assert_eq!(
+                is_outage(&Failure::from_response(status, b"")),
+                expected,
+                "{status}"
+            );
         }
-        assert!(!is_outage(&Failure { code: "removed".into(), ..Failure::unavailable("") }));
+        assert!(!is_outage(&Failure {
+            code: "removed".into(),
+            ..Failure::unavailable("")
+        }));
     }
 }

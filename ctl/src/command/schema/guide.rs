@@ -17,14 +17,25 @@ const NAME_WIDTH: usize = 20;
 fn types(kind: Kind) -> Vec<(&'static str, String)> {
     let field = Shape::for_object(kind, &Value::Null).field("type");
     let descriptions = field.list("markdownEnumDescriptions").map(one_line);
-    field.list("enum").filter_map(Value::as_str).zip(descriptions).collect()
+    field
+        .list("enum")
+        .filter_map(Value::as_str)
+        .zip(descriptions)
+        .collect()
 }
 
 /// Lists the types of a kind, one per line.
 pub(crate) fn list_types(kind: Kind) -> String {
     let line = |(name, about): (&str, String)| {
-        let sentence = about.split(". ").next().unwrap_or_default().trim_end_matches('.');
-        format!("  {name:<NAME_WIDTH$}{}", shorten(sentence, LINE_WIDTH - NAME_WIDTH - 2))
+        let sentence = about
+            .split(". ")
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('.');
+        format!(
+            "  {name:<NAME_WIDTH$}{}",
+            shorten(sentence, LINE_WIDTH - NAME_WIDTH - 2)
+        )
     };
     let lines = join(types(kind).into_iter().map(line), "\n");
     format!("Types (`--type TYPE --help` shows the fields of one):\n{lines}")
@@ -36,7 +47,10 @@ pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
     let (_, about) = types(kind).into_iter().find(|(known, _)| *known == name)?;
     let mut text = paragraph("", &format!("{name}: {about}"), LINE_WIDTH);
     if let Some(fields) = example(name) {
-        let yaml = output::yaml(&fields).ok().filter(|_| !fields.is_empty()).unwrap_or_default();
+        let yaml = output::yaml(&fields)
+            .ok()
+            .filter(|_| !fields.is_empty())
+            .unwrap_or_default();
         text.push_str(&format!(
             "\nExample:\n  {}\n\nThe same in a file for `gwctl apply`:\n  version: 1\n  policies:\n    \
              my-{name}:\n      type: {name}\n{}",
@@ -51,7 +65,9 @@ pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
 /// Returns the fields of the example of a policy type, without `type`.
 fn example(policy_type: &str) -> Option<Map<String, Value>> {
     let policy = Shape::for_object(Kind::Policy, &Value::Null);
-    let snippet = policy.list("defaultSnippets").find(|snippet| snippet["label"] == policy_type)?;
+    let snippet = policy
+        .list("defaultSnippets")
+        .find(|snippet| snippet["label"] == policy_type)?;
     let mut fields = snippet["body"].as_object()?.clone();
     fields.remove("type");
     Some(fields)
@@ -60,7 +76,13 @@ fn example(policy_type: &str) -> Option<Map<String, Value>> {
 /// Returns the command that creates a policy, followed by each of its options.
 fn command(policy_type: &str, fields: &Map<String, Value>) -> Vec<String> {
     let start = format!("gwctl policy add my-{policy_type} --type {policy_type}");
-    std::iter::once(start).chain(fields.iter().flat_map(|(name, value)| set_options(name, value))).collect()
+    std::iter::once(start)
+        .chain(
+            fields
+                .iter()
+                .flat_map(|(name, value)| set_options(name, value)),
+        )
+        .collect()
 }
 
 /// Returns the `--set` options for a value, quoted for a shell.
@@ -72,36 +94,74 @@ fn set_options(path: &str, value: &Value) -> Vec<String> {
                 .flat_map(|(name, value)| set_options(&format!("{path}.{name}"), value))
                 .collect();
         }
-        Value::Array(items) if items.iter().all(Value::is_string) => join(items.iter().map(one_line), ","),
+        Value::Array(items) if items.iter().all(Value::is_string) => {
+            join(items.iter().map(one_line), ",")
+        }
         other => one_line(other),
     };
-    let is_plain = text.chars().all(|char| char.is_ascii_alphanumeric() || "-_.,:/".contains(char));
-    let text = if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) };
+    let is_plain = text
+        .chars()
+        .all(|char| char.is_ascii_alphanumeric() || "-_.,:/".contains(char));
+    let text = if is_plain {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    };
     vec![format!("--set {path}={text}")]
 }
 
 /// Describes the fields of a map and their own fields. `prefix` is the path of the map with a dot.
 fn describe_fields(shape: &Shape, prefix: &str) -> String {
     let mut text = String::new();
-    for name in shape.values("properties").filter_map(Value::as_object).flat_map(Map::keys) {
+    for name in shape
+        .values("properties")
+        .filter_map(Value::as_object)
+        .flat_map(Map::keys)
+    {
         let field = shape.field(name);
-        let Some(about) = field.values("description").next().map(one_line) else { continue };
+        let Some(about) = field.values("description").next().map(one_line) else {
+            continue;
+        };
         let mut facts = vec![type_name(&field)];
         facts.extend(
-            shape.list("required").any(|required| required == name.as_str()).then(|| "required".to_owned()),
+            shape
+                .list("required")
+                .any(|required| required == name.as_str())
+                .then(|| "required".to_owned()),
         );
-        facts.extend(field.values("default").next().map(|value| format!("default {}", one_line(value))));
+        facts.extend(
+            field
+                .values("default")
+                .next()
+                .map(|value| format!("default {}", one_line(value))),
+        );
         // Some defaults are only in the description. That of `type` says which fields a type lacks.
-        let is_shown =
-            |(index, sentence): &(usize, &str)| *index == 0 || name == "type" || sentence.contains("default");
-        let sentences =
-            about.split_inclusive(". ").enumerate().filter(is_shown).map(|(_, sentence)| sentence);
-        text.push_str(&paragraph("  ", &format!("{prefix}{name} ({})", facts.join("; ")), LINE_WIDTH));
-        text.push_str(&paragraph("    ", sentences.collect::<String>().trim_end(), LINE_WIDTH));
+        let is_shown = |(index, sentence): &(usize, &str)| {
+            *index == 0 || name == "type" || sentence.contains("default")
+        };
+        let sentences = about
+            .split_inclusive(". ")
+            .enumerate()
+            .filter(is_shown)
+            .map(|(_, sentence)| sentence);
+        text.push_str(&paragraph(
+            "  ",
+            &format!("{prefix}{name} ({})", facts.join("; ")),
+            LINE_WIDTH,
+        ));
+        text.push_str(&paragraph(
+            "    ",
+            sentences.collect::<String>().trim_end(),
+            LINE_WIDTH,
+        ));
         // Deeper fields are rare, unless they are required.
         if prefix.is_empty() || field.list("required").next().is_some() {
             let is_map = field.values("properties").next().is_some();
-            let (inner, mark) = if is_map { (field, "") } else { (field.items(), "[]") };
+            let (inner, mark) = if is_map {
+                (field, "")
+            } else {
+                (field.items(), "[]")
+            };
             text.push_str(&describe_fields(&inner, &format!("{prefix}{name}{mark}.")));
         }
     }
@@ -112,22 +172,33 @@ fn describe_fields(shape: &Shape, prefix: &str) -> String {
 fn type_name(shape: &Shape) -> String {
     let mut names: Vec<String> = shape.list("enum").map(one_line).collect();
     let has_words = !names.is_empty();
-    names.extend(shape.list("type").filter_map(|json_type| match json_type.as_str()? {
-        "string" => (!has_words).then(|| "text".to_owned()),
-        "array" => Some("list".to_owned()),
-        "object" => Some("map".to_owned()),
-        other => Some(other.to_owned()),
-    }));
+    names.extend(
+        shape
+            .list("type")
+            .filter_map(|json_type| match json_type.as_str()? {
+                "string" => (!has_words).then(|| "text".to_owned()),
+                "array" => Some("list".to_owned()),
+                "object" => Some("map".to_owned()),
+                other => Some(other.to_owned()),
+            }),
+    );
     names.join(" | ")
 }
 
 /// Returns a text without line breaks, and any other value as JSON.
 fn one_line(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
 }
 
 /// Adds the example of its type as a hint to the errors of a policy that was made from options.
-pub(crate) fn explain_errors(kind: Kind, name: &str, spec: &Value, mut failure: Failure) -> Failure {
+pub(crate) fn explain_errors(
+    kind: Kind,
+    name: &str,
+    spec: &Value,
+    mut failure: Failure,
+) -> Failure {
     let path = format!("{}.{name}", kind.plural());
     let policy_type = spec["type"].as_str().unwrap_or_default();
     if let Some(fields) = example(policy_type)
@@ -161,14 +232,22 @@ mod tests {
             fields.insert("type".to_owned(), json!(name));
             assert_eq!(spec, Value::Object(fields));
             let help = describe_type(Kind::Policy, name).unwrap();
-            assert_eq!(help.lines().find(|line| line.chars().count() > LINE_WIDTH), None);
+            assert_eq!(
+                help.lines().find(|line| line.chars().count() > LINE_WIDTH),
+                None
+            );
         }
     }
 
     #[test]
     fn fields_have_their_type_and_default() {
         let help = describe_type(Kind::Policy, "quota").unwrap();
-        for part in ["  limit.tokens (integer)\n", "; required)\n", "(boolean; default false)", "`local`."] {
+        for part in [
+            "  limit.tokens (integer)\n",
+            "; required)\n",
+            "(boolean; default false)",
+            "`local`.",
+        ] {
             assert!(help.contains(part), "{part} is missing in:\n{help}");
         }
     }
@@ -176,11 +255,25 @@ mod tests {
     #[test]
     fn errors_of_a_policy_get_the_example_of_its_type() {
         let explain = |spec: Value, line: &str| {
-            let failure = Failure { lines: vec![line.to_owned()], ..Failure::refused("invalid") };
+            let failure = Failure {
+                lines: vec![line.to_owned()],
+                ..Failure::refused("invalid")
+            };
             explain_errors(Kind::Policy, "p", &spec, failure)
         };
-        let failure = explain(json!({"type": "quota"}), "policies.p: lacks the field limit");
-        assert!(failure.hint.unwrap().contains("gwctl policy add my-quota --type quota --set "));
-        assert_eq!(explain(json!({"type": "ip"}), "routes.a.policies: no").hint, None);
+        let failure = explain(
+            json!({"type": "quota"}),
+            "policies.p: lacks the field limit",
+        );
+        assert!(
+            failure
+                .hint
+                .unwrap()
+                .contains("gwctl policy add my-quota --type quota --set ")
+        );
+        assert_eq!(
+            explain(json!({"type": "ip"}), "routes.a.policies: no").hint,
+            None
+        );
     }
 }

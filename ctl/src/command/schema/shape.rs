@@ -7,7 +7,8 @@ use serde_json::{Map, Value, json};
 
 use crate::input::field;
 
-static SCHEMA: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(super::CONFIG).unwrap_or_default());
+static SCHEMA: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(super::CONFIG).unwrap_or_default());
 
 /// The schemas of a value: its own, followed by those it refers to and by its alternatives. Empty
 /// for a value that the schema does not describe.
@@ -15,19 +16,31 @@ pub(crate) struct Shape(Vec<&'static Value>);
 
 impl Shape {
     fn new(schemas: impl Iterator<Item = &'static Value>) -> Self {
-        Self(schemas.filter(|schema| schema.is_object()).flat_map(expand).collect())
+        Self(
+            schemas
+                .filter(|schema| schema.is_object())
+                .flat_map(expand)
+                .collect(),
+        )
     }
 
     /// Returns the shape of an object. The fields of a policy depend on the `type` in `spec`.
     pub(crate) fn for_object(kind: Kind, spec: &Value) -> Self {
-        let any = Self::new(std::iter::once(&SCHEMA["properties"][kind.plural()]["additionalProperties"]));
-        let case = any.list("allOf").find(|case| case["if"]["properties"]["type"]["const"] == spec["type"]);
+        let any = Self::new(std::iter::once(
+            &SCHEMA["properties"][kind.plural()]["additionalProperties"],
+        ));
+        let case = any
+            .list("allOf")
+            .find(|case| case["if"]["properties"]["type"]["const"] == spec["type"]);
         case.map_or(any, |case| Self::new(std::iter::once(&case["then"])))
     }
 
     /// Returns the values of a keyword in all schemas.
     pub(super) fn values(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
-        self.0.iter().copied().filter_map(move |schema| schema.get(keyword))
+        self.0
+            .iter()
+            .copied()
+            .filter_map(move |schema| schema.get(keyword))
     }
 
     /// Like [`Self::values`], but returns the items of the values that are lists.
@@ -37,9 +50,18 @@ impl Shape {
 
     /// Returns the shape of a field, or of an entry of a map.
     pub(super) fn field(&self, name: &str) -> Self {
-        let named = self.values("properties").filter_map(|fields| fields.get(name));
-        let patterns = self.values("patternProperties").filter_map(Value::as_object).flat_map(Map::values);
-        Self::new(named.chain(patterns).chain(self.values("additionalProperties")))
+        let named = self
+            .values("properties")
+            .filter_map(|fields| fields.get(name));
+        let patterns = self
+            .values("patternProperties")
+            .filter_map(Value::as_object)
+            .flat_map(Map::values);
+        Self::new(
+            named
+                .chain(patterns)
+                .chain(self.values("additionalProperties")),
+        )
     }
 
     pub(super) fn items(&self) -> Self {
@@ -62,7 +84,9 @@ impl Shape {
         };
         self.0.iter().any(|schema| {
             as_slice(&schema["type"]).iter().any(has_type)
-                && schema["enum"].as_array().is_none_or(|words| words.contains(value))
+                && schema["enum"]
+                    .as_array()
+                    .is_none_or(|words| words.contains(value))
         })
     }
 
@@ -75,10 +99,12 @@ impl Shape {
             *value = converted;
         }
         match value {
-            Value::Object(fields) => {
-                fields.iter_mut().for_each(|(name, value)| self.field(name).coerce(name, value))
-            }
-            Value::Array(items) => items.iter_mut().for_each(|item| self.items().coerce(name, item)),
+            Value::Object(fields) => fields
+                .iter_mut()
+                .for_each(|(name, value)| self.field(name).coerce(name, value)),
+            Value::Array(items) => items
+                .iter_mut()
+                .for_each(|item| self.items().coerce(name, item)),
             _ => {}
         }
     }
@@ -95,21 +121,33 @@ impl Shape {
                 .ok()
                 .filter(|number: &Value| number.is_number() && self.accepts(number)),
             Value::Object(_) => None,
-            _ => self.allows("string").then(|| Value::from(value.to_string())),
+            _ => self
+                .allows("string")
+                .then(|| Value::from(value.to_string())),
         }
     }
 }
 
 /// Returns a schema, followed by the schema it refers to and by its alternatives.
 fn expand(schema: &'static Value) -> Vec<&'static Value> {
-    let target = schema["$ref"].as_str().and_then(|path| SCHEMA.pointer(path.strip_prefix('#')?));
-    let alternatives = schema["anyOf"].as_array().or(schema["oneOf"].as_array()).into_iter().flatten();
-    std::iter::once(schema).chain(target.into_iter().chain(alternatives).flat_map(expand)).collect()
+    let target = schema["$ref"]
+        .as_str()
+        .and_then(|path| SCHEMA.pointer(path.strip_prefix('#')?));
+    let alternatives = schema["anyOf"]
+        .as_array()
+        .or(schema["oneOf"].as_array())
+        .into_iter()
+        .flatten();
+    std::iter::once(schema)
+        .chain(target.into_iter().chain(alternatives).flat_map(expand))
+        .collect()
 }
 
 /// Returns the items of a list, or else the value as the only item.
 fn as_slice(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// Splits a text at commas. Returns `None` if a comma may be part of a value, as in `CN=a,O=b`.
@@ -129,28 +167,50 @@ mod tests {
         let (path, value) = field::pair(option).unwrap();
         field::set(&mut spec, path, value).unwrap();
         Shape::for_object(kind, &spec).coerce("", &mut spec);
-        path.split('.').fold(&spec, |value, key| &value[key]).clone()
+        path.split('.')
+            .fold(&spec, |value, key| &value[key])
+            .clone()
     }
 
     #[test]
     fn typed_values_get_the_type_of_their_field() {
         for (policy_type, option, expected) in [
             ("jwt", "audience=books", json!(["books"])),
-            ("jwt", "audience=4711,1.10,true", json!(["4711", "1.10", "true"])),
-            ("jwt", "audience=123456789012345678901234", json!(["123456789012345678901234"])),
+            (
+                "jwt",
+                "audience=4711,1.10,true",
+                json!(["4711", "1.10", "true"]),
+            ),
+            (
+                "jwt",
+                "audience=123456789012345678901234",
+                json!(["123456789012345678901234"]),
+            ),
             ("jwt", "headers.x-version=2", json!("2")),
-            ("cors", "origins=https://a.example", json!(["https://a.example"])),
+            (
+                "cors",
+                "origins=https://a.example",
+                json!(["https://a.example"]),
+            ),
             ("cors", "origins={regex: a.*}", json!([{"regex": "a.*"}])),
             ("quota", "cost.response_body.reserve=1000", json!("1000")),
             ("quota", "by=consumer,route", json!(["consumer", "route"])),
-            ("authorize", "deny={when: true, methods: PUT}", json!([{"when": "true", "methods": ["PUT"]}])),
+            (
+                "authorize",
+                "deny={when: true, methods: PUT}",
+                json!([{"when": "true", "methods": ["PUT"]}]),
+            ),
         ] {
             assert_eq!(set(Kind::Policy, policy_type, option), expected, "{option}");
         }
         for (kind, option, expected) in [
             (Kind::Route, "canary.steps=10,100", json!([10, 100])),
             (Kind::Route, "labels.team=7", json!("7")),
-            (Kind::Upstream, "targets=a:80,b:80", json!([{"address": "a:80"}, {"address": "b:80"}])),
+            (
+                Kind::Upstream,
+                "targets=a:80,b:80",
+                json!([{"address": "a:80"}, {"address": "b:80"}]),
+            ),
             (Kind::Upstream, "retry.on=503", json!([503])),
             (Kind::Consumer, "groups=gold", json!(["gold"])),
             (Kind::Sink, "traces.percent=0.50", json!(0.5)),
@@ -171,7 +231,11 @@ mod tests {
             ("client-certificate", "allow.subjects=CN=a,O=b"),
             ("custom", "audience=1"),
         ] {
-            assert_eq!(set(Kind::Policy, policy_type, option), field::pair(option).unwrap().1, "{option}");
+            assert_eq!(
+                set(Kind::Policy, policy_type, option),
+                field::pair(option).unwrap().1,
+                "{option}"
+            );
         }
     }
 }

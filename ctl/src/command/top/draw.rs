@@ -48,15 +48,27 @@ impl Column {
 }
 
 fn columns(scope: &Scope) -> Vec<Column> {
-    let column = |heading, sort, cell: fn(&Row) -> Option<String>| Column { heading, sort, cell };
-    let mut columns = vec![column("REQUESTS/S", Some(Sort::Requests), |row| Some(rate(row.requests_per_s)))];
+    let column = |heading, sort, cell: fn(&Row) -> Option<String>| Column {
+        heading,
+        sort,
+        cell,
+    };
+    let mut columns = vec![column("REQUESTS/S", Some(Sort::Requests), |row| {
+        Some(rate(row.requests_per_s))
+    })];
     columns.push(column("4XX", None, |row| row.client_errors.map(share)));
-    columns.push(column("ERRORS", Some(Sort::Errors), |row| row.errors.map(share)));
+    columns.push(column("ERRORS", Some(Sort::Errors), |row| {
+        row.errors.map(share)
+    }));
     if scope.has_averages() {
-        columns.push(column("AVERAGE", Some(Sort::Duration), |row| row.average_ms.map(duration)));
+        columns.push(column("AVERAGE", Some(Sort::Duration), |row| {
+            row.average_ms.map(duration)
+        }));
     } else {
         columns.push(column("P50", None, |row| row.p50_ms.map(duration)));
-        columns.push(column("P99", Some(Sort::Duration), |row| row.p99_ms.map(duration)));
+        columns.push(column("P99", Some(Sort::Duration), |row| {
+            row.p99_ms.map(duration)
+        }));
     }
     columns
 }
@@ -72,24 +84,45 @@ fn note_heading(scope: &Scope) -> &'static str {
 
 #[expect(clippy::cast_possible_truncation, reason = "a rate is far below 2^64")]
 fn rate(per_s: f64) -> String {
-    if per_s < 10.0 { format!("{per_s:.1}") } else { count(per_s.round() as u64) }
+    if per_s < 10.0 {
+        format!("{per_s:.1}")
+    } else {
+        count(per_s.round() as u64)
+    }
 }
 
 /// Formats the cluster's totals in one line.
 fn summary(snapshot: &Snapshot) -> String {
-    let Snapshot { healthy_nodes, nodes, revision, .. } = snapshot;
+    let Snapshot {
+        healthy_nodes,
+        nodes,
+        revision,
+        ..
+    } = snapshot;
     let mut parts = vec![
         format!("{healthy_nodes} of {nodes} nodes"),
         format!("revision {revision}"),
         format!("{}/s", rate(snapshot.requests_per_s)),
     ];
-    parts.extend(snapshot.errors.map(|errors| format!("{} errors", share(errors))));
+    parts.extend(
+        snapshot
+            .errors
+            .map(|errors| format!("{} errors", share(errors))),
+    );
     parts.extend(snapshot.p99_ms.map(|ms| format!("p99 {}", duration(ms))));
     parts.join("  ")
 }
 
 fn describe(problem: &FoundProblem) -> String {
-    format!("{}{}", if problem.ended_ms.is_some() { "ended: " } else { "" }, sanitize(&problem.what))
+    format!(
+        "{}{}",
+        if problem.ended_ms.is_some() {
+            "ended: "
+        } else {
+            ""
+        },
+        sanitize(&problem.what)
+    )
 }
 
 fn silent_nodes(snapshot: &Snapshot) -> Option<String> {
@@ -110,18 +143,27 @@ fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
         for (number, part) in parts.iter().enumerate() {
             let mark = if is_bad && number == 0 { '!' } else { ' ' };
             let style = if is_bad { BAD } else { Style::new() };
-            lines.push(Line::styled(format!(" {mark} {}", shorten(part, width)), style));
+            lines.push(Line::styled(
+                format!(" {mark} {}", shorten(part, width)),
+                style,
+            ));
         }
     };
     if let Some(failure) = &state.failure {
-        add(&format!("these statistics are stale: {}", sanitize(failure)), true);
+        add(
+            &format!("these statistics are stale: {}", sanitize(failure)),
+            true,
+        );
     }
     let problems = &state.snapshot.problems;
     for problem in problems.iter().take(PROBLEMS_MAX) {
         add(&describe(problem), problem.ended_ms.is_none());
     }
     if problems.len() > PROBLEMS_MAX {
-        add(&format!("{} more: gwctl doctor", problems.len() - PROBLEMS_MAX), false);
+        add(
+            &format!("{} more: gwctl doctor", problems.len() - PROBLEMS_MAX),
+            false,
+        );
     }
     if let Some(silent) = silent_nodes(&state.snapshot) {
         add(&silent, true);
@@ -134,11 +176,21 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
     let (columns, name) = (columns(scope), scope.view.singular().to_uppercase());
     let note = Some(note_heading(scope)).filter(|heading| !heading.is_empty());
     let numbers = columns.iter().map(|column| column.heading);
-    let mut table =
-        Table::new(&std::iter::once(name.as_str()).chain(numbers).chain(note).collect::<Vec<_>>());
+    let mut table = Table::new(
+        &std::iter::once(name.as_str())
+            .chain(numbers)
+            .chain(note)
+            .collect::<Vec<_>>(),
+    );
     for row in &snapshot.rows {
-        let numbers = columns.iter().map(|column| (column.cell)(row).unwrap_or_default());
-        table.row(std::iter::once(row.name.clone()).chain(numbers).chain(note.map(|_| row.note.clone())));
+        let numbers = columns
+            .iter()
+            .map(|column| (column.cell)(row).unwrap_or_default());
+        table.row(
+            std::iter::once(row.name.clone())
+                .chain(numbers)
+                .chain(note.map(|_| row.note.clone())),
+        );
     }
     let head: String = std::iter::once(summary(snapshot))
         .chain(snapshot.problems.iter().map(describe))
@@ -150,18 +202,34 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
 
 /// Draws everything.
 pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
-    let context = state.context.as_deref().map(|name| format!("{}  ", sanitize(name))).unwrap_or_default();
-    let mut head = vec![Line::styled(format!(" {context}{}", summary(&state.snapshot)), BOLD), tabs(state)];
-    head.extend(warnings(state, usize::from(frame.area().width).saturating_sub(3)));
+    let context = state
+        .context
+        .as_deref()
+        .map(|name| format!("{}  ", sanitize(name)))
+        .unwrap_or_default();
+    let mut head = vec![
+        Line::styled(format!(" {context}{}", summary(&state.snapshot)), BOLD),
+        tabs(state),
+    ];
+    head.extend(warnings(
+        state,
+        usize::from(frame.area().width).saturating_sub(3),
+    ));
     let height = u16::try_from(head.len() + 1).unwrap_or(u16::MAX);
-    let areas = [Constraint::Length(height), Constraint::Fill(1), Constraint::Length(1)];
+    let areas = [
+        Constraint::Length(height),
+        Constraint::Fill(1),
+        Constraint::Length(1),
+    ];
     let [top, middle, bottom] = Layout::vertical(areas).areas(frame.area());
     frame.render_widget(Paragraph::new(head), top);
     frame.render_widget(Line::raw(keys(state)), bottom);
     match &state.overlay {
         Some(overlay) => {
             let text = sanitize_lines(overlay.text.as_deref().unwrap_or("Loading …"));
-            let text = Paragraph::new(text).wrap(Wrap { trim: false }).scroll((overlay.scroll, 0));
+            let text = Paragraph::new(text)
+                .wrap(Wrap { trim: false })
+                .scroll((overlay.scroll, 0));
             let [_, indented] =
                 Layout::horizontal([Constraint::Length(1), Constraint::Fill(1)]).areas(middle);
             frame.render_widget(text, indented);
@@ -192,8 +260,11 @@ fn keys(state: &State) -> String {
     match (&state.overlay, &state.filter) {
         (Some(_), _) => " up, down scroll  esc back  q quit".to_owned(),
         (None, filter) if state.is_typing => format!(" filter: {filter}_  enter keep  esc clear"),
-        (None, filter) if !filter.is_empty() => format!(" filter: {filter}  esc clear  ? help  q quit"),
-        _ => " / filter  s sort  enter details  d last change  space pause  ? help  q quit".to_owned(),
+        (None, filter) if !filter.is_empty() => {
+            format!(" filter: {filter}  esc clear  ? help  q quit")
+        }
+        _ => " / filter  s sort  enter details  d last change  space pause  ? help  q quit"
+            .to_owned(),
     }
 }
 
@@ -202,7 +273,9 @@ fn format_sparkline(rates: &VecDeque<f64>) -> String {
     const BARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
     let top = rates.iter().copied().fold(0.0, f64::max);
     let bar = |rate: &f64| {
-        let steps = (1..7_u8).filter(|step| *rate > top * f64::from(*step) / 7.0).count();
+        let steps = (1..7_u8)
+            .filter(|step| *rate > top * f64::from(*step) / 7.0)
+            .count();
         BARS[steps]
     };
     rates.iter().map(bar).collect()
@@ -220,9 +293,12 @@ struct Widths {
 impl Widths {
     /// Hides P50, then the sparkline, then the busiest consumer, until the names fit.
     fn fit(scope: &Scope, rows: &[&Row], width: usize) -> Self {
-        let longest = |text: fn(&Row) -> &str| rows.iter().map(|row| text(row).chars().count()).max();
+        let longest =
+            |text: fn(&Row) -> &str| rows.iter().map(|row| text(row).chars().count()).max();
         let (name_heading, heading) = (scope.view.singular().len() + 1, note_heading(scope).len());
-        let name = longest(|row| row.name.as_str()).unwrap_or(0).max(name_heading);
+        let name = longest(|row| row.name.as_str())
+            .unwrap_or(0)
+            .max(name_heading);
         let note = match heading {
             0 => 0,
             _ => longest(|row| row.note.as_str()).unwrap_or(0).max(heading),
@@ -230,7 +306,12 @@ impl Widths {
         let mut numbers = columns(scope);
         // The marks and the gaps around the name need 4 characters.
         let room = |numbers: &[Column]| {
-            width.saturating_sub(4 + numbers.iter().map(|column| column.width() + 1).sum::<usize>())
+            width.saturating_sub(
+                4 + numbers
+                    .iter()
+                    .map(|column| column.width() + 1)
+                    .sum::<usize>(),
+            )
         };
         let wanted = name + note + TREND_LENGTH + 1;
         if room(&numbers) < wanted {
@@ -239,17 +320,34 @@ impl Widths {
         let has_trend = room(&numbers) >= wanted;
         let room = room(&numbers) - if has_trend { TREND_LENGTH + 1 } else { 0 };
         let has_state = matches!(scope.view, View::Upstreams | View::Nodes);
-        let reserved = if has_state { note.min(STATE_WIDTH).min(room / 2) } else { 0 };
+        let reserved = if has_state {
+            note.min(STATE_WIDTH).min(room / 2)
+        } else {
+            0
+        };
         let name = name.min(room - reserved);
-        let note = if room - name >= heading { note.min(room - name) } else { 0 };
-        Self { name, numbers, has_trend, note }
+        let note = if room - name >= heading {
+            note.min(room - name)
+        } else {
+            0
+        };
+        Self {
+            name,
+            numbers,
+            has_trend,
+            note,
+        }
     }
 }
 
 fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     let rows = state.rows();
     if rows.is_empty() {
-        let text = match (state.has_rows, state.snapshot.rows.is_empty(), state.scope.view) {
+        let text = match (
+            state.has_rows,
+            state.snapshot.rows.is_empty(),
+            state.scope.view,
+        ) {
             (false, ..) => " Loading …",
             (_, false, _) => " No rows match the filter.",
             (_, true, View::Upstreams) => " There are no upstreams.",
@@ -263,9 +361,17 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
         false => heading.to_owned(),
     };
     let fitted = Widths::fit(&state.scope, &rows, usize::from(area.width));
-    let name = marked(&state.scope.view.singular().to_uppercase(), Some(Sort::Name));
+    let name = marked(
+        &state.scope.view.singular().to_uppercase(),
+        Some(Sort::Name),
+    );
     let (mut head, mut widths) = (vec![Line::default(), Line::raw(name)], vec![1, fitted.name]);
-    head.extend(fitted.numbers.iter().map(|column| right(marked(column.heading, column.sort))));
+    head.extend(
+        fitted
+            .numbers
+            .iter()
+            .map(|column| right(marked(column.heading, column.sort))),
+    );
     widths.extend(fitted.numbers.iter().map(Column::width));
     if fitted.has_trend {
         head.insert(3, Line::default());
@@ -278,18 +384,32 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     let lines = rows.iter().map(|row| {
         let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
         let text = |text: &str, width: usize| Line::raw(shorten_cell(&sanitize(text), width));
-        let mut cells = vec![Line::raw(if is_bad { "!" } else { "" }), text(&row.name, fitted.name)];
+        let mut cells = vec![
+            Line::raw(if is_bad { "!" } else { "" }),
+            text(&row.name, fitted.name),
+        ];
         let number = |column: &Column| right((column.cell)(row).unwrap_or_else(|| "-".to_owned()));
         cells.extend(fitted.numbers.iter().map(number));
         if fitted.has_trend {
-            cells.insert(3, right(state.trends.get(&row.name).map(format_sparkline).unwrap_or_default()));
+            cells.insert(
+                3,
+                right(
+                    state
+                        .trends
+                        .get(&row.name)
+                        .map(format_sparkline)
+                        .unwrap_or_default(),
+                ),
+            );
         }
         if fitted.note > 0 {
             cells.push(text(&row.note, fitted.note));
         }
         widgets::Row::new(cells).style(if is_bad { BAD } else { Style::new() })
     });
-    let widths = widths.into_iter().map(|width| Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)));
+    let widths = widths
+        .into_iter()
+        .map(|width| Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)));
     let table = widgets::Table::new(lines.collect::<Vec<_>>(), widths)
         .header(widgets::Row::new(head).style(BOLD))
         .row_highlight_style(SELECTED)

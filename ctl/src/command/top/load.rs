@@ -6,9 +6,9 @@ use clap::ValueEnum;
 use model::{
     Kind, Revision,
     api::{
-        ClusterStatus, EventFilter, FoundProblem, GetChange, GetCluster, GetObject, GetTargetHealth,
-        GetTraffic, ListChanges, ListProblems, MemberStatus, TargetHealth, TrafficPeriod, TrafficReport,
-        TrafficRow,
+        ClusterStatus, EventFilter, FoundProblem, GetChange, GetCluster, GetObject,
+        GetTargetHealth, GetTraffic, ListChanges, ListProblems, MemberStatus, TargetHealth,
+        TrafficPeriod, TrafficReport, TrafficRow,
     },
 };
 use serde::Serialize;
@@ -68,10 +68,22 @@ impl Scope {
     }
 
     fn operation(&self, names: &NodeNames) -> Result<GetTraffic, Failure> {
-        let by = if self.view == View::Upstreams { "target" } else { self.view.singular() };
-        let only = |wanted| self.only.clone().filter(|(view, _)| *view == wanted).map(|(_, id)| id);
+        let by = if self.view == View::Upstreams {
+            "target"
+        } else {
+            self.view.singular()
+        };
+        let only = |wanted| {
+            self.only
+                .clone()
+                .filter(|(view, _)| *view == wanted)
+                .map(|(_, id)| id)
+        };
         Ok(GetTraffic {
-            period: TrafficPeriod { since: Some(Duration::from_secs(10)), ..TrafficPeriod::default() },
+            period: TrafficPeriod {
+                since: Some(Duration::from_secs(10)),
+                ..TrafficPeriod::default()
+            },
             by: Some(by.to_owned()),
             limit: Some(1_000),
             route: only(View::Routes),
@@ -146,7 +158,9 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
         match request {
             Request::Table(scope) => snapshot(client, scope).await.map(Loaded::Snapshot),
             Request::Upstream(name) => upstream(client, name).await.map(Loaded::Text),
-            Request::LastChange(object) => last_change(client, object.as_ref()).await.map(Loaded::Text),
+            Request::LastChange(object) => {
+                last_change(client, object.as_ref()).await.map(Loaded::Text)
+            }
             Request::Change(revision) => change(client, *revision).await.map(Loaded::Text),
         }
     };
@@ -157,17 +171,35 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
 /// Fetches the data for a table.
 pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
     let status = client.call(&GetCluster {}).await?;
-    let report = client.call(&scope.operation(&NodeNames::from(&status))?).await?;
+    let report = client
+        .call(&scope.operation(&NodeNames::from(&status))?)
+        .await?;
     let problems = client.call(&ListProblems {}).await?.problems;
     let targets = match scope.view {
-        View::Upstreams => client.call(&GetTargetHealth { upstream: None, target: None }).await?.items,
+        View::Upstreams => {
+            client
+                .call(&GetTargetHealth {
+                    upstream: None,
+                    target: None,
+                })
+                .await?
+                .items
+        }
         _ => Vec::new(),
     };
-    Ok(Snapshot { problems, ..combine(scope.view, &status, &report, &targets) })
+    Ok(Snapshot {
+        problems,
+        ..combine(scope.view, &status, &report, &targets)
+    })
 }
 
 async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
-    let object = client.call(&GetObject { kind: Kind::Upstream, name: parse_name(name)? }).await?;
+    let object = client
+        .call(&GetObject {
+            kind: Kind::Upstream,
+            name: parse_name(name)?,
+        })
+        .await?;
     Ok(format!(
         "upstream {name}, last changed at revision {}\n\n{}",
         object.changed,
@@ -176,10 +208,17 @@ async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
 }
 
 async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result<String, Failure> {
-    let only =
-        |wanted| object.filter(|(kind, _)| *kind == wanted).map(|(_, name)| parse_name(name)).transpose();
+    let only = |wanted| {
+        object
+            .filter(|(kind, _)| *kind == wanted)
+            .map(|(_, name)| parse_name(name))
+            .transpose()
+    };
     let list = ListChanges {
-        filter: EventFilter { limit: Some(1), ..EventFilter::default() },
+        filter: EventFilter {
+            limit: Some(1),
+            ..EventFilter::default()
+        },
         route: only(Kind::Route)?,
         consumer: only(Kind::Consumer)?,
         upstream: only(Kind::Upstream)?,
@@ -197,11 +236,15 @@ async fn change(client: &Client, revision: Revision) -> Result<String, Failure> 
     if change.event.is_by_controller() {
         return Ok(describe_change(&change));
     }
-    Ok(format!("{}\nTo undo this change: gwctl revert {revision}", describe_change(&change)))
+    Ok(format!(
+        "{}\nTo undo this change: gwctl revert {revision}",
+        describe_change(&change)
+    ))
 }
 
 fn share(part: Option<u64>, all: u64) -> Option<f64> {
-    part.filter(|_| all > 0).map(|part| part as f64 / all as f64)
+    part.filter(|_| all > 0)
+        .map(|part| part as f64 / all as f64)
 }
 
 /// Merges the API responses into a snapshot without problems. Targets and nodes get a row even
@@ -216,23 +259,44 @@ pub(super) fn combine(
     let seconds = report.to_s.saturating_sub(report.from_s).max(1) as f64;
     let traffic = |keys: &[&str]| {
         let found = report.rows.iter().find(|row| row.keys == keys);
-        found.map(|found| traffic_row(found, seconds)).unwrap_or_default()
+        found
+            .map(|found| traffic_row(found, seconds))
+            .unwrap_or_default()
     };
     let rows = match view {
-        View::Routes | View::Consumers => report.rows.iter().map(|row| traffic_row(row, seconds)).collect(),
+        View::Routes | View::Consumers => report
+            .rows
+            .iter()
+            .map(|row| traffic_row(row, seconds))
+            .collect(),
         View::Upstreams => targets
             .iter()
-            .map(|target| target_row(target, traffic(&[target.target.as_str(), target.upstream.as_str()])))
+            .map(|target| {
+                target_row(
+                    target,
+                    traffic(&[target.target.as_str(), target.upstream.as_str()]),
+                )
+            })
             .collect(),
         View::Nodes => status
             .members
             .iter()
-            .map(|node| node_row(node, names.name(node.id), traffic(&[node.id.to_string().as_str()])))
+            .map(|node| {
+                node_row(
+                    node,
+                    names.name(node.id),
+                    traffic(&[node.id.to_string().as_str()]),
+                )
+            })
             .collect(),
     };
     Snapshot {
         nodes: status.expected_members().count(),
-        healthy_nodes: status.members.iter().filter(|member| member.health == "healthy").count(),
+        healthy_nodes: status
+            .members
+            .iter()
+            .filter(|member| member.health == "healthy")
+            .count(),
         quorum: status.quorum,
         revision: status.revision,
         requests_per_s: report.total.requests as f64 / seconds,
@@ -269,7 +333,10 @@ fn target_row(target: &TargetHealth, traffic: Row) -> Row {
     Row {
         name: format!("{} {}", target.upstream, target.target),
         id: target.upstream.to_string(),
-        note: target.why.as_ref().map_or_else(|| state.clone(), |why| format!("{state}: {why}")),
+        note: target
+            .why
+            .as_ref()
+            .map_or_else(|| state.clone(), |why| format!("{state}: {why}")),
         is_unhealthy: !matches!(target.state.as_str(), "in_use" | "drained" | "terminating"),
         ..traffic
     }
@@ -282,5 +349,11 @@ fn node_row(node: &MemberStatus, name: String, traffic: Row) -> Row {
         Some(revision) => format!("{}, revision {revision}", node.role),
         None => node.role.clone(),
     };
-    Row { id: name.clone(), name, note, is_unhealthy, ..traffic }
+    Row {
+        id: name.clone(),
+        name,
+        note,
+        is_unhealthy,
+        ..traffic
+    }
 }

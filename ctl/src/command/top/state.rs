@@ -91,12 +91,19 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(context: Option<String>, view: View) -> Self {
-        Self { context, scope: Scope::all(view), ..Self::default() }
+        Self {
+            context,
+            scope: Scope::all(view),
+            ..Self::default()
+        }
     }
 
     /// Returns the request for the data to display next.
     pub(super) fn request(&self) -> Request {
-        let of_overlay = self.overlay.as_ref().and_then(|overlay| overlay.request.clone());
+        let of_overlay = self
+            .overlay
+            .as_ref()
+            .and_then(|overlay| overlay.request.clone());
         of_overlay.unwrap_or_else(|| Request::Table(self.scope.clone()))
     }
 
@@ -132,10 +139,22 @@ impl State {
             self.trends.insert(row.name.clone(), trend);
         }
         self.sort_rows();
-        if self.sorted_at.is_some_and(|at| now.duration_since(at) < RESORT_INTERVAL) {
-            let positions: HashMap<&str, usize> =
-                old.rows.iter().map(|row| row.name.as_str()).zip(0..).collect();
-            let position = |row: &Row| positions.get(row.name.as_str()).copied().unwrap_or(usize::MAX);
+        if self
+            .sorted_at
+            .is_some_and(|at| now.duration_since(at) < RESORT_INTERVAL)
+        {
+            let positions: HashMap<&str, usize> = old
+                .rows
+                .iter()
+                .map(|row| row.name.as_str())
+                .zip(0..)
+                .collect();
+            let position = |row: &Row| {
+                positions
+                    .get(row.name.as_str())
+                    .copied()
+                    .unwrap_or(usize::MAX)
+            };
             self.snapshot.rows.sort_by_key(position);
         } else {
             self.sorted_at = Some(now);
@@ -153,21 +172,29 @@ impl State {
         self.snapshot.rows.sort_by(|one, other| {
             // Unhealthy targets have no requests, but must stay visible at the top.
             let by_state = other.is_unhealthy.cmp(&one.is_unhealthy);
-            by_state.then(size(other).total_cmp(&size(one))).then_with(|| one.name.cmp(&other.name))
+            by_state
+                .then(size(other).total_cmp(&size(one)))
+                .then_with(|| one.name.cmp(&other.name))
         });
     }
 
     /// The rows that match the filter.
     pub(super) fn rows(&self) -> Vec<&Row> {
         let filter = self.filter.to_lowercase();
-        let fits =
-            |row: &&Row| [&row.name, &row.note].iter().any(|text| text.to_lowercase().contains(&filter));
+        let fits = |row: &&Row| {
+            [&row.name, &row.note]
+                .iter()
+                .any(|text| text.to_lowercase().contains(&filter))
+        };
         self.snapshot.rows.iter().filter(fits).collect()
     }
 
     /// The index of the selected row in [`State::rows`].
     pub(super) fn selection(&self) -> usize {
-        self.rows().iter().position(|row| self.selected.as_ref() == Some(&row.name)).unwrap_or(0)
+        self.rows()
+            .iter()
+            .position(|row| self.selected.as_ref() == Some(&row.name))
+            .unwrap_or(0)
     }
 
     /// The id of the selected row, or `None` for the row of requests without a route or consumer.
@@ -205,7 +232,11 @@ impl State {
             Key::Char('\n') => return self.open_details(),
             Key::Char('d') => return self.open_overlay(self.last_change()),
             Key::Char('?') => {
-                self.overlay = Some(Overlay { request: None, text: Some(HELP.to_owned()), scroll: 0 });
+                self.overlay = Some(Overlay {
+                    request: None,
+                    text: Some(HELP.to_owned()),
+                    scroll: 0,
+                });
             }
             Key::Char('/') => self.is_typing = true,
             Key::Char('s') => self.next_sort(),
@@ -225,7 +256,10 @@ impl State {
 
     /// The highlighted tab. A details view highlights the tab from which it was opened.
     pub(super) fn tab(&self) -> View {
-        self.scope.only.as_ref().map_or(self.scope.view, |(view, _)| *view)
+        self.scope
+            .only
+            .as_ref()
+            .map_or(self.scope.view, |(view, _)| *view)
     }
 
     fn type_filter(&mut self, key: Key) {
@@ -254,13 +288,20 @@ impl State {
     /// Moves the selection, or scrolls the overlay.
     fn step(&mut self, by: isize) {
         if let Some(overlay) = &mut self.overlay {
-            let last = overlay.text.as_ref().map_or(0, |text| text.lines().count().saturating_sub(1));
-            let line = usize::from(overlay.scroll).saturating_add_signed(by).min(last);
+            let last = overlay
+                .text
+                .as_ref()
+                .map_or(0, |text| text.lines().count().saturating_sub(1));
+            let line = usize::from(overlay.scroll)
+                .saturating_add_signed(by)
+                .min(last);
             overlay.scroll = u16::try_from(line).unwrap_or(u16::MAX);
             return;
         }
         let rows = self.rows();
-        let row = rows.get(self.selection().saturating_add_signed(by)).or(rows.last());
+        let row = rows
+            .get(self.selection().saturating_add_signed(by))
+            .or(rows.last());
         self.selected = row.map(|row| row.name.clone());
     }
 
@@ -273,18 +314,27 @@ impl State {
     }
 
     fn open_overlay(&mut self, request: Request) -> Reaction {
-        self.overlay = Some(Overlay { request: Some(request), text: None, scroll: 0 });
+        self.overlay = Some(Overlay {
+            request: Some(request),
+            text: None,
+            scroll: 0,
+        });
         Reaction::Load
     }
 
     fn open_details(&mut self) -> Reaction {
-        let Some(id) = self.selected_id() else { return Reaction::Draw };
+        let Some(id) = self.selected_id() else {
+            return Reaction::Draw;
+        };
         let view = match self.scope.view {
             View::Upstreams => return self.open_overlay(Request::Upstream(id)),
             View::Routes => View::Consumers,
             View::Consumers | View::Nodes => View::Routes,
         };
-        self.open(Scope { view, only: Some((self.scope.view, id)) })
+        self.open(Scope {
+            view,
+            only: Some((self.scope.view, id)),
+        })
     }
 
     fn last_change(&self) -> Request {
@@ -297,7 +347,11 @@ impl State {
         };
         // The cause is often a change of another object, such as the upstream of the route.
         let is_selected = |route: &Name| id.as_deref() == Some(route.as_str());
-        let problems = self.snapshot.problems.iter().filter(|problem| problem.ended_ms.is_none());
+        let problems = self
+            .snapshot
+            .problems
+            .iter()
+            .filter(|problem| problem.ended_ms.is_none());
         let mut problems = problems.filter(|problem| problem.routes.iter().any(is_selected));
         match problems.find_map(|problem| problem.revision) {
             Some(revision) if kind == Kind::Route => Request::Change(revision),

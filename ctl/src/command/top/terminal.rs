@@ -44,7 +44,10 @@ pub(super) struct Screen {
 impl Screen {
     /// Switches to the alternate screen, and begins to read keys.
     pub(super) fn open() -> io::Result<Self> {
-        let (resized, terminated) = (signal(SignalKind::window_change())?, signal(SignalKind::terminate())?);
+        let (resized, terminated) = (
+            signal(SignalKind::window_change())?,
+            signal(SignalKind::terminate())?,
+        );
         let terminal = Terminal::new(TermionBackend::new(io::stdout()))?;
         let raw = Arc::new(io::stdout().into_raw_mode()?);
         // Restore in a panic hook: by `drop`, the panic message would be lost with the alternate
@@ -55,11 +58,26 @@ impl Screen {
             report(panic);
         }));
         let (pressed, keys) = mpsc::channel(KEYS_MAX);
-        let screen = Self { terminal, raw, keys, resized, terminated };
-        std::thread::Builder::new().name("keys".into()).spawn(move || {
-            io::stdin().keys().map_while(Result::ok).try_for_each(|key| pressed.blocking_send(key))
-        })?;
-        write!(io::stdout(), "{ToAlternateScreen}{}", ratatui::termion::clear::All)?;
+        let screen = Self {
+            terminal,
+            raw,
+            keys,
+            resized,
+            terminated,
+        };
+        std::thread::Builder::new()
+            .name("keys".into())
+            .spawn(move || {
+                io::stdin()
+                    .keys()
+                    .map_while(Result::ok)
+                    .try_for_each(|key| pressed.blocking_send(key))
+            })?;
+        write!(
+            io::stdout(),
+            "{ToAlternateScreen}{}",
+            ratatui::termion::clear::All
+        )?;
         Ok(screen)
     }
 
@@ -86,6 +104,7 @@ impl Drop for Screen {
 
 fn restore(raw: &RawTerminal<Stdout>) {
     // Ignore errors: a closed terminal needs no reset.
-    let _ = write!(io::stdout(), "{ToMainScreen}{}", cursor::Show).and_then(|()| io::stdout().flush());
+    let _ =
+        write!(io::stdout(), "{ToMainScreen}{}", cursor::Show).and_then(|()| io::stdout().flush());
     let _ = raw.suspend_raw_mode();
 }

@@ -10,7 +10,9 @@ type Column = (&'static str, &'static str, fn(&TrafficRow) -> String);
 
 const COLUMNS: [Column; 11] = [
     ("requests", "REQUESTS", |row| row.requests.to_string()),
-    ("requests", "REQUESTS (APPROXIMATE)", |row| row.requests.to_string()),
+    ("requests", "REQUESTS (APPROXIMATE)", |row| {
+        row.requests.to_string()
+    }),
     ("client_errors", "4XX", |row| optional(row.client_errors)),
     ("errors", "ERRORS", |row| optional(row.errors)),
     ("refused", "REFUSED", |row| optional(row.refused)),
@@ -25,11 +27,22 @@ const COLUMNS: [Column; 11] = [
 /// Formats the rows. Each grouping has only the columns that its table has.
 pub(super) fn report(report: &TrafficReport) -> String {
     let shown = columns(report);
-    let own = || COLUMNS.iter().filter(|(_, heading, _)| shown.contains(heading));
-    let mut head: Vec<String> = headings(&report.by).iter().map(|key| key.to_lowercase()).collect();
+    let own = || {
+        COLUMNS
+            .iter()
+            .filter(|(_, heading, _)| shown.contains(heading))
+    };
+    let mut head: Vec<String> = headings(&report.by)
+        .iter()
+        .map(|key| key.to_lowercase())
+        .collect();
     head.extend(own().map(|(heading, ..)| (*heading).to_owned()));
     let cells = |row: &TrafficRow| -> Vec<String> {
-        row.keys.iter().cloned().chain(own().map(|(.., cell)| cell(row))).collect()
+        row.keys
+            .iter()
+            .cloned()
+            .chain(own().map(|(.., cell)| cell(row)))
+            .collect()
     };
     csv::text([head].into_iter().chain(report.rows.iter().map(cells)))
 }

@@ -4,7 +4,10 @@ use base::clock;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
     NodeId,
-    api::{ComparedRoute, ComparedSide, TrafficComparison, TrafficReport, TrafficRow, UnusedRoutes, Worse},
+    api::{
+        ComparedRoute, ComparedSide, TrafficComparison, TrafficReport, TrafficRow, UnusedRoutes,
+        Worse,
+    },
 };
 
 use crate::{
@@ -33,7 +36,11 @@ pub(crate) fn share(share: f64) -> String {
 
 /// Formats `part` as a percentage of `all`. Returns nothing if `all` is 0.
 pub(crate) fn part(part: u64, all: u64) -> String {
-    if all == 0 { String::new() } else { share(part as f64 / all as f64) }
+    if all == 0 {
+        String::new()
+    } else {
+        share(part as f64 / all as f64)
+    }
 }
 
 /// Formats a duration in milliseconds with two or three digits.
@@ -47,7 +54,12 @@ pub(crate) fn duration(ms: f64) -> String {
 
 /// Formats a number of bytes with one decimal.
 pub(crate) fn size(bytes: u64) -> String {
-    let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let units = [
+        (1_u64 << 40, "TiB"),
+        (1 << 30, "GiB"),
+        (1 << 20, "MiB"),
+        (1 << 10, "KiB"),
+    ];
     match units.iter().find(|(unit, _)| bytes >= *unit) {
         Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
         None => format!("{bytes} B"),
@@ -56,16 +68,28 @@ pub(crate) fn size(bytes: u64) -> String {
 
 /// Formats a local time. Omits the date if it is today.
 pub(crate) fn time(at_s: u64) -> String {
-    let at = i64::try_from(at_s).ok().and_then(|at| Timestamp::from_second(at).ok());
+    let at = i64::try_from(at_s)
+        .ok()
+        .and_then(|at| Timestamp::from_second(at).ok());
     let Some(at) = at else { return String::new() };
-    let (at, now) = (at.to_zoned(TimeZone::system()), Timestamp::now().to_zoned(TimeZone::system()));
-    let pattern = if at.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" };
+    let (at, now) = (
+        at.to_zoned(TimeZone::system()),
+        Timestamp::now().to_zoned(TimeZone::system()),
+    );
+    let pattern = if at.date() == now.date() {
+        "%H:%M"
+    } else {
+        "%Y-%m-%d %H:%M"
+    };
     at.strftime(pattern).to_string()
 }
 
 fn format_silent_nodes(nodes: &[NodeId], names: &NodeNames) -> String {
     let line = |id: &NodeId| {
-        format!("node {}: no response, so its newest requests are missing here\n", names.name(*id))
+        format!(
+            "node {}: no response, so its newest requests are missing here\n",
+            names.name(*id)
+        )
     };
     nodes.iter().map(line).collect()
 }
@@ -83,12 +107,25 @@ pub(super) fn omissions(report: &TrafficReport, names: &NodeNames) -> String {
 
 /// Formats the report: a summary line, the lines of `problems`, and a table with the rows.
 pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) -> String {
-    let TrafficReport { from_s, to_s, total, nodes, .. } = report;
+    let TrafficReport {
+        from_s,
+        to_s,
+        total,
+        nodes,
+        ..
+    } = report;
     let seconds = to_s.saturating_sub(*from_s).max(1);
     let rate = total.requests as f64 / seconds as f64;
-    let rate =
-        if rate >= 10.0 { count((total.requests + seconds / 2) / seconds) } else { format!("{rate:.1}") };
-    let noun = if total.requests == 1 { "request" } else { "requests" };
+    let rate = if rate >= 10.0 {
+        count((total.requests + seconds / 2) / seconds)
+    } else {
+        format!("{rate:.1}")
+    };
+    let noun = if total.requests == 1 {
+        "request"
+    } else {
+        "requests"
+    };
     let mut text = format!("{} {noun} ({rate}/s)", count(total.requests));
     if total.requests > 0 {
         text.push_str(&format!(", {} errors", part(total.errors, total.requests)));
@@ -103,7 +140,11 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
         0..=60 => format!("last {}", format_span(seconds)),
         _ => format!("{} to {}", time(*from_s), time(*to_s)),
     };
-    text.push_str(&format!(" ({time}, {} of {} nodes)\n", nodes.len(), nodes.len() + report.silent.len()));
+    text.push_str(&format!(
+        " ({time}, {} of {} nodes)\n",
+        nodes.len(),
+        nodes.len() + report.silent.len()
+    ));
     text.push_str(problems);
     if !report.rows.is_empty() {
         text.push('\n');
@@ -118,8 +159,14 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
 
 /// Returns the headings of the key columns.
 pub(super) fn headings(by: &str) -> Vec<String> {
-    let by = if by == "target" { "target,upstream" } else { by };
-    by.split(',').map(|word| word.trim_start_matches("label:").to_uppercase()).collect()
+    let by = if by == "target" {
+        "target,upstream"
+    } else {
+        by
+    };
+    by.split(',')
+        .map(|word| word.trim_start_matches("label:").to_uppercase())
+        .collect()
 }
 
 /// Returns the headings of the columns that follow the keys.
@@ -132,12 +179,26 @@ pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
         }
         // Per-consumer rows, including those of `--consumer`, have averages instead of quantiles.
         _ if report.rows.iter().any(|row| row.average_ms.is_some()) => {
-            vec!["REQUESTS", "REFUSED", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST"]
+            vec![
+                "REQUESTS", "REFUSED", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST",
+            ]
         }
-        _ => vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99", "BYTES", "BUSIEST CONSUMER"],
+        _ => vec![
+            "REQUESTS",
+            "4XX",
+            "ERRORS",
+            "P50",
+            "P95",
+            "P99",
+            "BYTES",
+            "BUSIEST CONSUMER",
+        ],
     };
     if report.rows.iter().any(|row| row.cost > 0) {
-        let at = columns.iter().position(|column| *column == "BYTES").unwrap_or(columns.len());
+        let at = columns
+            .iter()
+            .position(|column| *column == "BYTES")
+            .unwrap_or(columns.len());
         columns.insert(at, "COST");
     }
     columns
@@ -147,10 +208,18 @@ pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
 fn table(report: &TrafficReport) -> String {
     let columns = columns(report);
     let keys = headings(&report.by);
-    let head: Vec<&str> = keys.iter().map(String::as_str).chain(columns.iter().copied()).collect();
+    let head: Vec<&str> = keys
+        .iter()
+        .map(String::as_str)
+        .chain(columns.iter().copied())
+        .collect();
     let numbers = keys.len()..head.len() - usize::from(columns.contains(&"BUSIEST CONSUMER"));
-    let mut table =
-        Table::new(&head).with_numbers(numbers).with_optional(&["P95", "BYTES", "P50", "BUSIEST CONSUMER"]);
+    let mut table = Table::new(&head).with_numbers(numbers).with_optional(&[
+        "P95",
+        "BYTES",
+        "P50",
+        "BUSIEST CONSUMER",
+    ]);
     for row in &report.rows {
         let cells = columns.iter().map(|column| match *column {
             "SHARE" => part(row.requests, report.total.requests),
@@ -162,7 +231,8 @@ fn table(report: &TrafficReport) -> String {
 }
 
 pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
-    let quantile = |pick: fn(&model::api::Quantiles) -> f64| row.ms.as_ref().map(pick).map(duration);
+    let quantile =
+        |pick: fn(&model::api::Quantiles) -> f64| row.ms.as_ref().map(pick).map(duration);
     let of_all = |number: Option<u64>| number.map(|number| part(number, row.requests));
     let cell = match column {
         "REQUESTS" | "REQUESTS (APPROXIMATE)" => Some(count(row.requests)),
@@ -175,20 +245,31 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
         "AVERAGE" => row.average_ms.map(duration),
         "COST" => Some(count(row.cost)),
         "BYTES" => row.bytes.map(size),
-        "LAST" => {
-            row.last_s.map(|last_s| format!("{} ago", format_span(clock::unix_s().saturating_sub(last_s))))
-        }
-        _ => row
-            .busiest
-            .as_ref()
-            .map(|busiest| format!("{} ({})", busiest.consumer, part(busiest.requests, row.requests))),
+        "LAST" => row.last_s.map(|last_s| {
+            format!(
+                "{} ago",
+                format_span(clock::unix_s().saturating_sub(last_s))
+            )
+        }),
+        _ => row.busiest.as_ref().map(|busiest| {
+            format!(
+                "{} ({})",
+                busiest.consumer,
+                part(busiest.requests, row.requests)
+            )
+        }),
     };
     cell.unwrap_or_default()
 }
 
 /// Formats the traffic before and after a revision.
 pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> String {
-    let TrafficComparison { revision, installed_s, routes, .. } = compared;
+    let TrafficComparison {
+        revision,
+        installed_s,
+        routes,
+        ..
+    } = compared;
     let mut text = format!("revision {revision}, installed at {}: ", time(*installed_s));
     match routes.iter().filter(|route| route.worse.is_some()).count() {
         0 if routes.iter().all(|route| route.before.requests == 0) => {
@@ -202,9 +283,14 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         worse => text.push_str(&format!("{worse} routes have become worse\n")),
     }
     if !routes.is_empty() {
-        let head = ["ROUTE", "REQUESTS", "AFTER", "4XX", "AFTER", "ERRORS", "AFTER", "P99", "AFTER", "WORSE"];
+        let head = [
+            "ROUTE", "REQUESTS", "AFTER", "4XX", "AFTER", "ERRORS", "AFTER", "P99", "AFTER",
+            "WORSE",
+        ];
         let mut table = Table::new(&head).with_numbers(1..9);
-        routes.iter().for_each(|route| table.row(compared_row(route)));
+        routes
+            .iter()
+            .for_each(|route| table.row(compared_row(route)));
         text = text
             + "\n"
             + &table.text()
@@ -214,7 +300,12 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
 }
 
 fn compared_row(compared: &ComparedRoute) -> [String; 10] {
-    let ComparedRoute { route, before, after, worse } = compared;
+    let ComparedRoute {
+        route,
+        before,
+        after,
+        worse,
+    } = compared;
     let errors = |side: &ComparedSide| part(side.errors, side.requests);
     let p99 = |side: &ComparedSide| side.p99_ms.map(duration).unwrap_or_default();
     let worse = worse.map(|worse| match worse {
@@ -247,9 +338,15 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64, names: &NodeNames) ->
     text.push_str(&format!(" since {}\n", time(unused.from_s)));
     let known_s = clock::unix_s().saturating_sub(unused.from_s);
     if known_s < period_s - period_s / 10 {
-        text.push_str(&format!("Warning: the nodes have statistics for only {}\n", format_span(known_s)));
+        text.push_str(&format!(
+            "Warning: the nodes have statistics for only {}\n",
+            format_span(known_s)
+        ));
     }
-    unused.routes.iter().for_each(|route| text.push_str(&format!("{route}\n")));
+    unused
+        .routes
+        .iter()
+        .for_each(|route| text.push_str(&format!("{route}\n")));
     text + &format_silent_nodes(&unused.silent, names)
 }
 
@@ -267,7 +364,11 @@ mod tests {
     }
 
     fn example() -> TrafficReport {
-        let ms = Some(Quantiles { p50: 4.04, p95: 9.9, p99: 18.3 });
+        let ms = Some(Quantiles {
+            p50: 4.04,
+            p95: 9.9,
+            p99: 18.3,
+        });
         TrafficReport {
             from_s: clock::unix_s() - 300,
             to_s: clock::unix_s(),
@@ -287,7 +388,10 @@ mod tests {
                 errors: Some(9_988),
                 bytes: Some(3 << 20),
                 ms,
-                busiest: Some(BusiestConsumer { consumer: "acme".into(), requests: 148_596 }),
+                busiest: Some(BusiestConsumer {
+                    consumer: "acme".into(),
+                    requests: 148_596,
+                }),
                 ..TrafficRow::default()
             }],
             more: 2,
@@ -302,9 +406,15 @@ mod tests {
     fn a_report_says_first_whether_all_is_well() {
         let text = report(&example(), &NodeNames::default(), "a problem\n");
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[0], "372,000 requests (1,240/s), 2.7 % errors, p99 18 ms (last 5m, 2 of 3 nodes)");
+        assert_eq!(
+            lines[0],
+            "372,000 requests (1,240/s), 2.7 % errors, p99 18 ms (last 5m, 2 of 3 nodes)"
+        );
         assert_eq!(lines[1], "a problem");
-        assert!(lines[4].contains("243,600") && lines[4].ends_with("3.0 MiB  acme (61.0 %)"), "{text}");
+        assert!(
+            lines[4].contains("243,600") && lines[4].ends_with("3.0 MiB  acme (61.0 %)"),
+            "{text}"
+        );
         assert!(text.ends_with(
             "2 more are not shown\nnode 3: no response, so its newest requests are missing here\n"
         ));
@@ -326,9 +436,19 @@ mod tests {
 
     #[test]
     fn a_comparison_names_what_is_worse() {
-        let side = |errors| ComparedSide { requests: 1_000, client_errors: 0, errors, p99_ms: Some(12.0) };
+        let side = |errors| ComparedSide {
+            requests: 1_000,
+            client_errors: 0,
+            errors,
+            p99_ms: Some(12.0),
+        };
         let worse = Some(Worse::Errors { from: 0.0, to: 0.1 });
-        let routes = vec![ComparedRoute { route: "orders".into(), before: side(0), after: side(100), worse }];
+        let routes = vec![ComparedRoute {
+            route: "orders".into(),
+            before: side(0),
+            after: side(100),
+            worse,
+        }];
         let compared = TrafficComparison {
             revision: Revision(42),
             installed_s: clock::unix_s(),
@@ -336,7 +456,10 @@ mod tests {
             silent: Vec::new(),
         };
         let text = comparison(&compared);
-        assert!(text.contains("1 route has become worse") && text.contains("  errors\n"), "{text}");
+        assert!(
+            text.contains("1 route has become worse") && text.contains("  errors\n"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -348,7 +471,12 @@ mod tests {
                 errors: 0,
                 p99_ms: None,
             });
-            let routes = vec![ComparedRoute { route: "orders".into(), before, after, worse: None }];
+            let routes = vec![ComparedRoute {
+                route: "orders".into(),
+                before,
+                after,
+                worse: None,
+            }];
             comparison(&TrafficComparison {
                 revision: Revision(42),
                 installed_s: 0,
@@ -359,17 +487,34 @@ mod tests {
         assert!(compared(9, 9).contains("no route has become worse"));
         assert!(compared(9, 0).contains("no requests to compare yet"));
         assert!(compared(0, 9).contains("no requests before it"));
-        let routes = UnusedRoutes { from_s: clock::unix_s() - 3_600, routes: Vec::new(), silent: Vec::new() };
+        let routes = UnusedRoutes {
+            from_s: clock::unix_s() - 3_600,
+            routes: Vec::new(),
+            silent: Vec::new(),
+        };
         let text = |period_s| unused(&routes, period_s, &NodeNames::default());
         assert!(text(86_400).contains("only 60m") && !text(3_600).contains("only"));
     }
 
     #[test]
     fn only_the_cluster_says_what_is_worse() {
-        let side = |requests, errors| ComparedSide { requests, client_errors: 0, errors, p99_ms: None };
-        let route = ComparedRoute { route: "a".into(), before: side(44, 0), after: side(3, 3), worse: None };
+        let side = |requests, errors| ComparedSide {
+            requests,
+            client_errors: 0,
+            errors,
+            p99_ms: None,
+        };
+        let route = ComparedRoute {
+            route: "a".into(),
+            before: side(44, 0),
+            after: side(3, 3),
+            worse: None,
+        };
         assert_eq!(compared_row(&route)[9], "");
         let worse = Some(Worse::Redirects { from: 0.0, to: 1.0 });
-        assert_eq!(compared_row(&ComparedRoute { worse, ..route })[9], "redirects");
+        assert_eq!(
+            compared_row(&ComparedRoute { worse, ..route })[9],
+            "redirects"
+        );
     }
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use model::{
     Name,
-    api::{CommonParameters, DrainRequest, DrainTarget, GetTargetHealth, TargetHealthReport, UndrainTarget},
+    api::{
+        CommonParameters, DrainRequest, DrainTarget, GetTargetHealth, TargetHealthReport,
+        UndrainTarget,
+    },
     drain::canonical_address,
     duration,
 };
@@ -46,25 +49,55 @@ impl Drain {
     /// Drains the target, and waits until it is idle.
     pub(super) async fn begin(self, global: &Global) -> Result<(), Failure> {
         let (client, (body, common)) = (global.client()?, self.request());
-        client.send(Call::new(&DrainTarget { name: self.upstream.clone() }, &body, &common)).await?;
-        let all = GetTargetHealth { upstream: Some(self.upstream.clone()), target: None };
-        if client.call(&all).await.is_ok_and(|all| all.targets == all.out) {
-            output::note(&format!("warning: no other target of upstream {} is in use", self.upstream));
+        client
+            .send(Call::new(
+                &DrainTarget {
+                    name: self.upstream.clone(),
+                },
+                &body,
+                &common,
+            ))
+            .await?;
+        let all = GetTargetHealth {
+            upstream: Some(self.upstream.clone()),
+            target: None,
+        };
+        if client
+            .call(&all)
+            .await
+            .is_ok_and(|all| all.targets == all.out)
+        {
+            output::note(&format!(
+                "warning: no other target of upstream {} is in use",
+                self.upstream
+            ));
         }
         let report = self.wait(global, &client, "idle", pending_drain).await?;
         let target = sanitize(&self.target);
-        output::print(global.output, &report, |_| format!("{target} is drained, and has no open requests\n"))
+        output::print(global.output, &report, |_| {
+            format!("{target} is drained, and has no open requests\n")
+        })
     }
 
     /// Ends the drain, and waits until the nodes know that.
     pub(super) async fn end(self, global: &Global) -> Result<(), Failure> {
         let (client, (body, common)) = (global.client()?, self.request());
-        let result =
-            client.send(Call::new(&UndrainTarget { name: self.upstream.clone() }, &body, &common)).await?;
+        let result = client
+            .send(Call::new(
+                &UndrainTarget {
+                    name: self.upstream.clone(),
+                },
+                &body,
+                &common,
+            ))
+            .await?;
         let address = canonical_address(&self.target);
-        let pending =
-            |report: &TargetHealthReport, names: &NodeNames| pending_undrain(report, names, &address);
-        let report = self.wait(global, &client, "undrained on all nodes", pending).await?;
+        let pending = |report: &TargetHealthReport, names: &NodeNames| {
+            pending_undrain(report, names, &address)
+        };
+        let report = self
+            .wait(global, &client, "undrained on all nodes", pending)
+            .await?;
         let target = sanitize(&self.target);
         let mut text = if result.was_drained {
             format!("the drain of {target} has ended\n")
@@ -72,16 +105,31 @@ impl Drain {
             format!("{target} was not drained, so nothing was changed\n")
         };
         for item in report.items.iter().filter(|item| item.state != "in_use") {
-            let why = item.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-            text.push_str(&sanitize(&format!("{} is still {}{why}", item.target, item.summary)));
+            let why = item
+                .why
+                .as_ref()
+                .map(|why| format!(": {why}"))
+                .unwrap_or_default();
+            text.push_str(&sanitize(&format!(
+                "{} is still {}{why}",
+                item.target, item.summary
+            )));
             text.push('\n');
         }
         output::print(global.output, &report, |_| text)
     }
 
     fn request(&self) -> (DrainRequest, CommonParameters) {
-        let common = CommonParameters { message: self.message.clone(), ..CommonParameters::default() };
-        (DrainRequest { target: self.target.clone() }, common)
+        let common = CommonParameters {
+            message: self.message.clone(),
+            ..CommonParameters::default()
+        };
+        (
+            DrainRequest {
+                target: self.target.clone(),
+            },
+            common,
+        )
     }
 
     /// Polls the state of the target for at most `--timeout`. `pending` returns the reasons to wait
@@ -93,8 +141,10 @@ impl Drain {
         goal: &str,
         pending: impl Fn(&TargetHealthReport, &NodeNames) -> Vec<String>,
     ) -> Result<TargetHealthReport, Failure> {
-        let query =
-            GetTargetHealth { upstream: Some(self.upstream.clone()), target: Some(self.target.clone()) };
+        let query = GetTargetHealth {
+            upstream: Some(self.upstream.clone()),
+            target: Some(self.target.clone()),
+        };
         let mut lines = Vec::new();
         let polling = Box::pin(async {
             let names = client.node_names().await;
@@ -105,9 +155,13 @@ impl Drain {
                         reasons => reasons,
                     },
                     // The node may be restarting.
-                    Err(failure) if matches!(failure.exit, UNAVAILABLE | TIMEOUT) => vec![failure.text],
+                    Err(failure) if matches!(failure.exit, UNAVAILABLE | TIMEOUT) => {
+                        vec![failure.text]
+                    }
                     // The upstream was deleted.
-                    Err(failure) if failure.exit == NOT_FOUND => return Ok(TargetHealthReport::default()),
+                    Err(failure) if failure.exit == NOT_FOUND => {
+                        return Ok(TargetHealthReport::default());
+                    }
                     Err(failure) => return Err(failure),
                 };
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -115,9 +169,17 @@ impl Drain {
         });
         let waited = tokio::time::timeout(global.timeout, polling).await;
         waited.unwrap_or_else(|_| {
-            let text = format!("{} is not {goal} after {}", self.target, duration::format(global.timeout));
-            let hint = "the change stays. To wait longer, repeat the command with a longer --timeout";
-            Err(Failure { lines, ..Failure::unknown(text).hint(hint) })
+            let text = format!(
+                "{} is not {goal} after {}",
+                self.target,
+                duration::format(global.timeout)
+            );
+            let hint =
+                "the change stays. To wait longer, repeat the command with a longer --timeout";
+            Err(Failure {
+                lines,
+                ..Failure::unknown(text).hint(hint)
+            })
         })
     }
 }
@@ -136,13 +198,24 @@ fn pending_drain(report: &TargetHealthReport, names: &NodeNames) -> Vec<String> 
             }
         }
     }
-    lines.extend(report.silent.iter().map(|id| format!("{} does not answer", names.name(*id))));
+    lines.extend(
+        report
+            .silent
+            .iter()
+            .map(|id| format!("{} does not answer", names.name(*id))),
+    );
     lines
 }
 
 /// Other drains can also match the target, and these stay.
 fn pending_undrain(report: &TargetHealthReport, names: &NodeNames, address: &str) -> Vec<String> {
-    let drained = report.items.iter().filter(|item| item.drain.as_deref() == Some(address));
-    let late = drained.flat_map(|item| &item.nodes).filter(|node| node.has_drain);
-    late.map(|node| format!("{} still has the drain", names.name(node.node_id))).collect()
+    let drained = report
+        .items
+        .iter()
+        .filter(|item| item.drain.as_deref() == Some(address));
+    let late = drained
+        .flat_map(|item| &item.nodes)
+        .filter(|node| node.has_drain);
+    late.map(|node| format!("{} still has the drain", names.name(node.node_id)))
+        .collect()
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use model::{
     Name,
-    api::{CommonParameters, DeregisterResult, DeregisterTarget, NoBody, RegisterTarget, Registration},
+    api::{
+        CommonParameters, DeregisterResult, DeregisterTarget, NoBody, RegisterTarget, Registration,
+    },
     duration,
 };
 use tokio::{
@@ -71,7 +73,10 @@ impl Stop {
         let listen = |kind: SignalKind| {
             signal(kind).map_err(|error| Failure::refused(format!("can't handle signals: {error}")))
         };
-        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
     }
 
     async fn requested(&mut self) {
@@ -99,9 +104,20 @@ impl Register {
     /// A signal does not cancel a renewal, which could otherwise overtake the deregistration. Fails at
     /// the signal if no request has reached a node, because there is nothing to deregister then.
     async fn renew_until(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
-        let Host { upstream, target, .. } = &self.host;
-        let operation = RegisterTarget { name: upstream.clone(), address: target.clone() };
-        let call = Call::new(&operation, &Registration { ttl: Some(self.ttl) }, &self.host.common());
+        let Host {
+            upstream, target, ..
+        } = &self.host;
+        let operation = RegisterTarget {
+            name: upstream.clone(),
+            address: target.clone(),
+        };
+        let call = Call::new(
+            &operation,
+            &Registration {
+                ttl: Some(self.ttl),
+            },
+            &self.host.common(),
+        );
         let (mut may_have_arrived, mut has_registered, mut is_failing) = (false, false, false);
         loop {
             let began = Instant::now();
@@ -110,13 +126,17 @@ impl Register {
             let next = match result {
                 Ok(_) => {
                     if is_failing || !has_registered {
-                        output::note(&sanitize(&format!("{target} is registered in upstream {upstream}")));
+                        output::note(&sanitize(&format!(
+                            "{target} is registered in upstream {upstream}"
+                        )));
                     }
                     (has_registered, is_failing) = (true, false);
                     began + self.ttl / 3
                 }
                 // A wrong change of the upstream may be undone, and must not end all its registrars.
-                Err(failure) if is_temporary(&failure) || (has_registered && failure.exit != AUTH) => {
+                Err(failure)
+                    if is_temporary(&failure) || (has_registered && failure.exit != AUTH) =>
+                {
                     if !is_failing {
                         output::note(&format!("{}\ntrying again", failure.to_string().trim_end()));
                     }
@@ -134,7 +154,9 @@ impl Register {
         }
         match may_have_arrived {
             true => Ok(()),
-            false => Err(Failure::unavailable(format!("{target} was not registered: no node was reached"))),
+            false => Err(Failure::unavailable(format!(
+                "{target} was not registered: no node was reached"
+            ))),
         }
     }
 }
@@ -155,7 +177,10 @@ impl Host {
         client: &Client,
         mut result: Option<DeregisterResult>,
     ) -> Result<(), Failure> {
-        let mut lines = result.as_ref().map(|result| result.pending.clone()).unwrap_or_default();
+        let mut lines = result
+            .as_ref()
+            .map(|result| result.pending.clone())
+            .unwrap_or_default();
         let polling = Box::pin(async {
             while result.is_none() || !lines.is_empty() {
                 // A dry run does not end the lease of a host that has registered again.
@@ -180,28 +205,54 @@ impl Host {
         });
         let waited = timeout(global.timeout, polling).await;
         waited.unwrap_or_else(|_| Err(self.timed_out(global.timeout, result.is_some(), lines)))?;
-        let result = DeregisterResult { pending: Vec::new(), ..result.unwrap_or_default() };
-        let state = if result.was_registered { "is deregistered" } else { "was not registered" };
+        let result = DeregisterResult {
+            pending: Vec::new(),
+            ..result.unwrap_or_default()
+        };
+        let state = if result.was_registered {
+            "is deregistered"
+        } else {
+            "was not registered"
+        };
         let target = sanitize(&self.target);
-        output::print(global.output, &result, |_| format!("{target} {state}, and has no open requests\n"))
+        output::print(global.output, &result, |_| {
+            format!("{target} {state}, and has no open requests\n")
+        })
     }
 
     fn timed_out(&self, limit: Duration, is_deregistered: bool, lines: Vec<String>) -> Failure {
-        let Self { upstream, target, .. } = self;
-        let state = if is_deregistered { "is deregistered, but not idle" } else { "may still be registered" };
+        let Self {
+            upstream, target, ..
+        } = self;
+        let state = if is_deregistered {
+            "is deregistered, but not idle"
+        } else {
+            "may still be registered"
+        };
         let text = format!("{target} {state} after {}", duration::format(limit));
-        let hint = format!("to wait longer: gwctl upstream deregister {upstream} {target} --timeout 10m");
-        Failure { lines, ..Failure::unknown(text).hint(hint) }
+        let hint =
+            format!("to wait longer: gwctl upstream deregister {upstream} {target} --timeout 10m");
+        Failure {
+            lines,
+            ..Failure::unknown(text).hint(hint)
+        }
     }
 
     fn deregistration(&self, is_dry_run: bool) -> Call<DeregisterResult> {
         let (name, address) = (self.upstream.clone(), self.target.clone());
-        let operation = DeregisterTarget { name, address, dry_run: is_dry_run.then_some(true) };
+        let operation = DeregisterTarget {
+            name,
+            address,
+            dry_run: is_dry_run.then_some(true),
+        };
         Call::new(&operation, &NoBody, &self.common())
     }
 
     fn common(&self) -> CommonParameters {
-        CommonParameters { message: self.message.clone(), ..CommonParameters::default() }
+        CommonParameters {
+            message: self.message.clone(),
+            ..CommonParameters::default()
+        }
     }
 }
 

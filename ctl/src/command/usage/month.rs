@@ -30,14 +30,23 @@ impl Month {
     /// Parses `2026-11`, or `last` for the previous month.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let first_day = match text {
-            "last" => Timestamp::now().to_zoned(TimeZone::UTC).date().first_of_month().checked_sub(1.month()),
+            "last" => Timestamp::now()
+                .to_zoned(TimeZone::UTC)
+                .date()
+                .first_of_month()
+                .checked_sub(1.month()),
             _ => format!("{text}-01").parse::<Date>(),
         };
-        let start_s =
-            |day: Date| u64::try_from(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second()).ok();
+        let start_s = |day: Date| {
+            u64::try_from(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second()).ok()
+        };
         let month = first_day.ok().and_then(|day| {
             let (from_s, to_s) = (start_s(day)?, start_s(day.checked_add(1.month()).ok()?)?);
-            Some(Self { name: day.strftime("%Y-%m").to_string(), from_s, to_s })
+            Some(Self {
+                name: day.strftime("%Y-%m").to_string(),
+                from_s,
+                to_s,
+            })
         });
         month.ok_or_else(|| format!("{text:?} is not a month: write 2026-11 or last"))
     }
@@ -49,15 +58,23 @@ impl Month {
         client: &Client,
         consumer: Option<Name>,
     ) -> Result<(), Failure> {
-        let period = TrafficPeriod { since: None, from_s: Some(self.from_s), to_s: Some(self.to_s) };
+        let period = TrafficPeriod {
+            since: None,
+            from_s: Some(self.from_s),
+            to_s: Some(self.to_s),
+        };
         let consumer = consumer.as_ref().map(Name::to_string);
-        let report = client.call(&GetAdmittedRequests { period, consumer }).await?;
+        let report = client
+            .call(&GetAdmittedRequests { period, consumer })
+            .await?;
         output::print(global.output, &report, |report| match global.output {
             Format::Csv => self.csv(report),
             _ => self.table(report),
         })?;
         let begins = report.from_s.filter(|from_s| *from_s > self.from_s);
-        if let Some(begins) = begins.and_then(|from_s| Timestamp::from_second(from_s.try_into().ok()?).ok()) {
+        if let Some(begins) =
+            begins.and_then(|from_s| Timestamp::from_second(from_s.try_into().ok()?).ok())
+        {
             output::note(&format!(
                 "Note: the statistics begin at {}.",
                 begins.strftime("%Y-%m-%d %H:%M UTC")
@@ -66,24 +83,48 @@ impl Month {
         if clock::unix_s() < self.to_s {
             output::note(&format!("Note: {} has not ended yet.", self.name));
         }
-        let gaps = gaps(&report, &client.node_names().await.with_former(&report.former));
-        gaps.iter().for_each(|gap| output::note(&format!("Warning: {gap}")));
-        if gaps.is_empty() { Ok(()) } else { Err(Failure::found()) }
+        let gaps = gaps(
+            &report,
+            &client.node_names().await.with_former(&report.former),
+        );
+        gaps.iter()
+            .for_each(|gap| output::note(&format!("Warning: {gap}")));
+        if gaps.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::found())
+        }
     }
 
     fn table(&self, report: &AdmittedReport) -> String {
         let labels = label_names(report);
-        let head = ["consumer", "admitted", "refused", "failed"].into_iter().chain(labels.iter().copied());
+        let head = ["consumer", "admitted", "refused", "failed"]
+            .into_iter()
+            .chain(labels.iter().copied());
         let head: Vec<String> = head.map(str::to_uppercase).collect();
-        let mut table = Table::new(&head.iter().map(String::as_str).collect::<Vec<_>>()).with_numbers(1..4);
-        report.items.iter().for_each(|item| table.row(cells(item, &labels, count)));
-        let admitted = report.items.iter().fold(0, |sum: u64, item| sum.saturating_add(item.admitted));
-        format!("{}Admitted in {} (UTC): {}\n", table.text(), self.name, count(admitted))
+        let mut table =
+            Table::new(&head.iter().map(String::as_str).collect::<Vec<_>>()).with_numbers(1..4);
+        report
+            .items
+            .iter()
+            .for_each(|item| table.row(cells(item, &labels, count)));
+        let admitted = report
+            .items
+            .iter()
+            .fold(0, |sum: u64, item| sum.saturating_add(item.admitted));
+        format!(
+            "{}Admitted in {} (UTC): {}\n",
+            table.text(),
+            self.name,
+            count(admitted)
+        )
     }
 
     fn csv(&self, report: &AdmittedReport) -> String {
         let labels = label_names(report);
-        let mut head = ["consumer", "admitted", "refused", "failed"].map(str::to_owned).to_vec();
+        let mut head = ["consumer", "admitted", "refused", "failed"]
+            .map(str::to_owned)
+            .to_vec();
         head.extend(labels.iter().map(|name| format!("label:{name}")));
         head.insert(0, "month".to_owned());
         let rows = report.items.iter().map(|item| {
@@ -97,13 +138,26 @@ impl Month {
 
 /// Returns the names of the labels that any consumer has.
 fn label_names(report: &AdmittedReport) -> BTreeSet<&str> {
-    report.items.iter().flat_map(|item| item.labels.keys()).map(String::as_str).collect()
+    report
+        .items
+        .iter()
+        .flat_map(|item| item.labels.keys())
+        .map(String::as_str)
+        .collect()
 }
 
-fn cells(item: &ConsumerRequests, labels: &BTreeSet<&str>, number: fn(u64) -> String) -> Vec<String> {
+fn cells(
+    item: &ConsumerRequests,
+    labels: &BTreeSet<&str>,
+    number: fn(u64) -> String,
+) -> Vec<String> {
     let mut cells = vec![item.consumer.clone()];
     cells.extend([item.admitted, item.refused, item.failed].map(number));
-    cells.extend(labels.iter().map(|name| item.labels.get(*name).cloned().unwrap_or_default()));
+    cells.extend(
+        labels
+            .iter()
+            .map(|name| item.labels.get(*name).cloned().unwrap_or_default()),
+    );
     cells
 }
 
@@ -114,14 +168,20 @@ fn gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
         gaps.push("no node has statistics for this month".to_owned());
     }
     for node in report.silent.iter().map(|id| names.name(*id)) {
-        gaps.push(format!("node {node} did not respond, so some of its requests may be missing"));
+        gaps.push(format!(
+            "node {node} did not respond, so some of its requests may be missing"
+        ));
     }
     for node in report.left.iter().map(|id| names.name(*id)) {
-        gaps.push(format!("node {node} has left the cluster, and some of its requests may be missing"));
+        gaps.push(format!(
+            "node {node} has left the cluster, and some of its requests may be missing"
+        ));
     }
     if report.unassigned > 0 {
         let requests = count(report.unassigned);
-        gaps.push(format!("{requests} requests are missing: there are too many pairs of route and consumer"));
+        gaps.push(format!(
+            "{requests} requests are missing: there are too many pairs of route and consumer"
+        ));
     }
     gaps
 }
@@ -151,7 +211,10 @@ mod tests {
         .unwrap();
         let csv = Month::parse("2026-11").unwrap().csv(&report);
         let head = "month,consumer,admitted,refused,failed,label:customer";
-        assert_eq!(csv, format!("{head}\n2026-11,acme,3000,6,1,4711\n2026-11,idle,0,0,0,\n"));
+        assert_eq!(
+            csv,
+            format!("{head}\n2026-11,acme,3000,6,1,4711\n2026-11,idle,0,0,0,\n")
+        );
         assert!(gaps(&report, &NodeNames::default())[0].starts_with("node 3 did not respond"));
     }
 }

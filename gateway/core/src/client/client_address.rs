@@ -39,7 +39,11 @@ pub struct ClientAddress {
 
 impl From<IpAddr> for ClientAddress {
     fn from(address: IpAddr) -> Self {
-        Self { nearest: address.to_canonical(), is_exact: true, is_proxy: false }
+        Self {
+            nearest: address.to_canonical(),
+            is_exact: true,
+            is_proxy: false,
+        }
     }
 }
 
@@ -47,21 +51,42 @@ impl ClientAddress {
     /// Returns the address of the client behind this peer. If the peer is trusted, this is the last
     /// address in `X-Forwarded-For` that does not belong to a trusted proxy.
     pub fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Cidr]) -> Self {
-        let is_trusted = |address: IpAddr| trusted_proxies.iter().any(|range| range.contains(address));
-        let mut client = Self { is_proxy: true, ..Self::from(peer) };
+        let is_trusted =
+            |address: IpAddr| trusted_proxies.iter().any(|range| range.contains(address));
+        let mut client = Self {
+            is_proxy: true,
+            ..Self::from(peer)
+        };
         let lines = headers.get_all(X_FORWARDED_FOR);
-        for node in lines.iter().rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
+        for node in lines
+            .iter()
+            .rev()
+            .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','))
+        {
             match read(node) {
                 Some(address) => client.nearest = address,
-                None => return Self { is_exact: false, ..client },
+                None => {
+                    return Self {
+                        is_exact: false,
+                        ..client
+                    };
+                }
             }
             if !is_trusted(client.nearest) {
-                return Self { is_proxy: false, ..client };
+                return Self {
+                    is_proxy: false,
+                    ..client
+                };
             }
         }
         let is_unread = !headers.contains_key(X_FORWARDED_FOR)
-            && IGNORED_HEADERS.iter().any(|name| headers.contains_key(name));
-        Self { is_exact: !is_unread, ..client }
+            && IGNORED_HEADERS
+                .iter()
+                .any(|name| headers.contains_key(name));
+        Self {
+            is_exact: !is_unread,
+            ..client
+        }
     }
 
     /// Returns the client's address, or `None` if a trusted proxy reports something that is not an
@@ -87,11 +112,15 @@ impl ClientAddress {
 /// quotes (RFC 7239, section 6). Returns `None` for `unknown` and for obfuscated identifiers.
 fn read(node: &[u8]) -> Option<IpAddr> {
     let node = std::str::from_utf8(node).ok()?.trim_matches([' ', '\t']);
-    let node = node.strip_prefix('"').and_then(|node| node.strip_suffix('"')).unwrap_or(node);
+    let node = node
+        .strip_prefix('"')
+        .and_then(|node| node.strip_suffix('"'))
+        .unwrap_or(node);
     let address = if let Some(bracketed) = node.strip_prefix('[') {
         let (address, port) = bracketed.split_once(']')?;
         let is_v6 = address.contains(':');
-        (is_v6 && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port))).then_some(address)?
+        (is_v6 && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port)))
+            .then_some(address)?
     } else {
         match node.split_once(':') {
             Some((address, port)) if !port.contains(':') => is_port(port).then_some(address)?,
@@ -102,7 +131,10 @@ fn read(node: &[u8]) -> Option<IpAddr> {
         Some((address, zone)) if address.contains(':') && !zone.is_empty() => address,
         _ => address,
     };
-    address.parse().ok().map(|address: IpAddr| address.to_canonical())
+    address
+        .parse()
+        .ok()
+        .map(|address: IpAddr| address.to_canonical())
 }
 
 /// True for a number, or an obfuscated identifier (RFC 7239, section 6.3).
@@ -110,7 +142,9 @@ fn is_port(text: &str) -> bool {
     match text.strip_prefix('_') {
         Some(name) => {
             !name.is_empty()
-                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
         }
         None => text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<u16>().is_ok(),
     }
@@ -164,13 +198,24 @@ mod tests {
 
     #[test]
     fn the_client_is_the_last_address_that_is_no_trusted_proxy() {
-        let trusted = ["10.0.0.0/8".parse().unwrap(), "2001:db8:1::/48".parse().unwrap()];
+        let trusted = [
+            "10.0.0.0/8".parse().unwrap(),
+            "2001:db8:1::/48".parse().unwrap(),
+        ];
         let proxy: IpAddr = [10, 0, 0, 1].into();
         for (lines, nearest, is_exact) in [
             (&["203.0.113.7"][..], "203.0.113.7", true),
             (&[], "10.0.0.1", true),
             (&["192.0.2.6, 203.0.113.7:1"], "203.0.113.7", true),
-            (&["192.0.2.6", "203.0.113.7:1, [2001:db8:1::2]:80", "10.0.0.2:80"], "203.0.113.7", true),
+            (
+                &[
+                    "192.0.2.6",
+                    "203.0.113.7:1, [2001:db8:1::2]:80",
+                    "10.0.0.2:80",
+                ],
+                "203.0.113.7",
+                true,
+            ),
             (&["unknown, 203.0.113.7"], "203.0.113.7", true),
             (&["203.0.113.7, unknown"], "10.0.0.1", false),
             (&["203.0.113.7, unknown, 10.0.0.2"], "10.0.0.2", false),
@@ -179,7 +224,9 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             lines.iter().for_each(|line| {
-                headers.try_append(X_FORWARDED_FOR, HeaderValue::from_static(line)).unwrap();
+                headers
+                    .try_append(X_FORWARDED_FOR, HeaderValue::from_static(line))
+                    .unwrap();
             });
             let client = ClientAddress::behind(proxy, &headers, &trusted);
             let want = (nearest.parse().unwrap(), is_exact);
@@ -196,7 +243,10 @@ mod tests {
             headers.clear();
             headers.insert(name, HeaderValue::from_static("203.0.113.7"));
             let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
-            assert_eq!((client.exact(), client.nearest()), (None, IpAddr::from([10, 0, 0, 1])));
+            assert_eq!(
+                (client.exact(), client.nearest()),
+                (None, IpAddr::from([10, 0, 0, 1]))
+            );
         }
         headers.insert(X_FORWARDED_FOR, HeaderValue::from_static("203.0.113.7"));
         let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);

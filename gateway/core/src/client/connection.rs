@@ -100,14 +100,18 @@ impl Watch {
     /// Records bytes read from the client. This does not extend the timeout for the request head,
     /// so a client gains nothing by sending the head byte by byte.
     pub(crate) fn record_read(&self, bytes: usize) {
-        self.sending.record_bytes(timer::now_ms(), bytes, self.rate_min);
+        self.sending
+            .record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
     /// Records the result of a write to the client.
     pub(crate) fn record_write(&self, written: &Poll<io::Result<usize>>) {
         match written {
             Poll::Pending => self.reading.start_waiting(timer::now_ms()),
-            Poll::Ready(Ok(bytes)) => self.reading.record_bytes(timer::now_ms(), *bytes, self.rate_min),
+            Poll::Ready(Ok(bytes)) => {
+                self.reading
+                    .record_bytes(timer::now_ms(), *bytes, self.rate_min)
+            }
             Poll::Ready(Err(_)) => {}
         }
     }
@@ -115,7 +119,8 @@ impl Watch {
     fn record_written(&self, bytes: u64, is_waiting: bool) {
         if bytes > 0 {
             let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-            self.reading.record_bytes(timer::now_ms(), bytes, self.rate_min);
+            self.reading
+                .record_bytes(timer::now_ms(), bytes, self.rate_min);
         }
         if is_waiting {
             self.reading.start_waiting(timer::now_ms());
@@ -183,12 +188,16 @@ impl Connection {
         Self {
             peer,
             local: None,
-            peer_value: HeaderValue::try_from(address).unwrap_or(HeaderValue::from_static("unknown")),
+            peer_value: HeaderValue::try_from(address)
+                .unwrap_or(HeaderValue::from_static("unknown")),
             trusted,
             is_identity_trusted: false,
             secure,
             port: 0,
-            watch: Rc::new(Watch { rate_min, ..Watch::default() }),
+            watch: Rc::new(Watch {
+                rate_min,
+                ..Watch::default()
+            }),
             host: LastHost::default(),
             handshake: OnceCell::new(),
             streams: Streams::default(),
@@ -216,10 +225,16 @@ impl Connection {
 
     /// Returns the client's certificate, if it counts for this host. It does not count if only the
     /// CA of another host has verified it.
-    pub fn certificate_for(&self, host: &str, certificates: &Certificates) -> Option<&ClientCertificate> {
+    pub fn certificate_for(
+        &self,
+        host: &str,
+        certificates: &Certificates,
+    ) -> Option<&ClientCertificate> {
         let handshake = self.handshake.get()?;
         let client = handshake.client.as_deref()?;
-        certificates.verifies_with(host, handshake.context).then_some(client)
+        certificates
+            .verifies_with(host, handshake.context)
+            .then_some(client)
     }
 
     /// Returns all certificates that the client has sent.
@@ -230,20 +245,37 @@ impl Connection {
     /// True if the connection may carry requests for this host. Over TLS, this depends on the
     /// certificate of the handshake, and the client's certificate must not be revoked or expired.
     pub fn may_request(&self, host: &str, certificates: &Certificates) -> bool {
-        let Some(handshake) = self.handshake.get() else { return true };
+        let Some(handshake) = self.handshake.get() else {
+            return true;
+        };
         // A resumed session is not verified again, and gets a new ticket each time.
-        if handshake.client.as_ref().is_some_and(|client| client.info.not_after_s < base::clock::unix_s()) {
+        if handshake
+            .client
+            .as_ref()
+            .is_some_and(|client| client.info.not_after_s < base::clock::unix_s())
+        {
             return false;
         }
 
-        !handshake.chain.as_ref().is_some_and(|chain| certificates.is_revoked(chain))
+        !handshake
+            .chain
+            .as_ref()
+            .is_some_and(|chain| certificates.is_revoked(chain))
             && certificates.may_serve(host, handshake.context)
     }
 
     /// Returns the listener on which the requests of this connection arrive.
     pub fn arrival(&self) -> Arrival {
-        let listener = if self.secure { Listener::ProxyTls } else { Listener::Proxy };
-        Arrival { listener, port: self.port, is_trusted: self.trusted }
+        let listener = if self.secure {
+            Listener::ProxyTls
+        } else {
+            Listener::Proxy
+        };
+        Arrival {
+            listener,
+            port: self.port,
+            is_trusted: self.trusted,
+        }
     }
 
     /// Waits while it is unknown whether the client has left or has only closed its sending side.
@@ -263,13 +295,16 @@ impl Connection {
 
     /// True if the connection is new and has not carried a request.
     pub fn is_fresh(&self) -> bool {
-        !self.used.get() && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < NEW_CONNECTION_GRACE_MS
+        !self.used.get()
+            && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < NEW_CONNECTION_GRACE_MS
     }
 
     /// True if the connection has had no exchange for this long, and no request is arriving.
     pub fn is_idle_for(&self, time: Duration) -> bool {
         let idle_ms = timer::now_ms().saturating_sub(self.idle_since_ms.get());
-        self.exchanges.get() == 0 && self.watch.head_since_ms.get() == 0 && idle_ms >= timer::millis(time)
+        self.exchanges.get() == 0
+            && self.watch.head_since_ms.get() == 0
+            && idle_ms >= timer::millis(time)
     }
 
     /// Marks the connection as busy until the guard is dropped. For work other than requests.
@@ -350,7 +385,9 @@ impl Connection {
         }
         let head_since = watch.head_since_ms.get();
         if over(head_since, timer::millis(limits.header_timeout)) {
-            return self.request_end(Ending::Now).then_some(Limit::HeaderTimeout);
+            return self
+                .request_end(Ending::Now)
+                .then_some(Limit::HeaderTimeout);
         }
         let idle = self.is_idle_for(limits.idle_timeout);
         (idle && self.request_end(Ending::AfterExchanges)).then_some(Limit::IdleTimeout)
@@ -439,7 +476,11 @@ mod tests {
             client.info.not_after_s = not_after_s;
             let connection = Connection::new(([127, 0, 0, 1], 1).into(), false, 0, true);
             let context = ClientAuthContext([1; 32]);
-            connection.set_handshake(Handshake { context, client: Some(client), chain: None });
+            connection.set_handshake(Handshake {
+                context,
+                client: Some(client),
+                chain: None,
+            });
             assert_eq!(connection.may_request("a.example", &certificates), expected);
         }
     }

@@ -40,10 +40,19 @@ pub fn is_requested(response: &HeaderMap) -> bool {
 /// commas are treated as separators too; at worst, a connection is then pinned needlessly.
 fn has_connection_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.get_all(name).iter().any(|value| {
-        value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).any(|part| {
-            let end = part.iter().position(|byte| !byte.is_ascii_alphanumeric()).unwrap_or(part.len());
-            SCHEMES.iter().any(|scheme| part[..end].eq_ignore_ascii_case(scheme))
-        })
+        value
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .map(<[u8]>::trim_ascii)
+            .any(|part| {
+                let end = part
+                    .iter()
+                    .position(|byte| !byte.is_ascii_alphanumeric())
+                    .unwrap_or(part.len());
+                SCHEMES
+                    .iter()
+                    .any(|scheme| part[..end].eq_ignore_ascii_case(scheme))
+            })
     })
 }
 
@@ -67,7 +76,9 @@ impl LoginOwner {
 /// A dropped owner equals no other owner, so its connections serve no further request.
 impl PartialEq for LoginOwner {
     fn eq(&self, other: &Self) -> bool {
-        self.connection.ptr_eq(&other.connection) && self.address == other.address && !self.is_gone()
+        self.connection.ptr_eq(&other.connection)
+            && self.address == other.address
+            && !self.is_gone()
     }
 }
 
@@ -84,7 +95,10 @@ impl Logins {
     /// Returns the key that pins upstream connections to this client connection and client address.
     pub fn owner(&self, address: IpAddr) -> LoginOwner {
         let connection = Rc::downgrade(self.alive.get_or_init(Rc::default));
-        LoginOwner { connection, address: Some(address) }
+        LoginOwner {
+            connection,
+            address: Some(address),
+        }
     }
 
     /// Records a login at this target, as the most recent one.
@@ -141,8 +155,12 @@ mod tests {
                 (header::PROXY_AUTHENTICATE, is_requested),
             ] {
                 let mut headers = HeaderMap::new();
-                headers.try_append(name.clone(), HeaderValue::from_static("Basic x")).unwrap();
-                headers.try_append(name.clone(), HeaderValue::from_static(value)).unwrap();
+                headers
+                    .try_append(name.clone(), HeaderValue::from_static("Basic x"))
+                    .unwrap();
+                headers
+                    .try_append(name.clone(), HeaderValue::from_static(value))
+                    .unwrap();
                 assert_eq!(check(&headers), is_login, "{name}: {value}");
             }
         }
@@ -157,8 +175,13 @@ mod tests {
         assert_eq!(logins.targets.borrow().last(), Some(&15));
         let [one, two] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         let owner = logins.owner(one);
-        assert!(owner == logins.owner(one) && owner != Logins::default().owner(one) && !owner.is_gone());
-        assert!(owner != logins.owner(two), "another client of the same proxy");
+        assert!(
+            owner == logins.owner(one) && owner != Logins::default().owner(one) && !owner.is_gone()
+        );
+        assert!(
+            owner != logins.owner(two),
+            "another client of the same proxy"
+        );
         drop(logins);
         assert!(owner.is_gone() && LoginOwner::default().is_gone());
     }

@@ -84,7 +84,12 @@ impl<B, F: BodyFilter> FilteredBody<B, F> {
 
 impl<B: Body<Data = Bytes, Error = BodyError> + Unpin, F: BodyFilter> FilteredBody<B, F> {
     pub(super) fn new(source: B, filter: F) -> Self {
-        let mut body = Self { source, filter, end: None, trailers: None };
+        let mut body = Self {
+            source,
+            filter,
+            end: None,
+            trailers: None,
+        };
         // An empty body may never be polled.
         if body.source.is_end_stream() {
             body.end(BodyEnd::Complete);
@@ -195,7 +200,11 @@ mod tests {
 
     impl BodyFilter for Watcher {
         fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
-            if data == "bad" { Err(BodyError::Short) } else { Ok(data) }
+            if data == "bad" {
+                Err(BodyError::Short)
+            } else {
+                Ok(data)
+            }
         }
 
         fn end(&mut self, end: BodyEnd) {
@@ -216,7 +225,11 @@ mod tests {
             body.filter(Watcher(ends.clone()));
             if is_read {
                 assert!(body.frame().await.is_some());
-                assert_eq!(*ends.borrow(), [expected], "the filter knows before the receiver");
+                assert_eq!(
+                    *ends.borrow(),
+                    [expected],
+                    "the filter knows before the receiver"
+                );
             }
             drop(body);
             assert_eq!(*ends.borrow(), [expected], "{text}");

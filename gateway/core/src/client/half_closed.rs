@@ -31,7 +31,9 @@ pub(super) struct HalfClosed {
 
 impl HalfClosed {
     pub(super) fn new() -> Self {
-        Self { next_check: Box::pin(tokio::time::sleep(TICK)) }
+        Self {
+            next_check: Box::pin(tokio::time::sleep(TICK)),
+        }
     }
 
     /// Waits for a TCP reset from the client.
@@ -52,14 +54,19 @@ pub(super) fn socket(io: &Io) -> Option<&Socket> {
         Io::Tcp(socket) => Some(socket),
         Io::Layered(layer) => {
             let layer: &dyn Any = &**layer;
-            layer.downcast_ref::<TlsStream<Watched>>().map(|tls| tls.get_ref().0.inner())
+            layer
+                .downcast_ref::<TlsStream<Watched>>()
+                .map(|tls| tls.get_ref().0.inner())
         }
     }
 }
 
 /// Removes the status line prefix that was sent early. The response starts at `at`.
 pub(super) fn remove_status_line_prefix(out: &mut Vec<u8>, at: usize) {
-    if out.get(at..).is_some_and(|head| head.starts_with(STATUS_LINE_PREFIX)) {
+    if out
+        .get(at..)
+        .is_some_and(|head| head.starts_with(STATUS_LINE_PREFIX))
+    {
         out.drain(at..at + STATUS_LINE_PREFIX.len());
     }
 }

@@ -53,7 +53,9 @@ impl Linger {
         // Each read uses some of the task's tokio budget, so the loop yields to other tasks.
         loop {
             let mut buf = ReadBuf::new(&mut scratch);
-            if ready!(Pin::new(&mut *socket).poll_read(cx, &mut buf)).is_err() || buf.filled().is_empty() {
+            if ready!(Pin::new(&mut *socket).poll_read(cx, &mut buf)).is_err()
+                || buf.filled().is_empty()
+            {
                 return Poll::Ready(Ok(()));
             }
             self.read_at_ms.set(timer::now_ms());
@@ -64,7 +66,11 @@ impl Linger {
     /// time limit.
     pub(super) fn end_ms(&self, is_urgent: bool) -> Option<u64> {
         let since_ms = Some(self.since_ms.get()).filter(|since_ms| *since_ms != 0)?;
-        let limit_ms = if is_urgent { Self::SHORT_MS } else { self.limit_ms.get() };
+        let limit_ms = if is_urgent {
+            Self::SHORT_MS
+        } else {
+            self.limit_ms.get()
+        };
         Some((since_ms + limit_ms).min(since_ms.max(self.read_at_ms.get()) + SILENCE_MS_MAX))
     }
 }
@@ -83,9 +89,16 @@ mod tests {
             (Linger::LONG_MS, 900, true, 1_100),
             (Linger::SHORT_MS, 900, false, 1_100),
         ] {
-            let linger =
-                Linger { limit_ms: limit_ms.into(), since_ms: 100.into(), read_at_ms: read_at_ms.into() };
-            assert_eq!(linger.end_ms(is_urgent), Some(end_ms), "{linger:?} {is_urgent}");
+            let linger = Linger {
+                limit_ms: limit_ms.into(),
+                since_ms: 100.into(),
+                read_at_ms: read_at_ms.into(),
+            };
+            assert_eq!(
+                linger.end_ms(is_urgent),
+                Some(end_ms),
+                "{linger:?} {is_urgent}"
+            );
         }
     }
 }

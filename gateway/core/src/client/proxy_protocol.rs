@@ -60,7 +60,11 @@ pub fn parse(bytes: &[u8], accepted: ProxyProtocol) -> Result<Parsed, Malformed>
 fn v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
     let within = &bytes[..bytes.len().min(V1_BYTES_MAX)];
     let Some(end) = memchr::memchr(b'\n', within) else {
-        return if within.len() < V1_BYTES_MAX { Ok(Parsed::Incomplete) } else { Err(Malformed) };
+        return if within.len() < V1_BYTES_MAX {
+            Ok(Parsed::Incomplete)
+        } else {
+            Err(Malformed)
+        };
     };
     let line = within[..end].strip_suffix(b"\r").ok_or(Malformed)?;
     let line = std::str::from_utf8(line).map_err(|_| Malformed)?;
@@ -84,7 +88,12 @@ fn addresses<'w, A>(words: &mut impl Iterator<Item = &'w str>) -> Result<SocketA
 where
     A: std::str::FromStr + Into<IpAddr>,
 {
-    let mut address = || words.next().and_then(|word| word.parse::<A>().ok()).ok_or(Malformed);
+    let mut address = || {
+        words
+            .next()
+            .and_then(|word| word.parse::<A>().ok())
+            .ok_or(Malformed)
+    };
     let (source, _destination) = (address()?, address()?);
     let mut port = || words.next().and_then(port).ok_or(Malformed);
     let (source_port, _destination_port) = (port()?, port()?);
@@ -93,7 +102,8 @@ where
 
 /// Parses a decimal port without sign and leading zeros.
 fn port(word: &str) -> Option<u16> {
-    let is_plain = word.bytes().all(|byte| byte.is_ascii_digit()) && (word == "0" || !word.starts_with('0'));
+    let is_plain =
+        word.bytes().all(|byte| byte.is_ascii_digit()) && (word == "0" || !word.starts_with('0'));
     word.parse().ok().filter(|_| is_plain)
 }
 
@@ -118,15 +128,27 @@ fn v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
         // PROXY with an unspecified address family.
         (0x21, 0x00) => None,
         (0x21, 0x11) => {
-            let (source, port) = rest.first_chunk::<4>().zip(rest.get(8..10)).ok_or(Malformed)?;
+            let (source, port) = rest
+                .first_chunk::<4>()
+                .zip(rest.get(8..10))
+                .ok_or(Malformed)?;
             // The destination must be complete too.
             rest.get(..12).ok_or(Malformed)?;
-            Some(SocketAddr::new(Ipv4Addr::from(*source).into(), u16::from_be_bytes([port[0], port[1]])))
+            Some(SocketAddr::new(
+                Ipv4Addr::from(*source).into(),
+                u16::from_be_bytes([port[0], port[1]]),
+            ))
         }
         (0x21, 0x21) => {
-            let (source, port) = rest.first_chunk::<16>().zip(rest.get(32..34)).ok_or(Malformed)?;
+            let (source, port) = rest
+                .first_chunk::<16>()
+                .zip(rest.get(32..34))
+                .ok_or(Malformed)?;
             rest.get(..36).ok_or(Malformed)?;
-            Some(SocketAddr::new(Ipv6Addr::from(*source).into(), u16::from_be_bytes([port[0], port[1]])))
+            Some(SocketAddr::new(
+                Ipv6Addr::from(*source).into(),
+                u16::from_be_bytes([port[0], port[1]]),
+            ))
         }
         _ => return Err(Malformed),
     };
@@ -134,7 +156,10 @@ fn v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
 }
 
 /// Reads the header from the connection, and no byte after it. Returns the client's address.
-pub async fn read(stream: &mut TcpStream, accepted: ProxyProtocol) -> io::Result<Option<SocketAddr>> {
+pub async fn read(
+    stream: &mut TcpStream,
+    accepted: ProxyProtocol,
+) -> io::Result<Option<SocketAddr>> {
     let malformed = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut header = Vec::with_capacity(V1_BYTES_MAX);
     loop {
@@ -171,8 +196,14 @@ mod tests {
     #[test]
     fn headers_of_version_1_are_parsed() {
         for (line, source) in [
-            ("PROXY TCP4 192.0.2.1 192.0.2.2 56324 443\r\n", Some("192.0.2.1:56324")),
-            ("PROXY TCP6 2001:db8::1 2001:db8::2 1 65535\r\n", Some("[2001:db8::1]:1")),
+            (
+                "PROXY TCP4 192.0.2.1 192.0.2.2 56324 443\r\n",
+                Some("192.0.2.1:56324"),
+            ),
+            (
+                "PROXY TCP6 2001:db8::1 2001:db8::2 1 65535\r\n",
+                Some("[2001:db8::1]:1"),
+            ),
             ("PROXY UNKNOWN\r\n", None),
             ("PROXY UNKNOWN ffff::1 ffff::2 65535 65535\r\n", None),
         ] {
@@ -217,7 +248,11 @@ mod tests {
             "PROXY \r\n",
             &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100)),
         ] {
-            assert_eq!(parse(line.as_bytes(), ProxyProtocol::Any), Err(Malformed), "{line:?}");
+            assert_eq!(
+                parse(line.as_bytes(), ProxyProtocol::Any),
+                Err(Malformed),
+                "{line:?}"
+            );
         }
     }
 
@@ -241,7 +276,11 @@ mod tests {
                 "{header:?}"
             );
             for end in 0..header.len() {
-                assert_eq!(parse(&header[..end], ProxyProtocol::V2), Ok(Parsed::Incomplete), "{end}");
+                assert_eq!(
+                    parse(&header[..end], ProxyProtocol::V2),
+                    Ok(Parsed::Incomplete),
+                    "{end}"
+                );
             }
             assert_eq!(parse(&header, ProxyProtocol::V1), Err(Malformed));
         }
@@ -254,7 +293,11 @@ mod tests {
             v2_header(0x21, 0x21, &v4),
             v2_header(0x20, 0x00, &[0; 4_096]),
         ] {
-            assert_eq!(parse(&header, ProxyProtocol::Any), Err(Malformed), "{header:?}");
+            assert_eq!(
+                parse(&header, ProxyProtocol::Any),
+                Err(Malformed),
+                "{header:?}"
+            );
         }
     }
 

@@ -63,7 +63,13 @@ pub struct ReplayReader {
 impl Replay {
     /// Buffers up to `bytes_max` bytes of this body.
     pub fn new(body: RequestBody, bytes_max: usize, memory: &ReplayMemory) -> Rc<Self> {
-        let source = Source { body, frames: Vec::new(), bytes: 0, is_kept: true, is_at_end: false };
+        let source = Source {
+            body,
+            frames: Vec::new(),
+            bytes: 0,
+            is_kept: true,
+            is_at_end: false,
+        };
         Rc::new(Self {
             source: source.into(),
             bytes_max,
@@ -83,14 +89,23 @@ impl Replay {
         if let Some(progress) = self.source.borrow().body.progress() {
             progress.begin_again();
         }
-        Some(RequestBody::Replayable(ReplayReader { replay: self, number, next: 0 }))
+        Some(RequestBody::Replayable(ReplayReader {
+            replay: self,
+            number,
+            next: 0,
+        }))
     }
 
     /// Returns a second reader of the body, which does not affect the current reader. Returns
     /// `None` unless the whole body is buffered.
     pub fn additional_reader(self: Rc<Self>) -> Option<RequestBody> {
         let number = self.latest_reader.get();
-        self.is_complete().then_some(RequestBody::Replayable(ReplayReader { replay: self, number, next: 0 }))
+        self.is_complete()
+            .then_some(RequestBody::Replayable(ReplayReader {
+                replay: self,
+                number,
+                next: 0,
+            }))
     }
 
     /// True if the whole body has arrived and is buffered.
@@ -114,7 +129,11 @@ impl Replay {
         Some(if parts.peek().is_none() {
             first
         } else {
-            [&first].into_iter().chain(parts).flat_map(|data| data.iter().copied()).collect()
+            [&first]
+                .into_iter()
+                .chain(parts)
+                .flat_map(|data| data.iter().copied())
+                .collect()
         })
     }
 
@@ -129,9 +148,10 @@ impl Source {
     fn keep(&mut self, part: Part, bytes_max: usize, memory: &Cell<usize>) {
         let more = match &part {
             Part::Data(data) => data.len(),
-            Part::Trailers(trailers) => {
-                trailers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
-            }
+            Part::Trailers(trailers) => trailers
+                .iter()
+                .map(|(name, value)| name.as_str().len() + value.len())
+                .sum(),
         };
         let bytes = self.bytes + more;
         let used_bytes = more + size_of::<Part>();
@@ -187,10 +207,13 @@ impl Body for ReplayReader {
         let source = &mut *replay.source.borrow_mut();
         if let Some(part) = source.frames.get(this.next) {
             this.next += 1;
-            let is_last =
-                this.next == source.frames.len() && (source.is_at_end || source.body.is_end_stream());
+            let is_last = this.next == source.frames.len()
+                && (source.is_at_end || source.body.is_end_stream());
             // Another reader may have reached the end before.
-            let progress = source.body.progress().filter(|progress| progress.ended_at_ms().is_none());
+            let progress = source
+                .body
+                .progress()
+                .filter(|progress| progress.ended_at_ms().is_none());
             if is_last && let Some(progress) = progress {
                 progress.end();
             }
@@ -207,7 +230,8 @@ impl Body for ReplayReader {
             None => source.is_at_end = true,
             Some(Ok(frame)) => {
                 let data = frame.data_ref().cloned().map(Part::Data);
-                let part = data.or_else(|| Some(Part::Trailers(Box::new(frame.trailers_ref()?.clone()))));
+                let part =
+                    data.or_else(|| Some(Part::Trailers(Box::new(frame.trailers_ref()?.clone()))));
                 if let Some(part) = part {
                     source.keep(part, replay.bytes_max, &replay.memory.0);
                     this.next = source.frames.len();
@@ -251,10 +275,20 @@ mod tests {
         let replay = Replay::new(RequestBody::Empty, 1_000, &memory);
         for _ in 0..1_000 {
             let part = Part::Data(Bytes::from_static(b"x"));
-            replay.source.borrow_mut().keep(part, replay.bytes_max, &memory.0);
+            replay
+                .source
+                .borrow_mut()
+                .keep(part, replay.bytes_max, &memory.0);
         }
-        assert!(replay.is_kept() && memory.0.get() >= 1_000 * size_of::<Part>(), "{memory:?}");
-        replay.source.borrow_mut().keep(Part::Data(Bytes::from_static(b"x")), replay.bytes_max, &memory.0);
+        assert!(
+            replay.is_kept() && memory.0.get() >= 1_000 * size_of::<Part>(),
+            "{memory:?}"
+        );
+        replay.source.borrow_mut().keep(
+            Part::Data(Bytes::from_static(b"x")),
+            replay.bytes_max,
+            &memory.0,
+        );
         assert!(!replay.is_kept() && memory.0.get() == 0);
     }
 }

@@ -63,7 +63,8 @@ impl Stream {
 
     /// Records bytes of the request body received from the client.
     pub(crate) fn record_received(&self, bytes: usize) {
-        self.sending.record_bytes(timer::now_ms(), bytes, self.rate_min);
+        self.sending
+            .record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
     /// Records the start of the response's body. From now on the client may stay silent indefinitely: in
@@ -125,7 +126,11 @@ impl Streams {
     /// Adds a new request. `rate_min` is the lowest allowed rate in bytes per second.
     pub fn open(&self, rate_min: u64) -> Rc<Stream> {
         let mut open = self.open.borrow_mut();
-        let stream = Rc::new(Stream { index: Cell::new(open.len()), rate_min, ..Stream::default() });
+        let stream = Rc::new(Stream {
+            index: Cell::new(open.len()),
+            rate_min,
+            ..Stream::default()
+        });
         open.push(stream.clone());
         stream
     }
@@ -133,7 +138,12 @@ impl Streams {
     /// Removes a request that has ended. Must be called once for each stream.
     pub fn close(&self, stream: &Stream) {
         self.cut.update(|cut| {
-            cut + u32::from(stream.backlog.get().is_some_and(|backlog| backlog.is_discarded()))
+            cut + u32::from(
+                stream
+                    .backlog
+                    .get()
+                    .is_some_and(|backlog| backlog.is_discarded()),
+            )
         });
         let mut open = self.open.borrow_mut();
         let index = stream.index.get();

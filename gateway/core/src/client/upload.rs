@@ -125,7 +125,9 @@ impl Progress {
         match (self.exceeded(), self.rejection.get()) {
             (Some(bytes_max), _) => Some(ErrorResponse::body_too_large(bytes_max)),
             (None, Some(error)) => Some(ErrorResponse::clone(error)),
-            (None, None) => self.is_broken().then(|| ErrorResponse::bad_request("The body is incomplete")),
+            (None, None) => self
+                .is_broken()
+                .then(|| ErrorResponse::bad_request("The body is incomplete")),
         }
     }
 
@@ -252,7 +254,14 @@ impl Upload {
         }
         let body = Some(RequestBody::Incoming(body, progress.clone()));
         let (content, beginning) = (Content::Unread, Bytes::new());
-        Some(Self { body, progress, expected, content, beginning, memory: None })
+        Some(Self {
+            body,
+            progress,
+            expected,
+            content,
+            beginning,
+            memory: None,
+        })
     }
 
     /// Creates a body that the gateway itself sends.
@@ -261,7 +270,14 @@ impl Upload {
         progress.end();
         let body = Some(RequestBody::Full(Some(bytes.clone())));
         let beginning = bytes.clone();
-        Self { body, progress, expected: false, content: Content::Whole(bytes), beginning, memory: None }
+        Self {
+            body,
+            progress,
+            expected: false,
+            content: Content::Whole(bytes),
+            beginning,
+            memory: None,
+        }
     }
 
     /// Returns how much of the body has arrived.
@@ -272,7 +288,11 @@ impl Upload {
     /// Limits the size of the body. If the body is already known to exceed the lowest limit so far,
     /// returns that limit as the error.
     pub fn limit(&self, bytes_max: u64) -> Result<(), u64> {
-        let lowest = self.progress.bytes_max.get().map_or(bytes_max, |max| max.min(bytes_max));
+        let lowest = self
+            .progress
+            .bytes_max
+            .get()
+            .map_or(bytes_max, |max| max.min(bytes_max));
         self.progress.bytes_max.set(Some(lowest));
         match &self.body {
             Some(body) if body.size_hint().lower() > lowest => Err(lowest),
@@ -293,7 +313,9 @@ impl Upload {
     /// Lets a filter check or change the body that the target gets.
     pub fn filter<F: BodyFilter + 'static>(&mut self, filter: F) {
         if let Some(source) = self.body.take() {
-            self.body = Some(RequestBody::Changed(Box::new(FilteredBody::new(source, filter))));
+            self.body = Some(RequestBody::Changed(Box::new(FilteredBody::new(
+                source, filter,
+            ))));
         }
         if !F::KEEPS_LENGTH {
             // Later policies must read the changed body.
@@ -319,7 +341,9 @@ impl Upload {
     /// Buffers up to `bytes_max` bytes of the body, charged to `memory`. The target still gets the
     /// whole body.
     pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
-        let Some(body) = self.body.take() else { return Ok(()) };
+        let Some(body) = self.body.take() else {
+            return Ok(());
+        };
         let (body, content) = buffered::read(body, bytes_max, memory).await;
         self.beginning = body.bytes().clone();
         self.content = match content {
@@ -346,7 +370,11 @@ impl Upload {
         }
         self.beginning = bytes.clone();
         self.content = Content::Whole(bytes.clone());
-        self.body = Some(if bytes.is_empty() { RequestBody::Empty } else { RequestBody::Full(Some(bytes)) });
+        self.body = Some(if bytes.is_empty() {
+            RequestBody::Empty
+        } else {
+            RequestBody::Full(Some(bytes))
+        });
         Ok(())
     }
 
@@ -365,7 +393,12 @@ impl Upload {
             return;
         }
         let is_valid = !self.expected && !self.progress.is_broken();
-        match self.progress.unread.get().filter(|rest| is_valid && rest.bytes_min() <= UNWANTED_BYTES_MAX) {
+        match self
+            .progress
+            .unread
+            .get()
+            .filter(|rest| is_valid && rest.bytes_min() <= UNWANTED_BYTES_MAX)
+        {
             Some(rest) => rest.discard(),
             None => {
                 response.insert(header::CONNECTION, CLOSE);

@@ -24,7 +24,10 @@ pub struct Watched {
 impl Watched {
     /// Reports the writes on this socket to `watch`.
     pub fn new(stream: TcpStream, watch: Rc<Watch>) -> Self {
-        Self { io: Socket::new(stream), watch }
+        Self {
+            io: Socket::new(stream),
+            watch,
+        }
     }
 
     pub(super) fn inner(&self) -> &Socket {
@@ -43,7 +46,11 @@ impl AsyncRead for Watched {
 }
 
 impl AsyncWrite for Watched {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(cx, bytes);
         self.watch.record_write(&written);
         written

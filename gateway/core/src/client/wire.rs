@@ -98,7 +98,11 @@ pub enum NextRequest {
 impl Wire {
     /// Creates a connection before its first request. Reads are reported to `watch`.
     pub fn new(io: Io, watch: Rc<Watch>) -> Self {
-        Self { io: RefCell::new(io), incoming: RefCell::default(), watch }
+        Self {
+            io: RefCell::new(io),
+            incoming: RefCell::default(),
+            watch,
+        }
     }
 
     /// Reads the head of the next request.
@@ -143,7 +147,10 @@ impl Wire {
         (incoming.is_unwanted, incoming.is_body_dropped) = (false, false);
         incoming.decoder = decoder;
         incoming.number += 1;
-        (!incoming.decoder.is_done()).then(|| RequestBytes { wire: self.clone(), number: incoming.number })
+        (!incoming.decoder.is_done()).then(|| RequestBytes {
+            wire: self.clone(),
+            number: incoming.number,
+        })
     }
 
     /// True if the request body was read completely.
@@ -160,7 +167,11 @@ impl Wire {
     /// partly sent interim responses, and queued interim responses of targets, to `out`.
     pub fn begin_response(&self, out: &mut Vec<u8>) {
         let incoming = &mut *self.incoming.borrow_mut();
-        if let Some(left) = incoming.unsent_100.take().filter(|left| left.len() < CONTINUE.len()) {
+        if let Some(left) = incoming
+            .unsent_100
+            .take()
+            .filter(|left| left.len() < CONTINUE.len())
+        {
             out.extend_from_slice(left);
         }
         if let Some(interims) = incoming.interims.take() {
@@ -182,12 +193,18 @@ impl Wire {
         }
         let incoming = &mut *self.incoming.borrow_mut();
         let is_begun = std::mem::take(&mut incoming.has_begun_response);
-        let heads = heads.strip_prefix(STATUS_LINE_PREFIX).filter(|_| is_begun).unwrap_or(heads);
+        let heads = heads
+            .strip_prefix(STATUS_LINE_PREFIX)
+            .filter(|_| is_begun)
+            .unwrap_or(heads);
         let interims = incoming.interims.get_or_insert_default();
         if !interims.is_empty() && interims.len() + heads.len() > INTERIM_BYTES_MAX {
             return;
         }
-        if let Some(left) = incoming.unsent_100.take_if(|left| left.len() < CONTINUE.len()) {
+        if let Some(left) = incoming
+            .unsent_100
+            .take_if(|left| left.len() < CONTINUE.len())
+        {
             interims.extend_from_slice(left);
         }
         interims.extend_from_slice(heads);
@@ -198,7 +215,11 @@ impl Wire {
         self.poll_write_interims_of(&mut self.incoming.borrow_mut(), cx)
     }
 
-    fn poll_write_interims_of(&self, incoming: &mut Incoming, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_write_interims_of(
+        &self,
+        incoming: &mut Incoming,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
         if let Some(interims) = &mut incoming.interims {
             ready!(self.poll_write(interims, cx))?;
             incoming.interims = None;
@@ -216,7 +237,8 @@ impl Wire {
     /// caller must poll again from time to time.
     pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_none() {
-            let is_closed = || half_closed::socket(&self.io.borrow()).is_some_and(Socket::is_closed_by_peer);
+            let is_closed =
+                || half_closed::socket(&self.io.borrow()).is_some_and(Socket::is_closed_by_peer);
             let has_ended = (self.is_body_stalled() && is_closed()) || ready!(self.poll_end(cx));
             let incoming = &mut *self.incoming.borrow_mut();
             if !has_ended || half_closed::socket(&self.io.borrow()).is_none() {
@@ -225,9 +247,14 @@ impl Wire {
             incoming.half_closed = Some(HalfClosed::new());
             self.watch.record_half_close();
             // The client can send nothing more, so it needs no `100 Continue`.
-            incoming.unsent_100.take_if(|left| left.len() == CONTINUE.len());
+            incoming
+                .unsent_100
+                .take_if(|left| left.len() == CONTINUE.len());
             if incoming.unsent_100.is_none() {
-                incoming.interims.get_or_insert_default().extend_from_slice(STATUS_LINE_PREFIX);
+                incoming
+                    .interims
+                    .get_or_insert_default()
+                    .extend_from_slice(STATUS_LINE_PREFIX);
                 incoming.has_begun_response = true;
             }
         }
@@ -408,7 +435,11 @@ impl Wire {
 impl Incoming {
     /// Wakes this task when the request body was read.
     fn wait(&mut self, cx: &Context<'_>) {
-        if !self.waiting.as_ref().is_some_and(|waiting| waiting.will_wake(cx.waker())) {
+        if !self
+            .waiting
+            .as_ref()
+            .is_some_and(|waiting| waiting.will_wake(cx.waker()))
+        {
             self.waiting = Some(cx.waker().clone());
         }
     }
@@ -488,7 +519,12 @@ impl Body for RequestBytes {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.wire.incoming.borrow().decoder.left().map_or_else(SizeHint::default, SizeHint::with_exact)
+        self.wire
+            .incoming
+            .borrow()
+            .decoder
+            .left()
+            .map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }
 

@@ -136,7 +136,8 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Continues to send the request body. A target may respond before it has received the complete
     /// request. Ready when nothing is left to send.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.inner().map_or(Poll::Ready(()), |inner| inner.poll_upload(cx))
+        self.inner()
+            .map_or(Poll::Ready(()), |inner| inner.poll_upload(cx))
     }
 }
 
@@ -203,7 +204,10 @@ impl ResponseBody {
         }
         *self = match memory {
             None => Self::full(bytes),
-            Some(memory) => Self::stream(ReplacedBody { bytes: Some(bytes), _memory: memory }),
+            Some(memory) => Self::stream(ReplacedBody {
+                bytes: Some(bytes),
+                _memory: memory,
+            }),
         };
     }
 
@@ -383,6 +387,10 @@ impl Body for InMemory {
 
     fn size_hint(&self) -> SizeHint {
         // In HTTP/1.1, a body with a length can't have trailers.
-        if self.body.trailers().is_some() { SizeHint::default() } else { self.body.size_hint() }
+        if self.body.trailers().is_some() {
+            SizeHint::default()
+        } else {
+            self.body.size_hint()
+        }
     }
 }

@@ -19,15 +19,29 @@ struct CopyState {
 impl BodyCopy {
     /// Creates an empty copy that holds up to `bytes_max` bytes, charged to `memory`.
     pub(crate) fn new(bytes_max: usize, memory: Permit) -> Self {
-        Self(RefCell::new(CopyState { bytes: Vec::new(), bytes_max, is_cut: false, memory }))
+        Self(RefCell::new(CopyState {
+            bytes: Vec::new(),
+            bytes_max,
+            is_cut: false,
+            memory,
+        }))
     }
 
     /// Appends as much of the next chunk as fits.
     #[cold]
     pub(crate) fn add(&self, part: &[u8]) {
-        let CopyState { bytes, bytes_max, is_cut, memory } = &mut *self.0.borrow_mut();
+        let CopyState {
+            bytes,
+            bytes_max,
+            is_cut,
+            memory,
+        } = &mut *self.0.borrow_mut();
         let fitting = part.len().min(*bytes_max - bytes.len());
-        let copied = if !*is_cut && memory.grow(fitting) { fitting } else { 0 };
+        let copied = if !*is_cut && memory.grow(fitting) {
+            fitting
+        } else {
+            0
+        };
         bytes.reserve_exact(copied);
         bytes.extend_from_slice(&part[..copied]);
         *is_cut |= copied < part.len();
@@ -36,7 +50,10 @@ impl BodyCopy {
     /// Returns up to `bytes_max` bytes, and whether the body is longer.
     pub(crate) fn beginning(&self, bytes_max: usize) -> (Vec<u8>, bool) {
         let CopyState { bytes, is_cut, .. } = &*self.0.borrow();
-        (bytes[..bytes.len().min(bytes_max)].to_vec(), *is_cut || bytes.len() > bytes_max)
+        (
+            bytes[..bytes.len().min(bytes_max)].to_vec(),
+            *is_cut || bytes.len() > bytes_max,
+        )
     }
 }
 
@@ -48,8 +65,10 @@ mod tests {
     #[test]
     fn a_copy_ends_at_its_limit_or_without_memory_and_has_no_gaps() {
         let memory = Memory::new(8);
-        let (first, second) =
-            (BodyCopy::new(5, memory.reserve(None)), BodyCopy::new(5, memory.reserve(None)));
+        let (first, second) = (
+            BodyCopy::new(5, memory.reserve(None)),
+            BodyCopy::new(5, memory.reserve(None)),
+        );
         first.add(b"abcde");
         assert_eq!(
             (first.beginning(9), first.beginning(2)),

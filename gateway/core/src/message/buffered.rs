@@ -72,7 +72,12 @@ where
                     first = data;
                 } else {
                     let announced = body.size_hint().exact();
-                    append(&mut joined, [std::mem::take(&mut first), data], announced, bytes_max);
+                    append(
+                        &mut joined,
+                        [std::mem::take(&mut first), data],
+                        announced,
+                        bytes_max,
+                    );
                 }
                 if first.len() + joined.len() > bytes_max {
                     missing = missing.or(Some(Missing::Larger));
@@ -81,9 +86,22 @@ where
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
     }
-    let bytes = if joined.is_empty() { first } else { joined.into() };
+    let bytes = if joined.is_empty() {
+        first
+    } else {
+        joined.into()
+    };
     let content = missing.map_or_else(|| Ok(bytes.clone()), Err);
-    (Buffered { bytes, trailers, rest: body, error, memory: Some(reserved) }, content)
+    (
+        Buffered {
+            bytes,
+            trailers,
+            rest: body,
+            error,
+            memory: Some(reserved),
+        },
+        content,
+    )
 }
 
 /// Appends chunks to `buffer`; `announced` more bytes are expected. Preallocating for them avoids
@@ -93,9 +111,9 @@ fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes
     if needed > buffer.capacity() {
         let wanted = match announced.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)) {
             None => needed.saturating_mul(2),
-            Some(announced) => {
-                needed.saturating_add(announced).min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX))
-            }
+            Some(announced) => needed
+                .saturating_add(announced)
+                .min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX)),
         };
         buffer.reserve_exact(wanted.min(bytes_max).max(needed) - buffer.len());
     }
@@ -153,11 +171,18 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.bytes.is_empty() && self.trailers.is_none() && self.error.is_none() && self.rest.is_end_stream()
+        self.bytes.is_empty()
+            && self.trailers.is_none()
+            && self.error.is_none()
+            && self.rest.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let rest = if self.rest.is_end_stream() { SizeHint::with_exact(0) } else { self.rest.size_hint() };
+        let rest = if self.rest.is_end_stream() {
+            SizeHint::with_exact(0)
+        } else {
+            self.rest.size_hint()
+        };
         let mut hint = SizeHint::new();
         hint.set_lower(self.bytes.len() as u64 + rest.lower());
         // Report no length for an aborted body, so that the receiver can't mistake it for complete.
@@ -188,11 +213,10 @@ mod tests {
             _: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
             let part = self.0.pop_front();
-            Poll::Ready(
-                part.map(|part| {
-                    part.map(|part| Frame::data(Bytes::from_static(part))).ok_or(BodyError::Short)
-                }),
-            )
+            Poll::Ready(part.map(|part| {
+                part.map(|part| Frame::data(Bytes::from_static(part)))
+                    .ok_or(BodyError::Short)
+            }))
         }
 
         fn is_end_stream(&self) -> bool {
@@ -219,21 +243,44 @@ mod tests {
 
     #[test]
     fn an_announced_length_is_believed_only_as_far_as_bytes_have_arrived() {
-        for (announced, bytes_max, capacity) in
-            [(None, 999, 8), (Some(6), 999, 10), (Some(u64::MAX), 999, 64), (Some(900), 20, 20), (None, 1, 4)]
-        {
+        for (announced, bytes_max, capacity) in [
+            (None, 999, 8),
+            (Some(6), 999, 10),
+            (Some(u64::MAX), 999, 64),
+            (Some(900), 20, 20),
+            (None, 1, 4),
+        ] {
             let mut buffer = Vec::new();
-            append(&mut buffer, ["ab", "cd"].map(Bytes::from), announced, bytes_max);
-            assert_eq!((&*buffer, buffer.capacity()), (&b"abcd"[..], capacity), "{announced:?} {bytes_max}");
+            append(
+                &mut buffer,
+                ["ab", "cd"].map(Bytes::from),
+                announced,
+                bytes_max,
+            );
+            assert_eq!(
+                (&*buffer, buffer.capacity()),
+                (&b"abcd"[..], capacity),
+                "{announced:?} {bytes_max}"
+            );
         }
     }
 
     #[tokio::test]
     async fn an_incomplete_body_stays_incomplete() {
-        let (mut body, content) =
-            read(Parts([Some(&b"ab"[..]), None].into()), 9, Memory::new(9).reserve(None)).await;
-        assert_eq!((content, body.size_hint().exact()), (Err(Missing::Broken), None));
-        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "ab");
+        let (mut body, content) = read(
+            Parts([Some(&b"ab"[..]), None].into()),
+            9,
+            Memory::new(9).reserve(None),
+        )
+        .await;
+        assert_eq!(
+            (content, body.size_hint().exact()),
+            (Err(Missing::Broken), None)
+        );
+        assert_eq!(
+            body.frame().await.unwrap().unwrap().into_data().unwrap(),
+            "ab"
+        );
         assert!(body.frame().await.unwrap().is_err());
     }
 }

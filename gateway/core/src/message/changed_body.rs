@@ -40,19 +40,35 @@ pub enum ContentKind {
 impl ContentKind {
     /// Returns the kind of the body of a message with these headers.
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let mut kinds = headers.get_all(header::CONTENT_TYPE).iter().map(Self::from_content_type);
-        let Some(first) = kinds.next() else { return Self::Unknown };
+        let mut kinds = headers
+            .get_all(header::CONTENT_TYPE)
+            .iter()
+            .map(Self::from_content_type);
+        let Some(first) = kinds.next() else {
+            return Self::Unknown;
+        };
         // Some receivers use the last `Content-Type`, so JSON in any of the headers counts.
-        if kinds.any(|kind| kind == Self::Json) { Self::Json } else { first }
+        if kinds.any(|kind| kind == Self::Json) {
+            Self::Json
+        } else {
+            first
+        }
     }
 
     fn from_content_type(value: &HeaderValue) -> Self {
         let kind = media_type::essence(value.as_bytes());
-        let ends_with =
-            |end: &[u8]| kind.len() > end.len() && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end);
-        if kind.eq_ignore_ascii_case(b"application/json") || ends_with(b"+json") || ends_with(b"/json") {
+        let ends_with = |end: &[u8]| {
+            kind.len() > end.len() && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end)
+        };
+        if kind.eq_ignore_ascii_case(b"application/json")
+            || ends_with(b"+json")
+            || ends_with(b"/json")
+        {
             Self::Json
-        } else if kind.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"text/")) {
+        } else if kind
+            .get(..5)
+            .is_some_and(|start| start.eq_ignore_ascii_case(b"text/"))
+        {
             Self::Text
         } else {
             Self::Other
@@ -63,7 +79,10 @@ impl ContentKind {
 /// True if a value of `Range` or `Content-Range` counts bytes. APIs page lists with other units, or
 /// with none. Each page is a whole document.
 pub fn counts_bytes(range: &HeaderValue) -> bool {
-    range.as_bytes().get(..5).is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
+    range
+        .as_bytes()
+        .get(..5)
+        .is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
 }
 
 /// True if a request asks for a range of bytes.
@@ -78,7 +97,10 @@ pub fn is_byte_range(status: StatusCode, headers: &HeaderMap) -> bool {
     };
     // With another status, `Content-Range` says nothing about the body. Upload APIs echo it.
     status == StatusCode::PARTIAL_CONTENT
-        && (headers.get_all(header::CONTENT_RANGE).iter().any(counts_bytes)
+        && (headers
+            .get_all(header::CONTENT_RANGE)
+            .iter()
+            .any(counts_bytes)
             || headers.get(header::CONTENT_TYPE).is_some_and(is_multipart))
 }
 
@@ -111,19 +133,39 @@ pub struct AddedPrivate;
 /// 5.2.2.7).
 pub fn make_private<B>(response: &mut Response<B>) {
     let headers = response.headers_mut();
-    CDN_DIRECTIVES.iter().for_each(|name| drop(headers.remove(name)));
-    let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
-    let directives: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
-    let has = |name: &str| directives.iter().any(|directive| directive.eq_ignore_ascii_case(name));
+    CDN_DIRECTIVES
+        .iter()
+        .for_each(|name| drop(headers.remove(name)));
+    let lines = headers
+        .get_all(header::CACHE_CONTROL)
+        .iter()
+        .filter_map(|line| line.to_str().ok());
+    let directives: Vec<&str> = lines
+        .flat_map(|line| line.split(','))
+        .map(str::trim)
+        .collect();
+    let has = |name: &str| {
+        directives
+            .iter()
+            .any(|directive| directive.eq_ignore_ascii_case(name))
+    };
     if has("no-store") || has("private") {
         return;
     }
     let is_kept = |directive: &&&str| {
         let name = directive.split('=').next().unwrap_or_default().trim_end();
-        !name.eq_ignore_ascii_case("public") && !name.eq_ignore_ascii_case("s-maxage") && !name.is_empty()
+        !name.eq_ignore_ascii_case("public")
+            && !name.eq_ignore_ascii_case("s-maxage")
+            && !name.is_empty()
     };
-    let kept: Vec<&str> = directives.iter().filter(is_kept).copied().chain(["private"]).collect();
-    let value = HeaderValue::try_from(kept.join(", ")).unwrap_or(HeaderValue::from_static("private"));
+    let kept: Vec<&str> = directives
+        .iter()
+        .filter(is_kept)
+        .copied()
+        .chain(["private"])
+        .collect();
+    let value =
+        HeaderValue::try_from(kept.join(", ")).unwrap_or(HeaderValue::from_static("private"));
     headers.insert(header::CACHE_CONTROL, value);
     response.extensions_mut().insert(AddedPrivate);
 }
@@ -131,7 +173,9 @@ pub fn make_private<B>(response: &mut Response<B>) {
 /// Removes the charset from `Content-Type`. A changed body is JSON in UTF-8, which needs none (RFC
 /// 8259, section 11).
 pub fn remove_charset(headers: &mut HeaderMap) {
-    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let value = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
     let without = value.and_then(decoding::without_charset);
     if let Some(value) = without.and_then(|value| HeaderValue::try_from(value).ok()) {
         headers.insert(header::CONTENT_TYPE, value);
@@ -147,8 +191,15 @@ pub fn version(description: &[u8]) -> u64 {
 }
 
 /// Replaces each ETag in a conditional header, or removes it if `map` returns `None`.
-pub fn map_tags(headers: &mut HeaderMap, name: &HeaderName, mut map: impl FnMut(&str) -> Option<String>) {
-    let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
+pub fn map_tags(
+    headers: &mut HeaderMap,
+    name: &HeaderName,
+    mut map: impl FnMut(&str) -> Option<String>,
+) {
+    let lines = headers
+        .get_all(name)
+        .iter()
+        .filter_map(|line| line.to_str().ok());
     let tags: Vec<&str> = lines.flat_map(tags).collect();
     if tags.is_empty() || tags.contains(&"*") {
         return;
@@ -164,8 +215,14 @@ pub fn map_tags(headers: &mut HeaderMap, name: &HeaderName, mut map: impl FnMut(
 /// policies have changed the body.
 #[inline]
 pub fn restore_if_match(request: &mut HeaderMap) {
-    if request.get_all(header::IF_MATCH).iter().any(|line| line.as_bytes().contains(&b';')) {
-        map_tags(request, &header::IF_MATCH, |tag| original_tag(tag).or_else(|| Some(tag.to_owned())));
+    if request
+        .get_all(header::IF_MATCH)
+        .iter()
+        .any(|line| line.as_bytes().contains(&b';'))
+    {
+        map_tags(request, &header::IF_MATCH, |tag| {
+            original_tag(tag).or_else(|| Some(tag.to_owned()))
+        });
     }
 }
 
@@ -173,7 +230,10 @@ pub fn restore_if_match(request: &mut HeaderMap) {
 /// `;w` before a [`version`] marks a tag that was strong or weak.
 fn original_tag(tag: &str) -> Option<String> {
     let is_version = |digits: &[u8]| digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit);
-    let (mut rest, mut prefix) = (tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?, None);
+    let (mut rest, mut prefix) = (
+        tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?,
+        None,
+    );
     while let Some((start, mark)) = rest.rsplit_once(';') {
         prefix = Some(match mark.as_bytes() {
             b"compressed" => "",
@@ -203,7 +263,12 @@ mod tests {
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         pairs
             .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .map(|(name, value)| {
+                (
+                    HeaderName::from_static(name),
+                    HeaderValue::from_static(value),
+                )
+            })
             .collect()
     }
 
@@ -219,14 +284,24 @@ mod tests {
             ("", ContentKind::Other),
             ("application/xml", ContentKind::Other),
         ] {
-            assert_eq!(ContentKind::from_headers(&headers(&[("content-type", value)])), want, "{value}");
+            assert_eq!(
+                ContentKind::from_headers(&headers(&[("content-type", value)])),
+                want,
+                "{value}"
+            );
         }
-        assert_eq!(ContentKind::from_headers(&HeaderMap::new()), ContentKind::Unknown);
+        assert_eq!(
+            ContentKind::from_headers(&HeaderMap::new()),
+            ContentKind::Unknown
+        );
     }
 
     #[test]
     fn a_second_content_type_hides_no_json() {
-        let both = headers(&[("content-type", "text/plain"), ("content-type", "application/json")]);
+        let both = headers(&[
+            ("content-type", "text/plain"),
+            ("content-type", "application/json"),
+        ]);
         assert_eq!(ContentKind::from_headers(&both), ContentKind::Json);
     }
 
@@ -235,8 +310,19 @@ mod tests {
         for (status, lines, is_part) in [
             (206, &[("content-range", "bytes 0-1/9")][..], true),
             (206, &[("content-range", "BYTES 0-1/*")], true),
-            (206, &[("content-range", "items 0-1/9"), ("content-range", "bytes 0-1/9")], true),
-            (206, &[("content-type", "Multipart/Byteranges; boundary=a")], true),
+            (
+                206,
+                &[
+                    ("content-range", "items 0-1/9"),
+                    ("content-range", "bytes 0-1/9"),
+                ],
+                true,
+            ),
+            (
+                206,
+                &[("content-type", "Multipart/Byteranges; boundary=a")],
+                true,
+            ),
             (206, &[("content-range", "0-1/9")], false),
             (206, &[("content-range", "items 0-1/9")], false),
             (206, &[], false),
@@ -244,9 +330,16 @@ mod tests {
             (416, &[("content-range", "bytes */9")], false),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(is_byte_range(status, &headers(lines)), is_part, "{status} {lines:?}");
+            assert_eq!(
+                is_byte_range(status, &headers(lines)),
+                is_part,
+                "{status} {lines:?}"
+            );
         }
-        assert!(has_byte_range(&headers(&[("range", "items=0-1"), ("range", "Bytes=0-1")])));
+        assert!(has_byte_range(&headers(&[
+            ("range", "items=0-1"),
+            ("range", "Bytes=0-1")
+        ])));
         assert!(!has_byte_range(&headers(&[("range", "0-1")])));
     }
 
@@ -271,7 +364,10 @@ mod tests {
     fn a_changed_body_is_utf_8() {
         for (value, want) in [
             ("application/json; charset=ISO-8859-1", "application/json"),
-            ("application/json;v=1; Charset=\"utf-16\" ;a=b", "application/json;v=1;a=b"),
+            (
+                "application/json;v=1; Charset=\"utf-16\" ;a=b",
+                "application/json;v=1;a=b",
+            ),
             ("application/json; v=1", "application/json; v=1"),
         ] {
             let mut headers = headers(&[("content-type", value)]);
@@ -285,10 +381,16 @@ mod tests {
         for (lines, want) in [
             (&[][..], "private"),
             (
-                &[("cache-control", "public, max-age=60"), ("cache-control", "s-maxage=9")],
+                &[
+                    ("cache-control", "public, max-age=60"),
+                    ("cache-control", "s-maxage=9"),
+                ],
                 "max-age=60, private",
             ),
-            (&[("cache-control", "Private, max-age=1")], "Private, max-age=1"),
+            (
+                &[("cache-control", "Private, max-age=1")],
+                "Private, max-age=1",
+            ),
             (&[("cache-control", "no-store")], "no-store"),
         ] {
             let mut response = Response::new(());

@@ -69,24 +69,34 @@ impl CompiledHeaders {
         let scope = with_secrets.as_ref().unwrap_or(scope);
         let count = spec.set.len() + spec.add.len();
         if count > header_map::CONFIGURED_MAX {
-            violations
-                .add(path.to_owned(), format!("may have {} headers at most", header_map::CONFIGURED_MAX));
+            violations.add(
+                path.to_owned(),
+                format!("may have {} headers at most", header_map::CONFIGURED_MAX),
+            );
         }
         let mut remove = Vec::with_capacity(spec.remove.len());
         for (index, name) in spec.remove.iter().enumerate() {
-            remove.extend(header_name(name, format!("{path}.remove[{index}]"), violations));
+            remove.extend(header_name(
+                name,
+                format!("{path}.remove[{index}]"),
+                violations,
+            ));
         }
         let mut pairs = |field: &str, from: &BTreeMap<String, TextOrSecret>| {
             let mut to = Vec::with_capacity(from.len());
             for (name, value) in from {
                 let path = format!("{path}.{field}.{name}");
                 let text = match (value, stored) {
-                    (TextOrSecret::Text(text), _) => HeaderText::compile(text, scope, &path, violations),
+                    (TextOrSecret::Text(text), _) => {
+                        HeaderText::compile(text, scope, &path, violations)
+                    }
                     (TextOrSecret::Secret(secret), Some(stored)) => {
-                        secrets::header_value(secret, stored, &path, violations).map(HeaderText::Fixed)
+                        secrets::header_value(secret, stored, &path, violations)
+                            .map(HeaderText::Fixed)
                     }
                     (TextOrSecret::Secret(_), None) => {
-                        let message = "can't be a secret, because clients would get it: write a text";
+                        let message =
+                            "can't be a secret, because clients would get it: write a text";
                         violations.add(path.clone(), message.to_owned());
                         None
                     }
@@ -96,10 +106,20 @@ impl CompiledHeaders {
             to.into_boxed_slice()
         };
         let (set, add) = (pairs("set", &spec.set), pairs("add", &spec.add));
-        let has_expressions = set.iter().chain(&add).any(|(_, text)| text.fixed().is_none());
-        let is_personal = Dependence::from_names(names(&set).chain(names(&add))) != Dependence::None;
+        let has_expressions = set
+            .iter()
+            .chain(&add)
+            .any(|(_, text)| text.fixed().is_none());
+        let is_personal =
+            Dependence::from_names(names(&set).chain(names(&add))) != Dependence::None;
         remove.extend(set.iter().map(|(name, _)| name.clone()));
-        Self(Some(Box::new(HeaderLists { removed: remove.into(), set, add, has_expressions, is_personal })))
+        Self(Some(Box::new(HeaderLists {
+            removed: remove.into(),
+            set,
+            add,
+            has_expressions,
+            is_personal,
+        })))
     }
 
     /// True if there are no changes.
@@ -119,18 +139,28 @@ impl CompiledHeaders {
 
     /// Returns the names of the headers whose values are secrets.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &HeaderName> {
-        let texts = self.0.iter().flat_map(|lists| lists.set.iter().chain(&lists.add));
-        texts.filter(|(_, text)| text.fixed().is_some_and(HeaderValue::is_sensitive)).map(|(name, _)| name)
+        let texts = self
+            .0
+            .iter()
+            .flat_map(|lists| lists.set.iter().chain(&lists.add));
+        texts
+            .filter(|(_, text)| text.fixed().is_some_and(HeaderValue::is_sensitive))
+            .map(|(name, _)| name)
     }
 
     /// Returns the variables that the expressions read.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
-        self.0.iter().flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
+        self.0
+            .iter()
+            .flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
     }
 
     /// Returns the headers that the changes set or add.
     pub fn written(&self) -> impl Iterator<Item = &HeaderName> {
-        self.0.iter().flat_map(|lists| lists.set.iter().chain(&lists.add)).map(|(name, _)| name)
+        self.0
+            .iter()
+            .flat_map(|lists| lists.set.iter().chain(&lists.add))
+            .map(|(name, _)| name)
     }
 
     /// Returns the headers that the changes remove or set. The caller must remove their other
@@ -141,7 +171,11 @@ impl CompiledHeaders {
 
     /// Applies the changes to the headers of a message. If they have expressions, `render` must call
     /// [`render`](Self::render).
-    pub fn apply(&self, headers: &mut HeaderMap, render: impl FnOnce(&Self, &HeaderMap) -> RenderedHeaders) {
+    pub fn apply(
+        &self,
+        headers: &mut HeaderMap,
+        render: impl FnOnce(&Self, &HeaderMap) -> RenderedHeaders,
+    ) {
         let Some(lists) = &self.0 else { return };
         if lists.has_expressions {
             return render(self, headers).apply(headers);
@@ -150,18 +184,24 @@ impl CompiledHeaders {
             headers.remove(name);
         }
         for (name, text) in lists.set.iter().chain(&lists.add) {
-            text.fixed().map(|value| headers.append_line(name, value.clone()));
+            text.fixed()
+                .map(|value| headers.append_line(name, value.clone()));
         }
     }
 
     /// Returns changes that only remove the headers in `remove` and `set`.
     pub fn removals(&self) -> RenderedHeaders {
-        RenderedHeaders { removed: self.removed().to_vec(), ..RenderedHeaders::default() }
+        RenderedHeaders {
+            removed: self.removed().to_vec(),
+            ..RenderedHeaders::default()
+        }
     }
 
     /// Returns the changes for one message. If an expression fails, its header is left out.
     pub fn render(&self, facts: &dyn Facts, cost_max: u64) -> RenderedHeaders {
-        let Some(lists) = &self.0 else { return RenderedHeaders::default() };
+        let Some(lists) = &self.0 else {
+            return RenderedHeaders::default();
+        };
         let texts = lists.set.iter().chain(&lists.add);
         let mut added = Vec::with_capacity(lists.set.len() + lists.add.len());
         let mut failures = Vec::new();
@@ -176,7 +216,11 @@ impl CompiledHeaders {
                 }
             }
         }
-        RenderedHeaders { removed: lists.removed.to_vec(), added, failures }
+        RenderedHeaders {
+            removed: lists.removed.to_vec(),
+            added,
+            failures,
+        }
     }
 }
 
@@ -197,9 +241,14 @@ const VALUE_BYTES_MAX: usize = 8 * 1024;
 ///
 /// # Errors
 /// If an expression fails, or the values are too many or too long.
-pub fn render_limited(template: &Template, facts: &dyn Facts, cost_max: u64) -> Result<Vec<String>, Failure> {
+pub fn render_limited(
+    template: &Template,
+    facts: &dyn Facts,
+    cost_max: u64,
+) -> Result<Vec<String>, Failure> {
     let values = template.render_all(facts, cost_max)?;
-    if values.len() > VALUES_MAX || values.iter().map(String::len).sum::<usize>() > VALUE_BYTES_MAX {
+    if values.len() > VALUES_MAX || values.iter().map(String::len).sum::<usize>() > VALUE_BYTES_MAX
+    {
         let failure = Failure::invalid("the value has more than 100 elements or 8 KiB");
         return Err(failure.with_names(template.names()));
     }
@@ -222,7 +271,9 @@ impl Dependence {
     /// Returns the dependence of expressions that read these variables.
     pub fn from_names<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
         let of_name = |name: &Name| match name.as_str() {
-            "request.headers" | "request.cookies" | "request.address" | "request.id" => Self::Request,
+            "request.headers" | "request.cookies" | "request.address" | "request.id" => {
+                Self::Request
+            }
             _ if name.root() == "caller" => Self::Caller,
             _ => Self::None,
         };
@@ -245,7 +296,8 @@ impl RenderedHeaders {
 impl HeaderText {
     /// Compiles a template with expressions in braces. Valid JSON is taken literally.
     fn compile(text: &str, scope: &Scope, path: &str, violations: &mut Violations) -> Option<Self> {
-        let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
+        let is_json =
+            text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
         if is_json || !text.contains(['{', '}']) {
             return header_value(text, path, violations).map(Self::Fixed);
         }
@@ -259,7 +311,11 @@ impl HeaderText {
     }
 
     /// Converts a template, and validates it as a header value if it has no expressions.
-    pub fn from_template(template: Template, path: &str, violations: &mut Violations) -> Option<Self> {
+    pub fn from_template(
+        template: Template,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Self> {
         match template.as_literal() {
             Some(literal) => header_value(literal, path, violations).map(Self::Fixed),
             None => Some(Self::Expressions(Box::new(template))),
@@ -267,7 +323,11 @@ impl HeaderText {
     }
 
     fn fixed(&self) -> Option<&HeaderValue> {
-        if let Self::Fixed(value) = self { Some(value) } else { None }
+        if let Self::Fixed(value) = self {
+            Some(value)
+        } else {
+            None
+        }
     }
 
     /// Returns the header's values for one message. A list repeats the header, and `null` omits it.
@@ -280,9 +340,12 @@ impl HeaderText {
         match self {
             Self::Fixed(value) => Ok(vec![value.clone()]),
             Self::Expressions(template) => {
-                let wrong = |_| Failure::invalid(format!("the value of the header {name} is not valid"));
+                let wrong =
+                    |_| Failure::invalid(format!("the value of the header {name} is not valid"));
                 let texts = render_limited(template, facts, cost_max)?;
-                let values = texts.into_iter().map(|text| HeaderValue::try_from(text).map_err(wrong));
+                let values = texts
+                    .into_iter()
+                    .map(|text| HeaderValue::try_from(text).map_err(wrong));
                 values
                     .collect::<Result<_, _>>()
                     .map_err(|failure: Failure| failure.with_names(template.names()))
@@ -295,7 +358,10 @@ impl HeaderText {
 pub fn header_name(name: &str, path: String, violations: &mut Violations) -> Option<HeaderName> {
     match HeaderName::from_bytes(name.as_bytes()) {
         Ok(name) if PROTECTED_HEADERS.contains(&name.as_str()) => {
-            violations.add(path, format!("the gateway sets {name} itself, so it can't be changed"));
+            violations.add(
+                path,
+                format!("the gateway sets {name} itself, so it can't be changed"),
+            );
             None
         }
         Ok(name) => Some(name),
@@ -317,10 +383,17 @@ pub fn header(
     Some((header_name(name, path, violations)?, value))
 }
 
-pub(super) fn header_value(value: &str, path: &str, violations: &mut Violations) -> Option<HeaderValue> {
+pub(super) fn header_value(
+    value: &str,
+    path: &str,
+    violations: &mut Violations,
+) -> Option<HeaderValue> {
     let read = HeaderValue::from_str(value).ok();
     if read.is_none() {
-        violations.add(path.to_owned(), format!("{value:?} is not a valid header value"));
+        violations.add(
+            path.to_owned(),
+            format!("{value:?} is not a valid header value"),
+        );
     }
     read
 }
@@ -342,16 +415,25 @@ mod tests {
         );
         let mut headers = HeaderMap::new();
         for name in ["a", "b", "c", "d"] {
-            headers.try_append(HeaderName::from_static(name), HeaderValue::from_static("0")).unwrap();
+            headers
+                .try_append(HeaderName::from_static(name), HeaderValue::from_static("0"))
+                .unwrap();
         }
-        compiled.apply(&mut headers, |_, _| unreachable!("there are no expressions"));
-        let values = |name| headers.get_all(name).iter().map(|v| v.to_str().unwrap()).collect::<Vec<_>>();
+        compiled.apply(&mut headers, |_, _| {
+            unreachable!("there are no expressions")
+        });
+        let values = |name| {
+            headers
+                .get_all(name)
+                .iter()
+                .map(|v| v.to_str().unwrap())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(
             (values("a"), values("b"), values("c"), values("d")),
             (vec![], vec!["1"], vec!["1", "2"], vec!["0", "3"])
         );
-        let text =
-            r#"{"remove":["a b","Content-Length"],"set":{"host":"x"},"add":{"x":"a\nb","y":{"secret":"s"}}}"#;
+        let text = r#"{"remove":["a b","Content-Length"],"set":{"host":"x"},"add":{"x":"a\nb","y":{"secret":"s"}}}"#;
         CompiledHeaders::compile(
             &serde_json::from_str(text).unwrap(),
             &Scope::new(),
@@ -359,7 +441,20 @@ mod tests {
             "h",
             &mut violations,
         );
-        let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(paths, ["h.remove[0]", "h.remove[1]", "h.set.host", "h.add.x", "h.add.y"]);
+        let paths: Vec<String> = violations
+            .into_vec()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect();
+        assert_eq!(
+            paths,
+            [
+                "h.remove[0]",
+                "h.remove[1]",
+                "h.set.host",
+                "h.add.x",
+                "h.add.y"
+            ]
+        );
     }
 }

@@ -45,19 +45,29 @@ pub enum DecodeError {
 impl BodyEncoding {
     /// Returns the encoding of the body of a message with these headers.
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let types = headers.get_all(header::CONTENT_TYPE).iter().filter_map(|value| value.to_str().ok());
+        let types = headers
+            .get_all(header::CONTENT_TYPE)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
         let name = types.flat_map(|value| value.split(';')).find_map(charset);
         let charset = name.map_or(Charset::Unnamed, |name| {
-            encoding_rs::Encoding::for_label(name.as_bytes()).map_or(Charset::Unknown, Charset::Known)
+            encoding_rs::Encoding::for_label(name.as_bytes())
+                .map_or(Charset::Unknown, Charset::Known)
         });
-        Self { compression: headers.get(header::CONTENT_ENCODING).cloned(), charset }
+        Self {
+            compression: headers.get(header::CONTENT_ENCODING).cloned(),
+            charset,
+        }
     }
 
     /// True if a worker thread would need too long to decode and read a body of this size.
     pub fn is_long(&self, bytes: usize) -> bool {
         let is_identity = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"identity");
         bytes > helper::DOCUMENT_BYTES_MAX
-            || self.compression.as_ref().is_some_and(|value| !is_identity(value))
+            || self
+                .compression
+                .as_ref()
+                .is_some_and(|value| !is_identity(value))
     }
 
     /// Starts decompressing a body incrementally.
@@ -75,7 +85,8 @@ impl BodyEncoding {
     /// 7303, section 3).
     pub fn decode_xml(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
         self.decode_with(body, bytes_max, |xml| {
-            formats::declared_encoding(xml).map_or(Some(Charset::Unknown), |found| found.map(Charset::Known))
+            formats::declared_encoding(xml)
+                .map_or(Some(Charset::Unknown), |found| found.map(Charset::Known))
         })
     }
 
@@ -99,7 +110,9 @@ impl BodyEncoding {
         };
         match encoding {
             TextEncoding::Other(encoding) if encoding == UTF_8 => Ok(bytes.slice(mark..)),
-            TextEncoding::Other(encoding) if encoding.is_ascii_compatible() && bytes.is_ascii() => Ok(bytes),
+            TextEncoding::Other(encoding) if encoding.is_ascii_compatible() && bytes.is_ascii() => {
+                Ok(bytes)
+            }
             TextEncoding::Other(encoding) => convert(encoding, &bytes[mark..], bytes_max),
             TextEncoding::Utf32(number) => {
                 let (characters, rest) = bytes[mark..].as_chunks::<4>();
@@ -110,7 +123,11 @@ impl BodyEncoding {
                         return Err(DecodeError::Larger);
                     }
                 }
-                if rest.is_empty() { Ok(text.into()) } else { Err(DecodeError::Invalid) }
+                if rest.is_empty() {
+                    Ok(text.into())
+                } else {
+                    Err(DecodeError::Invalid)
+                }
             }
         }
     }
@@ -119,12 +136,17 @@ impl BodyEncoding {
 /// Returns the value of a parameter of `Content-Type` if it is the charset.
 fn charset(parameter: &str) -> Option<&str> {
     let (name, value) = parameter.split_once('=')?;
-    name.trim().eq_ignore_ascii_case("charset").then(|| value.trim().trim_matches('"'))
+    name.trim()
+        .eq_ignore_ascii_case("charset")
+        .then(|| value.trim().trim_matches('"'))
 }
 
 /// Returns this `Content-Type` without its charset, or `None` if it has none.
 pub(super) fn without_charset(content_type: &str) -> Option<String> {
-    let parts: Vec<&str> = content_type.split(';').filter(|part| charset(part).is_none()).collect();
+    let parts: Vec<&str> = content_type
+        .split(';')
+        .filter(|part| charset(part).is_none())
+        .collect();
     let without = parts.join(";");
     (without.len() < content_type.len()).then_some(without)
 }
@@ -133,7 +155,10 @@ pub(super) fn without_charset(content_type: &str) -> Option<String> {
 /// zero bytes reveal the encoding, because JSON and most other text begin with ASCII (RFC 4627,
 /// section 3).
 fn detect(bytes: &[u8]) -> Option<(TextEncoding, usize)> {
-    let (little, big) = (TextEncoding::Utf32(u32::from_le_bytes), TextEncoding::Utf32(u32::from_be_bytes));
+    let (little, big) = (
+        TextEncoding::Utf32(u32::from_le_bytes),
+        TextEncoding::Utf32(u32::from_be_bytes),
+    );
     Some(match bytes {
         [0xef, 0xbb, 0xbf, ..] => (TextEncoding::Other(UTF_8), 3),
         [0xff, 0xfe, 0, 0, ..] => (little, 4),
@@ -154,10 +179,15 @@ fn convert(
     bytes_max: usize,
 ) -> Result<Bytes, DecodeError> {
     let mut decoder = from.new_decoder_without_bom_handling();
-    let longest = decoder.max_utf8_buffer_length_without_replacement(bytes.len()).unwrap_or(usize::MAX);
+    let longest = decoder
+        .max_utf8_buffer_length_without_replacement(bytes.len())
+        .unwrap_or(usize::MAX);
     // The decoder stops unless there is room for the longest character.
     let mut text = String::with_capacity(longest.min(bytes_max.saturating_add(8)));
-    match decoder.decode_to_string_without_replacement(bytes, &mut text, true).0 {
+    match decoder
+        .decode_to_string_without_replacement(bytes, &mut text, true)
+        .0
+    {
         DecoderResult::InputEmpty if text.len() <= bytes_max => Ok(text.into()),
         DecoderResult::InputEmpty | DecoderResult::OutputFull => Err(DecodeError::Larger),
         DecoderResult::Malformed(..) => Err(DecodeError::Invalid),
@@ -169,7 +199,9 @@ mod tests {
     use super::*;
 
     fn encoding(headers: &[(header::HeaderName, &str)]) -> BodyEncoding {
-        let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap()));
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (name.clone(), value.parse().unwrap()));
         BodyEncoding::from_headers(&headers.collect())
     }
 
@@ -187,16 +219,34 @@ mod tests {
             let marked = format!("{mark}{json}");
             let characters = || marked.chars().map(u32::from);
             for body in [
-                units(&marked).into_iter().flat_map(u16::to_le_bytes).collect::<Vec<u8>>(),
-                units(&marked).into_iter().flat_map(u16::to_be_bytes).collect(),
+                units(&marked)
+                    .into_iter()
+                    .flat_map(u16::to_le_bytes)
+                    .collect::<Vec<u8>>(),
+                units(&marked)
+                    .into_iter()
+                    .flat_map(u16::to_be_bytes)
+                    .collect(),
                 characters().flat_map(u32::to_le_bytes).collect(),
                 characters().flat_map(u32::to_be_bytes).collect(),
             ] {
                 for charset in ["", "; charset=utf-16", "; charset=\"UTF-8\""] {
-                    assert_eq!(text(charset, &body, json.len()).as_deref(), Ok(json), "{body:?} {charset}");
+                    assert_eq!(
+                        text(charset, &body, json.len()).as_deref(),
+                        Ok(json),
+                        "{body:?} {charset}"
+                    );
                 }
-                assert_eq!(text("", &body, json.len() - 1), Err(DecodeError::Larger), "{body:?}");
-                assert_eq!(text("", &body[..body.len() - 1], 100), Err(DecodeError::Invalid), "{body:?}");
+                assert_eq!(
+                    text("", &body, json.len() - 1),
+                    Err(DecodeError::Larger),
+                    "{body:?}"
+                );
+                assert_eq!(
+                    text("", &body[..body.len() - 1], 100),
+                    Err(DecodeError::Invalid),
+                    "{body:?}"
+                );
             }
             assert_eq!(text("", marked.as_bytes(), 100).as_deref(), Ok(json));
         }
@@ -205,14 +255,39 @@ mod tests {
     #[test]
     fn the_charset_is_that_of_the_headers() {
         let latin = b"[\"\xe9\x80\"]";
-        for charset in ["; charset=iso-8859-1", ";v=1;Charset=\"Windows-1252\"", "; charset=latin1"] {
-            assert_eq!(text(charset, latin, 100).as_deref(), Ok("[\"é€\"]"), "{charset}");
-            assert_eq!(text(charset, latin, 6), Err(DecodeError::Larger), "{charset}");
-            assert_eq!(text(charset, b"[1]", 100).as_deref(), Ok("[1]"), "{charset}");
+        for charset in [
+            "; charset=iso-8859-1",
+            ";v=1;Charset=\"Windows-1252\"",
+            "; charset=latin1",
+        ] {
+            assert_eq!(
+                text(charset, latin, 100).as_deref(),
+                Ok("[\"é€\"]"),
+                "{charset}"
+            );
+            assert_eq!(
+                text(charset, latin, 6),
+                Err(DecodeError::Larger),
+                "{charset}"
+            );
+            assert_eq!(
+                text(charset, b"[1]", 100).as_deref(),
+                Ok("[1]"),
+                "{charset}"
+            );
         }
-        assert_eq!(text("; charset=shift_jis", b"[\"\x82\xa0\"]", 100).as_deref(), Ok("[\"あ\"]"));
-        assert_eq!(text("; charset=shift_jis", b"[\"\x82\"]", 100), Err(DecodeError::Invalid));
-        assert_eq!(text("; charset=utf-7", b"[]", 100), Err(DecodeError::Invalid));
+        assert_eq!(
+            text("; charset=shift_jis", b"[\"\x82\xa0\"]", 100).as_deref(),
+            Ok("[\"あ\"]")
+        );
+        assert_eq!(
+            text("; charset=shift_jis", b"[\"\x82\"]", 100),
+            Err(DecodeError::Invalid)
+        );
+        assert_eq!(
+            text("; charset=utf-7", b"[]", 100),
+            Err(DecodeError::Invalid)
+        );
     }
 
     #[test]
@@ -224,9 +299,20 @@ mod tests {
                 .map(|text| String::from_utf8_lossy(&text).into_owned())
         };
         let latin = b"<?xml version='1.0' encoding='latin1'?><a>\xe9</a>";
-        assert!(decode("application/xml", latin).unwrap().ends_with("<a>é</a>"));
-        assert!(decode("text/xml; charset=koi8-r", latin).unwrap().ends_with("<a>И</a>"));
-        assert_eq!(decode("text/xml", b"<?xml version='1.0' encoding='x'?><a/>"), Err(DecodeError::Invalid));
+        assert!(
+            decode("application/xml", latin)
+                .unwrap()
+                .ends_with("<a>é</a>")
+        );
+        assert!(
+            decode("text/xml; charset=koi8-r", latin)
+                .unwrap()
+                .ends_with("<a>И</a>")
+        );
+        assert_eq!(
+            decode("text/xml", b"<?xml version='1.0' encoding='x'?><a/>"),
+            Err(DecodeError::Invalid)
+        );
         assert_eq!(decode("text/xml", b"<a/>").unwrap(), "<a/>");
     }
 

@@ -49,7 +49,8 @@ pub enum Error {
 pub const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// The `Allow` header of [`ErrorResponse::NO_TRACE`] (RFC 9110, section 15.5.6).
-const WITHOUT_TRACE: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
+const WITHOUT_TRACE: HeaderValue =
+    HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 /// An error response of the gateway itself. Clients can read the text, so it contains no addresses,
@@ -70,30 +71,52 @@ pub struct ErrorResponse {
 
 impl ErrorResponse {
     const fn new(status: StatusCode, code: Code, reason: Reason, title: &'static str) -> Self {
-        Self { status, code, reason, title, detail: Cow::Borrowed(""), close: false, form: None }
+        Self {
+            status,
+            code,
+            reason,
+            title,
+            detail: Cow::Borrowed(""),
+            close: false,
+            form: None,
+        }
     }
 
     /// An invalid request, after which the connection is closed.
     fn invalid(status: StatusCode, reason: Reason, title: &'static str) -> Self {
-        Self { close: true, ..Self::new(status, Code::Invalid, reason, title) }
+        Self {
+            close: true,
+            ..Self::new(status, Code::Invalid, reason, title)
+        }
     }
 
     /// The request violates a rule of HTTP that matters for security. The connection is closed
     /// after the response.
     pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {
         let title = "The request is not valid";
-        Self { detail: detail.into(), ..Self::invalid(StatusCode::BAD_REQUEST, Reason::Invalid, title) }
+        Self {
+            detail: detail.into(),
+            ..Self::invalid(StatusCode::BAD_REQUEST, Reason::Invalid, title)
+        }
     }
 
     /// The URL of the request is too long.
     pub(crate) fn target_too_long() -> Self {
-        Self::invalid(StatusCode::URI_TOO_LONG, Reason::TargetTooLong, "The request target is too long")
+        Self::invalid(
+            StatusCode::URI_TOO_LONG,
+            Reason::TargetTooLong,
+            "The request target is too long",
+        )
     }
 
     /// The gateway does not support the request's version of HTTP (RFC 9110, section 15.6.6).
     fn version() -> Self {
         let title = "The gateway does not support this version of HTTP";
-        Self::invalid(StatusCode::HTTP_VERSION_NOT_SUPPORTED, Reason::HttpVersion, title)
+        Self::invalid(
+            StatusCode::HTTP_VERSION_NOT_SUPPORTED,
+            Reason::HttpVersion,
+            title,
+        )
     }
 
     /// The request has an `Expect` header with an unknown expectation (RFC 9110, section 10.1.1).
@@ -105,13 +128,19 @@ impl ErrorResponse {
     /// The request has too many or too large headers.
     pub fn headers_too_many() -> Self {
         let title = "The request has too many or too large headers";
-        Self::invalid(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, Reason::HeadersTooLarge, title)
+        Self::invalid(
+            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Reason::HeadersTooLarge,
+            title,
+        )
     }
 
     /// Creates the error for an invalid request head.
     pub fn from_head(error: h1::ParseError) -> Self {
         match error {
-            h1::ParseError::HeadTooLarge | h1::ParseError::HeadersTooMany => Self::headers_too_many(),
+            h1::ParseError::HeadTooLarge | h1::ParseError::HeadersTooMany => {
+                Self::headers_too_many()
+            }
             h1::ParseError::TargetTooLong => Self::target_too_long(),
             h1::ParseError::Version => Self::version(),
             error => Self::bad_request(error.detail()),
@@ -119,8 +148,12 @@ impl ErrorResponse {
     }
 
     /// No route matches the request.
-    pub const NO_ROUTE: Self =
-        Self::new(StatusCode::NOT_FOUND, Code::NotFound, Reason::NoRoute, "No route matches this request");
+    pub const NO_ROUTE: Self = Self::new(
+        StatusCode::NOT_FOUND,
+        Code::NotFound,
+        Reason::NoRoute,
+        "No route matches this request",
+    );
     /// The node has no config yet. Unlike after a 404, clients and load balancers may retry, and
     /// caches don't store the response (RFC 9110, section 15.1).
     pub const NO_CONFIG: Self = Self::new(
@@ -190,7 +223,12 @@ impl ErrorResponse {
     /// No target is available, or the gateway lacks something that the request needs.
     pub const fn unavailable(reason: Reason) -> Self {
         let title = "No upstream is available for this route";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, reason, title)
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            Code::Unavailable,
+            reason,
+            title,
+        )
     }
 
     /// The target could not be reached, did not respond in time, or sent an invalid response.
@@ -211,12 +249,21 @@ impl ErrorResponse {
     /// A panic has ended the request. The connection is closed after the response, because its state
     /// may be inconsistent.
     pub fn panic() -> Self {
-        Self { close: true, ..Self::refusal(Code::Internal, Reason::Panic, "", None) }
+        Self {
+            close: true,
+            ..Self::refusal(Code::Internal, Reason::Panic, "", None)
+        }
     }
 
     /// The request body is too large.
     pub fn body_too_large(bytes_max: u64) -> Self {
-        let Refusal { code, reason, detail, form, .. } = Refusal::body_too_large(bytes_max);
+        let Refusal {
+            code,
+            reason,
+            detail,
+            form,
+            ..
+        } = Refusal::body_too_large(bytes_max);
         Self::refusal(code, reason, detail, form)
     }
 
@@ -239,10 +286,16 @@ impl ErrorResponse {
             Code::Internal => "The gateway has failed to handle the request",
         };
         let unusual = form.as_ref().and_then(|form| form.status);
-        let usual = || StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let usual = || {
+            StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+        };
         let status = unusual.unwrap_or_else(usual);
         let title = form.as_ref().and_then(|form| form.title).unwrap_or(title);
-        Self { detail: detail.into(), form, ..Self::new(status, code, reason, title) }
+        Self {
+            detail: detail.into(),
+            form,
+            ..Self::new(status, code, reason, title)
+        }
     }
 
     /// Returns the code in the problem document, or `None` if the response has another body.
@@ -291,13 +344,18 @@ impl ErrorResponse {
 
     /// Returns the detail of the error, or its title if there is no detail.
     pub fn text(&self) -> &str {
-        if self.detail.is_empty() { self.title } else { &self.detail }
+        if self.detail.is_empty() {
+            self.title
+        } else {
+            &self.detail
+        }
     }
 
     /// Returns the response to the client.
     pub fn response(&self, request_id: &HeaderValue) -> Response<ResponseBody> {
         let body = self.form.as_ref().and_then(|form| form.body.clone());
-        let (kind, body) = body.unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.document(request_id))));
+        let (kind, body) =
+            body.unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.document(request_id))));
         let mut response = Response::new(ResponseBody::full(body));
         *response.status_mut() = self.status;
         response.headers_mut().insert(header::CONTENT_TYPE, kind);

@@ -33,10 +33,19 @@ const HOPS_MAX: usize = 8;
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
 /// The forwarding headers that are lists, or that keep the value of a trusted proxy.
-const EXTENDED: [&str; 4] = ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "via"];
+const EXTENDED: [&str; 4] = [
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-host",
+    "via",
+];
 /// The forwarding headers whose values the gateway replaces.
-pub(crate) const REPLACED: [&str; 4] =
-    ["x-request-id", "x-client-cert-subject", "x-client-cert-names", "x-client-cert-fingerprint"];
+pub(crate) const REPLACED: [&str; 4] = [
+    "x-request-id",
+    "x-client-cert-subject",
+    "x-client-cert-names",
+    "x-client-cert-fingerprint",
+];
 
 /// The forwarding headers that a route or a policy sets or removes. The gateway does not add them.
 #[derive(Debug, Clone, Copy, Default)]
@@ -58,7 +67,11 @@ impl Overrides {
     }
 
     fn bit(name: &HeaderName) -> u8 {
-        EXTENDED.iter().chain(&REPLACED).position(|known| *known == name.as_str()).map_or(0, |at| 1 << at)
+        EXTENDED
+            .iter()
+            .chain(&REPLACED)
+            .position(|known| *known == name.as_str())
+            .map_or(0, |at| 1 << at)
     }
 }
 
@@ -78,12 +91,16 @@ pub fn add(
         add_peer(headers, peer);
     }
     if !overrides.contains(&X_FORWARDED_PROTO) {
-        headers.entry(X_FORWARDED_PROTO).or_insert(if secure { HTTPS } else { HTTP });
+        headers
+            .entry(X_FORWARDED_PROTO)
+            .or_insert(if secure { HTTPS } else { HTTP });
     }
     if let Some(host) = host
         && !overrides.contains(&X_FORWARDED_HOST)
     {
-        headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
+        headers
+            .entry(X_FORWARDED_HOST)
+            .or_insert_with(|| host.clone());
     }
     overrides.contains(&header::VIA) || add_via(headers, version)
 }
@@ -123,7 +140,9 @@ pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
 /// True if the gateway adds a per-client or per-request value to this header just before it
 /// forwards a request.
 pub fn is_added(name: &HeaderName) -> bool {
-    ["x-forwarded-for", "via", "x-request-id", "forwarded"].iter().any(|added| is_same_for_some(name, added))
+    ["x-forwarded-for", "via", "x-request-id", "forwarded"]
+        .iter()
+        .any(|added| is_same_for_some(name, added))
         || has_prefix_in_any_spelling(name.as_str(), "x-client-cert")
 }
 
@@ -133,7 +152,11 @@ pub fn is_added(name: &HeaderName) -> bool {
 pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
     let reported = headers.get(X_FORWARDED_PROTO)?.as_bytes();
     let first = reported.split(|byte| *byte == b',').next()?.trim_ascii();
-    let is = |names: [&str; 2]| names.iter().any(|name| first.eq_ignore_ascii_case(name.as_bytes()));
+    let is = |names: [&str; 2]| {
+        names
+            .iter()
+            .any(|name| first.eq_ignore_ascii_case(name.as_bytes()))
+    };
     if is(["https", "wss"]) {
         Some(Scheme::Https)
     } else if is(["http", "ws"]) {
@@ -145,9 +168,15 @@ pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
 
 /// Counts the Phalanx gateways in `Via`.
 fn hops(headers: &HeaderMap) -> usize {
-    let entries = headers.get_all(header::VIA).iter().filter_map(|value| value.to_str().ok());
+    let entries = headers
+        .get_all(header::VIA)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     let is_phalanx = |entry: &&str| entry.split_whitespace().nth(1) == Some(PSEUDONYM);
-    entries.flat_map(|value| value.split(',')).filter(is_phalanx).count()
+    entries
+        .flat_map(|value| value.split(','))
+        .filter(is_phalanx)
+        .count()
 }
 
 /// True if this is a valid request id: printable, and not too long.
@@ -169,10 +198,16 @@ impl Default for RequestIds {
     fn default() -> Self {
         use std::hash::{BuildHasher, Hasher};
         // The random keys of the standard library make prefixes unique. They need not be secret.
-        let random = std::collections::hash_map::RandomState::new().build_hasher().finish();
+        let random = std::collections::hash_map::RandomState::new()
+            .build_hasher()
+            .finish();
         let mut prefix = [0; 16];
         hex(&mut prefix, random);
-        Self { prefix, next: Cell::new(0), texts: RefCell::default() }
+        Self {
+            prefix,
+            next: Cell::new(0),
+            texts: RefCell::default(),
+        }
     }
 }
 
@@ -200,7 +235,8 @@ impl RequestIds {
             *texts = BytesMut::with_capacity(32 * text.len());
         }
         texts.extend_from_slice(&text);
-        HeaderValue::from_maybe_shared(texts.split().freeze()).unwrap_or(HeaderValue::from_static("-"))
+        HeaderValue::from_maybe_shared(texts.split().freeze())
+            .unwrap_or(HeaderValue::from_static("-"))
     }
 }
 
@@ -240,9 +276,20 @@ mod tests {
     fn the_header_of_a_trusted_proxy_is_extended() {
         let peer = HeaderValue::from_static("192.0.2.9");
         let mut headers = HeaderMap::new();
-        headers.try_append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.1")).unwrap();
-        headers.try_append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.2")).unwrap();
-        assert!(add(&mut headers, &peer, Overrides::default(), None, http::Version::HTTP_11, false));
+        headers
+            .try_append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.1"))
+            .unwrap();
+        headers
+            .try_append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.2"))
+            .unwrap();
+        assert!(add(
+            &mut headers,
+            &peer,
+            Overrides::default(),
+            None,
+            http::Version::HTTP_11,
+            false
+        ));
         assert_eq!(headers[X_FORWARDED_FOR], "192.0.2.1, 192.0.2.2, 192.0.2.9");
         assert_eq!(headers[X_FORWARDED_PROTO], "http");
     }
@@ -276,8 +323,22 @@ mod tests {
             )
             .unwrap();
         for _ in 0..HOPS_MAX - 1 {
-            assert!(add(&mut headers, &peer, Overrides::default(), None, http::Version::HTTP_11, false));
+            assert!(add(
+                &mut headers,
+                &peer,
+                Overrides::default(),
+                None,
+                http::Version::HTTP_11,
+                false
+            ));
         }
-        assert!(!add(&mut headers, &peer, Overrides::default(), None, http::Version::HTTP_11, false));
+        assert!(!add(
+            &mut headers,
+            &peer,
+            Overrides::default(),
+            None,
+            http::Version::HTTP_11,
+            false
+        ));
     }
 }

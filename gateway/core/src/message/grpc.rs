@@ -52,7 +52,9 @@ impl Call {
         if *method != Method::POST {
             return None;
         }
-        let kind = headers.get(header::CONTENT_TYPE).filter(|kind| is_grpc(kind))?;
+        let kind = headers
+            .get(header::CONTENT_TYPE)
+            .filter(|kind| is_grpc(kind))?;
         Some(Self {
             kind: kind.clone(),
             timeout: timeout(headers),
@@ -109,25 +111,41 @@ impl Call {
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::CONTENT_ENCODING);
         headers.insert(header::CONTENT_TYPE, self.kind.clone());
-        headers.entry(GRPC_STATUS).or_insert(HeaderValue::from(u16::from(code.grpc_status())));
+        headers
+            .entry(GRPC_STATUS)
+            .or_insert(HeaderValue::from(u16::from(code.grpc_status())));
         headers
             .entry(GRPC_MESSAGE)
             .or_insert_with(|| message(&format!("The call was refused with {status}.")));
     }
 
     /// Returns an error response, which has only headers ("Trailers-Only").
-    pub fn refusal(&self, error: &ErrorResponse, request_id: &HeaderValue) -> Response<ResponseBody> {
-        let mut response =
-            self.status_response(HeaderMap::new(), status_for_refusal(error).into(), error.text());
+    pub fn refusal(
+        &self,
+        error: &ErrorResponse,
+        request_id: &HeaderValue,
+    ) -> Response<ResponseBody> {
+        let mut response = self.status_response(
+            HeaderMap::new(),
+            status_for_refusal(error).into(),
+            error.text(),
+        );
         error.mark(response.headers_mut(), request_id);
         response
     }
 
     /// Returns a response that ends the call, and has only headers. `status` applies unless `headers` has a
     /// `grpc-status`. `text` becomes the `grpc-message` unless it is empty.
-    pub fn status_response(&self, mut headers: HeaderMap, status: u32, text: &str) -> Response<ResponseBody> {
+    pub fn status_response(
+        &self,
+        mut headers: HeaderMap,
+        status: u32,
+        text: &str,
+    ) -> Response<ResponseBody> {
         headers.insert(header::CONTENT_TYPE, self.kind.clone());
-        headers.entry(GRPC_STATUS).or_insert(HeaderValue::from(status));
+        headers
+            .entry(GRPC_STATUS)
+            .or_insert(HeaderValue::from(status));
         if !text.is_empty() {
             headers.insert(GRPC_MESSAGE, message(text));
         }
@@ -149,8 +167,12 @@ fn status_for_refusal(error: &ErrorResponse) -> u8 {
 /// True for `application/grpc`, with or without a message format, and for gRPC-Web.
 fn is_grpc(kind: &HeaderValue) -> bool {
     let kind = kind.as_bytes();
-    kind.get(..CONTENT_TYPE.len()).is_some_and(|beginning| beginning.eq_ignore_ascii_case(CONTENT_TYPE))
-        && matches!(kind.get(CONTENT_TYPE.len()), None | Some(b'+' | b';' | b' ' | b'-'))
+    kind.get(..CONTENT_TYPE.len())
+        .is_some_and(|beginning| beginning.eq_ignore_ascii_case(CONTENT_TYPE))
+        && matches!(
+            kind.get(CONTENT_TYPE.len()),
+            None | Some(b'+' | b';' | b' ' | b'-')
+        )
 }
 
 /// Reads the client's timeout: at most eight digits, and a unit.
@@ -159,7 +181,9 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
     if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let number = digits.iter().fold(0, |number: u64, digit| number * 10 + u64::from(digit - b'0'));
+    let number = digits.iter().fold(0, |number: u64, digit| {
+        number * 10 + u64::from(digit - b'0')
+    });
     match unit {
         b'H' => Some(Duration::from_secs(number * 3_600)),
         b'M' => Some(Duration::from_secs(number * 60)),
@@ -191,9 +215,13 @@ where
     type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        let Some(body) = &mut self.0 else { return Poll::Ready(None) };
+        let Some(body) = &mut self.0 else {
+            return Poll::Ready(None);
+        };
         let frame = ready!(Pin::new(body).poll_frame(cx));
-        let Some(Err(error)) = frame else { return Poll::Ready(frame) };
+        let Some(Err(error)) = frame else {
+            return Poll::Ready(frame);
+        };
         // This also ends the stream to the target.
         self.0 = None;
         let (status, text) = status_for_error(&error);
@@ -208,7 +236,9 @@ where
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        self.0
+            .as_ref()
+            .map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
     }
 }
 
@@ -248,7 +278,9 @@ fn message(text: &str) -> HeaderValue {
 
 /// Copies the status of a call from the trailers to the head, for a response that is in memory.
 pub fn copy_status(trailers: &HeaderMap, headers: &mut HeaderMap) {
-    let status = trailers.iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
+    let status = trailers
+        .iter()
+        .filter(|(name, _)| name.as_str().starts_with("grpc-"));
     headers.extend(status.map(|(name, value)| (name.clone(), value.clone())));
 }
 
@@ -269,8 +301,10 @@ mod tests {
         ] {
             assert_eq!(is_grpc(&HeaderValue::from_static(kind)), is, "{kind}");
         }
-        let headers =
-            HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
+        let headers = HeaderMap::from_iter([(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        )]);
         assert!(
             Call::from_request(&Method::POST, &headers).is_some()
                 && Call::from_request(&Method::GET, &headers).is_none()
@@ -303,14 +337,31 @@ mod tests {
     fn a_deadline_of_the_client_is_no_failure_of_the_target() {
         let headers = HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("4"))]);
         let call = |timeout: Option<&'static str>| {
-            let headers = [(header::CONTENT_TYPE, Some("application/grpc")), (GRPC_TIMEOUT, timeout)];
-            let line = |(name, value): (_, Option<_>)| Some((name, HeaderValue::from_static(value?)));
-            Call::from_request(&Method::POST, &headers.into_iter().filter_map(line).collect()).unwrap()
+            let headers = [
+                (header::CONTENT_TYPE, Some("application/grpc")),
+                (GRPC_TIMEOUT, timeout),
+            ];
+            let line =
+                |(name, value): (_, Option<_>)| Some((name, HeaderValue::from_static(value?)));
+            Call::from_request(
+                &Method::POST,
+                &headers.into_iter().filter_map(line).collect(),
+            )
+            .unwrap()
         };
         let is_past = |timeout| call(timeout).is_past_deadline(Duration::from_secs(1));
-        assert_eq!([None, Some("1S"), Some("60S")].map(is_past), [false, true, false]);
-        assert_eq!(call(None).http_status(&headers), Some(StatusCode::GATEWAY_TIMEOUT));
-        assert_eq!(call(Some("000000001n")).http_status(&headers), Some(StatusCode::REQUEST_TIMEOUT));
+        assert_eq!(
+            [None, Some("1S"), Some("60S")].map(is_past),
+            [false, true, false]
+        );
+        assert_eq!(
+            call(None).http_status(&headers),
+            Some(StatusCode::GATEWAY_TIMEOUT)
+        );
+        assert_eq!(
+            call(Some("000000001n")).http_status(&headers),
+            Some(StatusCode::REQUEST_TIMEOUT)
+        );
     }
 
     #[test]
@@ -328,9 +379,18 @@ mod tests {
             (ErrorResponse::from_target(Reason::ResponseTimeout), "4"),
             (ErrorResponse::bad_request("x"), "3"),
             (ErrorResponse::body_too_large(1), "8"),
-            (ErrorResponse::refusal(Code::Exhausted, Reason::Overloaded, "", None), "8"),
-            (ErrorResponse::refusal(Code::Unauthenticated, Reason::RuleDenied, "", None), "16"),
-            (ErrorResponse::refusal(Code::Denied, Reason::RuleDenied, "", None), "7"),
+            (
+                ErrorResponse::refusal(Code::Exhausted, Reason::Overloaded, "", None),
+                "8",
+            ),
+            (
+                ErrorResponse::refusal(Code::Unauthenticated, Reason::RuleDenied, "", None),
+                "16",
+            ),
+            (
+                ErrorResponse::refusal(Code::Denied, Reason::RuleDenied, "", None),
+                "7",
+            ),
         ] {
             let call = Call {
                 kind: HeaderValue::from_static("application/grpc+proto"),
@@ -340,7 +400,10 @@ mod tests {
             let response = call.refusal(&error, &id);
             assert_eq!(response.status(), StatusCode::OK);
             assert_eq!(response.headers()[GRPC_STATUS], status, "{error:?}");
-            assert_eq!(response.headers()[header::CONTENT_TYPE], "application/grpc+proto");
+            assert_eq!(
+                response.headers()[header::CONTENT_TYPE],
+                "application/grpc+proto"
+            );
         }
     }
 }

@@ -33,7 +33,8 @@ pub trait AppendLine {
 impl AppendLine for HeaderMap {
     #[inline]
     fn append_line(&mut self, name: impl IntoHeaderName, value: HeaderValue) -> bool {
-        self.try_append(name, value).expect("each source of headers has a limit")
+        self.try_append(name, value)
+            .expect("each source of headers has a limit")
     }
 }
 
@@ -43,7 +44,10 @@ impl AppendLine for HeaderMap {
 /// A sentence about an invalid line, or about more than `lines_max` lines.
 pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, String> {
     if lines.len() > lines_max {
-        return Err(format!("there are {} header lines, but at most {lines_max} are allowed", lines.len()));
+        return Err(format!(
+            "there are {} header lines, but at most {lines_max} are allowed",
+            lines.len()
+        ));
     }
     let mut headers = HeaderMap::new();
     for (name, value) in lines {

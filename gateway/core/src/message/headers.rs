@@ -12,7 +12,8 @@ use crate::message::header_map::AppendLine;
 use protected::{ALIASED, is_identity_header, is_protected, must_not_send};
 pub use protected::{Trust, is_reserved};
 pub use spelling::{
-    has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings, remove_spellings,
+    has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings,
+    remove_spellings,
 };
 
 /// `Keep-Alive`, which has no constant in the crate `http`.
@@ -85,7 +86,8 @@ pub fn identifies_client(name: &HeaderName) -> bool {
         | header::USER_AGENT => false,
         _ => {
             let name = name.as_str();
-            !name.starts_with("sec-") && (is_identity_header(name) || model::credential::is_credential(name))
+            !name.starts_with("sec-")
+                && (is_identity_header(name) || model::credential::is_credential(name))
         }
     }
 }
@@ -107,7 +109,8 @@ pub fn clean_request_into(
     for name in headers.keys() {
         match name {
             &header::EXPECT => {
-                let known = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
+                let known =
+                    |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
                 found.expects_more = !headers.get_all(header::EXPECT).iter().all(known);
                 has_expect = true;
             }
@@ -125,7 +128,12 @@ pub fn clean_request_into(
             | &header::USER_AGENT => {}
             name if is_hop_by_hop(name) => hop = true,
             name if must_not_send(name.as_str(), trust) => {
-                removed.extend(headers.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+                removed.extend(
+                    headers
+                        .get_all(name)
+                        .iter()
+                        .map(|value| (name.clone(), value.clone())),
+                );
             }
             name => found.has_punctuation |= has_punctuation(name.as_str()),
         }
@@ -143,12 +151,18 @@ pub fn clean_request_into(
     let listed = listed_in_connection(headers, &mut has_upgrade_option);
     let upgrade = has_upgrade_option && headers.contains_key(header::UPGRADE);
     let trailers = headers.get_all(header::TE).iter().any(|value| {
-        value
-            .to_str()
-            .is_ok_and(|value| value.split(',').any(|token| token.trim().eq_ignore_ascii_case("trailers")))
+        value.to_str().is_ok_and(|value| {
+            value
+                .split(',')
+                .any(|token| token.trim().eq_ignore_ascii_case("trailers"))
+        })
     });
     remove_hop_by_hop(headers, &listed, |name| upgrade && *name == header::UPGRADE);
-    HopInfo { upgrade, trailers, ..found }
+    HopInfo {
+        upgrade,
+        trailers,
+        ..found
+    }
 }
 
 /// True for a name that can't be sent in HTTP/1.1, because it is not a token (RFC 9110, section
@@ -187,7 +201,10 @@ const NEVER_IN_TRAILERS: [HeaderName; 14] = [
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &HeaderName| {
         is_hop_by_hop(name)
-            || matches!(*name, header::CONTENT_LENGTH | header::HOST | header::TRAILER)
+            || matches!(
+                *name,
+                header::CONTENT_LENGTH | header::HOST | header::TRAILER
+            )
             || NEVER_IN_TRAILERS.contains(name)
             || is_method_override(name)
             || has_punctuation(name.as_str())
@@ -213,7 +230,10 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
     let (mut hop, mut alias) = (false, false);
     for name in headers.keys() {
         // Fast path for the most common headers.
-        if !matches!(*name, header::CONTENT_LENGTH | header::CONTENT_TYPE | header::DATE | header::SERVER) {
+        if !matches!(
+            *name,
+            header::CONTENT_LENGTH | header::CONTENT_TYPE | header::DATE | header::SERVER
+        ) {
             hop |= is_hop_by_hop(name);
             alias |= is_framing_alias(name);
         }
@@ -225,13 +245,18 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
         return;
     }
     let listed = listed_in_connection(headers, &mut false);
-    let is_kept =
-        |name: &HeaderName| (upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE;
+    let is_kept = |name: &HeaderName| {
+        (upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE
+    };
     remove_hop_by_hop(headers, &listed, is_kept);
 }
 
 /// Removes the `listed` headers and those in [`HOP_BY_HOP`], unless they are kept.
-fn remove_hop_by_hop(headers: &mut HeaderMap, listed: &[HeaderName], is_kept: impl Fn(&HeaderName) -> bool) {
+fn remove_hop_by_hop(
+    headers: &mut HeaderMap,
+    listed: &[HeaderName],
+    is_kept: impl Fn(&HeaderName) -> bool,
+) {
     for name in listed.iter().filter(|name| !is_kept(name)) {
         headers.remove(name);
     }
@@ -248,7 +273,11 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, listed: &[HeaderName], is_kept: im
 fn listed_in_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderName> {
     let mut listed = Vec::new();
     for value in headers.get_all(header::CONNECTION) {
-        for token in value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+        for token in value
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .map(<[u8]>::trim_ascii)
+        {
             if token.eq_ignore_ascii_case(b"keep-alive") || token.eq_ignore_ascii_case(b"close") {
                 continue;
             }
@@ -256,7 +285,9 @@ fn listed_in_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderNa
                 *upgrade = true;
                 continue;
             }
-            let Ok(name) = HeaderName::from_bytes(token) else { continue };
+            let Ok(name) = HeaderName::from_bytes(token) else {
+                continue;
+            };
             if !is_protected(name.as_str()) && !ALIASED.contains(&name.as_str()) {
                 listed.push(name);
             }
@@ -267,7 +298,11 @@ fn listed_in_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderNa
 
 /// Removes the headers whose names fulfil a condition.
 pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
-    let removed: Vec<HeaderName> = headers.keys().filter(|name| is_removed(name)).cloned().collect();
+    let removed: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_removed(name))
+        .cloned()
+        .collect();
     for name in removed {
         headers.remove(name);
     }
@@ -300,7 +335,12 @@ pub fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
     // One pass over all headers is faster than a look-up for each name.
     for (name, value) in headers {
         if name == header::TRANSFER_ENCODING {
-            if has_encoding || !value.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked") {
+            if has_encoding
+                || !value
+                    .as_bytes()
+                    .trim_ascii()
+                    .eq_ignore_ascii_case(b"chunked")
+            {
                 return true;
             }
             has_encoding = true;
@@ -318,11 +358,17 @@ pub fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
 mod tests {
     use super::*;
 
-    const ALL: Trust = Trust { addresses: true, identity: true };
+    const ALL: Trust = Trust {
+        addresses: true,
+        identity: true,
+    };
 
     fn map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         let line = |(name, value): &(&'static str, &'static str)| {
-            (HeaderName::from_static(name), HeaderValue::from_static(value))
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
         };
         lines.iter().map(line).collect()
     }
@@ -338,9 +384,17 @@ mod tests {
         let mut headers = map(&[("x-a", "old"), ("x-b", "old"), ("x-c", "old")]);
         let value = HeaderValue::from_static;
         let new = [("x-a", "1"), ("x-b", "2"), ("x-a", "3")];
-        replace(&mut headers, new.map(|(name, text)| (HeaderName::from_static(name), value(text))));
-        let values =
-            |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect::<Vec<_>>();
+        replace(
+            &mut headers,
+            new.map(|(name, text)| (HeaderName::from_static(name), value(text))),
+        );
+        let values = |name| {
+            headers
+                .get_all(name)
+                .iter()
+                .map(|value| value.to_str().unwrap())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(values("x-a"), ["1", "3"]);
         assert_eq!((values("x-b"), values("x-c")), (vec!["2"], vec!["old"]));
     }
@@ -348,7 +402,10 @@ mod tests {
     #[test]
     fn hop_by_hop_headers_are_recognised() {
         assert!(HOP_BY_HOP.iter().all(is_hop_by_hop));
-        assert!(!is_hop_by_hop(&header::HOST) && !is_hop_by_hop(&HeaderName::from_static("keep-alives")));
+        assert!(
+            !is_hop_by_hop(&header::HOST)
+                && !is_hop_by_hop(&HeaderName::from_static("keep-alives"))
+        );
     }
 
     #[test]
@@ -367,7 +424,10 @@ mod tests {
         ]);
         assert_eq!(
             clean_request(&mut headers, Trust::default()),
-            HopInfo { trailers: true, ..HopInfo::default() }
+            HopInfo {
+                trailers: true,
+                ..HopInfo::default()
+            }
         );
         assert_eq!(names(&headers), ["accept"]);
     }
@@ -376,7 +436,11 @@ mod tests {
     fn hop_by_hop_headers_are_removed_in_every_combination() {
         for present in 0..1_u32 << HOP_BY_HOP.len() {
             let mut request = map(&[("accept", "*/*")]);
-            for (_, name) in HOP_BY_HOP.iter().enumerate().filter(|(at, _)| (present >> *at) & 1 == 1) {
+            for (_, name) in HOP_BY_HOP
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| (present >> *at) & 1 == 1)
+            {
                 request.insert(name, HeaderValue::from_static("close"));
             }
             let mut response = request.clone();
@@ -384,7 +448,11 @@ mod tests {
             clean_request(&mut request, Trust::default());
             assert_eq!(names(&request), ["accept"], "{present:b}");
             clean_response(&mut response, false);
-            assert_eq!(response.remove(header::PROXY_AUTHENTICATE).is_some(), has_challenge, "{present:b}");
+            assert_eq!(
+                response.remove(header::PROXY_AUTHENTICATE).is_some(),
+                has_challenge,
+                "{present:b}"
+            );
             assert_eq!(names(&response), ["accept"], "{present:b}");
         }
     }
@@ -393,14 +461,21 @@ mod tests {
     fn only_100_continue_can_be_expected() {
         for (lines, more) in [
             (&[("expect", "100-Continue")][..], false),
-            (&[("expect", "100-continue"), ("expect", "100-continue")], false),
+            (
+                &[("expect", "100-continue"), ("expect", "100-continue")],
+                false,
+            ),
             (&[("expect", "200-ok")], true),
             (&[("expect", "100-continue, x")], true),
             (&[("expect", "100-continue"), ("expect", "x")], true),
             (&[("expect", "")], true),
         ] {
             let mut headers = map(lines);
-            assert_eq!(clean_request(&mut headers, Trust::default()).expects_more, more, "{lines:?}");
+            assert_eq!(
+                clean_request(&mut headers, Trust::default()).expects_more,
+                more,
+                "{lines:?}"
+            );
             assert!(headers.is_empty());
         }
     }
@@ -408,7 +483,10 @@ mod tests {
     #[test]
     fn connection_can_not_remove_important_headers() {
         let mut headers = map(&[
-            ("connection", "x-forwarded-for, content-length, host, x-request-id, forwarded"),
+            (
+                "connection",
+                "x-forwarded-for, content-length, host, x-request-id, forwarded",
+            ),
             ("x-forwarded-for", "192.0.2.1"),
             ("x-request-id", "1"),
             ("forwarded", "for=192.0.2.1"),
@@ -418,7 +496,13 @@ mod tests {
         clean_request(&mut headers, ALL);
         assert_eq!(
             names(&headers),
-            ["content-length", "forwarded", "host", "x-forwarded-for", "x-request-id"]
+            [
+                "content-length",
+                "forwarded",
+                "host",
+                "x-forwarded-for",
+                "x-request-id"
+            ]
         );
     }
 
@@ -444,7 +528,16 @@ mod tests {
         assert_eq!(names(&headers), ["x-mine", "x_mine"]);
         let mut headers = map(&lines);
         clean_request(&mut headers, ALL);
-        assert_eq!(names(&headers), ["forwarded", "x-forwarded-for", "x-mine", "x-real-ip", "x_mine"]);
+        assert_eq!(
+            names(&headers),
+            [
+                "forwarded",
+                "x-forwarded-for",
+                "x-mine",
+                "x-real-ip",
+                "x_mine"
+            ]
+        );
     }
 
     #[test]
@@ -485,11 +578,17 @@ mod tests {
     fn a_name_from_http2_stays_exactly_if_it_is_valid_in_http1() {
         for byte in 0..=u8::MAX {
             let text = [b'a', byte, b'b'];
-            let Ok(name) = HeaderName::from_lowercase(&text) else { continue };
+            let Ok(name) = HeaderName::from_lowercase(&text) else {
+                continue;
+            };
             for clean in [remove_invalid_names, clean_response_trailers] {
                 let mut headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from(1))]);
                 clean(&mut headers);
-                assert_eq!(headers.contains_key(&name), HeaderName::from_bytes(&text).is_ok(), "{name}");
+                assert_eq!(
+                    headers.contains_key(&name),
+                    HeaderName::from_bytes(&text).is_ok(),
+                    "{name}"
+                );
             }
         }
     }
@@ -505,7 +604,10 @@ mod tests {
             ("x_host", "kept"),
         ]);
         clean_response(&mut headers, false);
-        assert_eq!(names(&headers), ["content-length", "transfer-encodings", "x_host"]);
+        assert_eq!(
+            names(&headers),
+            ["content-length", "transfer-encodings", "x_host"]
+        );
     }
 
     #[test]
@@ -527,10 +629,23 @@ mod tests {
             (&[("content-length", "+1")], true),
             (&[("content-length", "1, 1")], true),
             (&[("transfer-encoding", "gzip, chunked")], true),
-            (&[("transfer-encoding", "chunked"), ("transfer-encoding", "chunked")], true),
-            (&[("transfer-encoding", "chunked"), ("content-length", "1")], true),
+            (
+                &[
+                    ("transfer-encoding", "chunked"),
+                    ("transfer-encoding", "chunked"),
+                ],
+                true,
+            ),
+            (
+                &[("transfer-encoding", "chunked"), ("content-length", "1")],
+                true,
+            ),
         ] {
-            assert_eq!(has_ambiguous_framing(&map(lines)), is_ambiguous, "{lines:?}");
+            assert_eq!(
+                has_ambiguous_framing(&map(lines)),
+                is_ambiguous,
+                "{lines:?}"
+            );
         }
     }
 }

@@ -12,14 +12,17 @@ pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
     };
     let (host, port) = authority.split_at(end);
     let host = host.strip_suffix('.').unwrap_or(host);
-    let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let inner = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'));
     let is_valid = match inner {
         Some(inner) => inner.parse::<std::net::Ipv6Addr>().is_ok(),
         None => {
             // Empty labels are invalid. The router uses a leading dot internally for wildcards,
             // such as `.example`.
-            host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~'))
-                && host.split('.').all(|label| !label.is_empty())
+            host.bytes().all(|byte| {
+                byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~')
+            }) && host.split('.').all(|label| !label.is_empty())
         }
     };
     if host.is_empty() || host.len() > 253 || !is_valid || !is_valid_port(port) {
@@ -34,13 +37,17 @@ pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
 /// True for an empty string, or a colon with an optional port (RFC 3986, section 3.2.3).
 fn is_valid_port(port: &str) -> bool {
     port.strip_prefix(':').map_or(port.is_empty(), |digits| {
-        digits.is_empty() || digits.bytes().all(|byte| byte.is_ascii_digit()) && digits.parse::<u16>().is_ok()
+        digits.is_empty()
+            || digits.bytes().all(|byte| byte.is_ascii_digit()) && digits.parse::<u16>().is_ok()
     })
 }
 
 /// Returns a host pattern in lower case, without a final dot.
 pub fn pattern(pattern: &str) -> String {
-    pattern.strip_suffix('.').unwrap_or(pattern).to_ascii_lowercase()
+    pattern
+        .strip_suffix('.')
+        .unwrap_or(pattern)
+        .to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -42,7 +42,11 @@ pub fn remove_connection_headers(headers: &mut HeaderMap) {
         "te" => *value != "trailers",
         _ => false,
     };
-    while let Some(name) = headers.iter().find(is_forbidden).map(|(name, _)| name.clone()) {
+    while let Some(name) = headers
+        .iter()
+        .find(is_forbidden)
+        .map(|(name, _)| name.clone())
+    {
         headers.remove(name);
     }
 }
@@ -52,7 +56,9 @@ pub fn prepare_response(headers: &mut HeaderMap, length: Option<u64>) {
     remove_connection_headers(headers);
     headers.entry(header::DATE).or_insert_with(date::value);
     if let Some(length) = length {
-        headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+        headers
+            .entry(header::CONTENT_LENGTH)
+            .or_insert_with(|| length.into());
     }
 }
 
@@ -60,11 +66,16 @@ pub fn prepare_response(headers: &mut HeaderMap, length: Option<u64>) {
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
 pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     // One allocation for `Host` and the forwarding headers, instead of several.
-    head.headers.try_reserve(1 + ADDED_LINES).map_err(|_| ErrorResponse::headers_too_many())?;
+    head.headers
+        .try_reserve(1 + ADDED_LINES)
+        .map_err(|_| ErrorResponse::headers_too_many())?;
     if let Some(authority) = head.uri.authority() {
         match head.headers.get(header::HOST) {
             // A second `Host` header is rejected later.
-            Some(host) if host.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()) => {}
+            Some(host)
+                if host
+                    .as_bytes()
+                    .eq_ignore_ascii_case(authority.as_str().as_bytes()) => {}
             Some(_) => {
                 return Err(ErrorResponse::bad_request(
                     "The Host header and :authority have different hosts",
@@ -72,7 +83,8 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
             }
             None => {
                 let host = HeaderValue::try_from(authority.as_str());
-                let host = host.map_err(|_| ErrorResponse::bad_request("The :authority is not valid"))?;
+                let host =
+                    host.map_err(|_| ErrorResponse::bad_request("The :authority is not valid"))?;
                 head.headers.insert(header::HOST, host);
             }
         }
@@ -80,12 +92,16 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     if let Some(scheme) = head.uri.scheme()
         && !matches!(scheme.as_str(), "http" | "https")
     {
-        return Err(ErrorResponse::bad_request("The scheme of the request is not http or https"));
+        return Err(ErrorResponse::bad_request(
+            "The scheme of the request is not http or https",
+        ));
     }
     let mut parts = std::mem::take(&mut head.uri).into_parts();
     (parts.scheme, parts.authority) = (None, None);
     let has_path = |target: &PathAndQuery| target.as_str().starts_with(['/', '*']);
-    let uri = Uri::from_parts(parts).ok().filter(|uri| uri.path_and_query().is_some_and(has_path));
+    let uri = Uri::from_parts(parts)
+        .ok()
+        .filter(|uri| uri.path_and_query().is_some_and(has_path));
     head.uri = uri.ok_or(ErrorResponse::bad_request("The request has no path"))?;
     check_fields(&head.headers)?;
     if let Some(protocol) = head.extensions.remove::<h2::ext::Protocol>() {
@@ -104,20 +120,31 @@ fn check_fields(headers: &HeaderMap) -> Result<(), ErrorResponse> {
         is_space(bytes.first()) || is_space(bytes.last())
     };
     if headers.values().any(has_outer_space) {
-        return Err(ErrorResponse::bad_request("A header value begins or ends with white space"));
+        return Err(ErrorResponse::bad_request(
+            "A header value begins or ends with white space",
+        ));
     }
     if headers.keys().any(is_invalid_name) {
         return Err(ErrorResponse::bad_request("A header name contains a quote"));
     }
-    if headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some() {
-        return Err(ErrorResponse::bad_request("The request has more than one Content-Length header"));
+    if headers
+        .get_all(header::CONTENT_LENGTH)
+        .iter()
+        .nth(1)
+        .is_some()
+    {
+        return Err(ErrorResponse::bad_request(
+            "The request has more than one Content-Length header",
+        ));
     }
     Ok(())
 }
 
 fn join_cookies(head: &mut Parts) -> Result<(), ErrorResponse> {
     let mut cookies = head.headers.get_all(header::COOKIE).iter();
-    let (Some(first), Some(second)) = (cookies.next(), cookies.next()) else { return Ok(()) };
+    let (Some(first), Some(second)) = (cookies.next(), cookies.next()) else {
+        return Ok(());
+    };
     let mut joined = first.as_bytes().to_vec();
     for cookie in [second].into_iter().chain(cookies) {
         joined.extend_from_slice(b"; ");
@@ -137,7 +164,10 @@ mod tests {
     use super::*;
 
     fn convert(uri: &str, lines: &[(&str, &str)]) -> Result<Parts, ErrorResponse> {
-        let mut request = Request::builder().method(Method::GET).uri(uri).version(Version::HTTP_2);
+        let mut request = Request::builder()
+            .method(Method::GET)
+            .uri(uri)
+            .version(Version::HTTP_2);
         for (name, value) in lines {
             request = request.header(*name, *value);
         }
@@ -163,15 +193,25 @@ mod tests {
     #[test]
     fn a_name_that_is_not_a_token_is_refused() {
         let mut head = convert("https://a/", &[]).unwrap();
-        head.headers.insert(HeaderName::from_lowercase(b"a\"b").unwrap(), HeaderValue::from(1));
+        head.headers.insert(
+            HeaderName::from_lowercase(b"a\"b").unwrap(),
+            HeaderValue::from(1),
+        );
         assert!(to_http1(&mut head).is_err());
     }
 
     #[test]
     fn cookies_become_one_field() {
-        let head =
-            convert("https://a/", &[("cookie", "a=1"), ("x", "1"), ("cookie", "b=2"), ("cookie", "c=3")])
-                .unwrap();
+        let head = convert(
+            "https://a/",
+            &[
+                ("cookie", "a=1"),
+                ("x", "1"),
+                ("cookie", "b=2"),
+                ("cookie", "c=3"),
+            ],
+        )
+        .unwrap();
         let cookies: Vec<_> = head.headers.get_all(header::COOKIE).iter().collect();
         assert_eq!(cookies, ["a=1; b=2; c=3"]);
         let head = convert("https://a/", &[("cookie", "a=1")]).unwrap();

@@ -64,7 +64,10 @@ pub struct TokenRequest {
 /// The error in the URL, as the end of a sentence.
 pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
     let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
-    let host = uri.host().filter(|host| !host.is_empty()).ok_or("is not a URL: write https://HOST/PATH")?;
+    let host = uri
+        .host()
+        .filter(|host| !host.is_empty())
+        .ok_or("is not a URL: write https://HOST/PATH")?;
     match uri.scheme_str() {
         Some("https") => Ok(uri),
         Some("http") if is_loopback(host) => Ok(uri),
@@ -77,7 +80,11 @@ pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
 ///
 /// # Errors
 /// The error in the URL, as the end of a sentence.
-pub fn resolve_url(url: &str, issuer: &str, internal_url: Option<&str>) -> Result<Uri, &'static str> {
+pub fn resolve_url(
+    url: &str,
+    issuer: &str,
+    internal_url: Option<&str>,
+) -> Result<Uri, &'static str> {
     let moved = internal_url.and_then(|internal| {
         replace_origin(url, issuer, internal).or_else(|| replace_origin(url, internal, internal))
     });
@@ -95,13 +102,16 @@ pub fn resolve_url(url: &str, issuer: &str, internal_url: Option<&str>) -> Resul
 pub fn replace_origin(url: &str, from: &str, to: &str) -> Option<String> {
     let (own, rest) = split_origin(url)?;
     let (from, to) = (split_origin(from)?.0, split_origin(to)?.0);
-    own.eq_ignore_ascii_case(from).then(|| format!("{to}{rest}"))
+    own.eq_ignore_ascii_case(from)
+        .then(|| format!("{to}{rest}"))
 }
 
 /// Splits a URL after its scheme and authority.
 fn split_origin(url: &str) -> Option<(&str, &str)> {
     let start = url.find("://")? + "://".len();
-    let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
+    let end = url[start..]
+        .find(['/', '?', '#'])
+        .map_or(url.len(), |at| start + at);
     Some(url.split_at(end))
 }
 
@@ -109,7 +119,8 @@ fn split_origin(url: &str) -> Option<(&str, &str)> {
 pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &mut Violations) {
     let Some(url) = internal_url else { return };
     let has_host = url.parse::<Uri>().is_ok_and(|uri| {
-        matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some_and(|host| !host.is_empty())
+        matches!(uri.scheme_str(), Some("http" | "https"))
+            && uri.host().is_some_and(|host| !host.is_empty())
     });
     if !has_host || url.contains('@') || !matches!(split_origin(url), Some((_, "" | "/"))) {
         let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the paths of the \
@@ -121,7 +132,8 @@ pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &m
 /// True for `localhost` and loopback addresses.
 pub fn is_loopback(host: &str) -> bool {
     let address = base::address::without_brackets(host);
-    host.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
+    host.eq_ignore_ascii_case("localhost")
+        || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
 }
 
 /// Encodes further parameters for the end of a form or query. `reserved` are the names that the config
@@ -136,15 +148,23 @@ pub fn encode_parameters(
     for (name, value) in parameters {
         if name.is_empty() {
             violations.add(path.to_owned(), "has a parameter without a name".to_owned());
-        } else if ["client_id", "client_secret"].contains(&name.as_str()) || reserved.contains(&name.as_str())
+        } else if ["client_id", "client_secret"].contains(&name.as_str())
+            || reserved.contains(&name.as_str())
         {
             let message = "is chosen by the gateway, or by another field: remove it here";
             violations.add(format!("{path}.{name}"), message.to_owned());
         }
-        encoded += &format!("&{}={}", percent::encode_component(name), percent::encode_component(value));
+        encoded += &format!(
+            "&{}={}",
+            percent::encode_component(name),
+            percent::encode_component(value)
+        );
     }
     if encoded.len() > PARAMETERS_BYTES_MAX {
-        let message = format!("may have {PARAMETERS_BYTES_MAX} bytes in all, but has {}", encoded.len());
+        let message = format!(
+            "may have {PARAMETERS_BYTES_MAX} bytes in all, but has {}",
+            encoded.len()
+        );
         violations.add(path.to_owned(), message);
     }
     encoded
@@ -157,17 +177,26 @@ mod tests {
     #[test]
     fn only_the_internal_url_may_use_plain_http() {
         let resolve = |url: &str, internal_url: Option<&str>| {
-            resolve_url(url, "https://idp.example/realm", internal_url).ok().map(|uri| uri.to_string())
+            resolve_url(url, "https://idp.example/realm", internal_url)
+                .ok()
+                .map(|uri| uri.to_string())
         };
         assert_eq!(resolve("http://idp:8080/keys", None), None);
         for (url, want) in [
             ("https://idp.example/keys?a", Some("http://idp:8080/keys?a")),
             ("http://idp:8080/keys", Some("http://idp:8080/keys")),
-            ("https://idp.example.evil/keys", Some("https://idp.example.evil/keys")),
+            (
+                "https://idp.example.evil/keys",
+                Some("https://idp.example.evil/keys"),
+            ),
             ("http://idp:8081/keys", None),
             ("http://idp:8080@evil/keys", None),
         ] {
-            assert_eq!(resolve(url, Some("http://idp:8080/")).as_deref(), want, "{url}");
+            assert_eq!(
+                resolve(url, Some("http://idp:8080/")).as_deref(),
+                want,
+                "{url}"
+            );
         }
     }
 }

@@ -10,7 +10,9 @@ use std::borrow::Cow;
 use base::percent;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 
-pub use raw::{RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest};
+pub use raw::{
+    RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest,
+};
 
 /// The reason why a path is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +32,9 @@ pub enum BadPath {
     Double,
     /// The path contains a backslash, `#`, white space, a control character or a character that is
     /// not ASCII.
-    #[error("the path has a backslash, #, white space, control character or a character that is not ASCII")]
+    #[error(
+        "the path has a backslash, #, white space, control character or a character that is not ASCII"
+    )]
     Forbidden,
     /// A dot segment with a parameter, such as `..;` or `.;a=1`. Servlet containers remove the
     /// parameter first and then resolve the dots.
@@ -99,7 +103,9 @@ fn is_normal(bytes: &[u8]) -> bool {
             match class {
                 // A dot at the beginning of a segment may be a dot segment, but `.well-known` is
                 // not.
-                SLASH | DOT if before == SLASH && !starts_dotfile_name(&bytes[at..]) => return false,
+                SLASH | DOT if before == SLASH && !starts_dotfile_name(&bytes[at..]) => {
+                    return false;
+                }
                 SLASH | DOT => {}
                 _ if is_normal_escape(&bytes[at..]) => at += 2,
                 _ => return false,
@@ -119,8 +125,12 @@ fn starts_dotfile_name(rest: &[u8]) -> bool {
 /// True if `rest` begins with an escape that is already in its normal form.
 fn is_normal_escape(rest: &[u8]) -> bool {
     let upper = |byte: u8| byte.is_ascii_digit() || (b'A'..=b'F').contains(&byte);
-    let [b'%', high, low, ..] = rest else { return false };
-    let Some(byte) = decode_hex(*high, *low) else { return false };
+    let [b'%', high, low, ..] = rest else {
+        return false;
+    };
+    let Some(byte) = decode_hex(*high, *low) else {
+        return false;
+    };
     // `%25` needs the complete check.
     upper(*high)
         && upper(*low)
@@ -133,7 +143,9 @@ fn is_normal_escape(rest: &[u8]) -> bool {
 /// True if `rest` begins with the first two bytes, both percent-encoded, of an overlong UTF-8
 /// sequence.
 fn is_overlong(rest: &[u8]) -> bool {
-    let [b'%', high, low, b'%', next_high, next_low, ..] = rest else { return false };
+    let [b'%', high, low, b'%', next_high, next_low, ..] = rest else {
+        return false;
+    };
     matches!(
         (decode_hex(*high, *low), decode_hex(*next_high, *next_low)),
         (Some(0xc0 | 0xc1), Some(0x80..=0xbf))
@@ -160,7 +172,11 @@ fn is_unreserved(byte: u8) -> bool {
 }
 
 fn decode_hex(high: u8, low: u8) -> Option<u8> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    let digit = |byte: u8| {
+        char::from(byte)
+            .to_digit(16)
+            .and_then(|digit| u8::try_from(digit).ok())
+    };
     Some(digit(high)? << 4 | digit(low)?)
 }
 
@@ -185,7 +201,11 @@ pub fn equivalent(path: &str) -> Cow<'_, str> {
 
 /// Decodes all escapes of a segment of a normalized path.
 pub(crate) fn decode_segment(segment: &str) -> Cow<'_, [u8]> {
-    if segment.contains('%') { percent_decode_str(segment).into() } else { segment.as_bytes().into() }
+    if segment.contains('%') {
+        percent_decode_str(segment).into()
+    } else {
+        segment.as_bytes().into()
+    }
 }
 
 /// Decodes unreserved characters once, and rejects invalid paths.
@@ -195,7 +215,9 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
     while let Some((&byte, tail)) = rest.split_first() {
         rest = tail;
         if byte == b'%' {
-            let [high, low, tail @ ..] = rest else { return Err(BadPath::Escape) };
+            let [high, low, tail @ ..] = rest else {
+                return Err(BadPath::Escape);
+            };
             let decoded = decode_hex(*high, *low).ok_or(BadPath::Escape)?;
             rest = tail;
             if decoded == 0 {
@@ -214,8 +236,7 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
         }
     }
     // This checks the decoded path, because `%25%32%66` is encoded twice, like `%252f`.
-    let twice =
-        |window: &[u8]| matches!(window, [b'%', b'2', b'5', high, low] if decode_hex(*high, *low).is_some());
+    let twice = |window: &[u8]| matches!(window, [b'%', b'2', b'5', high, low] if decode_hex(*high, *low).is_some());
     if out.as_bytes().windows(5).any(twice) {
         return Err(BadPath::Double);
     }
@@ -223,7 +244,9 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
         return Err(BadPath::Overlong);
     }
     let has_parameter = |segment: &str| remove_parameter(segment).len() < segment.len();
-    if out.split('/').any(|segment| matches!(remove_parameter(segment), "." | "..") && has_parameter(segment))
+    if out
+        .split('/')
+        .any(|segment| matches!(remove_parameter(segment), "." | "..") && has_parameter(segment))
     {
         return Err(BadPath::DotParameter);
     }
@@ -241,7 +264,12 @@ pub fn is_loose(path: &str) -> bool {
 pub fn loose_readings(path: &str) -> Vec<String> {
     // Escapes stay in upper case.
     let lower = equivalent(&path.to_ascii_lowercase()).into_owned();
-    let trim = |path: &str| path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path).to_owned();
+    let trim = |path: &str| {
+        path.strip_suffix('/')
+            .filter(|rest| !rest.is_empty())
+            .unwrap_or(path)
+            .to_owned()
+    };
     let mut readings = vec![trim(path), trim(&lower), lower];
     readings.retain(|reading| reading != path);
     readings.dedup();
@@ -335,7 +363,10 @@ mod tests {
             ("/a;/b;x/...;y", "/a;/b;x/...;y"),
             ("/.a;b/..c;d", "/.a;b/..c;d"),
             // Text in UTF-8 and Latin-1.
-            ("/%E0%A4%B9/%F0%9F%99%82/%c3%80", "/%E0%A4%B9/%F0%9F%99%82/%C3%80"),
+            (
+                "/%E0%A4%B9/%F0%9F%99%82/%c3%80",
+                "/%E0%A4%B9/%F0%9F%99%82/%C3%80",
+            ),
             ("/%C0%20propos", "/%C0%20propos"),
         ] {
             assert_eq!(normalise(path).as_deref(), Ok(normal), "{path}");
@@ -392,7 +423,14 @@ mod tests {
 
     #[test]
     fn a_normal_path_is_borrowed() {
-        for path in ["/", "/a/b/c.d", "/.well-known", "/a%20b", "/%C3%A9/x", "/a;v=1/%E0%A4%B9"] {
+        for path in [
+            "/",
+            "/a/b/c.d",
+            "/.well-known",
+            "/a%20b",
+            "/%C3%A9/x",
+            "/a;v=1/%E0%A4%B9",
+        ] {
             assert!(matches!(normalise(path), Ok(Cow::Borrowed(_))), "{path}");
         }
     }

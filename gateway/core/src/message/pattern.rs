@@ -111,8 +111,12 @@ impl PathPattern {
         violations: &mut Violations,
     ) -> Option<Self> {
         let mut normal = |field: &str, text: &str| {
-            let bad = |error: path::BadPath| violations.add(format!("{path}.{field}"), error.to_string());
-            comparable(text, is_raw).map_err(bad).ok().map(|text| CompactString::from(&*text))
+            let bad =
+                |error: path::BadPath| violations.add(format!("{path}.{field}"), error.to_string());
+            comparable(text, is_raw)
+                .map_err(bad)
+                .ok()
+                .map(|text| CompactString::from(&*text))
         };
         match spec {
             None => Some(Self::Prefix(CompactString::default())),
@@ -138,7 +142,10 @@ impl PathPattern {
             },
             Some(PathMatch::Regex(text)) => {
                 let compiled = matcher::regex(text, &format!("{path}.regex"), violations)?;
-                Some(Self::Regex(Box::new(PathRegex { compiled, prefix: regex_prefix(text).into() })))
+                Some(Self::Regex(Box::new(PathRegex {
+                    compiled,
+                    prefix: regex_prefix(text).into(),
+                })))
             }
         }
     }
@@ -160,7 +167,11 @@ impl PathPattern {
         let (shape, prefix_len, regex_len) = match self {
             Self::Exact(_) | Self::Template(_) => (self.shape(), 0, 0),
             Self::Prefix(prefix) => (Shape::prefix(0), prefix.len(), 0),
-            Self::Regex(regex) => (Shape::prefix(0), regex.prefix.len(), regex.compiled.as_str().len()),
+            Self::Regex(regex) => (
+                Shape::prefix(0),
+                regex.prefix.len(),
+                regex.compiled.as_str().len(),
+            ),
         };
         (shape, Reverse(prefix_len), Reverse(regex_len))
     }
@@ -169,7 +180,11 @@ impl PathPattern {
     pub fn literals(&self) -> Vec<&str> {
         match self {
             Self::Exact(text) | Self::Prefix(text) => vec![text],
-            Self::Template(template) => template.segments.iter().filter_map(Segment::literal).collect(),
+            Self::Template(template) => template
+                .segments
+                .iter()
+                .filter_map(Segment::literal)
+                .collect(),
             Self::Regex(regex) => vec![&regex.prefix],
         }
     }
@@ -186,9 +201,9 @@ impl PathPattern {
     pub fn matches(&self, path: &str) -> bool {
         match self {
             Self::Exact(want) => want == path,
-            Self::Prefix(want) => {
-                path.strip_prefix(want.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            }
+            Self::Prefix(want) => path
+                .strip_prefix(want.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
             Self::Template(template) => template.matches(path),
             Self::Regex(regex) => regex.compiled.is_match(path),
         }
@@ -198,9 +213,9 @@ impl PathPattern {
     /// regular expression are its named and numbered groups.
     pub fn variable<'p>(&self, name: &str, path: &'p str) -> Option<&'p str> {
         match self {
-            Self::Template(template) => {
-                template::variables(&template.text).find(|variable| variable.name == name)?.find(path)
-            }
+            Self::Template(template) => template::variables(&template.text)
+                .find(|variable| variable.name == name)?
+                .find(path),
             Self::Regex(regex) => group(&regex.compiled, name, path),
             Self::Exact(_) | Self::Prefix(_) => None,
         }
@@ -214,8 +229,11 @@ impl PathPattern {
                 .collect(),
             Self::Regex(regex) => {
                 let names = regex.compiled.capture_names().enumerate().skip(1);
-                let names = names.map(|(at, name)| name.map_or(Cow::Owned(at.to_string()), Cow::Borrowed));
-                names.filter_map(|name| Some((name.clone(), self.variable(&name, path)?))).collect()
+                let names =
+                    names.map(|(at, name)| name.map_or(Cow::Owned(at.to_string()), Cow::Borrowed));
+                names
+                    .filter_map(|name| Some((name.clone(), self.variable(&name, path)?)))
+                    .collect()
             }
             Self::Exact(_) | Self::Prefix(_) => Vec::new(),
         }
@@ -223,7 +241,11 @@ impl PathPattern {
 
     /// Returns the prefix without trailing slash, or `None` for other patterns.
     pub fn prefix(&self) -> Option<&str> {
-        if let Self::Prefix(prefix) = self { Some(prefix) } else { None }
+        if let Self::Prefix(prefix) = self {
+            Some(prefix)
+        } else {
+            None
+        }
     }
 
     /// Returns the first literal segment, to find similar patterns for an explanation.
@@ -250,7 +272,11 @@ impl fmt::Display for PathPattern {
 
 impl Segment {
     fn literal(&self) -> Option<&str> {
-        if let Self::Literal(text) = self { Some(text) } else { None }
+        if let Self::Literal(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 }
 
@@ -275,18 +301,25 @@ impl Template {
                 }
             });
         }
-        Ok(Self { text: text.into(), segments: segments.into() })
+        Ok(Self {
+            text: text.into(),
+            segments: segments.into(),
+        })
     }
 
     fn code(&self) -> [u8; 16] {
-        let code = self.segments.iter().enumerate().fold(0u128, |code, (position, segment)| {
-            let kind: u128 = match segment {
-                Segment::Literal(_) => 1,
-                Segment::Wildcard => 2,
-                Segment::Rest => 3,
-            };
-            code | kind << (126 - 2 * position)
-        });
+        let code = self
+            .segments
+            .iter()
+            .enumerate()
+            .fold(0u128, |code, (position, segment)| {
+                let kind: u128 = match segment {
+                    Segment::Literal(_) => 1,
+                    Segment::Wildcard => 2,
+                    Segment::Rest => 3,
+                };
+                code | kind << (126 - 2 * position)
+            });
         code.to_be_bytes()
     }
 
@@ -308,19 +341,31 @@ impl Template {
 /// not participate in the match.
 fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
     let named = regex.capture_names().position(|other| other == Some(name));
-    let number = named.or_else(|| name.parse().ok().filter(|number| *number < regex.captures_len()))?;
+    let number = named.or_else(|| {
+        name.parse()
+            .ok()
+            .filter(|number| *number < regex.captures_len())
+    })?;
     // A route with `raw_path` was chosen by the equivalent path, in which the groups can differ.
     let equivalent = path::equivalent(path);
-    let Some(found) = regex.captures(&equivalent)?.get(number) else { return Some("") };
+    let Some(found) = regex.captures(&equivalent)?.get(number) else {
+        return Some("");
+    };
     if equivalent.len() == path.len() {
         return path.get(found.range());
     }
-    path.get(path::original_position(path, found.start())..path::original_position(path, found.end()))
+    path.get(
+        path::original_position(path, found.start())..path::original_position(path, found.end()),
+    )
 }
 
 /// Returns a path in the form in which paths of requests are compared.
 fn comparable(path: &str, is_raw: bool) -> Result<Cow<'_, str>, path::BadPath> {
-    if is_raw { RawPath::read(path).map(|path| path.equivalent.into()) } else { path::normalise(path) }
+    if is_raw {
+        RawPath::read(path).map(|path| path.equivalent.into())
+    } else {
+        path::normalise(path)
+    }
 }
 
 /// Returns the number of segments in a prefix without trailing slash.
@@ -342,15 +387,39 @@ mod tests {
     #[test]
     fn each_kind_of_pattern_matches_the_right_paths() {
         for (text, takes, rejects) in [
-            (r#"{"exact":"/a/%7eb"}"#, &["/a/~b"][..], &["/a/~b/", "/a"][..]),
-            (r#"{"prefix":"/a"}"#, &["/a", "/a/", "/a/b"], &["/ab", "/", "/b/a"]),
+            (
+                r#"{"exact":"/a/%7eb"}"#,
+                &["/a/~b"][..],
+                &["/a/~b/", "/a"][..],
+            ),
+            (
+                r#"{"prefix":"/a"}"#,
+                &["/a", "/a/", "/a/b"],
+                &["/ab", "/", "/b/a"],
+            ),
             (r#"{"prefix":"/a/"}"#, &["/a", "/a/", "/a/b"], &["/ab"]),
             (r#"{"prefix":"/"}"#, &["/", "/x"], &[]),
-            (r#"{"template":"/a/{id}"}"#, &["/a/1"], &["/a", "/a/", "/a/1/", "/a/1/2", "/b/1"]),
-            (r#"{"template":"/a/{id}/b"}"#, &["/a/1/b"], &["/a/1", "/a//b"]),
-            (r#"{"template":"/a/{rest...}"}"#, &["/a/", "/a/1", "/a/1/2/"], &["/a", "/b/1"]),
+            (
+                r#"{"template":"/a/{id}"}"#,
+                &["/a/1"],
+                &["/a", "/a/", "/a/1/", "/a/1/2", "/b/1"],
+            ),
+            (
+                r#"{"template":"/a/{id}/b"}"#,
+                &["/a/1/b"],
+                &["/a/1", "/a//b"],
+            ),
+            (
+                r#"{"template":"/a/{rest...}"}"#,
+                &["/a/", "/a/1", "/a/1/2/"],
+                &["/a", "/b/1"],
+            ),
             (r#"{"template":"/a/{id}/"}"#, &["/a/1/"], &["/a/1"]),
-            (r#"{"regex":"/v[0-9]+/.*"}"#, &["/v1/", "/v22/x"], &["/a/v1/", "/v1"]),
+            (
+                r#"{"regex":"/v[0-9]+/.*"}"#,
+                &["/v1/", "/v22/x"],
+                &["/a/v1/", "/v1"],
+            ),
             (r#"{"regex":"/a|/b"}"#, &["/a", "/b"], &["/ab", "/x/b"]),
         ] {
             let pattern = pattern(text).unwrap();
@@ -367,7 +436,10 @@ mod tests {
     fn variables_are_parts_of_the_path() {
         let pattern = pattern(r#"{"template":"/a/{id}/{rest...}"}"#).unwrap();
         let variable = |name| pattern.variable(name, "/a/7/b/c%20d");
-        assert_eq!([variable("id"), variable("rest"), variable("a")], [Some("7"), Some("b/c%20d"), None]);
+        assert_eq!(
+            [variable("id"), variable("rest"), variable("a")],
+            [Some("7"), Some("b/c%20d"), None]
+        );
         let pattern = self::pattern(r#"{"regex":"/a/(?<id>[0-9]+)/(.*)"}"#).unwrap();
         assert_eq!(
             pattern.variables("/a/7/b/c"),

@@ -57,7 +57,9 @@ impl CompiledQuery {
                             .map(QueryText::Template)
                     }
                     TextOrSecret::Secret(secret) => {
-                        secrets::text(secret, stored, &path, violations).map(Secret).map(QueryText::Secret)
+                        secrets::text(secret, stored, &path, violations)
+                            .map(Secret)
+                            .map(QueryText::Secret)
                     }
                 };
                 added.extend(text.map(|text| (name.clone(), text)));
@@ -82,13 +84,19 @@ impl CompiledQuery {
 
     /// Returns the names of the parameters whose values are secrets.
     pub(super) fn secret_names(&self) -> impl Iterator<Item = &str> {
-        let with_secrets = self.added.iter().filter(|(_, text)| matches!(text, QueryText::Secret(_)));
+        let with_secrets = self
+            .added
+            .iter()
+            .filter(|(_, text)| matches!(text, QueryText::Secret(_)));
         with_secrets.map(|(name, _)| name.as_str())
     }
 
     /// Returns changes that only remove: every parameter that would be removed or set is dropped.
     pub fn removals(&self) -> ChangedQuery {
-        ChangedQuery { removed: self.removed.clone(), ..ChangedQuery::default() }
+        ChangedQuery {
+            removed: self.removed.clone(),
+            ..ChangedQuery::default()
+        }
     }
 
     /// Returns the changes for one request. Parameters whose expression fails are left out.
@@ -110,7 +118,11 @@ impl CompiledQuery {
                 }
             }
         }
-        ChangedQuery { removed: self.removed.clone(), added, failures }
+        ChangedQuery {
+            removed: self.removed.clone(),
+            added,
+            failures,
+        }
     }
 }
 
@@ -121,12 +133,15 @@ impl ChangedQuery {
         if self.removed.is_empty() && self.added.is_empty() {
             return None;
         }
-        let is_removed = |sent: &str| self.removed.iter().any(|name| Spelling::Parameter.matches(sent, name));
+        let is_removed = |sent: &str| {
+            self.removed
+                .iter()
+                .any(|name| Spelling::Parameter.matches(sent, name))
+        };
         let kept = query_edit::without(query.unwrap_or_default(), is_removed);
-        let added = self
-            .added
-            .iter()
-            .map(|(name, value)| Cow::Owned(format!("{}={}", path::encode(name), path::encode(value))));
+        let added = self.added.iter().map(|(name, value)| {
+            Cow::Owned(format!("{}={}", path::encode(name), path::encode(value)))
+        });
         // A target may ignore the end of a long query.
         let pairs: Vec<Cow<'_, str>> = if kept.len() < query_edit::PARAMETERS_READ_MIN {
             kept.into_iter().chain(added).collect()
@@ -145,18 +160,37 @@ mod tests {
     fn parameters_are_removed_by_their_decoded_names() {
         let changed = |removed: &[&str], added: &[(&str, &str)], query: Option<&str>| {
             let removed = removed.iter().map(|name| (*name).to_owned()).collect();
-            let added = added.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-            ChangedQuery { removed, added, ..ChangedQuery::default() }.apply(query)
+            let added = added
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+                .collect();
+            ChangedQuery {
+                removed,
+                added,
+                ..ChangedQuery::default()
+            }
+            .apply(query)
         };
         assert_eq!(changed(&[], &[], Some("a=1")), None);
-        assert_eq!(changed(&["a b"], &[], Some("a+b=1&a%20b&c")), Some(Some("c".into())));
+        assert_eq!(
+            changed(&["a b"], &[], Some("a+b=1&a%20b&c")),
+            Some(Some("c".into()))
+        );
         assert_eq!(changed(&["a"], &[], Some("a=1")), Some(None));
         assert_eq!(
             changed(&["a"], &[("a", "x&y z")], Some("a=1&b=%2")),
             Some(Some("b=%2&a=x%26y%20z".into()))
         );
-        assert_eq!(changed(&[], &[("a", "1"), ("a", "2")], None), Some(Some("a=1&a=2".into())));
+        assert_eq!(
+            changed(&[], &[("a", "1"), ("a", "2")], None),
+            Some(Some("a=1&a=2".into()))
+        );
         let long = "b&".repeat(1_000);
-        assert!(changed(&["a"], &[("a", "1")], Some(&*long)).unwrap().unwrap().starts_with("a=1&b&"));
+        assert!(
+            changed(&["a"], &[("a", "1")], Some(&*long))
+                .unwrap()
+                .unwrap()
+                .starts_with("a=1&b&")
+        );
     }
 }

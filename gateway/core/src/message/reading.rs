@@ -59,13 +59,19 @@ impl Ambiguous {
             Part::Header => format!("the header `{name}` {advice}"),
             Part::Cookie => format!("the cookie `{name}` {advice}"),
         };
-        Self { text: text.into(), is_in_body: false }
+        Self {
+            text: text.into(),
+            is_in_body: false,
+        }
     }
 
     /// Returns the error for a body that does not allow a decision. The text says why.
     #[cold]
     pub fn in_body(text: &str) -> Self {
-        Self { text: text.into(), is_in_body: true }
+        Self {
+            text: text.into(),
+            is_in_body: true,
+        }
     }
 
     /// True if the body is at fault. Such a request must be refused, whatever other rules say.
@@ -76,7 +82,10 @@ impl Ambiguous {
     /// Returns the 400 response for the request.
     pub fn refusal(&self) -> Refusal {
         let detail = format!("The request is not safe to forward: {self}.").into();
-        Refusal { detail, ..Refusal::new(Code::Invalid, Reason::Invalid, "") }
+        Refusal {
+            detail,
+            ..Refusal::new(Code::Invalid, Reason::Invalid, "")
+        }
     }
 }
 
@@ -106,7 +115,10 @@ impl Reading {
     /// Returns the first reading of a request. If the request has a body, the reading records the
     /// names for [`take_headers`](Self::take_headers).
     pub fn new(has_body: bool) -> Self {
-        Self { headers: has_body.then(RefCell::default), ..Self::default() }
+        Self {
+            headers: has_body.then(RefCell::default),
+            ..Self::default()
+        }
     }
 
     /// Ignores method overrides, for a caller that iterates over [`methods`] itself.
@@ -118,12 +130,18 @@ impl Reading {
     /// Returns the headers that were accessed. Trailers with these names must not be forwarded,
     /// because some servers merge trailers with the headers (RFC 9110, section 6.5.1).
     pub fn take_headers(&mut self) -> Vec<HeaderName> {
-        self.headers.take().map(RefCell::into_inner).unwrap_or_default()
+        self.headers
+            .take()
+            .map(RefCell::into_inner)
+            .unwrap_or_default()
     }
 
     /// Returns the number of readings that are known so far.
     pub fn count(&self) -> usize {
-        self.choices.borrow().iter().fold(1, |count, choice| count.saturating_mul(choice.values.len()))
+        self.choices
+            .borrow()
+            .iter()
+            .fold(1, |count, choice| count.saturating_mul(choice.values.len()))
     }
 
     /// Moves to the next reading. Returns `false` after the last one.
@@ -135,7 +153,9 @@ impl Reading {
         if count > READINGS_MAX {
             let choices = self.choices.get_mut().iter();
             let widest = choices.max_by_key(|choice| choice.values.len());
-            return widest.map_or(Ok(false), |choice| Err(Ambiguous::new(choice.part, &choice.name)));
+            return widest.map_or(Ok(false), |choice| {
+                Err(Ambiguous::new(choice.part, &choice.name))
+            });
         }
         self.number += 1;
         Ok(self.number < count)
@@ -154,7 +174,12 @@ impl Reading {
     }
 
     /// Returns the method that was `sent`, or an override.
-    pub fn method<'r>(&self, sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Cow<'r, str> {
+    pub fn method<'r>(
+        &self,
+        sent: &'r str,
+        query: Option<&str>,
+        headers: &HeaderMap,
+    ) -> Cow<'r, str> {
         if self.has_one_method.get() {
             return sent.into();
         }
@@ -169,7 +194,8 @@ impl Reading {
     /// Returns the path as interpreted in this reading. `named` are the path fragments that the
     /// decision compares it with.
     pub fn path<'r>(&self, path: &'r str, named: &[&str]) -> Cow<'r, str> {
-        self.choose(Part::Path, "", || values::path(path, named)).map_or(path.into(), into_text)
+        self.choose(Part::Path, "", || values::path(path, named))
+            .map_or(path.into(), into_text)
     }
 
     /// Returns the decoded value of a path variable. `encoded` is its part of the path.
@@ -198,25 +224,41 @@ impl Reading {
         if let Some(recorded) = &self.headers
             && !recorded.borrow().iter().any(|known| known.as_str() == name)
         {
-            recorded.borrow_mut().extend(HeaderName::from_bytes(name.as_bytes()).ok());
+            recorded
+                .borrow_mut()
+                .extend(HeaderName::from_bytes(name.as_bytes()).ok());
         }
     }
 
     /// Returns the value of a part in this reading. `read` returns all its values.
-    fn choose<'r>(&self, part: Part, name: &str, read: impl FnOnce() -> Values<'r>) -> Option<Cow<'r, [u8]>> {
+    fn choose<'r>(
+        &self,
+        part: Part,
+        name: &str,
+        read: impl FnOnce() -> Values<'r>,
+    ) -> Option<Cow<'r, [u8]>> {
         let mut choices = self.choices.borrow_mut();
         let mut rest = self.number;
         for choice in choices.iter() {
             if choice.part == part && *choice.name == *name {
-                return choice.values[rest % choice.values.len()].clone().map(Cow::Owned);
+                return choice.values[rest % choice.values.len()]
+                    .clone()
+                    .map(Cow::Owned);
             }
             rest /= choice.values.len();
         }
         let values = read();
         // Later readings also cache unambiguous values, to avoid searching a long query each time.
         if values.len() > 1 || (self.number > 0 && choices.len() < READINGS_MAX) {
-            let values = values.iter().map(|value| value.map(<[u8]>::to_vec)).collect();
-            choices.push(Choice { part, name: name.into(), values });
+            let values = values
+                .iter()
+                .map(|value| value.map(<[u8]>::to_vec))
+                .collect();
+            choices.push(Choice {
+                part,
+                name: name.into(),
+                values,
+            });
         }
         values.into_first()
     }

@@ -247,20 +247,29 @@ impl Reason {
     pub fn add(reasons: &[Self]) {
         for reason in reasons {
             let is_other = |known: Self| known.as_str() == reason.as_str() && known != *reason;
-            assert!(!Self::all().any(is_other), "two reasons have the name {}", reason.as_str());
+            assert!(
+                !Self::all().any(is_other),
+                "two reasons have the name {}",
+                reason.as_str()
+            );
             reason.index();
         }
     }
 
     /// Returns the position in [`ADDED`], and takes the next free one for a new reason.
     fn added_index(self) -> usize {
-        let index = ADDED.iter().position(|slot| *slot.get_or_init(|| self) == self);
+        let index = ADDED
+            .iter()
+            .position(|slot| *slot.get_or_init(|| self) == self);
         index.unwrap_or_else(|| panic!("policy types can add at most {ADDED_MAX} reasons"))
     }
 
     /// Returns all reasons in the order of their indexes.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::BUILT_IN.iter().copied().chain(ADDED.iter().map_while(|slot| slot.get().copied()))
+        Self::BUILT_IN
+            .iter()
+            .copied()
+            .chain(ADDED.iter().map_while(|slot| slot.get().copied()))
     }
 
     /// Returns the name in the access log, the metrics and `route explain`.
@@ -284,8 +293,14 @@ impl Reason {
     pub fn help(self) -> ReasonHelp {
         let (reason, code, _, help) = self.row();
         let (meaning, next) = help.split_once(" Next: ").unwrap_or((help, ""));
-        let [reason, code, meaning, next] = [reason, code, meaning, next].map(|text| text.trim().to_owned());
-        ReasonHelp { reason, code, meaning, next }
+        let [reason, code, meaning, next] =
+            [reason, code, meaning, next].map(|text| text.trim().to_owned());
+        ReasonHelp {
+            reason,
+            code,
+            meaning,
+            next,
+        }
     }
 }
 
@@ -306,10 +321,16 @@ mod tests {
         }
         Reason::add(ALL);
         Reason::add(ALL);
-        assert_eq!((UNKNOWN.as_str(), UNKNOWN.code()), ("tenant_unknown", "denied"));
+        assert_eq!(
+            (UNKNOWN.as_str(), UNKNOWN.code()),
+            ("tenant_unknown", "denied")
+        );
         assert_eq!(UNKNOWN.fault(), Fault::Client);
         let help = UNKNOWN.help();
-        assert_eq!((&*help.meaning, &*help.next), ("The tenant does not exist.", "Add it."));
+        assert_eq!(
+            (&*help.meaning, &*help.next),
+            ("The tenant does not exist.", "Add it.")
+        );
         assert_eq!(Reason::all().filter(|reason| *reason == UNKNOWN).count(), 1);
         assert_ne!(BLOCKED.index(), UNKNOWN.index());
         assert_eq!(Reason::all().nth(UNKNOWN.index()), Some(UNKNOWN));
@@ -326,7 +347,9 @@ mod tests {
         for (at, reason) in Reason::BUILT_IN.iter().enumerate() {
             assert_eq!(reason.index(), at);
             assert!(
-                Reason::BUILT_IN[..at].iter().all(|other| other.as_str() != reason.as_str()),
+                Reason::BUILT_IN[..at]
+                    .iter()
+                    .all(|other| other.as_str() != reason.as_str()),
                 "{reason:?}"
             );
         }

@@ -32,11 +32,21 @@ impl CompiledRewrite {
             PathRewrite::Prefix(text) => ("prefix", text),
         };
         // An empty prefix removes the matched one, like `/` (Gateway API, ReplacePrefixMatch).
-        let text = if text.is_empty() && field == "prefix" { "/" } else { text };
-        let checked = if is_raw { RawPath::read(text).map(|_| text.into()) } else { path::normalise(text) };
+        let text = if text.is_empty() && field == "prefix" {
+            "/"
+        } else {
+            text
+        };
+        let checked = if is_raw {
+            RawPath::read(text).map(|_| text.into())
+        } else {
+            path::normalise(text)
+        };
         match checked {
             Ok(normal) if field == "full" => Some(Self::Full((&*normal).into())),
-            Ok(normal) => Some(Self::Prefix(normal.strip_suffix('/').unwrap_or(&normal).into())),
+            Ok(normal) => Some(Self::Prefix(
+                normal.strip_suffix('/').unwrap_or(&normal).into(),
+            )),
             Err(error) => {
                 violations.add(format!("{path}.{field}"), error.to_string());
                 None
@@ -46,7 +56,11 @@ impl CompiledRewrite {
 
     /// Returns the new prefix, without a trailing slash.
     pub fn prefix(&self) -> Option<&str> {
-        if let Self::Prefix(prefix) = self { Some(prefix) } else { None }
+        if let Self::Prefix(prefix) = self {
+            Some(prefix)
+        } else {
+            None
+        }
     }
 
     /// Returns the new path. `matched` is the matched prefix without trailing slash (Gateway API,
@@ -56,7 +70,8 @@ impl CompiledRewrite {
             Self::Full(full) => Cow::Borrowed(full),
             Self::Prefix(prefix) => {
                 let rest = matched.map_or(path, |matched| {
-                    path.strip_prefix(matched).unwrap_or_else(|| strip_matched_segments(path, matched))
+                    path.strip_prefix(matched)
+                        .unwrap_or_else(|| strip_matched_segments(path, matched))
                 });
                 match (prefix.is_empty(), rest.is_empty()) {
                     (true, true) => Cow::Borrowed("/"),
@@ -72,7 +87,11 @@ impl CompiledRewrite {
 /// Returns the path without as many leading segments as `matched` has. Segments are counted,
 /// because a raw path can encode them differently.
 fn strip_matched_segments<'p>(path: &'p str, matched: &str) -> &'p str {
-    let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').map(|(at, _)| at);
+    let mut slashes = path
+        .bytes()
+        .enumerate()
+        .filter(|(_, byte)| *byte == b'/')
+        .map(|(at, _)| at);
     let count = matched.bytes().filter(|byte| *byte == b'/').count();
     slashes.nth(count).map_or("", |at| &path[at..])
 }
@@ -113,8 +132,13 @@ impl CompiledRedirect {
         path: None,
     };
     /// Redirects to the requested URL.
-    const UNCHANGED: Self =
-        Self { status: StatusCode::PERMANENT_REDIRECT, scheme: None, host: None, port: None, path: None };
+    const UNCHANGED: Self = Self {
+        status: StatusCode::PERMANENT_REDIRECT,
+        scheme: None,
+        host: None,
+        port: None,
+        path: None,
+    };
 
     /// True if the path has neither expressions nor a query.
     pub fn is_fixed(path: &PathRewrite) -> bool {
@@ -122,22 +146,38 @@ impl CompiledRedirect {
     }
 
     /// Compiles a redirect. Leaves out a path that is not fixed.
-    pub fn compile(spec: &Redirect, is_raw: bool, path: &str, violations: &mut Violations) -> Option<Self> {
+    pub fn compile(
+        spec: &Redirect,
+        is_raw: bool,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Self> {
         let before = violations.len();
         let scheme = spec.scheme.map(Scheme::as_str);
         if let Some(host) = &spec.host
             && (host.contains(':') || host.parse::<http::uri::Authority>().is_err())
         {
-            violations.add(format!("{path}.host"), format!("{host:?} is not a valid host name"));
+            violations.add(
+                format!("{path}.host"),
+                format!("{host:?} is not a valid host name"),
+            );
         }
         let rewrite = spec
             .path
             .as_ref()
             .filter(|to| Self::is_fixed(to))
-            .and_then(|to| CompiledRewrite::compile(to, is_raw, &format!("{path}.path"), violations));
+            .and_then(|to| {
+                CompiledRewrite::compile(to, is_raw, &format!("{path}.path"), violations)
+            });
         let status = StatusCode::from_u16(spec.status).ok()?;
         let host = spec.host.as_deref().map(Box::from);
-        (violations.len() == before).then_some(Self { status, scheme, host, port: spec.port, path: rewrite })
+        (violations.len() == before).then_some(Self {
+            status,
+            scheme,
+            host,
+            port: spec.port,
+            path: rewrite,
+        })
     }
 
     /// True if the redirect sets the host.
@@ -154,19 +194,32 @@ impl CompiledRedirect {
     /// Returns the value of `Location`. `matched` is the matched prefix. The default port of the
     /// scheme is omitted.
     pub fn location(&self, request: &RedirectedRequest<'_>, matched: Option<&str>) -> String {
-        let RedirectedRequest { scheme, authority, path, query, .. } = *request;
+        let RedirectedRequest {
+            scheme,
+            authority,
+            path,
+            query,
+            ..
+        } = *request;
         let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().ok()),
             _ => (authority, None),
         };
         // If the redirect sets a scheme, the port of the request is dropped (Gateway API,
         // HTTPRequestRedirectFilter).
-        let port = self.port.or(if self.scheme.is_some() { None } else { port });
+        let port = self
+            .port
+            .or(if self.scheme.is_some() { None } else { port });
         let scheme = self.scheme.unwrap_or(scheme);
         let host = self.host.as_deref().unwrap_or(host);
-        let path = self.path.as_ref().map_or(Cow::Borrowed(path), |rewrite| rewrite.apply(path, matched));
+        let path = self
+            .path
+            .as_ref()
+            .map_or(Cow::Borrowed(path), |rewrite| rewrite.apply(path, matched));
         let mut location = format!("{scheme}://{host}");
-        if let Some(port) = port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443))) {
+        if let Some(port) =
+            port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)))
+        {
             location.push_str(&format!(":{port}"));
         }
         location.push_str(&path);
@@ -211,7 +264,11 @@ mod tests {
             ("/%66oo", "/foo", "/xyz", "/xyz"),
         ] {
             let text = format!(r#"{{"prefix":"{with}"}}"#);
-            assert_eq!(rewrite(&text, path, Some(matched)), becomes, "{path} {matched} {with}");
+            assert_eq!(
+                rewrite(&text, path, Some(matched)),
+                becomes,
+                "{path} {matched} {with}"
+            );
         }
         assert_eq!(rewrite(r#"{"full":"/x"}"#, "/foo/bar", None), "/x");
     }
@@ -220,12 +277,20 @@ mod tests {
     fn a_redirect_changes_only_the_given_parts() {
         for (spec, authority, location) in [
             (r#"{"scheme":"https"}"#, "h:8080", "https://h/a/b?q"),
-            (r#"{"scheme":"https","port":8443}"#, "h", "https://h:8443/a/b?q"),
+            (
+                r#"{"scheme":"https","port":8443}"#,
+                "h",
+                "https://h:8443/a/b?q",
+            ),
             (r#"{"host":"other"}"#, "h:8080", "http://other:8080/a/b?q"),
             (r#"{"host":"other"}"#, "h:80", "http://other/a/b?q"),
             (r#"{"port":80}"#, "[::1]:8080", "http://[::1]/a/b?q"),
             (r#"{"path":{"prefix":"/x"}}"#, "[::1]", "http://[::1]/x/b?q"),
-            (r#"{"path":{"full":"/y"},"status":308}"#, "h", "http://h/y?q"),
+            (
+                r#"{"path":{"full":"/y"},"status":308}"#,
+                "h",
+                "http://h/y?q",
+            ),
         ] {
             let mut violations = Violations::default();
             let spec = serde_json::from_str(spec).unwrap();
@@ -242,13 +307,19 @@ mod tests {
             let same = CompiledRedirect::UNCHANGED.location(&request, None);
             assert!(CompiledRedirect::UNCHANGED.repeats(&request, &same));
             request.method = "POST";
-            let see_other = CompiledRedirect { status: StatusCode::SEE_OTHER, ..redirect };
+            let see_other = CompiledRedirect {
+                status: StatusCode::SEE_OTHER,
+                ..redirect
+            };
             assert!(!see_other.repeats(&request, &same));
         }
         for bad in [r#"{"host":"a b"}"#, r#"{"path":{"full":"x"}}"#] {
             let mut violations = Violations::default();
             let spec = serde_json::from_str(bad).unwrap();
-            assert!(CompiledRedirect::compile(&spec, false, "r", &mut violations).is_none(), "{bad}");
+            assert!(
+                CompiledRedirect::compile(&spec, false, "r", &mut violations).is_none(),
+                "{bad}"
+            );
             assert_eq!(violations.len(), 1, "{bad}");
         }
     }

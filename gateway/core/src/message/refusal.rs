@@ -41,7 +41,13 @@ pub struct Form {
 impl Refusal {
     /// Creates a rejection without additional headers.
     pub fn new(code: Code, reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, reason, detail: detail.into(), headers: Vec::new(), form: None }
+        Self {
+            code,
+            reason,
+            detail: detail.into(),
+            headers: Vec::new(),
+            form: None,
+        }
     }
 
     /// Adds a response header.
@@ -65,7 +71,10 @@ impl Refusal {
             title: Some("The request body is too large"),
             ..Form::default()
         };
-        let detail = format!("The request body may have at most {}.", model::size::format(bytes_max));
+        let detail = format!(
+            "The request body may have at most {}.",
+            model::size::format(bytes_max)
+        );
         Self {
             detail: detail.into(),
             form: Some(Box::new(form)),
@@ -75,8 +84,10 @@ impl Refusal {
 
     /// The 415 for a body whose `Content-Type` is not JSON, or is ambiguous.
     pub fn not_json() -> Self {
-        let text = "Send the body as JSON, with exactly one header `Content-Type: application/json`.";
-        Self::new(Code::Invalid, Reason::Invalid, text).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
+        let text =
+            "Send the body as JSON, with exactly one header `Content-Type: application/json`.";
+        Self::new(Code::Invalid, Reason::Invalid, text)
+            .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
     }
 
     /// The 503 for a request that exceeds its client's share of a memory budget. `purpose` continues

@@ -29,14 +29,28 @@ const BYTES_MAX: usize = 16 << 10;
 /// which `model::expressions` finds the references. Otherwise a new value would have no effect.
 pub fn extend_scope(scope: &Scope, secrets: &Secrets) -> Scope {
     let secrets = secrets.clone();
-    scope.clone().secrets(move |name| Some(secrets.get(name)?.spec.value.0.as_bytes().to_vec()))
+    scope
+        .clone()
+        .secrets(move |name| Some(secrets.get(name)?.spec.value.0.as_bytes().to_vec()))
 }
 
 /// Returns the prefix and the value of a secret. `path` is the path of the field in the config.
-pub fn text(spec: &SecretText, secrets: &Secrets, path: &str, violations: &mut Violations) -> Option<String> {
-    let text = [spec.prefix.as_str(), secrets.get(&spec.secret)?.spec.value.0.as_str()].concat();
+pub fn text(
+    spec: &SecretText,
+    secrets: &Secrets,
+    path: &str,
+    violations: &mut Violations,
+) -> Option<String> {
+    let text = [
+        spec.prefix.as_str(),
+        secrets.get(&spec.secret)?.spec.value.0.as_str(),
+    ]
+    .concat();
     if text.len() > BYTES_MAX {
-        let message = format!("the secret {} is too long: a request can carry at most 16 KiB", spec.secret);
+        let message = format!(
+            "the secret {} is too long: a request can carry at most 16 KiB",
+            spec.secret
+        );
         violations.add(path.to_owned(), message);
         return None;
     }
@@ -91,12 +105,21 @@ pub fn fixed_header_value(
 /// If a target can read the method as TRACE. The response would show the request to the client (RFC
 /// 9110, section 9.3.8).
 pub fn refuse_trace<B>(request: &Request<B>) -> Result<(), ErrorResponse> {
-    let methods = reading::methods(request.method().as_str(), request.uri().query(), request.headers());
+    let methods = reading::methods(
+        request.method().as_str(),
+        request.uri().query(),
+        request.headers(),
+    );
     // TRACK is the name in IIS.
-    let is_echo =
-        |method: &[u8]| method.eq_ignore_ascii_case(b"TRACE") || method.eq_ignore_ascii_case(b"TRACK");
+    let is_echo = |method: &[u8]| {
+        method.eq_ignore_ascii_case(b"TRACE") || method.eq_ignore_ascii_case(b"TRACK")
+    };
     let is_refused = methods.iter().flatten().any(is_echo);
-    if is_refused { Err(ErrorResponse::NO_TRACE) } else { Ok(()) }
+    if is_refused {
+        Err(ErrorResponse::NO_TRACE)
+    } else {
+        Ok(())
+    }
 }
 
 /// Where a route or its policies have added secrets to a request.
@@ -110,12 +133,16 @@ pub struct AddedSecrets {
 
 impl AddedSecrets {
     /// For a request without secrets.
-    pub const NONE: &'static Self = &Self { headers: Vec::new(), parameters: Vec::new() };
+    pub const NONE: &'static Self = &Self {
+        headers: Vec::new(),
+        parameters: Vec::new(),
+    };
 
     /// Records the secrets in these changes.
     pub fn record(&mut self, headers: &CompiledHeaders, query: &CompiledQuery) {
         self.headers.extend(headers.secret_names().cloned());
-        self.parameters.extend(query.secret_names().map(str::to_owned));
+        self.parameters
+            .extend(query.secret_names().map(str::to_owned));
     }
 
     /// True if there are no secrets.
@@ -147,8 +174,11 @@ impl AddedSecrets {
             copy.headers_mut().remove(name);
         }
         if !self.parameters.is_empty() {
-            let target =
-                self.without_parameters(copy.uri().path_and_query().map_or("/", |target| target.as_str()));
+            let target = self.without_parameters(
+                copy.uri()
+                    .path_and_query()
+                    .map_or("/", |target| target.as_str()),
+            );
             *copy.uri_mut() = Uri::try_from(target).unwrap_or_default();
         }
     }
@@ -156,15 +186,24 @@ impl AddedSecrets {
     /// Removes the parameters with secrets from the URLs in the headers of a response. Redirects and links
     /// to further pages often repeat the query.
     pub fn remove_from_urls(&self, response: &mut HeaderMap) {
-        const WITH_URLS: [HeaderName; 4] =
-            [header::LOCATION, header::CONTENT_LOCATION, header::LINK, header::REFRESH];
+        const WITH_URLS: [HeaderName; 4] = [
+            header::LOCATION,
+            header::CONTENT_LOCATION,
+            header::LINK,
+            header::REFRESH,
+        ];
         if self.parameters.is_empty() {
             return;
         }
-        for (_, value) in response.iter_mut().filter(|(name, _)| WITH_URLS.contains(name)) {
+        for (_, value) in response
+            .iter_mut()
+            .filter(|(name, _)| WITH_URLS.contains(name))
+        {
             let text = String::from_utf8_lossy(value.as_bytes());
-            let kept: String =
-                text.split_inclusive(['>', '#']).map(|url| self.without_parameters(url)).collect();
+            let kept: String = text
+                .split_inclusive(['>', '#'])
+                .map(|url| self.without_parameters(url))
+                .collect();
             if kept != text {
                 *value = HeaderValue::try_from(kept).unwrap_or(HeaderValue::from_static(""));
             }
@@ -173,7 +212,9 @@ impl AddedSecrets {
 
     /// Removes the parameters with secrets from a text that ends with a query, and maybe a delimiter.
     fn without_parameters(&self, text: &str) -> String {
-        let Some((start, rest)) = text.split_once('?') else { return text.to_owned() };
+        let Some((start, rest)) = text.split_once('?') else {
+            return text.to_owned();
+        };
         let (query, end) = rest.split_at(rest.trim_end_matches(['>', '#']).len());
         let kept = self.visible_query(query);
         let mark = if kept.is_empty() { "" } else { "?" };
@@ -187,12 +228,20 @@ mod tests {
 
     #[test]
     fn urls_in_a_response_lose_their_secrets() {
-        let added = AddedSecrets { headers: Vec::new(), parameters: vec!["key".to_owned()] };
+        let added = AddedSecrets {
+            headers: Vec::new(),
+            parameters: vec!["key".to_owned()],
+        };
         for (name, sent, expected) in [
             (header::LOCATION, "/a/?key=s#b", "/a/#b"),
-            (header::LINK, "</a?p=2&key=s>; rel=next, </a?key=s&p=9>", "</a?p=2>; rel=next, </a?p=9>"),
+            (
+                header::LINK,
+                "</a?p=2&key=s>; rel=next, </a?key=s&p=9>",
+                "</a?p=2>; rel=next, </a?p=9>",
+            ),
         ] {
-            let mut headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from_static(sent))]);
+            let mut headers =
+                HeaderMap::from_iter([(name.clone(), HeaderValue::from_static(sent))]);
             added.remove_from_urls(&mut headers);
             assert_eq!(headers[name], expected);
         }

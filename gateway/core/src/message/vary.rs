@@ -7,7 +7,8 @@ use crate::message::header_map::AppendLine;
 
 /// True if `Vary` lists this request header, or is `*`.
 pub fn contains(response: &HeaderMap, name: &HeaderName) -> bool {
-    tokens(response).any(|token| token == b"*" || token.eq_ignore_ascii_case(name.as_str().as_bytes()))
+    tokens(response)
+        .any(|token| token == b"*" || token.eq_ignore_ascii_case(name.as_str().as_bytes()))
 }
 
 /// True if `Vary` is `*`. Such a response never matches another request (RFC 9111, section 4.1).
@@ -17,7 +18,9 @@ pub fn is_wildcard(response: &HeaderMap) -> bool {
 
 fn tokens(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = response.get_all(header::VARY).into_iter();
-    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
+    lines
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
+        .map(<[u8]>::trim_ascii)
 }
 
 /// Adds a request header to `Vary`, unless it is already there.

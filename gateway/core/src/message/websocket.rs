@@ -3,7 +3,9 @@
 
 use ::aws_lc_rs::{digest, rand};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response,
+};
 use http_body::Body;
 
 use crate::message::{error::ErrorResponse, reason::Reason};
@@ -21,9 +23,14 @@ const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 pub struct Key(HeaderValue);
 
 /// Converts an extended CONNECT request to a GET request with an upgrade.
-pub(crate) fn to_http1(head: &mut Parts, protocol: &h2::ext::Protocol) -> Result<(), ErrorResponse> {
+pub(crate) fn to_http1(
+    head: &mut Parts,
+    protocol: &h2::ext::Protocol,
+) -> Result<(), ErrorResponse> {
     if !protocol.as_str().eq_ignore_ascii_case("websocket") {
-        return Err(ErrorResponse::bad_request("The gateway does not support this :protocol"));
+        return Err(ErrorResponse::bad_request(
+            "The gateway does not support this :protocol",
+        ));
     }
     let mut random = [0; KEY_BYTES];
     rand::fill(&mut random).map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
@@ -66,11 +73,23 @@ pub fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, 
         return Err(ErrorResponse::NO_UPGRADE);
     }
     let mut keys = headers.get_all(header::SEC_WEBSOCKET_KEY).iter();
-    let is_key = |key: &&HeaderValue| STANDARD.decode(key.as_bytes()).is_ok_and(|key| key.len() == KEY_BYTES);
-    let accept_value = keys.next().filter(is_key).filter(|_| keys.next().is_none()).map(accept_value);
-    accept_value.and_then(|accept_value| HeaderValue::try_from(accept_value).ok()).ok_or_else(|| {
-        ErrorResponse::bad_request("A WebSocket needs one Sec-WebSocket-Key, of 16 bytes in base64")
-    })
+    let is_key = |key: &&HeaderValue| {
+        STANDARD
+            .decode(key.as_bytes())
+            .is_ok_and(|key| key.len() == KEY_BYTES)
+    };
+    let accept_value = keys
+        .next()
+        .filter(is_key)
+        .filter(|_| keys.next().is_none())
+        .map(accept_value);
+    accept_value
+        .and_then(|accept_value| HeaderValue::try_from(accept_value).ok())
+        .ok_or_else(|| {
+            ErrorResponse::bad_request(
+                "A WebSocket needs one Sec-WebSocket-Key, of 16 bytes in base64",
+            )
+        })
 }
 
 /// Converts an HTTP/2 request for a WebSocket upgrade to an extended CONNECT request.
@@ -79,7 +98,9 @@ pub fn to_connect<B>(request: &mut Request<B>) {
     for name in [header::UPGRADE, header::SEC_WEBSOCKET_KEY] {
         request.headers_mut().remove(name);
     }
-    request.extensions_mut().insert(h2::ext::Protocol::from_static("websocket"));
+    request
+        .extensions_mut()
+        .insert(h2::ext::Protocol::from_static("websocket"));
 }
 
 /// Converts the successful response of an HTTP/2 target to the 101 response of HTTP/1.1.
@@ -87,13 +108,19 @@ pub fn to_switching_protocols(head: &mut response::Parts, accept_value: HeaderVa
     head.status = StatusCode::SWITCHING_PROTOCOLS;
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.insert(header::UPGRADE, WEBSOCKET);
-    head.headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept_value);
+    head.headers
+        .insert(header::SEC_WEBSOCKET_ACCEPT, accept_value);
 }
 
 /// Converts the response that opens a tunnel to the form of HTTP/2.
 pub fn to_http2<B>(response: &mut Response<B>) {
     *response.status_mut() = StatusCode::OK;
-    for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_ACCEPT, header::CONTENT_LENGTH] {
+    for name in [
+        header::CONNECTION,
+        header::UPGRADE,
+        header::SEC_WEBSOCKET_ACCEPT,
+        header::CONTENT_LENGTH,
+    ] {
         response.headers_mut().remove(name);
     }
 }
@@ -106,14 +133,20 @@ mod tests {
     fn a_websocket_request_needs_exactly_one_valid_key() {
         let accept_value = |lines: &[(&'static str, &'static str)]| {
             let lines = lines.iter().map(|(name, value)| {
-                (name.parse::<header::HeaderName>().unwrap(), HeaderValue::from_static(value))
+                (
+                    name.parse::<header::HeaderName>().unwrap(),
+                    HeaderValue::from_static(value),
+                )
             });
             let mut request = Request::new(http_body_util::Empty::<bytes::Bytes>::new());
             *request.headers_mut() = lines.collect();
             accept_for_request(&request)
         };
         let key = ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
-        assert_eq!(accept_value(&[("upgrade", "WebSocket"), key]).unwrap(), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(
+            accept_value(&[("upgrade", "WebSocket"), key]).unwrap(),
+            "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+        );
         for other in [&[("upgrade", "other"), key][..], &[key]] {
             assert_eq!(accept_value(other).unwrap_err(), ErrorResponse::NO_UPGRADE);
         }
@@ -123,7 +156,11 @@ mod tests {
             &[("upgrade", "websocket"), ("sec-websocket-key", "c2hvcnQ=")],
             &[("upgrade", "websocket"), ("sec-websocket-key", "no base64")],
         ] {
-            assert_eq!(accept_value(bad).unwrap_err().status, StatusCode::BAD_REQUEST, "{bad:?}");
+            assert_eq!(
+                accept_value(bad).unwrap_err().status,
+                StatusCode::BAD_REQUEST,
+                "{bad:?}"
+            );
         }
     }
 
@@ -132,11 +169,15 @@ mod tests {
         let key = Key(HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ=="));
         let mut headers = HeaderMap::new();
         assert!(!key.is_accepted(&headers));
-        headers
-            .insert(header::SEC_WEBSOCKET_ACCEPT, HeaderValue::from_static("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="));
+        headers.insert(
+            header::SEC_WEBSOCKET_ACCEPT,
+            HeaderValue::from_static("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="),
+        );
         assert!(key.is_accepted(&headers));
-        headers
-            .insert(header::SEC_WEBSOCKET_ACCEPT, HeaderValue::from_static("S3pPLMBiTxaQ9kYGzzhZRbK+xOo="));
+        headers.insert(
+            header::SEC_WEBSOCKET_ACCEPT,
+            HeaderValue::from_static("S3pPLMBiTxaQ9kYGzzhZRbK+xOo="),
+        );
         assert!(!key.is_accepted(&headers));
     }
 }

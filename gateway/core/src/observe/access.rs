@@ -68,13 +68,26 @@ pub struct Log {
 impl Log {
     /// Creates an empty buffer for `writer`.
     pub fn new(json: bool, writer: LogWriter) -> Self {
-        Self { json, buffer: RefCell::default(), count: Cell::new(0), writer }
+        Self {
+            json,
+            buffer: RefCell::default(),
+            count: Cell::new(0),
+            writer,
+        }
     }
 
     /// Writes the line of a finished request, unless it belongs only to sinks and taps.
     pub fn write(&self, line: &Line<'_>) {
-        let Details { is_logged, condition, .. } = line.details;
-        if *is_logged && condition.as_ref().is_none_or(|condition| condition.takes(line)) {
+        let Details {
+            is_logged,
+            condition,
+            ..
+        } = line.details;
+        if *is_logged
+            && condition
+                .as_ref()
+                .is_none_or(|condition| condition.takes(line))
+        {
             self.put(|buffer| match self.json {
                 true => line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, buffer),
                 false => line.write_text(buffer),
@@ -85,7 +98,13 @@ impl Log {
     /// Writes the line of a finished connection of a TCP route.
     pub fn write_tcp(&self, line: &TcpLine<'_>) {
         let now_us = clock::unix_us();
-        self.put(|buffer| if self.json { line.json(now_us, buffer) } else { line.text(now_us, buffer) });
+        self.put(|buffer| {
+            if self.json {
+                line.json(now_us, buffer)
+            } else {
+                line.text(now_us, buffer)
+            }
+        });
     }
 
     fn put(&self, line: impl FnOnce(&mut Vec<u8>)) {

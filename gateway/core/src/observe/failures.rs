@@ -35,7 +35,11 @@ impl Failures {
     pub fn list(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
         let mut found = self.0.lock().find(filter);
         found.sort_by_key(|failure| Reverse(failure.at_ms));
-        found.iter().take(filter.items_max()).map(|failure| failure.describe()).collect()
+        found
+            .iter()
+            .take(filter.items_max())
+            .map(|failure| failure.describe())
+            .collect()
     }
 }
 
@@ -57,7 +61,11 @@ pub struct FailureRecorder {
 impl FailureRecorder {
     /// Creates a recorder that adds its failures to `to`.
     pub fn new(to: Arc<Failures>) -> Self {
-        Self { pending: RefCell::default(), count: Cell::new(0), to }
+        Self {
+            pending: RefCell::default(),
+            count: Cell::new(0),
+            to,
+        }
     }
 
     /// Keeps a copy of the redacted trail of a request that has failed.
@@ -83,7 +91,9 @@ impl FailureRecorder {
 
     /// Leaves the failures pending if the store is busy, because a worker must not wait.
     fn try_store(&self, pending: &mut Vec<Arc<Failure>>) {
-        let Some(mut store) = self.to.0.try_lock() else { return };
+        let Some(mut store) = self.to.0.try_lock() else {
+            return;
+        };
         pending.drain(..).for_each(|failure| store.add(failure));
     }
 }
@@ -100,9 +110,18 @@ mod tests {
     };
 
     /// Ends a request with this id, route, consumer and result.
-    fn send(recorder: &FailureRecorder, [id, route, consumer]: [&str; 3], result: (u16, Option<Reason>, u8)) {
+    fn send(
+        recorder: &FailureRecorder,
+        [id, route, consumer]: [&str; 3],
+        result: (u16, Option<Reason>, u8),
+    ) {
         let mut trail = Trail::default();
-        TrailBuffers::default().begin(&mut trail, &id.parse().unwrap(), [192, 0, 2, 1].into(), Revision(7));
+        TrailBuffers::default().begin(
+            &mut trail,
+            &id.parse().unwrap(),
+            [192, 0, 2, 1].into(),
+            Revision(7),
+        );
         if let Ok(route) = Name::new(route) {
             trail.set_route(&route, Default::default());
         }
@@ -110,10 +129,16 @@ mod tests {
             trail.set_consumer(&consumer);
         }
         trail.read_grpc_status(
-            &[("grpc-status".parse().unwrap(), u16::from(result.2).into())].into_iter().collect(),
+            &[("grpc-status".parse().unwrap(), u16::from(result.2).into())]
+                .into_iter()
+                .collect(),
         );
         let (status, reason) = (StatusCode::from_u16(result.0).unwrap(), result.1);
-        let outcome = Outcome { status, reason, ..Outcome::default() };
+        let outcome = Outcome {
+            status,
+            reason,
+            ..Outcome::default()
+        };
         if trail.has_failed(&outcome) {
             recorder.keep(&trail, &outcome);
         }
@@ -124,15 +149,24 @@ mod tests {
         let mut record = ExchangeRecord::example();
         write(&mut record);
         record.trail.redact();
-        Failure::new(record.trail, Outcome { status: StatusCode::BAD_GATEWAY, ..Outcome::default() })
-            .describe()
+        Failure::new(
+            record.trail,
+            Outcome {
+                status: StatusCode::BAD_GATEWAY,
+                ..Outcome::default()
+            },
+        )
+        .describe()
     }
 
     /// Returns the sorted ids of the requests that match a filter in JSON.
     fn ids(recorder: &FailureRecorder, filter: &str) -> String {
         recorder.flush();
         let found = recorder.to.list(&serde_json::from_str(filter).unwrap());
-        let mut ids: Vec<String> = found.into_iter().map(|request| request.request_id).collect();
+        let mut ids: Vec<String> = found
+            .into_iter()
+            .map(|request| request.request_id)
+            .collect();
         ids.sort();
         ids.concat()
     }
@@ -142,7 +176,11 @@ mod tests {
         let recorder = FailureRecorder::new(Arc::default());
         send(&recorder, ["a", "orders", "acme"], (503, None, 0));
         send(&recorder, ["b", "", ""], (404, Some(Reason::NoRoute), 0));
-        send(&recorder, ["c", "orders", ""], (200, Some(Reason::ResponseIncomplete), 0));
+        send(
+            &recorder,
+            ["c", "orders", ""],
+            (200, Some(Reason::ResponseIncomplete), 0),
+        );
         send(&recorder, ["d", "calls", "acme"], (200, None, 14));
         send(&recorder, ["e", "calls", "acme"], (200, None, 5));
         send(&recorder, ["f", "orders", "acme"], (304, None, 0));
@@ -169,7 +207,10 @@ mod tests {
                 record.trail.set_head("GET", host, "/é;id=hush/b");
                 record.trail.set_policy(&Name::new("keys").unwrap());
             });
-            assert_eq!((request.url.as_deref(), request.policy.as_deref()), (Some(url), Some("keys")));
+            assert_eq!(
+                (request.url.as_deref(), request.policy.as_deref()),
+                (Some(url), Some("keys"))
+            );
         }
     }
 
@@ -196,7 +237,11 @@ mod tests {
             trail.end_race("a", false);
             trail.end_attempt(Ok(StatusCode::NOT_FOUND));
         });
-        let results: Vec<_> = request.attempts.iter().map(|one| (one.status, one.reason.is_some())).collect();
+        let results: Vec<_> = request
+            .attempts
+            .iter()
+            .map(|one| (one.status, one.reason.is_some()))
+            .collect();
         assert_eq!(results, [(Some(404), false), (None, true), (None, false)]);
     }
 
@@ -207,7 +252,11 @@ mod tests {
         send(&recorder, ["b", "search", ""], (404, None, 0));
         send(&recorder, ["c", "orders", "acme"], (404, None, 0));
         for number in 0..100_000 {
-            send(&recorder, [&number.to_string(), "orders", ""], (404, None, 0));
+            send(
+                &recorder,
+                [&number.to_string(), "orders", ""],
+                (404, None, 0),
+            );
         }
         for id in ["a", "b", "c", "80000", "99999"] {
             assert_eq!(ids(&recorder, &format!(r#"{{"id": "{id}"}}"#)), id);

@@ -24,8 +24,8 @@ pub use tcp::End;
 
 /// The upper bounds of the duration histogram, in microseconds.
 const BOUNDS_US: [u64; 14] = [
-    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
-    30_000_000,
+    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    5_000_000, 30_000_000,
 ];
 /// The label value for all routes or upstreams without their own metrics. No object can have this
 /// name.
@@ -38,12 +38,14 @@ pub struct Count(AtomicU64);
 impl Count {
     /// Adds to the counter. Only one thread writes, so this needs no atomic addition.
     pub fn add(&self, more: u64) {
-        self.0.store(self.0.load(Relaxed).wrapping_add(more), Relaxed);
+        self.0
+            .store(self.0.load(Relaxed).wrapping_add(more), Relaxed);
     }
 
     /// Subtracts from a counter that is used as a gauge.
     pub fn sub(&self, less: u64) {
-        self.0.store(self.0.load(Relaxed).wrapping_sub(less), Relaxed);
+        self.0
+            .store(self.0.load(Relaxed).wrapping_sub(less), Relaxed);
     }
 
     /// Returns the current value.
@@ -53,7 +55,9 @@ impl Count {
 
     /// Returns the sum of one counter over all workers.
     pub fn sum<C>(workers: &[Arc<C>], read: impl Fn(&C) -> &Self) -> u64 {
-        workers.iter().fold(0, |sum, counts| sum.wrapping_add(read(counts).get()))
+        workers
+            .iter()
+            .fold(0, |sum, counts| sum.wrapping_add(read(counts).get()))
     }
 }
 
@@ -109,7 +113,10 @@ impl Metrics {
     pub fn count_response(&self, status: http::StatusCode, duration: Duration) {
         self.requests[class(status)].add(1);
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US.iter().position(|bound| us <= *bound).unwrap_or(BOUNDS_US.len());
+        let bucket = BOUNDS_US
+            .iter()
+            .position(|bound| us <= *bound)
+            .unwrap_or(BOUNDS_US.len());
         self.buckets[bucket].add(1);
         self.duration_us.add(us);
     }
@@ -149,20 +156,36 @@ const COUNTERS: [(&str, &str, Read); 11] = [
         "Client connections closed because a message had invalid framing.",
         |m| &m.framing_refusals,
     ),
-    ("phalanx_connections_total", "Accepted client connections.", |m| &m.connections_total),
+    (
+        "phalanx_connections_total",
+        "Accepted client connections.",
+        |m| &m.connections_total,
+    ),
     (
         "phalanx_connections_refused_total",
         "Client connections closed at once because `connections_max` was reached.",
         |m| &m.connections_refused,
     ),
-    ("phalanx_tunnels_total", "Upgraded client connections, such as WebSockets.", |m| &m.tunnels),
+    (
+        "phalanx_tunnels_total",
+        "Upgraded client connections, such as WebSockets.",
+        |m| &m.tunnels,
+    ),
     (
         "phalanx_proxy_header_failures_total",
         "Connections of trusted proxies closed because of a missing or invalid PROXY header.",
         |m| &m.proxy_header_failures,
     ),
-    ("phalanx_tls_handshakes_total", "Successful TLS handshakes with clients.", |m| &m.tls_handshakes),
-    ("phalanx_tls_resumptions_total", "TLS handshakes that resumed a session.", |m| &m.tls_resumptions),
+    (
+        "phalanx_tls_handshakes_total",
+        "Successful TLS handshakes with clients.",
+        |m| &m.tls_handshakes,
+    ),
+    (
+        "phalanx_tls_resumptions_total",
+        "TLS handshakes that resumed a session.",
+        |m| &m.tls_resumptions,
+    ),
     (
         "phalanx_tls_handshake_failures_total",
         "Failed TLS handshakes with clients. Timeouts are in \
@@ -174,9 +197,11 @@ const COUNTERS: [(&str, &str, Read); 11] = [
         "TLS handshakes that failed because no certificate matches the host name.",
         |m| &m.tls_no_certificate,
     ),
-    ("phalanx_http2_connections_total", "Client connections that used HTTP/2.", |m| {
-        &m.http2_connections_total
-    }),
+    (
+        "phalanx_http2_connections_total",
+        "Client connections that used HTTP/2.",
+        |m| &m.http2_connections_total,
+    ),
     (
         "phalanx_http2_floods_total",
         "HTTP/2 connections ended because of a flood: rapid resets, CONTINUATION frames or empty frames.",
@@ -208,8 +233,11 @@ pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) 
 pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     let mut connections = Family::gauge("phalanx_connections", &[], "Open client connections.");
     connections.add(&[], Count::sum(all, |worker| &worker.connections));
-    let mut requests =
-        Family::counter("phalanx_requests_total", &["class"], "Responses, by status class (`2xx`).");
+    let mut requests = Family::counter(
+        "phalanx_requests_total",
+        &["class"],
+        "Responses, by status class (`2xx`).",
+    );
     for (at, class) in CLASSES.into_iter().enumerate() {
         requests.add(&[class], Count::sum(all, |worker| &worker.requests[at]));
     }
@@ -228,7 +256,10 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
         "Clients that exceeded a limit of this node, by the name of its setting.",
     );
     for (limit, name) in Limit::ALL {
-        limits.add(&[name], Count::sum(all, |worker| &worker.limits[limit as usize]));
+        limits.add(
+            &[name],
+            Count::sum(all, |worker| &worker.limits[limit as usize]),
+        );
     }
     let mut panics = Family::counter(
         "phalanx_panics_total",
@@ -245,9 +276,18 @@ pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
         "Histogram of the time from the request head to the end of the response body.",
     );
     let counts = |at: usize| Count::sum(all, |worker| &worker.buckets[at]);
-    duration.push(&[], histogram(&BOUNDS_US, counts, Count::sum(all, |worker| &worker.duration_us)));
+    duration.push(
+        &[],
+        histogram(
+            &BOUNDS_US,
+            counts,
+            Count::sum(all, |worker| &worker.duration_us),
+        ),
+    );
     let mut families = vec![connections, requests, refusals, limits, panics, duration];
-    families.extend(COUNTERS.map(|(name, help, read)| Family::total(name, help, Count::sum(all, read))));
+    families.extend(
+        COUNTERS.map(|(name, help, read)| Family::total(name, help, Count::sum(all, read))),
+    );
     families.extend(tcp::families(all));
     families
 }
@@ -302,7 +342,9 @@ mod tests {
         }
         let registry = Registry::new();
         registry.add_families(move || families(&workers)).unwrap();
-        let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+        let text = prometheus::TextEncoder::new()
+            .encode_to_string(&registry.gather())
+            .unwrap();
         for line in [
             "phalanx_requests_total{class=\"2xx\"} 2",
             "phalanx_refusals_total{reason=\"no_route\",code=\"no_route\"} 2",

@@ -58,24 +58,37 @@ impl Chunk {
     pub fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
         let mut memory = memory.reserve(None);
         let at_ms = clock::unix_ms();
-        memory.grow(bytes.len() + CHUNK_OVERHEAD_BYTES).then(|| Self {
-            content,
-            count,
-            at_ms,
-            bytes: bytes.into(),
-            _memory: Some(memory),
-        })
+        memory
+            .grow(bytes.len() + CHUNK_OVERHEAD_BYTES)
+            .then(|| Self {
+                content,
+                count,
+                at_ms,
+                bytes: bytes.into(),
+                _memory: Some(memory),
+            })
     }
 
     /// Creates a chunk that no budget limits. Its data is from `at_ms`, in milliseconds since 1970.
     pub fn without_budget(content: Content, count: u64, at_ms: u64, bytes: Vec<u8>) -> Self {
-        Self { content, count, at_ms, bytes: bytes.into(), _memory: None }
+        Self {
+            content,
+            count,
+            at_ms,
+            bytes: bytes.into(),
+            _memory: None,
+        }
     }
 
     /// Returns the record for a spool.
     pub fn to_record(&self) -> Vec<u8> {
-        [&[self.content as u8][..], &self.count.to_le_bytes(), &self.at_ms.to_le_bytes(), &self.bytes]
-            .concat()
+        [
+            &[self.content as u8][..],
+            &self.count.to_le_bytes(),
+            &self.at_ms.to_le_bytes(),
+            &self.bytes,
+        ]
+        .concat()
     }
 
     /// Decodes a spool record. Returns `None` for an unknown content type from a newer version.
@@ -152,7 +165,10 @@ impl Queue {
 
     /// Records the time of the chunks being sent, which are the oldest undelivered data.
     pub fn set_oldest(&self, chunks: &[Chunk]) {
-        self.oldest_ms.store(chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0), Relaxed);
+        self.oldest_ms.store(
+            chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0),
+            Relaxed,
+        );
     }
 
     /// Records the time of the oldest audit record that could not be delivered, in milliseconds since
@@ -180,7 +196,9 @@ impl Queue {
             dropped_ago: age(&self.dropped_at_ms),
             failures: self.failures.load(Relaxed),
             failure: self.failure.lock().clone(),
-            delay: age(&self.oldest_ms).max(age(&self.oldest_audit_ms)).unwrap_or_default(),
+            delay: age(&self.oldest_ms)
+                .max(age(&self.oldest_audit_ms))
+                .unwrap_or_default(),
             spool_bytes: self.spool_bytes.load(Relaxed),
         }
     }
@@ -198,9 +216,14 @@ mod tests {
         assert!(new().is_none());
         let record = chunk.to_record();
         let read = Chunk::from_record(&record).unwrap();
-        assert_eq!((read.content, read.count, read.at_ms), (Content::LogRecords, 3, chunk.at_ms));
+        assert_eq!(
+            (read.content, read.count, read.at_ms),
+            (Content::LogRecords, 3, chunk.at_ms)
+        );
         assert_eq!(read.bytes, chunk.bytes);
-        assert!(Chunk::from_record(&record[..16]).is_none() && Chunk::from_record(&[9; 40]).is_none());
+        assert!(
+            Chunk::from_record(&record[..16]).is_none() && Chunk::from_record(&[9; 40]).is_none()
+        );
         drop(chunk);
         assert!(new().is_some());
     }

@@ -52,13 +52,21 @@ pub struct Details {
 
 impl Details {
     /// Records the `wanted` headers of the request. The `hidden` ones among them hold credentials.
-    pub fn read_headers(&mut self, headers: &HeaderMap, wanted: &[HeaderName], hidden: &[HeaderName]) {
+    pub fn read_headers(
+        &mut self,
+        headers: &HeaderMap,
+        wanted: &[HeaderName],
+        hidden: &[HeaderName],
+    ) {
         for name in wanted.iter().filter(|name| headers.contains_key(*name)) {
             let mut joined = String::new();
             for value in headers.get_all(name) {
                 let value = String::from_utf8_lossy(value.as_bytes());
                 let separator = if joined.is_empty() { "" } else { ", " };
-                joined.extend([separator, &*redact::header(name, &value, hidden.contains(name))]);
+                joined.extend([
+                    separator,
+                    &*redact::header(name, &value, hidden.contains(name)),
+                ]);
             }
             joined.truncate(joined.floor_char_boundary(HEADER_BYTES_MAX));
             self.headers.push((name.clone(), joined));
@@ -71,7 +79,11 @@ impl ExchangeRecord {
     #[inline]
     pub fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
         self.take_policy_fields(fields);
-        if let Some(capture) = self.details.as_mut().and_then(|details| details.capture.as_mut()) {
+        if let Some(capture) = self
+            .details
+            .as_mut()
+            .and_then(|details| details.capture.as_mut())
+        {
             capture.read_response_head(headers);
         }
     }
@@ -79,7 +91,11 @@ impl ExchangeRecord {
     /// Records a part of the response body.
     #[inline]
     pub fn send(&self, part: &[u8]) {
-        if let Some(capture) = self.details.as_ref().and_then(|details| details.capture.as_ref()) {
+        if let Some(capture) = self
+            .details
+            .as_ref()
+            .and_then(|details| details.capture.as_ref())
+        {
             capture.copy_response_body(part);
         }
     }
@@ -97,10 +113,22 @@ impl ExchangeRecord {
     pub fn attempt(&mut self, target: &str, headers: &mut HeaderMap) {
         let is_first = self.trail.attempts.is_empty();
         // A plain request does not read the clock.
-        let began = if is_first && self.details.is_none() { timer::last() } else { timer::refresh() };
+        let began = if is_first && self.details.is_none() {
+            timer::last()
+        } else {
+            timer::refresh()
+        };
         self.trail.add_attempt(target, false, began);
-        if !is_first && let Some(trace) = self.details.as_ref().and_then(|details| details.trace.as_ref()) {
-            trace.replace_parent(trace.span_of_attempt(self.trail.retries() as usize), headers);
+        if !is_first
+            && let Some(trace) = self
+                .details
+                .as_ref()
+                .and_then(|details| details.trace.as_ref())
+        {
+            trace.replace_parent(
+                trace.span_of_attempt(self.trail.retries() as usize),
+                headers,
+            );
         }
     }
 
@@ -109,7 +137,10 @@ impl ExchangeRecord {
     pub(crate) fn example() -> Self {
         let (mut trail, id) = (Trail::default(), http::HeaderValue::from_static("id"));
         TrailBuffers::default().begin(&mut trail, &id, [192, 0, 2, 1].into(), model::Revision(7));
-        Self { trail, details: Some(Box::default()) }
+        Self {
+            trail,
+            details: Some(Box::default()),
+        }
     }
 
     /// Returns the details of an [`example`](Self::example).

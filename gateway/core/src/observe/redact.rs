@@ -25,7 +25,11 @@ pub(super) fn path(path: &str) -> Cow<'_, str> {
     if !path.contains(';') && !path.contains("%3") {
         return path.into();
     }
-    path.split('/').map(without_parameter_values).collect::<Vec<_>>().join("/").into()
+    path.split('/')
+        .map(without_parameter_values)
+        .collect::<Vec<_>>()
+        .join("/")
+        .into()
 }
 
 /// Cuts a path segment before the value of its first parameter: `a;id=7;v=1` becomes `a;id=`.
@@ -34,10 +38,12 @@ fn without_parameter_values(segment: &str) -> &str {
     let bytes = segment.as_bytes();
     let skip_past = |from: usize, plain: u8, encoded: &[u8]| {
         (from + 1..=bytes.len()).find(|&end| {
-            bytes[end - 1] == plain || bytes[end.saturating_sub(3)..end].eq_ignore_ascii_case(encoded)
+            bytes[end - 1] == plain
+                || bytes[end.saturating_sub(3)..end].eq_ignore_ascii_case(encoded)
         })
     };
-    let value_start = skip_past(0, b';', b"%3B").and_then(|name_start| skip_past(name_start, b'=', b"%3D"));
+    let value_start =
+        skip_past(0, b';', b"%3B").and_then(|name_start| skip_past(name_start, b'=', b"%3D"));
     &segment[..value_start.unwrap_or(segment.len())]
 }
 
@@ -45,7 +51,9 @@ fn without_parameter_values(segment: &str) -> &str {
 /// [`is_credential()`] for its name.
 pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool) -> Cow<'v, str> {
     let scheme = value.split_once(' ').map_or("", |(scheme, _)| scheme);
-    let has_scheme = ["basic", "bearer"].iter().any(|known| known.eq_ignore_ascii_case(scheme));
+    let has_scheme = ["basic", "bearer"]
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(scheme));
     if is_credential || has_scheme || name == header::HOST && has_user(value) {
         return HIDDEN.into();
     }
@@ -75,7 +83,14 @@ fn url(url: &str) -> String {
     for part in parts {
         let (authority, rest) = part.split_at(part.find('/').unwrap_or(part.len()));
         let user = if has_user(authority) { "<hidden>@" } else { "" };
-        shown.extend(["://", user, authority.rsplit_once('@').map_or(authority, |(_, host)| host), rest]);
+        shown.extend([
+            "://",
+            user,
+            authority
+                .rsplit_once('@')
+                .map_or(authority, |(_, host)| host),
+            rest,
+        ]);
     }
     path(&shown).into_owned()
 }
@@ -107,12 +122,32 @@ mod tests {
             ("x-badge", "abc", HIDDEN),
             ("sec-websocket-protocol", "chat, abc", HIDDEN),
             ("host", "ana:hush@a.example", HIDDEN),
-            ("referer", "https://a.example/b?code=1", "https://a.example/b?<hidden>"),
-            ("referer", "https://ana:hush@a.example/@b;id=hush", "https://<hidden>@a.example/@b;id="),
-            ("location", "/get/ftp://ana:hush@b.example/c", "/get/ftp://<hidden>@b.example/c"),
-            ("location", "http://a/ftp://ana:hush@b.example", "http://a/ftp://<hidden>@b.example"),
+            (
+                "referer",
+                "https://a.example/b?code=1",
+                "https://a.example/b?<hidden>",
+            ),
+            (
+                "referer",
+                "https://ana:hush@a.example/@b;id=hush",
+                "https://<hidden>@a.example/@b;id=",
+            ),
+            (
+                "location",
+                "/get/ftp://ana:hush@b.example/c",
+                "/get/ftp://<hidden>@b.example/c",
+            ),
+            (
+                "location",
+                "http://a/ftp://ana:hush@b.example",
+                "http://a/ftp://<hidden>@b.example",
+            ),
             ("location", "done#access_token=1", "done#<hidden>"),
-            ("location", "cart;jsessionid=hush?a=1", "cart;jsessionid=?<hidden>"),
+            (
+                "location",
+                "cart;jsessionid=hush?a=1",
+                "cart;jsessionid=?<hidden>",
+            ),
             ("refresh", "0;url=/x?token=hush", "0;url=/x?<hidden>"),
             ("refresh", "5", "5"),
             ("link", "</a;id=hush/b>; rel=next", "</a;id=/b>; rel=next"),
@@ -120,7 +155,10 @@ mod tests {
             ("accept", "text/html;q=1", "text/html;q=1"),
         ] {
             let name = HeaderName::from_static(name);
-            assert_eq!(header(&name, value, is_credential(&name, &of_policies)), shown);
+            assert_eq!(
+                header(&name, value, is_credential(&name, &of_policies)),
+                shown
+            );
         }
     }
 }

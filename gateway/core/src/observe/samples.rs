@@ -54,7 +54,10 @@ impl Samples {
     /// Their weights add up to the requests of this hour and the last.
     pub fn recent_requests(&self, names: &MatchedNames) -> Vec<RecentRequest> {
         let requests = self.store.lock().recent.list(clock::unix_s());
-        requests.iter().map(|(request, weight)| request.only(names, *weight)).collect()
+        requests
+            .iter()
+            .map(|(request, weight)| request.only(names, *weight))
+            .collect()
     }
 }
 
@@ -103,19 +106,29 @@ impl Sampler {
 
     /// Samples a request. Call this when its sampling rate reports that a sample is due.
     pub fn take(&self, head: &Head<'_>, client: IpAddr, route: Option<&Name>) {
-        let rate = if route.is_some() { &self.routed } else { &self.unrouted };
+        let rate = if route.is_some() {
+            &self.routed
+        } else {
+            &self.unrouted
+        };
         if rate.samples() < COPIES_MAX {
             self.groups.borrow_mut().copy(head, route);
         }
         let unrouted_path = route.is_none().then(|| path_shape(head.path));
-        self.taken.borrow_mut().push(Sample { requests: rate.take(), client, unrouted_path });
+        self.taken.borrow_mut().push(Sample {
+            requests: rate.take(),
+            client,
+            unrouted_path,
+        });
     }
 
     /// Counts a request for its group. Call this when `grouped` reports that a sample is due, and
     /// after [`take`](Self::take), so that no request is copied twice.
     #[cold]
     pub fn count(&self, head: &Head<'_>, route: Option<&Name>) {
-        self.groups.borrow_mut().count(head, route, self.grouped.take());
+        self.groups
+            .borrow_mut()
+            .count(head, route, self.grouped.take());
     }
 
     /// Moves the samples to the shared collection, and adjusts the rates once a second.
@@ -123,7 +136,12 @@ impl Sampler {
         let (taken, mut groups) = (self.taken.take(), self.groups.borrow_mut());
         if !taken.is_empty() || !groups.is_empty() {
             let SampleStore { counts, recent } = &mut *self.to.store.lock();
-            for Sample { requests, client, unrouted_path } in taken {
+            for Sample {
+                requests,
+                client,
+                unrouted_path,
+            } in taken
+            {
                 counts.addresses.add(&client_key(client), requests);
                 if let Some(path) = unrouted_path {
                     counts.paths.add(&path, requests);
@@ -192,9 +210,16 @@ mod tests {
         drop(sampler);
         let recent = samples.recent_requests(&MatchedNames::default());
         let weight = |part: &str| -> f64 {
-            recent.iter().filter(|request| request.describe().contains(part)).map(RecentRequest::weight).sum()
+            recent
+                .iter()
+                .filter(|request| request.describe().contains(part))
+                .map(RecentRequest::weight)
+                .sum()
         };
-        starts.into_iter().map(|start| weight(start) / weight("")).collect()
+        starts
+            .into_iter()
+            .map(|start| weight(start) / weight(""))
+            .collect()
     }
 
     #[test]
@@ -202,8 +227,10 @@ mod tests {
         // In the larger burst, most requests are skipped. 5 points are 7 standard deviations.
         for requests in [[1_400, 500, 100], [14_000, 5_000, 1_000]] {
             let shares = shares(requests);
-            let is_close =
-                shares.iter().zip([0.7, 0.25, 0.05]).all(|(have, want)| (have - want).abs() < 0.05);
+            let is_close = shares
+                .iter()
+                .zip([0.7, 0.25, 0.05])
+                .all(|(have, want)| (have - want).abs() < 0.05);
             assert!(is_close, "{shares:?}");
         }
     }

@@ -47,7 +47,9 @@ pub enum TapError {
     #[error("the condition is invalid: {0}")]
     Invalid(String),
     /// The node has reached its limit of taps.
-    #[error("the node has {TAPS_MAX} taps already, and may not have more. Wait until one of them ends")]
+    #[error(
+        "the node has {TAPS_MAX} taps already, and may not have more. Wait until one of them ends"
+    )]
     TooMany,
     /// The node has begun to stop.
     #[error("the node is stopping")]
@@ -135,11 +137,20 @@ impl Taps {
 
     /// Returns the tap with this id and keeps it alive, or creates it. Compiling a condition can be
     /// slow, so that runs on another thread, for one tap at a time.
-    pub async fn open(self: Arc<Self>, id: String, filter: TapFilter) -> Result<Arc<Tap>, TapError> {
+    pub async fn open(
+        self: Arc<Self>,
+        id: String,
+        filter: TapFilter,
+    ) -> Result<Arc<Tap>, TapError> {
         if let Some(tap) = self.keep_alive(&id) {
             return Ok(tap);
         }
-        let turn = self.compiling.clone().acquire_owned().await.map_err(|_| TapError::Stopping)?;
+        let turn = self
+            .compiling
+            .clone()
+            .acquire_owned()
+            .await
+            .map_err(|_| TapError::Stopping)?;
         let beginning = panics::spawn_blocking(move || {
             let _turn = turn;
             self.begin(&id, &filter)
@@ -176,7 +187,8 @@ impl Taps {
 
     /// Closes abandoned taps. `now_ms` is [`timer::now_ms`].
     pub fn close_unread(&self, now_ms: u64) {
-        let is_unread = |tap: &Arc<Tap>| tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now_ms;
+        let is_unread =
+            |tap: &Arc<Tap>| tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now_ms;
         if self.is_active() && self.all.load().iter().any(is_unread) {
             self.change(|all| all.retain(|tap| !is_unread(tap)));
         }
@@ -189,7 +201,8 @@ impl Taps {
         let is_active = !all.is_empty();
         self.all.store(Arc::new(all));
         self.is_active.store(is_active, Relaxed);
-        self.records_all_requests.store(is_active || self.has_access_log, Relaxed);
+        self.records_all_requests
+            .store(is_active || self.has_access_log, Relaxed);
         result
     }
 
@@ -197,9 +210,24 @@ impl Taps {
     /// `may_show_bodies`.
     pub fn capture(&self, headers: &HeaderMap, may_show_bodies: bool) -> Option<Box<Capture>> {
         let all = self.all.load();
-        let filters = all.iter().map(|tap| &tap.filter).filter(|filter| filter.shows_content());
-        let body_bytes = filters.map(|filter| if may_show_bodies { filter.body_bytes } else { 0 }).max()?;
-        Some(Box::new(Capture::new(headers, body_bytes, &self.body_memory)))
+        let filters = all
+            .iter()
+            .map(|tap| &tap.filter)
+            .filter(|filter| filter.shows_content());
+        let body_bytes = filters
+            .map(|filter| {
+                if may_show_bodies {
+                    filter.body_bytes
+                } else {
+                    0
+                }
+            })
+            .max()?;
+        Some(Box::new(Capture::new(
+            headers,
+            body_bytes,
+            &self.body_memory,
+        )))
     }
 
     /// Gives a finished request to the taps that want it.
@@ -212,12 +240,28 @@ impl Taps {
 
 impl Tap {
     fn new(id: &str, filter: &TapFilter, policy_fields: &[LogField]) -> Result<Self, TapError> {
-        if filter.when.as_ref().is_some_and(|text| text.matches("matches").count() > PATTERNS_MAX) {
-            return Err(TapError::Invalid(format!("a tap may use `matches` at most {PATTERNS_MAX} times")));
+        if filter
+            .when
+            .as_ref()
+            .is_some_and(|text| text.matches("matches").count() > PATTERNS_MAX)
+        {
+            return Err(TapError::Invalid(format!(
+                "a tap may use `matches` at most {PATTERNS_MAX} times"
+            )));
         }
-        let when = filter.when.as_ref().map(|text| Condition::new(text, policy_fields, COST_MAX)).transpose();
+        let when = filter
+            .when
+            .as_ref()
+            .map(|text| Condition::new(text, policy_fields, COST_MAX))
+            .transpose();
         let when = when.map_err(|problems| {
-            TapError::Invalid(problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+            TapError::Invalid(
+                problems
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            )
         })?;
         timer::refresh();
         Ok(Self {
@@ -239,7 +283,11 @@ impl Tap {
         if self.when.as_ref().is_some_and(|when| !when.takes(line)) {
             return;
         }
-        match self.is_within_rate(timer::now_ms() / 1_000).then(|| self.copy(line)).flatten() {
+        match self
+            .is_within_rate(timer::now_ms() / 1_000)
+            .then(|| self.copy(line))
+            .flatten()
+        {
             Some(seen) => self.seen.push(seen),
             None => {
                 self.skipped.fetch_add(1, Relaxed);
@@ -251,7 +299,8 @@ impl Tap {
     fn is_within_rate(&self, second: u64) -> bool {
         let count = |rate: u64| {
             let rate = rate.max(second << 32);
-            ((rate & u64::from(u32::MAX)) < u64::from(TapFilter::REQUESTS_PER_S_MAX)).then_some(rate + 1)
+            ((rate & u64::from(u32::MAX)) < u64::from(TapFilter::REQUESTS_PER_S_MAX))
+                .then_some(rate + 1)
         };
         self.rate.fetch_update(Relaxed, Relaxed, count).is_ok()
     }
@@ -260,15 +309,25 @@ impl Tap {
     fn copy(&self, line: &Line<'_>) -> Option<QueuedRequest> {
         let mut json = Vec::new();
         line.write_json(Fields::ALL, &[], usize::MAX, &mut json);
-        let capture = line.details.capture.as_ref().filter(|_| self.filter.shows_content());
+        let capture = line
+            .details
+            .capture
+            .as_ref()
+            .filter(|_| self.filter.shows_content());
         let messages = capture.map(|capture| capture.messages(&self.filter));
-        let bytes = messages.iter().flatten().map(CapturedMessage::bytes).sum::<usize>();
+        let bytes = messages
+            .iter()
+            .flatten()
+            .map(CapturedMessage::bytes)
+            .sum::<usize>();
         let mut memory = self.memory.reserve(None);
-        memory.grow(size_of::<QueuedRequest>() + json.capacity() + bytes).then(|| QueuedRequest {
-            line: json,
-            messages,
-            _memory: memory,
-        })
+        memory
+            .grow(size_of::<QueuedRequest>() + json.capacity() + bytes)
+            .then(|| QueuedRequest {
+                line: json,
+                messages,
+                _memory: memory,
+            })
     }
 
     /// Takes the queued requests. `credentials` are headers to redact besides the well-known ones.
@@ -285,12 +344,22 @@ impl Tap {
                 bytes += shown.body.len();
                 shown
             };
-            let (request, response) =
-                messages.map(|[request, response]| (show(request), show(response))).unzip();
+            let (request, response) = messages
+                .map(|[request, response]| (show(request), show(response)))
+                .unzip();
             let line = serde_json::from_slice(&line).unwrap_or_default();
-            requests.push(TappedRequest { line, request, response, ..TappedRequest::default() });
+            requests.push(TappedRequest {
+                line,
+                request,
+                response,
+                ..TappedRequest::default()
+            });
         }
-        TapBatch { requests, skipped: self.skipped.swap(0, Relaxed), waiting: self.seen.len() as u64 }
+        TapBatch {
+            requests,
+            skipped: self.skipped.swap(0, Relaxed),
+            waiting: self.seen.len() as u64,
+        }
     }
 }
 
@@ -305,18 +374,36 @@ mod tests {
     #[test]
     fn a_tap_that_nobody_reads_keeps_within_its_memory_and_ends() {
         let taps = Taps::new(false, Vec::new());
-        let tap = taps.begin("a", &TapFilter { body_bytes: usize::MAX, ..TapFilter::default() }).unwrap();
+        let tap = taps
+            .begin(
+                "a",
+                &TapFilter {
+                    body_bytes: usize::MAX,
+                    ..TapFilter::default()
+                },
+            )
+            .unwrap();
         let mut record = ExchangeRecord::example();
         record.details_mut().capture = taps.capture(&HeaderMap::new(), true);
         record.send(&vec![b'a'; 1 << 20]);
         let (status, duration) = (StatusCode::OK, Duration::ZERO);
-        let outcome = Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration, cost: None };
+        let outcome = Outcome {
+            status,
+            reason: None,
+            bytes_in: 0,
+            bytes_out: 0,
+            duration,
+            cost: None,
+        };
         for _ in 0..1_000 {
             tap.rate.store(0, Relaxed);
             taps.record(&Line::new(&record, &outcome).unwrap());
         }
         let waiting = tap.seen.len();
-        assert!((200..=MEMORY_BYTES / TapFilter::BODY_BYTES_MAX).contains(&waiting), "{waiting}");
+        assert!(
+            (200..=MEMORY_BYTES / TapFilter::BODY_BYTES_MAX).contains(&waiting),
+            "{waiting}"
+        );
         let batch = tap.read(&[]);
         assert!(batch.skipped == 1_000 - waiting as u64 && batch.requests.len() < 40);
         let end_ms = tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX);
@@ -333,7 +420,10 @@ mod tests {
         assert_eq!(taps.begin("e", &filter).unwrap_err(), TapError::TooMany);
         // The clock of another worker can be a little behind.
         for (second, taken) in [(7, 100), (7, 0), (6, 0), (8, 100)] {
-            assert_eq!((0..150).filter(|_| all[0].is_within_rate(second)).count(), taken);
+            assert_eq!(
+                (0..150).filter(|_| all[0].is_within_rate(second)).count(),
+                taken
+            );
         }
     }
 
@@ -342,11 +432,22 @@ mod tests {
         let taps = Arc::new(Taps::new(false, Vec::new()));
         let open = |id: &str, patterns: usize| {
             let when = Some(vec!["path.matches('a')"; patterns].join(" || "));
-            taps.clone().open(id.to_owned(), TapFilter { when, ..TapFilter::default() })
+            taps.clone().open(
+                id.to_owned(),
+                TapFilter {
+                    when,
+                    ..TapFilter::default()
+                },
+            )
         };
         open("running", PATTERNS_MAX).await.unwrap();
-        assert!(matches!(open("costly", PATTERNS_MAX + 1).await, Err(TapError::Invalid(_))));
+        assert!(matches!(
+            open("costly", PATTERNS_MAX + 1).await,
+            Err(TapError::Invalid(_))
+        ));
         let _compiling = taps.compiling.acquire().await.unwrap();
-        assert!(open("running", 1).now_or_never().is_some() && open("new", 1).now_or_never().is_none());
+        assert!(
+            open("running", 1).now_or_never().is_some() && open("new", 1).now_or_never().is_none()
+        );
     }
 }

@@ -49,7 +49,10 @@ impl Trace {
         }
         let mut trace = Self {
             id: parent.map_or_else(
-                || (u128::from(random::number()) << 64 | u128::from(random::number() | 1)).to_be_bytes(),
+                || {
+                    (u128::from(random::number()) << 64 | u128::from(random::number() | 1))
+                        .to_be_bytes()
+                },
                 |parent| parent.trace,
             ),
             request: span(),
@@ -81,7 +84,9 @@ impl Trace {
     /// Like [`set_parent`](Self::set_parent), unless the route has removed the header, or has
     /// set it to another trace.
     pub(crate) fn replace_parent(&self, span: SpanId, headers: &mut HeaderMap) {
-        let id = headers.get(TRACEPARENT).and_then(|value| value.as_bytes().get(3..35));
+        let id = headers
+            .get(TRACEPARENT)
+            .and_then(|value| value.as_bytes().get(3..35));
         if id.is_some_and(|id| *id == hex::<32>(&self.id)) {
             self.set_parent(span, headers);
         }
@@ -89,7 +94,10 @@ impl Trace {
 
     /// Returns the `tracestate` of a trusted proxy, or an empty string.
     pub(crate) fn state(&self) -> &str {
-        self.state.as_ref().and_then(|state| state.to_str().ok()).unwrap_or_default()
+        self.state
+            .as_ref()
+            .and_then(|state| state.to_str().ok())
+            .unwrap_or_default()
     }
 
     /// Returns the span of an attempt at a target. The first one has the number 0.
@@ -133,22 +141,35 @@ fn span() -> SpanId {
 /// Reads `traceparent`. Returns `None` if there is no valid one.
 fn read(headers: &HeaderMap) -> Option<RemoteSpan> {
     let mut values = headers.get_all(TRACEPARENT).iter();
-    let text = values.next().filter(|_| values.next().is_none())?.to_str().ok()?;
+    let text = values
+        .next()
+        .filter(|_| values.next().is_none())?
+        .to_str()
+        .ok()?;
     let mut parts = text.split('-');
     let version = number(parts.next()?, 2)?;
     let trace = number(parts.next()?, 32)?.to_be_bytes();
-    let span = u64::try_from(number(parts.next()?, 16)?).ok()?.to_be_bytes();
+    let span = u64::try_from(number(parts.next()?, 16)?)
+        .ok()?
+        .to_be_bytes();
     let flags = number(parts.next()?, 2)?;
     // Later versions may add parts.
-    let is_valid =
-        version != 0xff && (version > 0 || parts.next().is_none()) && trace != [0; 16] && span != [0; 8];
-    is_valid.then_some(RemoteSpan { trace, span, is_sampled: flags & 1 == 1 })
+    let is_valid = version != 0xff
+        && (version > 0 || parts.next().is_none())
+        && trace != [0; 16]
+        && span != [0; 8];
+    is_valid.then_some(RemoteSpan {
+        trace,
+        span,
+        is_sampled: flags & 1 == 1,
+    })
 }
 
 /// Reads a number with this many lower-case hexadecimal digits.
 fn number(text: &str, digits: usize) -> Option<u128> {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    (text.len() == digits && text.bytes().all(is_digit)).then(|| u128::from_str_radix(text, 16).ok())?
+    (text.len() == digits && text.bytes().all(is_digit))
+        .then(|| u128::from_str_radix(text, 16).ok())?
 }
 
 #[cfg(test)]
@@ -159,7 +180,9 @@ mod tests {
 
     fn headers(traceparent: &str) -> HeaderMap {
         let state = (TRACESTATE, HeaderValue::from_static("a=b"));
-        [(TRACEPARENT, traceparent.parse().unwrap()), state].into_iter().collect()
+        [(TRACEPARENT, traceparent.parse().unwrap()), state]
+            .into_iter()
+            .collect()
     }
 
     #[test]
@@ -167,14 +190,25 @@ mod tests {
         let mut sent = headers(SENT);
         let trace = Trace::begin(&mut sent, true, 0.0);
         assert!(trace.is_sampled(0.0) && trace.link.is_none());
-        let target = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-{}-01", base::hex::encode(&trace.target));
-        assert!(sent[TRACEPARENT] == target && sent[TRACESTATE] == "a=b", "{sent:?}");
+        let target = format!(
+            "00-4bf92f3577b34da6a3ce929d0e0e4736-{}-01",
+            base::hex::encode(&trace.target)
+        );
+        assert!(
+            sent[TRACEPARENT] == target && sent[TRACESTATE] == "a=b",
+            "{sent:?}"
+        );
 
         let mut sent = headers(SENT);
         let trace = Trace::begin(&mut sent, false, 0.0);
         assert!(!trace.is_sampled(0.0) && trace.parent.is_none());
-        assert_eq!(trace.link.unwrap().span, 0x00f0_67aa_0ba9_02b7_u64.to_be_bytes());
-        assert!(!sent.contains_key(TRACESTATE) && sent[TRACEPARENT].to_str().unwrap().ends_with("-00"));
+        assert_eq!(
+            trace.link.unwrap().span,
+            0x00f0_67aa_0ba9_02b7_u64.to_be_bytes()
+        );
+        assert!(
+            !sent.contains_key(TRACESTATE) && sent[TRACEPARENT].to_str().unwrap().ends_with("-00")
+        );
         assert!(!sent[TRACEPARENT].to_str().unwrap().contains("4bf92f"));
     }
 
@@ -199,19 +233,35 @@ mod tests {
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-1",
         ] {
             assert_eq!(read(&headers(invalid)), None, "{invalid}");
-            assert!(Trace::begin(&mut headers(invalid), true, 100.0).parent.is_none());
+            assert!(
+                Trace::begin(&mut headers(invalid), true, 100.0)
+                    .parent
+                    .is_none()
+            );
         }
-        assert!(read(&headers("01-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-more")).is_some());
+        assert!(
+            read(&headers(
+                "01-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-more"
+            ))
+            .is_some()
+        );
         let mut twice = headers(SENT);
-        twice.try_append(TRACEPARENT, SENT.parse().unwrap()).unwrap();
+        twice
+            .try_append(TRACEPARENT, SENT.parse().unwrap())
+            .unwrap();
         assert_eq!(read(&twice), None);
     }
 
     #[test]
     fn the_wanted_part_of_all_traces_is_recorded() {
-        let traces: Vec<_> = (0..10_000).map(|_| Trace::begin(&mut HeaderMap::new(), false, 0.0)).collect();
+        let traces: Vec<_> = (0..10_000)
+            .map(|_| Trace::begin(&mut HeaderMap::new(), false, 0.0))
+            .collect();
         for (percent, counts) in [(0.0, 0..=0), (10.0, 800..=1_200), (100.0, 10_000..=10_000)] {
-            let count = traces.iter().filter(|trace| trace.is_sampled(percent)).count();
+            let count = traces
+                .iter()
+                .filter(|trace| trace.is_sampled(percent))
+                .count();
             assert!(counts.contains(&count), "{count} at {percent}");
         }
     }

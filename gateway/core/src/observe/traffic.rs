@@ -23,8 +23,10 @@ pub use traffic::Verdict;
 const INTERVAL_MS: u64 = 1_000;
 /// The [`Record::code`] of [`RESPOND`]. The reasons follow it.
 const RESPOND_CODE: u8 = 1;
-const _: () =
-    assert!(Reason::COUNT_MAX + 1 < u8::MAX as usize, "the number of a reason must fit into a record");
+const _: () = assert!(
+    Reason::COUNT_MAX + 1 < u8::MAX as usize,
+    "the number of a reason must fit into a record"
+);
 
 /// The records of one worker.
 #[derive(Debug, Default)]
@@ -54,7 +56,12 @@ struct NameIds {
 
 impl NameIds {
     /// Returns the id of a name. `intern` returns it for a name that is not cached.
-    fn get(&mut self, name: &Name, recorder: &mut Recorder, intern: fn(&mut Recorder, &str) -> u32) -> u32 {
+    fn get(
+        &mut self,
+        name: &Name,
+        recorder: &mut Recorder,
+        intern: fn(&mut Recorder, &str) -> u32,
+    ) -> u32 {
         let address = name.as_str().as_ptr().addr();
         if let Some((_, id)) = self.by_address.get(&address)
             && self.epoch == recorder.epoch()
@@ -63,7 +70,10 @@ impl NameIds {
         }
         // Config changes reallocate names, so stale entries accumulate.
         if self.epoch != recorder.epoch() || self.by_address.len() > 2 * self.id_max as usize {
-            *self = Self { epoch: recorder.epoch(), ..Self::default() };
+            *self = Self {
+                epoch: recorder.epoch(),
+                ..Self::default()
+            };
         }
         let id = intern(recorder, name.as_str());
         self.id_max = self.id_max.max(id);
@@ -82,7 +92,10 @@ pub struct RouteLabel {
 impl Traffic {
     /// Creates a recorder that sends its batches to `to`. With `None`, nothing is counted.
     pub fn new(to: Option<SyncSender<Batch>>) -> Self {
-        let codes: Vec<&str> = [RESPOND].into_iter().chain(Reason::all().map(Reason::as_str)).collect();
+        let codes: Vec<&str> = [RESPOND]
+            .into_iter()
+            .chain(Reason::all().map(Reason::as_str))
+            .collect();
         Self(to.map(|to| WorkerRecorder {
             recorder: RefCell::new(Recorder::new(&codes)),
             route_ids: RefCell::default(),
@@ -95,19 +108,36 @@ impl Traffic {
 
     /// Returns the label under which the requests and attempts of a route count.
     pub fn route_label(&self, route: &Name) -> RouteLabel {
-        let Some(counting) = &self.0 else { return RouteLabel::default() };
+        let Some(counting) = &self.0 else {
+            return RouteLabel::default();
+        };
         let mut recorder = counting.recorder.borrow_mut();
-        let id = counting.route_ids.borrow_mut().get(route, &mut recorder, Recorder::route_id);
-        RouteLabel { epoch: recorder.epoch(), id }
+        let id = counting
+            .route_ids
+            .borrow_mut()
+            .get(route, &mut recorder, Recorder::route_id);
+        RouteLabel {
+            epoch: recorder.epoch(),
+            id,
+        }
     }
 
     /// Counts a finished request. Its `latency` is the time from the end of the request to the response head,
     /// which a slow client can't change.
     pub fn count(&self, trail: &Trail, outcome: &Outcome, latency: Duration) {
         let Some(counting) = &self.0 else { return };
-        let Outcome { status, reason, bytes_in, bytes_out, cost, .. } = outcome;
+        let Outcome {
+            status,
+            reason,
+            bytes_in,
+            bytes_out,
+            cost,
+            ..
+        } = outcome;
         let code = match reason {
-            Some(reason) => u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number),
+            Some(reason) => {
+                u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number)
+            }
             None if trail.is_fixed_response && status.as_u16() >= 400 => RESPOND_CODE,
             None => 0,
         };
@@ -118,11 +148,21 @@ impl Traffic {
                 bytes_in: *bytes_in,
                 bytes_out: *bytes_out,
                 cost: cost.unwrap_or_default(),
-                revision: if trail.has_new_targets { 0 } else { trail.revision.0 },
+                revision: if trail.has_new_targets {
+                    0
+                } else {
+                    trail.revision.0
+                },
                 route: trail.route_label.id,
-                consumer: trail.get(&trail.consumer).map_or(0, |name| recorder.consumer_id(name)),
-                upstream: trail.get(&trail.upstream).map_or(0, |name| recorder.key_id(name)),
-                policy: trail.responsible_policy(outcome, latency).map_or(0, |name| recorder.key_id(name)),
+                consumer: trail
+                    .get(&trail.consumer)
+                    .map_or(0, |name| recorder.consumer_id(name)),
+                upstream: trail
+                    .get(&trail.upstream)
+                    .map_or(0, |name| recorder.key_id(name)),
+                policy: trail
+                    .responsible_policy(outcome, latency)
+                    .map_or(0, |name| recorder.key_id(name)),
                 address: trail.client.map(address::network),
                 fault: outcome.fault(),
                 is_preflight: trail.text(&trail.method) == "OPTIONS",
@@ -132,7 +172,10 @@ impl Traffic {
                 code,
                 grpc_status: trail.grpc_status,
                 is_past_deadline: trail.is_past_deadline,
-                is_incomplete: matches!(reason, Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)),
+                is_incomplete: matches!(
+                    reason,
+                    Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)
+                ),
             };
             recorder.record(trail.route_label.epoch, record);
         });
@@ -148,10 +191,17 @@ impl Traffic {
         latency: Duration,
     ) {
         let Some(counting) = &self.0 else { return };
-        let response =
-            status.map(|status| (status.as_u16(), u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)));
+        let response = status.map(|status| {
+            (
+                status.as_u16(),
+                u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
+            )
+        });
         counting.record(|recorder| {
-            let upstream = counting.key_ids.borrow_mut().get(upstream, recorder, Recorder::key_id);
+            let upstream = counting
+                .key_ids
+                .borrow_mut()
+                .get(upstream, recorder, Recorder::key_id);
             recorder.record_attempt((route.epoch, route.id), upstream, target, response);
         });
     }
@@ -202,8 +252,19 @@ mod tests {
     use super::*;
 
     fn outcome(reason: Option<Reason>) -> Outcome {
-        let status = if reason.is_some() { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::OK };
-        Outcome { status, reason, bytes_in: 1, bytes_out: 2, duration: Duration::from_millis(3), cost: None }
+        let status = if reason.is_some() {
+            StatusCode::GATEWAY_TIMEOUT
+        } else {
+            StatusCode::OK
+        };
+        Outcome {
+            status,
+            reason,
+            bytes_in: 1,
+            bytes_out: 2,
+            duration: Duration::from_millis(3),
+            cost: None,
+        }
     }
 
     #[test]
@@ -215,7 +276,11 @@ mod tests {
         trail.set_route(&route, traffic.route_label(&route));
         trail.set_consumer(&Name::new("acme").unwrap());
         for _ in 0..3 {
-            traffic.count(&trail, &outcome(Some(Reason::RequestTimeout)), Duration::ZERO);
+            traffic.count(
+                &trail,
+                &outcome(Some(Reason::RequestTimeout)),
+                Duration::ZERO,
+            );
             let counting = traffic.0.as_ref().unwrap();
             counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }
@@ -225,14 +290,31 @@ mod tests {
         drop(traffic);
         sum.add_batch(&receiver.recv().unwrap());
         let figures = sum.route("orders").unwrap();
-        assert_eq!((figures.tally.requests, figures.tally.errors, figures.tally.bytes), (3, 3, 9));
+        assert_eq!(
+            (
+                figures.tally.requests,
+                figures.tally.errors,
+                figures.tally.bytes
+            ),
+            (3, 3, 9)
+        );
     }
 
     #[test]
     fn a_5xx_is_an_error_unless_a_client_can_cause_it_at_will() {
-        let of_client = [Reason::Loop, Reason::HttpVersion, Reason::OverBudget, Reason::NoUpgrade];
+        let of_client = [
+            Reason::Loop,
+            Reason::HttpVersion,
+            Reason::OverBudget,
+            Reason::NoUpgrade,
+        ];
         // A client that leaves does not excuse the 5xx that it has got.
-        let of_server = [Reason::Overloaded, Reason::ConnectRefused, Reason::Panic, Reason::ClientGone];
+        let of_server = [
+            Reason::Overloaded,
+            Reason::ConnectRefused,
+            Reason::Panic,
+            Reason::ClientGone,
+        ];
         for (reasons, expected) in [(of_client, (0, 4)), (of_server, (4, 0))] {
             let (sender, receiver) = sync_channel(1);
             let traffic = Traffic::new(Some(sender));
@@ -253,9 +335,15 @@ mod tests {
         for (policy, wait) in [("quota", 5), ("auth", 30), ("auth", 30), ("waf", 10)] {
             trail.add_wait(&Name::new(policy).unwrap(), ms(wait));
         }
-        assert_eq!(trail.responsible_policy(&outcome(None), ms(119)), Some("auth"));
+        assert_eq!(
+            trail.responsible_policy(&outcome(None), ms(119)),
+            Some("auth")
+        );
         assert_eq!(trail.responsible_policy(&outcome(None), ms(120)), None);
-        assert_eq!(trail.responsible_policy(&outcome(Some(Reason::TargetClosed)), ms(80)), None);
+        assert_eq!(
+            trail.responsible_policy(&outcome(Some(Reason::TargetClosed)), ms(80)),
+            None
+        );
     }
 
     #[test]
@@ -265,7 +353,9 @@ mod tests {
         for status in ["0", "13", "5", "?"] {
             let mut trail = Trail::default();
             trail.read_grpc_status(
-                &[("grpc-status".parse().unwrap(), status.parse().unwrap())].into_iter().collect(),
+                &[("grpc-status".parse().unwrap(), status.parse().unwrap())]
+                    .into_iter()
+                    .collect(),
             );
             traffic.count(&trail, &outcome(None), Duration::ZERO);
         }
@@ -280,7 +370,11 @@ mod tests {
         let (mut ids, mut recorder) = (NameIds::default(), Recorder::new(&[]));
         for _ in 0..1_000 {
             for route in ["orders", "search"] {
-                let id = ids.get(&Name::new(route).unwrap(), &mut recorder, Recorder::route_id);
+                let id = ids.get(
+                    &Name::new(route).unwrap(),
+                    &mut recorder,
+                    Recorder::route_id,
+                );
                 assert_eq!(id, recorder.route_id(route));
             }
         }

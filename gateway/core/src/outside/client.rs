@@ -57,21 +57,30 @@ struct Server {
 impl Server {
     fn new(uri: &Uri, ca: Option<&str>) -> Option<Self> {
         let host = uri.host()?;
-        let name = without_brackets(host).trim_end_matches('.').to_ascii_lowercase();
+        let name = without_brackets(host)
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
         let (tls_name, default_port) = match uri.scheme_str()? {
             "https" => (Some(ServerName::try_from(name).ok()?), 443),
             "http" => (None, 80),
             _ => return None,
         };
         let address = format!("{host}:{}", uri.port_u16().unwrap_or(default_port));
-        Some(Self { address, tls_name, ca: ca.map(Box::from) })
+        Some(Self {
+            address,
+            tls_name,
+            ca: ca.map(Box::from),
+        })
     }
 }
 
 impl HttpClient {
     /// Creates a client without connections.
     pub fn new(connector: Connector) -> Self {
-        Self { connector, idle: Arc::default() }
+        Self {
+            connector,
+            idle: Arc::default(),
+        }
     }
 
     /// Sends a request to its absolute URL, and returns the response whatever its status is.
@@ -85,16 +94,22 @@ impl HttpClient {
         options: RequestOptions<'_>,
     ) -> io::Result<Response<Bytes>> {
         let server = Server::new(request.uri(), options.ca);
-        let server =
-            server.ok_or_else(|| io::Error::other("the URL needs https:// or http://, and a valid host"))?;
+        let server = server.ok_or_else(|| {
+            io::Error::other("the URL needs https:// or http://, and a valid host")
+        })?;
         // Boxed, because the TLS handshake state makes the future large.
         let sending = Box::pin(self.send_to(&server, to_origin_form(request), options));
-        tokio::time::timeout(options.timeout, sending).await.unwrap_or_else(|_| {
-            // The server may have moved. A new connection resolves its name again.
-            self.idle.lock().remove(&server);
-            let message = format!("{} did not respond within {:?}", server.address, options.timeout);
-            Err(io::Error::new(io::ErrorKind::TimedOut, message))
-        })
+        tokio::time::timeout(options.timeout, sending)
+            .await
+            .unwrap_or_else(|_| {
+                // The server may have moved. A new connection resolves its name again.
+                self.idle.lock().remove(&server);
+                let message = format!(
+                    "{} did not respond within {:?}",
+                    server.address, options.timeout
+                );
+                Err(io::Error::new(io::ErrorKind::TimedOut, message))
+            })
     }
 
     async fn send_to(
@@ -106,16 +121,20 @@ impl HttpClient {
         // If the server has just closed the idle connection, the request is sent on a new one.
         if options.is_repeatable
             && let Some(sender) = self.take_idle(server)
-            && let Ok(response) = self.exchange(server, sender, request.clone(), options).await
+            && let Ok(response) = self
+                .exchange(server, sender, request.clone(), options)
+                .await
         {
             return Ok(response);
         }
         let address = &server.address;
         let sender = self.connect(server).await;
-        let sender =
-            sender.map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
+        let sender = sender
+            .map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
         let response = self.exchange(server, sender, request, options).await;
-        response.map_err(|error| io::Error::other(format!("can't read the response of {address}: {error}")))
+        response.map_err(|error| {
+            io::Error::other(format!("can't read the response of {address}: {error}"))
+        })
     }
 
     /// Returns an idle connection, and drops closed ones on the way.
@@ -142,7 +161,10 @@ impl HttpClient {
         options: RequestOptions<'_>,
     ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, options.bytes_max).collect().await?.to_bytes();
+        let body = Limited::new(body, options.bytes_max)
+            .collect()
+            .await?
+            .to_bytes();
         if options.is_repeatable {
             self.put_idle(server, sender);
         }
@@ -150,8 +172,13 @@ impl HttpClient {
     }
 
     async fn connect(&self, server: &Server) -> io::Result<Sender> {
-        let stream = self.connector.connect(&server.address, server.tls_name.is_some()).await?;
-        let Some(name) = server.tls_name.clone() else { return handshake(stream).await };
+        let stream = self
+            .connector
+            .connect(&server.address, server.tls_name.is_some())
+            .await?;
+        let Some(name) = server.tls_name.clone() else {
+            return handshake(stream).await;
+        };
         let tls = TlsConnector::from(tls_config(server.ca.as_deref())?);
         handshake(tls.connect(name, stream).await?).await
     }
@@ -160,15 +187,25 @@ impl HttpClient {
 /// Moves the host of the URL into the header `Host` (RFC 9112, section 3.2.1).
 fn to_origin_form(mut request: Request<Bytes>) -> Request<Full<Bytes>> {
     let uri = std::mem::take(request.uri_mut());
-    let host = uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
+    let host = uri
+        .authority()
+        .and_then(|authority| authority.as_str().rsplit('@').next());
     let host = host.and_then(|host| HeaderValue::from_str(host).ok());
-    request.headers_mut().extend(host.map(|host| (header::HOST, host)));
-    *request.uri_mut() = uri.path_and_query().map_or_else(Uri::default, |path| path.clone().into());
+    request
+        .headers_mut()
+        .extend(host.map(|host| (header::HOST, host)));
+    *request.uri_mut() = uri
+        .path_and_query()
+        .map_or_else(Uri::default, |path| path.clone().into());
     request.map(Full::new)
 }
 
-async fn handshake(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> io::Result<Sender> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> io::Result<Sender> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(io::Error::other)?;
     // Ends when the sender is dropped. Errors are also returned by the sender.
     tokio::spawn(panics::contain(panics::Operation::Connection, connection));
     Ok(sender)
@@ -176,16 +213,23 @@ async fn handshake(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static)
 
 fn tls_config(ca: Option<&str>) -> io::Result<Arc<ClientConfig>> {
     let trusted = match ca {
-        Some(pem) => roots::read_trusted(pem).map_err(|error| io::Error::other(format!("`ca` {error}")))?,
+        Some(pem) => {
+            roots::read_trusted(pem).map_err(|error| io::Error::other(format!("`ca` {error}")))?
+        }
         None if roots::system_roots().is_empty() => {
-            return Err(io::Error::other("this machine trusts no CAs: install them, and restart the node"));
+            return Err(io::Error::other(
+                "this machine trusts no CAs: install them, and restart the node",
+            ));
         }
         None => roots::trusted_by_system(),
     };
-    let config = ClientConfig::builder_with_provider(roots::provider()).with_safe_default_protocol_versions();
+    let config = ClientConfig::builder_with_provider(roots::provider())
+        .with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.dangerous();
     let verifier = Arc::new(ServerVerifier::new(trusted, Vec::new()));
-    let mut config = config.with_custom_certificate_verifier(verifier).with_no_client_auth();
+    let mut config = config
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }

@@ -32,8 +32,11 @@ impl Connector {
     /// Connections without TLS are always direct: the proxy could read them, and most proxies allow
     /// CONNECT only for HTTPS.
     pub fn proxy_for(&self, address: &str, is_tls: bool) -> Option<&HttpProxy> {
-        let host = without_brackets(address.rsplit_once(':')?.0).trim_end_matches('.').to_ascii_lowercase();
-        let is_exception = is_loopback(&host) || self.exceptions.iter().any(|one| one.matches(&host));
+        let host = without_brackets(address.rsplit_once(':')?.0)
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        let is_exception =
+            is_loopback(&host) || self.exceptions.iter().any(|one| one.matches(&host));
         self.proxy.as_ref().filter(|_| is_tls && !is_exception)
     }
 
@@ -65,24 +68,38 @@ impl HttpProxy {
             return None;
         }
         let uri: Uri = text.trim().parse().ok()?;
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http") && uri.path() == "/")?;
+        let authority = uri
+            .authority()
+            .filter(|_| uri.scheme_str() == Some("http") && uri.path() == "/")?;
         let mut authorization = None;
         if let Some((credentials, _)) = authority.as_str().rsplit_once('@') {
             // Unlike in a form, `+` is not a space.
-            let encoded = STANDARD.encode(base::percent::decode_form(&credentials.replace('+', "%2B")));
+            let encoded =
+                STANDARD.encode(base::percent::decode_form(&credentials.replace('+', "%2B")));
             let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
             value.set_sensitive(true);
             authorization = Some(value);
         }
         let (host, address) = (authority.host(), authority.as_str().rsplit('@').next()?);
-        let port = if address == host { 80 } else { authority.port_u16()? };
-        Some(Self { address: format!("{host}:{port}"), authorization })
+        let port = if address == host {
+            80
+        } else {
+            authority.port_u16()?
+        };
+        Some(Self {
+            address: format!("{host}:{port}"),
+            authorization,
+        })
     }
 
     /// Opens a tunnel to `HOST:PORT` (RFC 9110, section 9.3.6).
     async fn open_tunnel(&self, resolver: &Resolver, address: &str) -> io::Result<TcpStream> {
         let mut request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n");
-        if let Some(authorization) = self.authorization.as_ref().and_then(|value| value.to_str().ok()) {
+        if let Some(authorization) = self
+            .authorization
+            .as_ref()
+            .and_then(|value| value.to_str().ok())
+        {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
         }
         request.push_str("\r\n");
@@ -96,10 +113,15 @@ impl HttpProxy {
             }
             head.push(stream.read_u8().await?);
         }
-        let status = String::from_utf8_lossy(&head).split_whitespace().nth(1).map(str::parse::<u16>);
+        let status = String::from_utf8_lossy(&head)
+            .split_whitespace()
+            .nth(1)
+            .map(str::parse::<u16>);
         match status {
             Some(Ok(200..=299)) => Ok(stream),
-            Some(Ok(status)) => Err(io::Error::other(format!("the proxy answers CONNECT with {status}"))),
+            Some(Ok(status)) => Err(io::Error::other(format!(
+                "the proxy answers CONNECT with {status}"
+            ))),
             _ => Err(io::Error::other("the response to CONNECT is not HTTP")),
         }
     }
@@ -122,16 +144,17 @@ impl ProxyException {
             return Some(Self::Network(network));
         }
         let domain = text.trim_start_matches("*.").trim_matches('.');
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        let is_valid =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         (!domain.is_empty() && domain.bytes().all(is_valid))
             .then(|| Self::Domain(domain.to_ascii_lowercase()))
     }
 
     fn matches(&self, host: &str) -> bool {
         match self {
-            Self::Domain(domain) => {
-                host.strip_suffix(domain.as_str()).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-            }
+            Self::Domain(domain) => host
+                .strip_suffix(domain.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
             Self::Network(network) => host.parse::<IpAddr>().is_ok_and(|ip| network.contains(ip)),
         }
     }

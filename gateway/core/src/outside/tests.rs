@@ -10,8 +10,12 @@ use tokio::{
 
 use super::*;
 
-const OPTIONS: RequestOptions<'static> =
-    RequestOptions { ca: None, timeout: Duration::from_secs(60), bytes_max: 4, is_repeatable: false };
+const OPTIONS: RequestOptions<'static> = RequestOptions {
+    ca: None,
+    timeout: Duration::from_secs(60),
+    bytes_max: 4,
+    is_repeatable: false,
+};
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nfour";
 
 /// Starts a server that gives this response to each request. The receiver gets the head of each
@@ -26,7 +30,11 @@ async fn start_server(response: &str) -> (SocketAddr, mpsc::UnboundedReceiver<(u
             let (sender, response) = (sender.clone(), response.clone());
             tokio::spawn(async move {
                 let mut head = String::new();
-                while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
+                while stream
+                    .read_line(&mut head)
+                    .await
+                    .is_ok_and(|length| length > 0)
+                {
                     if head.ends_with("\r\n\r\n") {
                         let _ = sender.send((number, std::mem::take(&mut head)));
                         let _ = stream.write_all(response.as_bytes()).await;
@@ -38,13 +46,26 @@ async fn start_server(response: &str) -> (SocketAddr, mpsc::UnboundedReceiver<(u
     (address, heads)
 }
 
-async fn get(client: &HttpClient, url: &str, options: RequestOptions<'_>) -> io::Result<Response<Bytes>> {
-    client.send(Request::get(url).body(Bytes::new()).unwrap(), options).await
+async fn get(
+    client: &HttpClient,
+    url: &str,
+    options: RequestOptions<'_>,
+) -> io::Result<Response<Bytes>> {
+    client
+        .send(Request::get(url).body(Bytes::new()).unwrap(), options)
+        .await
 }
 
 fn with_proxy(url: &str, exceptions: &[&str]) -> Connector {
-    let exceptions = exceptions.iter().map(|text| ProxyException::parse(text).unwrap()).collect();
-    Connector { proxy: Some(HttpProxy::parse(url).unwrap()), exceptions, ..Connector::default() }
+    let exceptions = exceptions
+        .iter()
+        .map(|text| ProxyException::parse(text).unwrap())
+        .collect();
+    Connector {
+        proxy: Some(HttpProxy::parse(url).unwrap()),
+        exceptions,
+        ..Connector::default()
+    }
 }
 
 #[test]
@@ -54,19 +75,33 @@ fn the_credentials_of_a_proxy_are_never_shown() {
         format!("{proxy:?}"),
         r#"HttpProxy { address: "proxy.example:3128", authorization: Some(Sensitive) }"#
     );
-    for invalid in
-        ["proxy.example:3128", "socks5://proxy.example", "http://proxy.example/path", "http://a:99999", ""]
-    {
+    for invalid in [
+        "proxy.example:3128",
+        "socks5://proxy.example",
+        "http://proxy.example/path",
+        "http://a:99999",
+        "",
+    ] {
         assert!(HttpProxy::parse(invalid).is_none(), "{invalid}");
     }
 }
 
 #[test]
 fn a_part_of_a_password_is_never_taken_for_the_proxy() {
-    for rest in
-        ["p@ss#@a:3128", "p@ss?@a:3128", "p@ss/@a:3128", "p@ss@a", "12#@a", "12?@a", "12/@a", "p@a:99999"]
-    {
-        assert!(HttpProxy::parse(&format!("http://ann:{rest}")).is_none(), "{rest}");
+    for rest in [
+        "p@ss#@a:3128",
+        "p@ss?@a:3128",
+        "p@ss/@a:3128",
+        "p@ss@a",
+        "12#@a",
+        "12?@a",
+        "12/@a",
+        "p@a:99999",
+    ] {
+        assert!(
+            HttpProxy::parse(&format!("http://ann:{rest}")).is_none(),
+            "{rest}"
+        );
     }
     assert!(HttpProxy::parse("http://ann:p%40ss%23@a:3128/").is_some());
 }
@@ -90,10 +125,21 @@ fn exceptions_loopback_and_plain_http_are_direct() {
         ("127.0.0.2", true),
         ("[::1]", true),
     ] {
-        assert_eq!(connector.proxy_for(&format!("{host}:443"), true).is_none(), is_direct, "{host}");
+        assert_eq!(
+            connector.proxy_for(&format!("{host}:443"), true).is_none(),
+            is_direct,
+            "{host}"
+        );
     }
     assert!(connector.proxy_for("mycorp.example:80", false).is_none());
-    for invalid in ["", ".", "*", "a.example:443", "https://a.example", "10.0.0.0/33"] {
+    for invalid in [
+        "",
+        ".",
+        "*",
+        "a.example:443",
+        "https://a.example",
+        "10.0.0.0/33",
+    ] {
         assert!(ProxyException::parse(invalid).is_none(), "{invalid}");
     }
 }
@@ -102,7 +148,9 @@ fn exceptions_loopback_and_plain_http_are_direct() {
 async fn the_proxy_gets_the_name_and_the_credentials_and_errors_have_no_secret() {
     let (proxy, mut heads) = start_server("HTTP/1.1 403 Forbidden\r\n\r\n").await;
     let client = HttpClient::new(with_proxy(&format!("http://ann:a+%40@{proxy}"), &[]));
-    let error = get(&client, "https://bob:hush@a.invalid/hush?hush", OPTIONS).await.unwrap_err();
+    let error = get(&client, "https://bob:hush@a.invalid/hush?hush", OPTIONS)
+        .await
+        .unwrap_err();
     let expected = "can't connect to a.invalid:443: http_proxy: the proxy answers CONNECT with 403";
     assert_eq!(error.to_string(), expected);
     let expected = "CONNECT a.invalid:443 HTTP/1.1\r\nHost: a.invalid:443\r\n\
@@ -113,7 +161,10 @@ async fn the_proxy_gets_the_name_and_the_credentials_and_errors_have_no_secret()
 #[tokio::test]
 async fn an_invalid_response_of_a_proxy_is_an_error() {
     let endless = "a".repeat(10_000);
-    for (response, reason) in [("SSH-2.0\r\n\r\n", "is not HTTP"), (endless.as_str(), "is too large")] {
+    for (response, reason) in [
+        ("SSH-2.0\r\n\r\n", "is not HTTP"),
+        (endless.as_str(), "is too large"),
+    ] {
         let connector = with_proxy(&format!("http://{}", start_server(response).await.0), &[]);
         let error = connector.connect("a.invalid:443", true).await.unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
@@ -124,16 +175,42 @@ async fn an_invalid_response_of_a_proxy_is_an_error() {
 async fn the_size_of_a_response_is_limited() {
     let ((server, mut heads), client) = (start_server(OK).await, HttpClient::default());
     let url = format!("http://bob:hush@{server}/a?b");
-    assert_eq!(get(&client, &url, OPTIONS).await.unwrap().into_body(), "four");
-    assert_eq!(heads.recv().await.unwrap().1, format!("GET /a?b HTTP/1.1\r\nhost: {server}\r\n\r\n"));
-    assert!(get(&client, &url, RequestOptions { bytes_max: 3, ..OPTIONS }).await.is_err());
+    assert_eq!(
+        get(&client, &url, OPTIONS).await.unwrap().into_body(),
+        "four"
+    );
+    assert_eq!(
+        heads.recv().await.unwrap().1,
+        format!("GET /a?b HTTP/1.1\r\nhost: {server}\r\n\r\n")
+    );
+    assert!(
+        get(
+            &client,
+            &url,
+            RequestOptions {
+                bytes_max: 3,
+                ..OPTIONS
+            }
+        )
+        .await
+        .is_err()
+    );
 }
 
 #[tokio::test]
 async fn only_repeatable_requests_share_a_connection() {
     let ((server, mut heads), client) = (start_server(OK).await, HttpClient::default());
     for (is_repeatable, connection) in [(true, 0), (false, 1), (false, 2), (true, 0)] {
-        get(&client, &format!("http://{server}"), RequestOptions { is_repeatable, ..OPTIONS }).await.unwrap();
+        get(
+            &client,
+            &format!("http://{server}"),
+            RequestOptions {
+                is_repeatable,
+                ..OPTIONS
+            },
+        )
+        .await
+        .unwrap();
         assert_eq!(heads.recv().await.unwrap().0, connection);
     }
 }

@@ -33,7 +33,11 @@ pub struct ConnectionSlot {
 impl ConnectionsByAddress {
     /// Allows up to `max` connections for each address.
     pub fn new(max: usize) -> Self {
-        Self { max, hasher: RandomState::new(), shards: (0..SHARDS).map(|_| Mutex::default()).collect() }
+        Self {
+            max,
+            hasher: RandomState::new(),
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+        }
     }
 
     /// Counts one more connection of this address. Returns `None` if the address has reached its
@@ -47,7 +51,10 @@ impl ConnectionsByAddress {
         }
         *count += 1;
         drop(shard);
-        Some(ConnectionSlot { addresses: self.clone(), address })
+        Some(ConnectionSlot {
+            addresses: self.clone(),
+            address,
+        })
     }
 
     fn shard(&self, address: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
@@ -79,7 +86,10 @@ mod tests {
         let first = acquire("192.0.2.1");
         let second = acquire("::ffff:192.0.2.1");
         assert!(first.is_some() && second.is_some() && acquire("192.0.2.1").is_none());
-        assert!(acquire("192.0.2.2").is_some(), "each address has its own limit");
+        assert!(
+            acquire("192.0.2.2").is_some(),
+            "each address has its own limit"
+        );
         drop(first);
         let third = acquire("192.0.2.1");
         assert!(third.is_some() && acquire("192.0.2.1").is_none());

@@ -35,20 +35,32 @@ impl Budget {
     /// Creates a budget of `bytes_max` bytes of `memory`, for the computation that `waiter` awaits.
     pub fn new(memory: Arc<Memory>, bytes_max: usize, waiter: &Waiter) -> Self {
         let reserved = RefCell::new(memory.reserve(None));
-        Self { memory, reserved, bytes_max, shortage: Cell::new(None), waiter: waiter.clone() }
+        Self {
+            memory,
+            reserved,
+            bytes_max,
+            shortage: Cell::new(None),
+            waiter: waiter.clone(),
+        }
     }
 
     /// Reserves memory until the computation ends.
     pub fn reserve(&self, bytes: usize) -> Result<(), Shortage> {
         self.check_limit(bytes)?;
-        if self.reserved.borrow_mut().grow(bytes) { Ok(()) } else { Err(self.fail(Shortage::Memory)) }
+        if self.reserved.borrow_mut().grow(bytes) {
+            Ok(())
+        } else {
+            Err(self.fail(Shortage::Memory))
+        }
     }
 
     /// Reserves memory for one stage of the computation, until the result is dropped. The stage itself
     /// must reserve nothing.
     pub fn reserve_for_stage(&self, bytes: usize) -> Result<Permit, Shortage> {
         self.check_limit(bytes)?;
-        self.memory.charge(bytes).ok_or_else(|| self.fail(Shortage::Memory))
+        self.memory
+            .charge(bytes)
+            .ok_or_else(|| self.fail(Shortage::Memory))
     }
 
     /// Returns why a reservation has failed, if one has.
@@ -63,7 +75,11 @@ impl Budget {
 
     fn check_limit(&self, bytes: usize) -> Result<(), Shortage> {
         let total = self.reserved.borrow().amount().saturating_add(bytes);
-        if total <= self.bytes_max { Ok(()) } else { Err(self.fail(Shortage::Limit)) }
+        if total <= self.bytes_max {
+            Ok(())
+        } else {
+            Err(self.fail(Shortage::Limit))
+        }
     }
 
     fn fail(&self, shortage: Shortage) -> Shortage {
@@ -84,7 +100,10 @@ mod tests {
         let computing = helper::run_for(move |waiter| {
             let budget = Budget::new(shared.clone(), 60, waiter);
             drop(budget.reserve_for_stage(60).unwrap());
-            assert_eq!((budget.reserve(40), budget.shortage(), shared.used_bytes()), (Ok(()), None, 40));
+            assert_eq!(
+                (budget.reserve(40), budget.shortage(), shared.used_bytes()),
+                (Ok(()), None, 40)
+            );
             assert_eq!(budget.reserve_for_stage(21).unwrap_err(), Shortage::Limit);
             let _other = shared.charge(50).unwrap();
             assert_eq!(budget.reserve(20), Err(Shortage::Memory));

@@ -42,7 +42,11 @@ pub struct Allowance {
 impl Allowance {
     /// Sets the allowance of a new connection. `max` is the maximum allowance.
     pub fn reset(&self, max: u64, is_busy: bool, now_ms: u64) {
-        self.left.set(max.div_ceil(if is_busy { BUSY_INITIAL_DIVISOR } else { INITIAL_DIVISOR }));
+        self.left.set(max.div_ceil(if is_busy {
+            BUSY_INITIAL_DIVISOR
+        } else {
+            INITIAL_DIVISOR
+        }));
         self.max.set(max);
         self.as_of_ms.set(now_ms);
         self.may_be_cancelled.set(is_busy);
@@ -57,7 +61,8 @@ impl Allowance {
     pub fn spend(&self, now_ms: u64) -> bool {
         self.may_be_cancelled.set(true);
         let earned = now_ms.saturating_sub(self.as_of_ms.get()) / REFILL_INTERVAL_MS;
-        self.as_of_ms.set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
+        self.as_of_ms
+            .set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
         let left = self.max.get().min(self.left.get().saturating_add(earned));
         self.left.set(left.saturating_sub(1));
         left > 0
@@ -89,7 +94,11 @@ impl CancellationsByAddress {
     /// Creates the counters. `max` is the maximum allowance of a connection.
     pub fn new(max: u64) -> Self {
         let cells = (0..ROWS * CELLS).map(|_| AtomicU64::new(0)).collect();
-        Self { cells, hasher: RandomState::new(), busy: max.saturating_mul(BUSY_FACTOR).min(u32::MAX.into()) }
+        Self {
+            cells,
+            hasher: RandomState::new(),
+            busy: max.saturating_mul(BUSY_FACTOR).min(u32::MAX.into()),
+        }
     }
 
     /// Adds to the count of an address. Returns `true` if the address is busy.
@@ -119,8 +128,9 @@ mod tests {
 
     #[test]
     fn an_allowance_grows_with_time_and_with_answers() {
-        let spent =
-            |allowance: &Allowance, now_ms| (0..1_000).take_while(|_| allowance.spend(now_ms)).count();
+        let spent = |allowance: &Allowance, now_ms| {
+            (0..1_000).take_while(|_| allowance.spend(now_ms)).count()
+        };
         let allowance = Allowance::default();
         allowance.reset(200, false, 1_000);
         assert!(!allowance.may_be_cancelled());
@@ -129,7 +139,11 @@ mod tests {
         assert_eq!(spent(&allowance, 2_050), 10);
         (0..7).for_each(|_| allowance.earn());
         assert_eq!(spent(&allowance, 2_050), 7);
-        assert_eq!(spent(&allowance, 2_100), 1, "time since the last growth counts");
+        assert_eq!(
+            spent(&allowance, 2_100),
+            1,
+            "time since the last growth counts"
+        );
         assert_eq!(spent(&allowance, 1_000_000), 200);
         allowance.reset(200, true, 0);
         assert!(allowance.may_be_cancelled());
@@ -147,7 +161,10 @@ mod tests {
         assert!(!counts.add(other, 1, 5_000));
         assert!(counts.add(one, 5_000_000, 5_000));
         assert!(counts.add(one, 0, 5_009));
-        assert!(!counts.add(one, 0, 5_010), "more cancellations don't prolong the busy time");
+        assert!(
+            !counts.add(one, 0, 5_010),
+            "more cancellations don't prolong the busy time"
+        );
         assert!(!counts.add(one, 900, 15_010));
     }
 }

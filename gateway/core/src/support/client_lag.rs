@@ -30,22 +30,38 @@ impl ClientLag {
             return;
         }
         self.since_ms.set(0);
-        let waited = if since == 0 { 0 } else { now_ms.saturating_sub(since) };
-        let earned_ms = (bytes as u64).saturating_mul(1_000).checked_div(rate_min).unwrap_or(u64::MAX);
-        self.behind_ms.set(behind.saturating_add(waited).saturating_sub(earned_ms));
+        let waited = if since == 0 {
+            0
+        } else {
+            now_ms.saturating_sub(since)
+        };
+        let earned_ms = (bytes as u64)
+            .saturating_mul(1_000)
+            .checked_div(rate_min)
+            .unwrap_or(u64::MAX);
+        self.behind_ms
+            .set(behind.saturating_add(waited).saturating_sub(earned_ms));
     }
 
     /// Returns the limit that the client has exceeded, if it is behind by more than `stall_ms`.
     pub(crate) fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
         let (waiting, behind) = self.behind_ms(now_ms);
-        let limit = if waiting > stall_ms { Limit::StallTimeout } else { Limit::ClientRate };
+        let limit = if waiting > stall_ms {
+            Limit::StallTimeout
+        } else {
+            Limit::ClientRate
+        };
         (behind > stall_ms).then_some(limit)
     }
 
     /// Returns the length of the current wait and the client's total lag, both in milliseconds.
     fn behind_ms(&self, now_ms: u64) -> (u64, u64) {
         let since = self.since_ms.get();
-        let waiting = if since == 0 { 0 } else { now_ms.saturating_sub(since) };
+        let waiting = if since == 0 {
+            0
+        } else {
+            now_ms.saturating_sub(since)
+        };
         (waiting, self.behind_ms.get().saturating_add(waiting))
     }
 }
@@ -67,7 +83,11 @@ mod tests {
         for seconds in 1..=50 {
             assert_eq!(wait(1_000, 1), (0, seconds * 990));
         }
-        assert_eq!(wait(0, 100_000), (0, 0), "a fast transfer earns no credit for later");
+        assert_eq!(
+            wait(0, 100_000),
+            (0, 0),
+            "a fast transfer earns no credit for later"
+        );
         assert_eq!(wait(5_000, 499), (0, 10));
     }
 

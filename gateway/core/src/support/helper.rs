@@ -35,7 +35,9 @@ pub async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static
 }
 
 /// Like [`run`], for a long computation that stops itself when it is cancelled.
-pub async fn run_for<T: Send + 'static>(compute: impl FnOnce(&Waiter) -> T + Send + 'static) -> Option<T> {
+pub async fn run_for<T: Send + 'static>(
+    compute: impl FnOnce(&Waiter) -> T + Send + 'static,
+) -> Option<T> {
     let permit = HELPER_SLOT.with(Arc::clone).acquire_owned().await.ok()?;
     let waiting = Arc::new(());
     let waiter = Waiter(Arc::downgrade(&waiting));
@@ -98,21 +100,35 @@ mod tests {
             ended.send(()).unwrap();
         });
         let computing = tokio::spawn(computing);
-        let on = tokio::task::spawn_blocking(move || is_started.recv().unwrap()).await.unwrap();
+        let on = tokio::task::spawn_blocking(move || is_started.recv().unwrap())
+            .await
+            .unwrap();
         assert_ne!(on, thread::current().id());
         computing.abort();
-        tokio::task::spawn_blocking(move || is_ended.recv().unwrap()).await.unwrap();
+        tokio::task::spawn_blocking(move || is_ended.recv().unwrap())
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
     async fn a_panic_continues_in_the_caller_and_frees_the_helper() {
-        assert!(panics::catch_future(run(|| assert_eq!(1 + 1, 3))).await.is_err());
+        assert!(
+            panics::catch_future(run(|| assert_eq!(1 + 1, 3)))
+                .await
+                .is_err()
+        );
         assert_eq!(run(|| 7).await, Some(7));
     }
 
     #[test]
     fn only_short_computations_run_here() {
-        let compute = |cost_max| if cost_max < 1_000_000 { Err(Cost) } else { Ok(cost_max) };
+        let compute = |cost_max| {
+            if cost_max < 1_000_000 {
+                Err(Cost)
+            } else {
+                Ok(cost_max)
+            }
+        };
         struct Cost;
         impl Expensive for Cost {
             fn is_cost(&self) -> bool {

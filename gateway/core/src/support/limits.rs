@@ -119,7 +119,11 @@ fn timeout_or_never() -> Parser<Option<Duration>> {
 
 fn check_timeout(time: Duration) -> Result<Duration, String> {
     let is_valid = (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time);
-    if is_valid { Ok(time) } else { Err("is not 1s to 1h".to_owned()) }
+    if is_valid {
+        Ok(time)
+    } else {
+        Err("is not 1s to 1h".to_owned())
+    }
 }
 
 /// A limit that a client has exceeded.

@@ -28,7 +28,11 @@ impl Memory {
     /// Like [`reserve`](Self::reserve), for memory that a slow client can hold. Requests without a known
     /// caller together get at most half of the budget.
     pub fn reserve_for(&self, client: Option<IpAddr>, has_caller: bool) -> Permit {
-        if has_caller { self.reserve(client) } else { self.0.unauthenticated_permit(client) }
+        if has_caller {
+            self.reserve(client)
+        } else {
+            self.0.unauthenticated_permit(client)
+        }
     }
 
     /// Reserves the memory of a computation, such as the tree that it builds from a body. Returns

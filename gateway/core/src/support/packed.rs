@@ -16,10 +16,15 @@ pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
     let json = serde_json::to_vec(files).map_err(|error| error.to_string())?;
     if json.len() > UNPACKED_BYTES_MAX {
         let (bytes, bytes_max) = (json.len() >> 20, UNPACKED_BYTES_MAX >> 20);
-        return Err(format!("the files have {bytes} MiB, but may have at most {bytes_max} MiB"));
+        return Err(format!(
+            "the files have {bytes} MiB, but may have at most {bytes_max} MiB"
+        ));
     }
     let packed = zstd::bulk::compress(&json, LEVEL).map_err(|error| error.to_string())?;
-    Ok(FileSet { packed: STANDARD.encode(packed), skip_unsupported: false })
+    Ok(FileSet {
+        packed: STANDARD.encode(packed),
+        skip_unsupported: false,
+    })
 }
 
 /// Returns the files of a set by their names.
@@ -28,11 +33,16 @@ pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
 /// The set is damaged.
 pub fn unpack(set: &FileSet) -> Result<BTreeMap<String, String>, String> {
     let damaged = |reason: &dyn std::fmt::Display| format!("can't be unpacked: {reason}");
-    let packed = STANDARD.decode(&set.packed).map_err(|error| damaged(&error))?;
+    let packed = STANDARD
+        .decode(&set.packed)
+        .map_err(|error| damaged(&error))?;
     let unpacking = zstd::stream::read::Decoder::new(&*packed).map_err(|error| damaged(&error))?;
     let mut json = Vec::new();
     let bytes_max = UNPACKED_BYTES_MAX as u64;
-    unpacking.take(bytes_max + 1).read_to_end(&mut json).map_err(|error| damaged(&error))?;
+    unpacking
+        .take(bytes_max + 1)
+        .read_to_end(&mut json)
+        .map_err(|error| damaged(&error))?;
     if json.len() > UNPACKED_BYTES_MAX {
         return Err(damaged(&"the files are too large"));
     }
@@ -62,9 +72,12 @@ mod tests {
         let bomb = zstd::bulk::compress(&vec![b' '; 64 << 20], LEVEL).unwrap();
         for packed in ["?".to_owned(), "AAAA".to_owned(), STANDARD.encode(bomb)] {
             assert!(
-                unpack(&FileSet { packed, skip_unsupported: false })
-                    .unwrap_err()
-                    .starts_with("can't be unpacked")
+                unpack(&FileSet {
+                    packed,
+                    skip_unsupported: false
+                })
+                .unwrap_err()
+                .starts_with("can't be unpacked")
             );
         }
     }

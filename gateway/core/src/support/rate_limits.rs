@@ -24,7 +24,10 @@ impl RateLimits {
 
     /// Creates the counters of a node that is not in a cluster.
     pub fn standalone() -> Arc<Self> {
-        Self::new(Settings { keys: 10_000, seed: 0 })
+        Self::new(Settings {
+            keys: 10_000,
+            seed: 0,
+        })
     }
 
     /// Returns the limiter, which counts the requests.

@@ -55,7 +55,11 @@ impl Account {
     /// `client` is `None` for an address that many clients share, such as a trusted proxy. `is_alone` is
     /// true if the client's connection has no other request.
     pub fn new(budget: &Rc<RequestBudget>, client: Option<IpAddr>, is_alone: bool) -> Self {
-        Self { budget: budget.clone(), client, is_alone }
+        Self {
+            budget: budget.clone(),
+            client,
+            is_alone,
+        }
     }
 
     /// Reserves the memory of a new request whose head has this size.
@@ -74,7 +78,11 @@ impl Account {
             return Ok(None);
         }
         let mut permit = budget.empty_permit(self.client);
-        if permit.grow_fairly(amount, budget.max() / 2) { Ok(Some(permit)) } else { Err(OverBudget) }
+        if permit.grow_fairly(amount, budget.max() / 2) {
+            Ok(Some(permit))
+        } else {
+            Err(OverBudget)
+        }
     }
 }
 
@@ -87,19 +95,36 @@ pub(crate) struct BufferCharge {
 
 impl BufferCharge {
     pub(crate) fn new(account: Account) -> Self {
-        Self { account, permit: None }
+        Self {
+            account,
+            permit: None,
+        }
     }
 
     /// Raises the charge to cover a buffer of this size.
     pub(crate) fn cover(&mut self, bytes: usize) -> Result<(), OverBudget> {
-        let Account { budget, client, is_alone } = &self.account;
-        let free = if *is_alone { CONNECTION_BUFFER_BYTES } else { SMALL_BUFFER_BYTES };
+        let Account {
+            budget,
+            client,
+            is_alone,
+        } = &self.account;
+        let free = if *is_alone {
+            CONNECTION_BUFFER_BYTES
+        } else {
+            SMALL_BUFFER_BYTES
+        };
         let missing = bytes.saturating_sub(free + self.permit.as_ref().map_or(0, Permit::amount));
         if missing == 0 {
             return Ok(());
         }
-        let permit = self.permit.get_or_insert_with(|| budget.memory.empty_permit(*client));
-        if permit.grow_fairly(missing, budget.memory.max() / 8 * 5) { Ok(()) } else { Err(OverBudget) }
+        let permit = self
+            .permit
+            .get_or_insert_with(|| budget.memory.empty_permit(*client));
+        if permit.grow_fairly(missing, budget.memory.max() / 8 * 5) {
+            Ok(())
+        } else {
+            Err(OverBudget)
+        }
     }
 
     /// Ends the charge, because the buffer is empty.
@@ -115,7 +140,11 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn budget() -> Rc<RequestBudget> {
-        let limits = Limits { request_memory: 512 * MIB, descriptors_end: 824, ..Limits::default() };
+        let limits = Limits {
+            request_memory: 512 * MIB,
+            descriptors_end: 824,
+            ..Limits::default()
+        };
         Rc::new(RequestBudget::new(&limits))
     }
 
@@ -124,11 +153,16 @@ mod tests {
     }
 
     #[test]
-    fn one_network_gets_a_sixth_of_the_descriptors_and_the_only_request_of_a_connection_needs_none() {
+    fn one_network_gets_a_sixth_of_the_descriptors_and_the_only_request_of_a_connection_needs_none()
+    {
         let budget = budget();
-        let held: Vec<_> = std::iter::from_fn(|| account(&budget, 1).reserve_descriptor().ok()).collect();
+        let held: Vec<_> =
+            std::iter::from_fn(|| account(&budget, 1).reserve_descriptor().ok()).collect();
         assert_eq!(held.len(), 137);
-        let alone = Account { is_alone: true, ..account(&budget, 1) };
+        let alone = Account {
+            is_alone: true,
+            ..account(&budget, 1)
+        };
         assert!(alone.reserve_descriptor().unwrap().is_none());
     }
 
@@ -143,7 +177,11 @@ mod tests {
                 held.push((request, buffer));
             }
         }
-        assert!((256 * MIB..480 * MIB).contains(&budget.used_bytes()), "{}", budget.used_bytes());
+        assert!(
+            (256 * MIB..480 * MIB).contains(&budget.used_bytes()),
+            "{}",
+            budget.used_bytes()
+        );
         // A network may share its counter with another one.
         let admitted = (100..110).filter(|network| account(&budget, *network).admit(0).is_ok());
         assert!(admitted.count() >= 5);

@@ -67,7 +67,11 @@ pub async fn batch_writes(has_io_uring: bool) {
         }
     }
 
-    let batch = if has_io_uring { Batch::with_io_uring() } else { Ok(Batch::default()) };
+    let batch = if has_io_uring {
+        Batch::with_io_uring()
+    } else {
+        Ok(Batch::default())
+    };
     BATCH.set(Some(batch.inspect_err(report_failure).unwrap_or_default()));
     let _batching = Batching;
     poll_fn(|cx| {
@@ -137,7 +141,10 @@ impl Shared {
             Ok(rest) if rest.is_empty() || is_dropped => LastWrite::Sent,
             Ok(rest) => {
                 let task = tokio::task::spawn_local(self.clone().send_backlog(rest.to_vec()));
-                LastWrite::Backlog { sender: task.abort_handle(), next_write: Waker::noop().clone() }
+                LastWrite::Backlog {
+                    sender: task.abort_handle(),
+                    next_write: Waker::noop().clone(),
+                }
             }
             Err(error) => LastWrite::Failed(error.kind()),
         });
@@ -163,8 +170,14 @@ impl Shared {
 impl Socket {
     /// Wraps a connected stream.
     pub fn new(stream: TcpStream) -> Self {
-        let shared = Shared { stream: RefCell::new(stream), last_write: RefCell::new(LastWrite::Sent) };
-        Self { shared: Rc::new(shared), unanswered_bytes: 0 }
+        let shared = Shared {
+            stream: RefCell::new(stream),
+            last_write: RefCell::new(LastWrite::Sent),
+        };
+        Self {
+            shared: Rc::new(shared),
+            unanswered_bytes: 0,
+        }
     }
 
     /// Waits until the kernel has all written data. Submits the batch if it has data of this socket.
@@ -204,7 +217,11 @@ impl Socket {
     /// Writes the final data and sends the FIN in the same packet. A later close would need a
     /// separate packet, and the kernel would drop unsent data if unread data from the client were
     /// pending.
-    pub(crate) fn poll_write_last(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_write_last(
+        &self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_sent(cx))?;
         let stream = &*self.shared.stream.borrow();
         loop {
@@ -236,7 +253,11 @@ impl Socket {
     /// system call.
     pub(crate) fn is_closed_by_peer(&self) -> bool {
         // Urgent data is not watched, so only the end of the stream satisfies this interest.
-        self.shared.stream.borrow().try_io(Interest::PRIORITY, || Ok(())).is_ok()
+        self.shared
+            .stream
+            .borrow()
+            .try_io(Interest::PRIORITY, || Ok(()))
+            .is_ok()
     }
 
     /// True if the connection has failed, for example by a reset.
@@ -270,7 +291,9 @@ impl AsyncRead for Socket {
         ready!(Pin::new(&mut *self.shared.stream.borrow_mut()).poll_read(cx, buf))?;
         if buf.filled().len() > before {
             self.unanswered_bytes = 0;
-        } else if let LastWrite::Failed(io::ErrorKind::ConnectionReset) = *self.shared.last_write.borrow() {
+        } else if let LastWrite::Failed(io::ErrorKind::ConnectionReset) =
+            *self.shared.last_write.borrow()
+        {
             // The kernel reports a reset only once, and the write has got it.
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -279,7 +302,11 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
@@ -304,7 +331,9 @@ impl AsyncWrite for Socket {
             _ => Pin::new(stream).poll_write_vectored(cx, slices),
         });
         if let Err(error) = &written {
-            self.shared.last_write.replace(LastWrite::Failed(error.kind()));
+            self.shared
+                .last_write
+                .replace(LastWrite::Failed(error.kind()));
         }
         Poll::Ready(written)
     }

@@ -37,7 +37,9 @@ pub fn after(duration: Duration) -> u64 {
 
 /// Returns the CPU time of this thread.
 pub fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+    clock_gettime(ClockId::ThreadCPUTime)
+        .try_into()
+        .unwrap_or_default()
 }
 
 /// Reads the clock and updates the coarse time.
@@ -77,7 +79,10 @@ impl Deadlines {
     pub fn tick(&self) {
         let now = now_ms();
         let mut waiting = self.waiting.borrow_mut();
-        for (_, waiting) in waiting.iter_mut().filter(|(_, waiting)| waiting.at_ms <= now) {
+        for (_, waiting) in waiting
+            .iter_mut()
+            .filter(|(_, waiting)| waiting.at_ms <= now)
+        {
             waiting.at_ms = u64::MAX;
             waiting.waker.wake_by_ref();
         }
@@ -91,7 +96,10 @@ impl Deadlines {
             entry.waker.clone_from(waker);
             return;
         }
-        *slot = Some(waiting.insert(DeadlineEntry { at_ms, waker: waker.clone() }));
+        *slot = Some(waiting.insert(DeadlineEntry {
+            at_ms,
+            waker: waker.clone(),
+        }));
     }
 
     /// Clears the deadline of this slot.
@@ -109,7 +117,14 @@ impl Deadlines {
     /// Returns the future's output, or `None` once the deadline `at_ms` (see [`now_ms`]) has
     /// passed. Without `at_ms` there is no deadline.
     pub fn until<F: Future + Unpin>(&self, at_ms: Option<u64>, future: F) -> Until<'_, F> {
-        Until { future, deadline: at_ms.map(|at_ms| Deadline { deadlines: self, at_ms, slot: None }) }
+        Until {
+            future,
+            deadline: at_ms.map(|at_ms| Deadline {
+                deadlines: self,
+                at_ms,
+                slot: None,
+            }),
+        }
     }
 }
 
@@ -127,7 +142,12 @@ impl<F: Future + Unpin> Future for Until<'_, F> {
         if let Poll::Ready(output) = Pin::new(&mut self.future).poll(cx) {
             return Poll::Ready(Some(output));
         }
-        if let Some(Deadline { deadlines, at_ms, slot }) = &mut self.deadline {
+        if let Some(Deadline {
+            deadlines,
+            at_ms,
+            slot,
+        }) = &mut self.deadline
+        {
             if *at_ms <= now_ms() {
                 return Poll::Ready(None);
             }
@@ -157,7 +177,12 @@ mod tests {
     async fn a_deadline_ends_a_pending_future_and_frees_its_slot() {
         refresh();
         let deadlines = Deadlines::default();
-        assert_eq!(deadlines.within(Duration::from_secs(60), std::future::ready(7)).await, Some(7));
+        assert_eq!(
+            deadlines
+                .within(Duration::from_secs(60), std::future::ready(7))
+                .await,
+            Some(7)
+        );
         assert!(deadlines.is_empty());
         let ticking = async {
             loop {

@@ -15,18 +15,24 @@ impl Violations {
     pub fn add(&mut self, path: impl Into<String>, message: String) {
         self.count += 1;
         if self.kept.len() < VIOLATIONS_MAX {
-            self.kept.push(Violation { path: path.into(), message });
+            self.kept.push(Violation {
+                path: path.into(),
+                message,
+            });
         }
     }
 
     /// Adds the errors in the expression or template at `path`.
     pub fn add_problems(&mut self, path: &str, problems: &[Problem]) {
-        problems.iter().for_each(|problem| self.add(path.to_owned(), problem.to_string()));
+        problems
+            .iter()
+            .for_each(|problem| self.add(path.to_owned(), problem.to_string()));
     }
 
     /// Adds several violations.
     pub fn extend(&mut self, more: Vec<Violation>) {
-        more.into_iter().for_each(|Violation { path, message }| self.add(path, message));
+        more.into_iter()
+            .for_each(|Violation { path, message }| self.add(path, message));
     }
 
     /// Returns the number of violations.
@@ -48,7 +54,9 @@ impl Violations {
         mut parse: impl FnMut(&str) -> Result<T, E>,
     ) -> Vec<T> {
         let parse_one = |(index, text): (usize, &String)| {
-            parse(text).map_err(|error| self.add(format!("{path}[{index}]"), error.to_string())).ok()
+            parse(text)
+                .map_err(|error| self.add(format!("{path}[{index}]"), error.to_string()))
+                .ok()
         };
         texts.iter().enumerate().filter_map(parse_one).collect()
     }

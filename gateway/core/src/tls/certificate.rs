@@ -43,8 +43,13 @@ pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 /// A configuration without a certificate. Every handshake with it fails with an alert.
 pub static NO_CERTIFICATE: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| {
     let config = ServerConfig::builder_with_provider(PROVIDER.clone());
-    let config = config.with_protocol_versions(&[&TLS13, &TLS12]).ok()?.with_no_client_auth();
-    Some(Arc::new(config.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()))))
+    let config = config
+        .with_protocol_versions(&[&TLS13, &TLS12])
+        .ok()?
+        .with_no_client_auth();
+    Some(Arc::new(config.with_cert_resolver(Arc::new(
+        ResolvesServerCertUsingSni::new(),
+    ))))
 });
 
 /// The properties of a certificate, in readable form.
@@ -75,15 +80,16 @@ impl CertificateInfo {
     /// Reads a certificate in DER format.
     /// Returns a message if the certificate can't be read.
     pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, String> {
-        let (_, leaf) =
-            X509Certificate::from_der(der).map_err(|error| format!("is not a certificate: {error}"))?;
+        let (_, leaf) = X509Certificate::from_der(der)
+            .map_err(|error| format!("is not a certificate: {error}"))?;
         let names = leaf.subject_alternative_name().ok().flatten();
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let hosts = names.filter_map(|name| match name {
             GeneralName::DNSName(host) => Some(host.trim_end_matches('.').to_ascii_lowercase()),
             _ => None,
         });
-        let seconds = |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
+        let seconds =
+            |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         Ok(Self {
             subject: distinguished_name::to_text(leaf.subject()),
             issuer: distinguished_name::to_text(leaf.issuer()),
@@ -125,7 +131,11 @@ impl ServerCertificate {
     /// Says why clients refuse the chain at this Unix time, apart from its expiry.
     pub fn find_fault(&self, now_s: u64) -> Option<String> {
         // A listener of Kubernetes gives its certificate all its hosts, also unused hosts.
-        let hosts: &[String] = if self.name.belongs_to_controller() { &[] } else { &self.hosts };
+        let hosts: &[String] = if self.name.belongs_to_controller() {
+            &[]
+        } else {
+            &self.hosts
+        };
         self.chain.as_ref()?.find_fault(hosts, now_s)
     }
 
@@ -150,18 +160,33 @@ pub fn compile(
     spec: &model::Certificate,
     tickets: &Arc<Tickets>,
 ) -> Result<ServerCertificate, Vec<Violation>> {
-    let at =
-        |field: &str, message: String| Violation { path: format!("certificates.{name}.{field}"), message };
+    let at = |field: &str, message: String| Violation {
+        path: format!("certificates.{name}.{field}"),
+        message,
+    };
     let chain = certificates(&spec.chain, CHAIN_MAX).map_err(|error| at("chain", error));
     let chain = chain.and_then(|chain| match chain.first() {
-        Some(leaf) => Ok((CertificateInfo::from_der(leaf).map_err(|error| at("chain", error))?, chain)),
+        Some(leaf) => Ok((
+            CertificateInfo::from_der(leaf).map_err(|error| at("chain", error))?,
+            chain,
+        )),
         None => Err(at("chain", "contains no certificate".to_owned())),
     });
     let key = PrivateKeyDer::from_pem_slice(spec.key.0.as_bytes());
-    let key = key.map_err(|_| at("key", "must be an unencrypted private key in PEM format".to_owned()));
+    let key = key.map_err(|_| {
+        at(
+            "key",
+            "must be an unencrypted private key in PEM format".to_owned(),
+        )
+    });
     let key = key.and_then(|key| {
         let loaded = PROVIDER.key_provider.load_private_key(key);
-        loaded.map_err(|_| at("key", "must be an RSA, ECDSA (P-256 to P-521) or Ed25519 key".to_owned()))
+        loaded.map_err(|_| {
+            at(
+                "key",
+                "must be an RSA, ECDSA (P-256 to P-521) or Ed25519 key".to_owned(),
+            )
+        })
     });
     let ((info, chain), key) = match (chain, key) {
         (Ok(chain), Ok(key)) => (chain, key),
@@ -169,18 +194,31 @@ pub fn compile(
     };
     let certified = CertifiedKey::new(chain, key);
     if certified.keys_match().is_err() {
-        return Err(vec![at("key", "does not belong to the first certificate of the chain".to_owned())]);
+        return Err(vec![at(
+            "key",
+            "does not belong to the first certificate of the chain".to_owned(),
+        )]);
     }
-    let hosts = if spec.hosts.is_empty() { info.hosts } else { spec.hosts.clone() };
+    let hosts = if spec.hosts.is_empty() {
+        info.hosts
+    } else {
+        spec.hosts.clone()
+    };
     if hosts.is_empty() && !spec.default {
         let message = "the certificate contains no host names: set hosts or default".to_owned();
         return Err(vec![at("hosts", message)]);
     }
-    let client = spec.client.as_ref().map(ClientVerification::compile).transpose();
+    let client = spec
+        .client
+        .as_ref()
+        .map(ClientVerification::compile)
+        .transpose();
     let client = client.map_err(|(field, error)| vec![at(field, error)])?;
     let (context, forwards_certificate) = client
         .as_ref()
-        .map_or((ClientAuthContext::NO_CLIENT, false), |it| (it.context, it.forwards_certificate));
+        .map_or((ClientAuthContext::NO_CLIENT, false), |it| {
+            (it.context, it.forwards_certificate)
+        });
     let lists = client.as_ref().map(|it| it.verifier.lists.clone());
     let tickets = tickets.for_context(client.as_ref().map_or(context, |it| it.ticket_context));
     let key = Arc::new(certified);
@@ -194,7 +232,10 @@ pub fn compile(
         not_after_s,
         key,
         context,
-        requires_client: spec.client.as_ref().is_some_and(|client| client.mode == ClientMode::Required),
+        requires_client: spec
+            .client
+            .as_ref()
+            .is_some_and(|client| client.mode == ClientMode::Required),
         lists,
         forwards_certificate,
         config,
@@ -274,7 +315,10 @@ pub(crate) mod tests {
         let spec = self_signed(&["A.example", "*.b.example"], false);
         let info = CertificateInfo::from_chain(&spec.chain).unwrap();
         assert_eq!(info.hosts, ["a.example", "*.b.example"]);
-        assert!(info.fingerprint.len() == 64 && info.subject.starts_with("CN="), "{info:?}");
+        assert!(
+            info.fingerprint.len() == 64 && info.subject.starts_with("CN="),
+            "{info:?}"
+        );
         assert!(info.not_after_s > info.not_before_s);
         let served = compile(&Name::new("c").unwrap(), &spec, &Tickets::off()).unwrap();
         assert_eq!(served.hosts, info.hosts);
@@ -290,22 +334,43 @@ pub(crate) mod tests {
             key: Secret(key.to_owned()),
             ..good.clone()
         };
-        assert_eq!(paths(&bad("", "")), ["certificates.c.chain", "certificates.c.key"]);
-        assert_eq!(paths(&bad(&good.chain, &other.key.0)), ["certificates.c.key"]);
-        assert_eq!(paths(&bad(&good.key.0, &good.key.0)), ["certificates.c.chain"]);
-        assert_eq!(paths(&bad(&good.chain.repeat(11), &good.key.0)), ["certificates.c.chain"]);
-        let nameless = model::Certificate { hosts: Vec::new(), ..self_signed(&[], false) };
+        assert_eq!(
+            paths(&bad("", "")),
+            ["certificates.c.chain", "certificates.c.key"]
+        );
+        assert_eq!(
+            paths(&bad(&good.chain, &other.key.0)),
+            ["certificates.c.key"]
+        );
+        assert_eq!(
+            paths(&bad(&good.key.0, &good.key.0)),
+            ["certificates.c.chain"]
+        );
+        assert_eq!(
+            paths(&bad(&good.chain.repeat(11), &good.key.0)),
+            ["certificates.c.chain"]
+        );
+        let nameless = model::Certificate {
+            hosts: Vec::new(),
+            ..self_signed(&[], false)
+        };
         assert_eq!(paths(&nameless), ["certificates.c.hosts"]);
         let broken = good.key.0.replace('M', "!");
-        let wrong =
-            compile(&Name::new("c").unwrap(), &bad(&good.chain, &broken), &Tickets::off()).unwrap_err();
+        let wrong = compile(
+            &Name::new("c").unwrap(),
+            &bad(&good.chain, &broken),
+            &Tickets::off(),
+        )
+        .unwrap_err();
         assert!(!format!("{wrong:?}").contains(broken.lines().nth(1).unwrap()));
     }
 
     #[test]
     fn configured_hosts_replace_those_of_the_certificate() {
-        let spec =
-            model::Certificate { hosts: vec!["c.example".into()], ..self_signed(&["a.example"], false) };
+        let spec = model::Certificate {
+            hosts: vec!["c.example".into()],
+            ..self_signed(&["a.example"], false)
+        };
         let served = compile(&Name::new("c").unwrap(), &spec, &Tickets::off()).unwrap();
         assert_eq!(served.hosts, ["c.example"]);
     }

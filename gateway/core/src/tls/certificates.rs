@@ -70,7 +70,10 @@ impl Certificates {
 
     /// Adds a certificate. Replaces the one with the same name.
     pub fn insert(&mut self, served: Arc<ServerCertificate>) {
-        let rivals = served.hosts.iter().filter_map(|host| self.for_host(host)?.first());
+        let rivals = served
+            .hosts
+            .iter()
+            .filter_map(|host| self.for_host(host)?.first());
         for earlier in rivals.chain(self.by_name.get(&served.name)) {
             served.handshakes.follow(&earlier.handshakes);
         }
@@ -94,23 +97,34 @@ impl Certificates {
 
     /// Removes the certificate with this name.
     pub fn remove(&mut self, name: &Name) {
-        let Some(served) = self.by_name.remove(name) else { return };
+        let Some(served) = self.by_name.remove(name) else {
+            return;
+        };
         self.requesting -= usize::from(served.requests_client_certificate());
         if let Some(lists) = &served.lists {
             self.lists.remove(lists);
         }
         for host in &served.hosts {
             let (map, key) = self.map_for(host);
-            match map.get(key).and_then(|candidates| without(candidates, name)) {
+            match map
+                .get(key)
+                .and_then(|candidates| without(candidates, name))
+            {
                 Some(left) => drop(map.insert(key.into(), left)),
                 None => {
                     map.remove(key);
-                    let lost = LostHost { certificate: name.clone(), requested_s: AtomicU64::new(0) };
+                    let lost = LostHost {
+                        certificate: name.clone(),
+                        requested_s: AtomicU64::new(0),
+                    };
                     self.lost.insert(host.clone(), Arc::new(lost));
                 }
             }
         }
-        self.default = self.default.take().and_then(|candidates| without(&candidates, name));
+        self.default = self
+            .default
+            .take()
+            .and_then(|candidates| without(&candidates, name));
     }
 
     fn map_for<'h>(&mut self, host: &'h str) -> (&mut Map<Box<str>, Candidates>, &'h str) {
@@ -124,7 +138,9 @@ impl Certificates {
     /// otherwise the one for a matching wildcard (RFC 9525, section 6.3), otherwise the default. If
     /// there are several, it returns one with a signature algorithm that the client supports.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
-        let candidates = hello.server_name().and_then(|name| self.for_request(&name.to_ascii_lowercase()));
+        let candidates = hello
+            .server_name()
+            .and_then(|name| self.for_request(&name.to_ascii_lowercase()));
         choose(candidates.or(self.defaults())?, hello.signature_schemes())
     }
 
@@ -154,12 +170,16 @@ impl Certificates {
     pub(crate) fn may_serve(&self, host: &str, context: ClientAuthContext) -> bool {
         let candidates = self.mtls_candidates(host);
         candidates.iter().any(|served| served.context == context)
-            || candidates.iter().all(|served| !served.requests_client_certificate())
+            || candidates
+                .iter()
+                .all(|served| !served.requests_client_certificate())
     }
 
     /// True if this host verifies client certificates with these requirements.
     pub(crate) fn verifies_with(&self, host: &str, context: ClientAuthContext) -> bool {
-        self.mtls_candidates(host).iter().any(|served| served.context == context)
+        self.mtls_candidates(host)
+            .iter()
+            .any(|served| served.context == context)
     }
 
     /// True if every handshake for this host needs a client certificate.
@@ -184,7 +204,9 @@ impl Certificates {
 
     /// Returns the revocation lists of each certificate that requests client certificates.
     pub fn crls(&self) -> impl Iterator<Item = (&Name, &[CrlInfo])> {
-        self.by_name.iter().filter_map(|(name, served)| Some((name, served.lists.as_ref()?.info.as_slice())))
+        self.by_name
+            .iter()
+            .filter_map(|(name, served)| Some((name, served.lists.as_ref()?.info.as_slice())))
     }
 
     /// Returns how specifically a certificate matches this host, or `None` if only the default
@@ -217,20 +239,38 @@ impl Certificates {
 
     /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more specific.
     pub fn has_own_for(&self, host: &str) -> bool {
-        let wildcard = host.split_once('.').and_then(|(_, suffix)| self.wildcard.get(suffix));
-        self.exact.get(host).into_iter().chain(wildcard).any(|candidates| !is_generated(candidates))
+        let wildcard = host
+            .split_once('.')
+            .and_then(|(_, suffix)| self.wildcard.get(suffix));
+        self.exact
+            .get(host)
+            .into_iter()
+            .chain(wildcard)
+            .any(|candidates| !is_generated(candidates))
     }
 
     fn for_host(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
-        let suffix = || host.split_once('.').and_then(|(_, suffix)| self.wildcard.get(suffix));
+        let suffix = || {
+            host.split_once('.')
+                .and_then(|(_, suffix)| self.wildcard.get(suffix))
+        };
         let found = preferred(self.exact.get(host).or_else(suffix)?);
         if self.requesting == 0 || !is_generated(found) {
             return Some(found);
         }
         // A certificate from Kubernetes must not turn off mTLS for a host.
-        let wider = suffix().into_iter().chain(&self.default).find(|wider| !is_generated(wider));
+        let wider = suffix()
+            .into_iter()
+            .chain(&self.default)
+            .find(|wider| !is_generated(wider));
         let wider = wider.map(|wider| preferred(wider));
-        wider.filter(|wider| wider.iter().any(|served| served.requests_client_certificate())).or(Some(found))
+        wider
+            .filter(|wider| {
+                wider
+                    .iter()
+                    .any(|served| served.requests_client_certificate())
+            })
+            .or(Some(found))
     }
 
     fn defaults(&self) -> Option<&[Arc<ServerCertificate>]> {
@@ -249,7 +289,9 @@ impl Certificates {
 
     /// Returns when each certificate expires, in seconds since the Unix epoch.
     pub fn ends(&self) -> impl Iterator<Item = (&Name, u64)> {
-        self.by_name.iter().map(|(name, served)| (name, served.not_after_s))
+        self.by_name
+            .iter()
+            .map(|(name, served)| (name, served.not_after_s))
     }
 
     /// True if there are no certificates.
@@ -260,7 +302,9 @@ impl Certificates {
 
 /// True if all these candidates are from Kubernetes.
 fn is_generated(candidates: &[Arc<ServerCertificate>]) -> bool {
-    candidates.first().is_some_and(|first| first.name.belongs_to_controller())
+    candidates
+        .first()
+        .is_some_and(|first| first.name.belongs_to_controller())
 }
 
 /// Leaves out the certificates from Kubernetes, unless there are no others.
@@ -283,17 +327,28 @@ fn choose<'c>(
 }
 
 fn add(candidates: Option<&Candidates>, served: &Arc<ServerCertificate>) -> Candidates {
-    let mut all: Vec<_> = candidates.into_iter().flat_map(|candidates| candidates.iter().cloned()).collect();
+    let mut all: Vec<_> = candidates
+        .into_iter()
+        .flat_map(|candidates| candidates.iter().cloned())
+        .collect();
     // A certificate may contain a host twice.
     all.retain(|other| other.name != served.name);
     all.push(served.clone());
-    all.sort_by(|a, b| b.not_after_s.cmp(&a.not_after_s).then_with(|| a.name.cmp(&b.name)));
+    all.sort_by(|a, b| {
+        b.not_after_s
+            .cmp(&a.not_after_s)
+            .then_with(|| a.name.cmp(&b.name))
+    });
     all.sort_by_key(|served| served.name.belongs_to_controller());
     all.into()
 }
 
 fn without(candidates: &Candidates, name: &Name) -> Option<Candidates> {
-    let left: Candidates = candidates.iter().filter(|served| served.name != *name).cloned().collect();
+    let left: Candidates = candidates
+        .iter()
+        .filter(|served| served.name != *name)
+        .cloned()
+        .collect();
     (!left.is_empty()).then_some(left)
 }
 
@@ -303,8 +358,14 @@ mod tests {
     use crate::tls::certificate::{compile, tests::self_signed};
 
     fn name_for(certificates: &Certificates, host: Option<&str>) -> Option<String> {
-        let candidates = host.and_then(|host| certificates.for_host(host)).or(certificates.defaults());
-        Some(choose(candidates?, &[SignatureScheme::ECDSA_NISTP256_SHA256])?.name.to_string())
+        let candidates = host
+            .and_then(|host| certificates.for_host(host))
+            .or(certificates.defaults());
+        Some(
+            choose(candidates?, &[SignatureScheme::ECDSA_NISTP256_SHA256])?
+                .name
+                .to_string(),
+        )
     }
 
     #[test]
@@ -312,10 +373,16 @@ mod tests {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         assert_eq!(name_for(&all, Some("a.example")), None);
         let put = |all: &mut Certificates, name: &str, spec: model::Certificate| {
-            all.insert(Arc::new(compile(&Name::new(name).unwrap(), &spec, &Tickets::off()).unwrap()));
+            all.insert(Arc::new(
+                compile(&Name::new(name).unwrap(), &spec, &Tickets::off()).unwrap(),
+            ));
         };
         put(&mut all, "wild", self_signed(&["*.example"], false));
-        put(&mut all, "exact", self_signed(&["a.example", "a.example"], false));
+        put(
+            &mut all,
+            "exact",
+            self_signed(&["a.example", "a.example"], false),
+        );
         put(&mut all, "default", self_signed(&["d.example"], true));
         for (host, name) in [
             (Some("a.example"), "exact"),
@@ -332,7 +399,10 @@ mod tests {
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("wild"));
         all.remove(&Name::new("default").unwrap());
         all.remove(&Name::new("wild").unwrap());
-        assert_eq!((name_for(&all, None), name_for(&all, Some("a.example"))), (None, None));
+        assert_eq!(
+            (name_for(&all, None), name_for(&all, Some("a.example"))),
+            (None, None)
+        );
         assert_eq!(name_for(&all, Some("c.example")).as_deref(), Some("exact"));
         assert_eq!(
             name_for(&before, Some("a.example")).as_deref(),
@@ -345,7 +415,11 @@ mod tests {
     fn a_host_is_lost_until_a_certificate_covers_it_again() {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         let put = |all: &mut Certificates, hosts: &[&str]| {
-            let served = compile(&Name::new("shop").unwrap(), &self_signed(hosts, true), &Tickets::off());
+            let served = compile(
+                &Name::new("shop").unwrap(),
+                &self_signed(hosts, true),
+                &Tickets::off(),
+            );
             all.insert(Arc::new(served.unwrap()));
         };
         let lost = |all: &Certificates, since_s: u64| -> Vec<String> {
@@ -355,7 +429,10 @@ mod tests {
         put(&mut all, &["b.example"]);
         assert_eq!(lost(&all, 0), ["*.shop.example", "a.example"]);
         assert!(all.for_request("scanned.example").is_none());
-        assert!(lost(&all, 1).is_empty(), "no client has asked for a lost host");
+        assert!(
+            lost(&all, 1).is_empty(),
+            "no client has asked for a lost host"
+        );
         assert!(all.for_request("eu.shop.example").is_none());
         assert_eq!(lost(&all, 1), ["*.shop.example"]);
         put(&mut all, &["*.example", "*.shop.example"]);
@@ -367,8 +444,12 @@ mod tests {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         for (name, not_after_s) in [("k8s.p.a", 9), ("own", 5)] {
             let name = Name::new(name).unwrap();
-            let served = compile(&name, &self_signed(&["a.example"], true), &Tickets::off()).unwrap();
-            all.insert(Arc::new(ServerCertificate { not_after_s, ..served }));
+            let served =
+                compile(&name, &self_signed(&["a.example"], true), &Tickets::off()).unwrap();
+            all.insert(Arc::new(ServerCertificate {
+                not_after_s,
+                ..served
+            }));
         }
         assert_eq!(all.for_host("a.example").unwrap().len(), 1);
         for host in [Some("a.example"), None] {
@@ -383,8 +464,13 @@ mod tests {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         let mut own = self_signed(&["*.example"], false);
         own.client = serde_json::from_value(serde_json::json!({"ca": own.chain})).unwrap();
-        for (name, spec) in [("own", own), ("k8s.p.a", self_signed(&["a.example", "a.other"], false))] {
-            all.insert(Arc::new(compile(&Name::new(name).unwrap(), &spec, &Tickets::off()).unwrap()));
+        for (name, spec) in [
+            ("own", own),
+            ("k8s.p.a", self_signed(&["a.example", "a.other"], false)),
+        ] {
+            all.insert(Arc::new(
+                compile(&Name::new(name).unwrap(), &spec, &Tickets::off()).unwrap(),
+            ));
         }
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("own"));
         assert!(!all.may_serve("a.example", ClientAuthContext::NO_CLIENT));
@@ -396,8 +482,12 @@ mod tests {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         for (name, not_after_s) in [("a", 5), ("b", 7), ("c", 6)] {
             let name = Name::new(name).unwrap();
-            let served = compile(&name, &self_signed(&["a.example"], false), &Tickets::off()).unwrap();
-            all.insert(Arc::new(ServerCertificate { not_after_s, ..served }));
+            let served =
+                compile(&name, &self_signed(&["a.example"], false), &Tickets::off()).unwrap();
+            all.insert(Arc::new(ServerCertificate {
+                not_after_s,
+                ..served
+            }));
         }
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("b"));
         all.remove(&Name::new("b").unwrap());

@@ -33,8 +33,14 @@ impl ChainInfo {
         let usage = parsed.extended_key_usage().ok()?;
         Some(Self {
             leaf: CertificateInfo::from_der(leaf).ok()?,
-            others: others.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect(),
-            links_to_issuer: parsed.extensions().iter().any(|one| one.oid == OID_PKIX_AUTHORITY_INFO_ACCESS),
+            others: others
+                .iter()
+                .filter_map(|der| CertificateInfo::from_der(der).ok())
+                .collect(),
+            links_to_issuer: parsed
+                .extensions()
+                .iter()
+                .any(|one| one.oid == OID_PKIX_AUTHORITY_INFO_ACCESS),
             is_for_servers: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
         })
     }
@@ -45,8 +51,9 @@ impl ChainInfo {
             return Some("it is not valid yet".to_owned());
         }
 
-        let is_issuer =
-            |other: &CertificateInfo| other.subject == self.leaf.issuer && other.not_after_s >= now_s;
+        let is_issuer = |other: &CertificateInfo| {
+            other.subject == self.leaf.issuer && other.not_after_s >= now_s
+        };
         if !self.others.is_empty() && !self.is_self_signed() && !self.others.iter().any(is_issuer) {
             return Some(format!(
                 "its issuer {} is missing from the chain, or has expired",
@@ -70,7 +77,8 @@ impl ChainInfo {
         } else if !self.is_for_servers && old.is_some_and(|old| old.is_for_servers) {
             Some("its extended key usage lacks serverAuth")
         } else if self.is_self_signed() {
-            old.filter(|old| !old.is_self_signed()).map(|_| "it is self-signed, unlike the one before")
+            old.filter(|old| !old.is_self_signed())
+                .map(|_| "it is self-signed, unlike the one before")
         } else if self.others.is_empty() && needs_issuer {
             Some("its chain has no intermediate certificate. Use fullchain.pem, not cert.pem")
         } else {
@@ -83,7 +91,12 @@ impl ChainInfo {
     }
 
     fn covers(&self, host: &str) -> bool {
-        let wildcard = host.split_once('.').map(|(_, suffix)| format!("*.{suffix}"));
-        self.leaf.hosts.iter().any(|name| name == host || Some(name) == wildcard.as_ref())
+        let wildcard = host
+            .split_once('.')
+            .map(|(_, suffix)| format!("*.{suffix}"));
+        self.leaf
+            .hosts
+            .iter()
+            .any(|name| name == host || Some(name) == wildcard.as_ref())
     }
 }

@@ -73,7 +73,10 @@ impl Challenges {
 
     fn find(&self, name: &str) -> Option<ChallengeAnswer> {
         let answers = self.answers.lock();
-        answers.get(name).filter(|(added, _)| added.elapsed() < ANSWER_TTL).map(|(_, answer)| answer.clone())
+        answers
+            .get(name)
+            .filter(|(added, _)| added.elapsed() < ANSWER_TTL)
+            .map(|(_, answer)| answer.clone())
     }
 
     /// Returns the content for this path, if it is the path of a challenge.
@@ -92,7 +95,10 @@ impl Challenges {
         if !self.has_answers.load(Relaxed) || !hello.alpn()?.any(|protocol| protocol == PROTOCOL) {
             return None;
         }
-        let ChallengeAnswer::Tls { certificate, key, .. } = self.find(hello.server_name()?)? else {
+        let ChallengeAnswer::Tls {
+            certificate, key, ..
+        } = self.find(hello.server_name()?)?
+        else {
             return None;
         };
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key));
@@ -101,7 +107,10 @@ impl Challenges {
             PROVIDER.key_provider.load_private_key(key).ok()?,
         );
         let config = ServerConfig::builder_with_provider(PROVIDER.clone());
-        let config = config.with_safe_default_protocol_versions().ok()?.with_no_client_auth();
+        let config = config
+            .with_safe_default_protocol_versions()
+            .ok()?
+            .with_no_client_auth();
         let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         Some(Arc::new(config))
@@ -116,9 +125,22 @@ mod tests {
     fn only_the_known_path_has_an_answer() {
         let challenges = Challenges::default();
         assert_eq!(challenges.content("/.well-known/acme-challenge/a"), None);
-        challenges.add(ChallengeAnswer::Http { token: "a".into(), content: "a.b".into() });
-        assert_eq!(challenges.content("/.well-known/acme-challenge/a").as_deref(), Some("a.b"));
-        for other in ["/.well-known/acme-challenge/b", "/.well-known/acme-challenge/", "/a", "a"] {
+        challenges.add(ChallengeAnswer::Http {
+            token: "a".into(),
+            content: "a.b".into(),
+        });
+        assert_eq!(
+            challenges
+                .content("/.well-known/acme-challenge/a")
+                .as_deref(),
+            Some("a.b")
+        );
+        for other in [
+            "/.well-known/acme-challenge/b",
+            "/.well-known/acme-challenge/",
+            "/a",
+            "a",
+        ] {
             assert_eq!(challenges.content(other), None, "{other}");
         }
     }

@@ -75,24 +75,39 @@ impl ClientVerification {
             let ticket_context = hash(&context.0, &spec.crl);
             (ticket_context, shared_verifier(spec, ticket_context)?)
         };
-        Ok(Self { verifier, context, ticket_context, forwards_certificate: spec.forward_certificate })
+        Ok(Self {
+            verifier,
+            context,
+            ticket_context,
+            forwards_certificate: spec.forward_certificate,
+        })
     }
 }
 
 /// Returns the properties of the revocation lists in these settings, or nothing if they are invalid.
 pub fn describe_crls(spec: &ClientAuth) -> Vec<CrlInfo> {
-    ClientVerification::compile(spec).map(|client| client.verifier.lists.info.clone()).unwrap_or_default()
+    ClientVerification::compile(spec)
+        .map(|client| client.verifier.lists.info.clone())
+        .unwrap_or_default()
 }
 
 /// Returns a revocation list of `old` whose clients would be accepted again, if only the `remaining`
 /// settings were left. Invalid settings are ignored.
 pub fn find_lost_crl(old: &ClientAuth, remaining: &[&ClientAuth]) -> Option<CrlInfo> {
     let old = ClientVerification::compile(old).ok()?;
-    let remaining: Vec<_> =
-        remaining.iter().filter_map(|spec| ClientVerification::compile(spec).ok()).collect();
+    let remaining: Vec<_> = remaining
+        .iter()
+        .filter_map(|spec| ClientVerification::compile(spec).ok())
+        .collect();
 
-    let lists: Vec<_> = remaining.iter().map(|client| &*client.verifier.lists).collect();
-    let trusted: Vec<_> = remaining.iter().flat_map(|client| client.verifier.trusted.single.iter()).collect();
+    let lists: Vec<_> = remaining
+        .iter()
+        .map(|client| &*client.verifier.lists)
+        .collect();
+    let trusted: Vec<_> = remaining
+        .iter()
+        .flat_map(|client| client.verifier.trusted.single.iter())
+        .collect();
     old.verifier.lists.find_lost(&lists, &trusted).cloned()
 }
 
@@ -111,8 +126,15 @@ fn hash(prefix: &[u8], text: &str) -> ClientAuthContext {
     ClientAuthContext(context)
 }
 
-fn shared_verifier(spec: &ClientAuth, id: ClientAuthContext) -> Result<Arc<ClientVerifier>, FieldError> {
-    let known = VERIFIERS.lock().iter().filter(|(of, _)| *of == id).find_map(|(_, known)| known.upgrade());
+fn shared_verifier(
+    spec: &ClientAuth,
+    id: ClientAuthContext,
+) -> Result<Arc<ClientVerifier>, FieldError> {
+    let known = VERIFIERS
+        .lock()
+        .iter()
+        .filter(|(of, _)| *of == id)
+        .find_map(|(_, known)| known.upgrade());
     if let Some(known) = known {
         return Ok(known);
     }
@@ -128,18 +150,33 @@ fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
     let mut roots = RootCertStore::empty();
     for authority in &authorities {
         let added = roots.add(authority.clone());
-        added.map_err(|error| ("client.ca", format!("a certificate authority is not valid: {error}")))?;
+        added.map_err(|error| {
+            (
+                "client.ca",
+                format!("a certificate authority is not valid: {error}"),
+            )
+        })?;
     }
-    let trusted = Trusted { roots: Arc::new(roots), single: authorities.into() };
+    let trusted = Trusted {
+        roots: Arc::new(roots),
+        single: authorities.into(),
+    };
     let lists = RevocationLists::read(&spec.crl, &trusted.single, &trusted.roots);
     let lists = lists.map_err(|error| ("client.crl", error))?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(trusted.roots.clone(), PROVIDER.clone());
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(trusted.roots.clone(), PROVIDER.clone());
     let verifier = match spec.mode {
         ClientMode::Required => verifier,
         ClientMode::Optional => verifier.allow_unauthenticated(),
     };
-    let signed = verifier.build().map_err(|error| ("client.ca", error.to_string()))?;
-    Ok(ClientVerifier { trusted, signed, lists: Arc::new(lists) })
+    let signed = verifier
+        .build()
+        .map_err(|error| ("client.ca", error.to_string()))?;
+    Ok(ClientVerifier {
+        trusted,
+        signed,
+        lists: Arc::new(lists),
+    })
 }
 
 /// The certificate of a client, signed by a certificate authority that the listener trusts.
@@ -161,9 +198,15 @@ impl ClientCertificate {
     pub fn from_der(der: &CertificateDer<'_>, forwards_certificate: bool) -> Option<Self> {
         let info = CertificateInfo::from_der(der).ok()?;
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        let common_name = parsed
+            .subject()
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
         let alternatives = parsed.subject_alternative_name().ok().flatten();
-        let alternatives = alternatives.iter().flat_map(|names| &names.value.general_names);
+        let alternatives = alternatives
+            .iter()
+            .flat_map(|names| &names.value.general_names);
         let names: Vec<String> = alternatives
             .filter_map(|name| match name {
                 GeneralName::DNSName(host) => Some(format!("dns:{}", host.to_ascii_lowercase())),
@@ -175,11 +218,22 @@ impl ClientCertificate {
         let mut headers = Vec::with_capacity(4);
         let texts = [
             (SUBJECT, distinguished_name::to_ascii(&info.subject)),
-            (NAMES, names.iter().map(|name| list_item(name)).collect::<Vec<_>>().join(", ")),
+            (
+                NAMES,
+                names
+                    .iter()
+                    .map(|name| list_item(name))
+                    .collect::<Vec<_>>()
+                    .join(", "),
+            ),
             (FINGERPRINT, info.fingerprint.clone()),
             (
                 CLIENT_CERT,
-                if forwards_certificate { format!(":{}:", STANDARD.encode(der)) } else { String::new() },
+                if forwards_certificate {
+                    format!(":{}:", STANDARD.encode(der))
+                } else {
+                    String::new()
+                },
             ),
         ];
         for (name, text) in texts {
@@ -187,7 +241,12 @@ impl ClientCertificate {
                 headers.push((name, HeaderValue::try_from(text).ok()?));
             }
         }
-        Some(Self { common_name: common_name.map(str::to_owned), names, info, headers })
+        Some(Self {
+            common_name: common_name.map(str::to_owned),
+            names,
+            info,
+            headers,
+        })
     }
 
     /// Adds the wanted headers that inform the target about the certificate. Replaces existing

@@ -19,7 +19,8 @@ use serde::Serialize;
 use x509_parser::{
     num_bigint::BigUint,
     oid_registry::{
-        OID_PKCS1_SHA1WITHRSA, OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
+        OID_PKCS1_SHA1WITHRSA, OID_X509_EXT_DELTA_CRL_INDICATOR,
+        OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
     },
     prelude::{CertificateRevocationList, FromDer, X509Certificate},
     time::ASN1Time,
@@ -123,8 +124,14 @@ pub struct ClientChain {
 impl ClientChain {
     /// Keeps the certificates that a client has presented in a handshake.
     pub fn new(presented: &[CertificateDer<'_>]) -> Self {
-        let presented = presented.iter().filter_map(|der| Issued::read(der)).collect();
-        Self { presented, verdict: Cell::new((0, false)) }
+        let presented = presented
+            .iter()
+            .filter_map(|der| Issued::read(der))
+            .collect();
+        Self {
+            presented,
+            verdict: Cell::new((0, false)),
+        }
     }
 }
 
@@ -143,7 +150,9 @@ impl AllLists {
     /// Removes the lists of a server certificate, unless another one shares them.
     pub(super) fn remove(&mut self, lists: &Arc<RevocationLists>) {
         let address = Arc::as_ptr(lists).addr();
-        let Some((lists, users)) = self.shared.remove(&address) else { return };
+        let Some((lists, users)) = self.shared.remove(&address) else {
+            return;
+        };
         if users > 1 {
             self.shared.insert(address, (lists, users - 1));
         }
@@ -157,7 +166,11 @@ impl AllLists {
         if version == self.version {
             return was_revoked;
         }
-        let is_listed = |issued: &Issued| self.shared.values().any(|(lists, _)| lists.contains(issued));
+        let is_listed = |issued: &Issued| {
+            self.shared
+                .values()
+                .any(|(lists, _)| lists.contains(issued))
+        };
         let is_revoked = chain.presented.iter().any(is_listed);
         chain.verdict.set((self.version, is_revoked));
         is_revoked
@@ -168,14 +181,20 @@ impl Issued {
     fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let (issuer, serial) = (parsed.issuer().as_raw().into(), parsed.raw_serial().into());
-        Some(Self { issuer, serial, der: der.into() })
+        Some(Self {
+            issuer,
+            serial,
+            der: der.into(),
+        })
     }
 }
 
 impl Authority {
     /// True if the clients of this CA can have a chain to the trusted certificate.
     fn chains_to(&self, trusted: &[u8]) -> bool {
-        let Ok((_, trusted)) = X509Certificate::from_der(trusted) else { return false };
+        let Ok((_, trusted)) = X509Certificate::from_der(trusted) else {
+            return false;
+        };
         let is_parent = self.parent != self.name && *self.parent == *trusted.subject().as_raw();
         is_parent || *self.key == *trusted.public_key().subject_public_key.data
     }
@@ -183,21 +202,32 @@ impl Authority {
     /// True if the CA has made this signature, with an algorithm that handshakes accept.
     fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let mut algorithms = PROVIDER.signature_verification_algorithms.all.iter();
-        algorithms.any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
+        algorithms.any(|algorithm| {
+            algorithm
+                .verify_signature(&self.key, message, signature)
+                .is_ok()
+        })
     }
 
     fn revokes(&self, issued: &Issued) -> bool {
-        if *self.name != *issued.issuer || !(self.is_revoked || self.serials.contains(&issued.serial)) {
+        if *self.name != *issued.issuer
+            || !(self.is_revoked || self.serials.contains(&issued.serial))
+        {
             return false;
         }
-        let Ok((_, parsed)) = X509Certificate::from_der(&issued.der) else { return true };
+        let Ok((_, parsed)) = X509Certificate::from_der(&issued.der) else {
+            return true;
+        };
         // A CA often has the same serial number as the first certificate that it has issued.
         let is_itself = *parsed.public_key().subject_public_key.data == *self.key;
         // Only the signature tells CAs with the same name apart. A certificate in `client.ca` may have
         // one with SHA-1, which can't be verified.
         !is_itself
             && (parsed.signature_algorithm.algorithm == OID_PKCS1_SHA1WITHRSA
-                || self.has_signed(parsed.tbs_certificate.as_ref(), &parsed.signature_value.data))
+                || self.has_signed(
+                    parsed.tbs_certificate.as_ref(),
+                    &parsed.signature_value.data,
+                ))
     }
 }
 
@@ -222,13 +252,21 @@ impl RevocationLists {
             .collect::<Result<_, _>>()
             .map_err(|error| format!("is not valid PEM: {error}"))?;
         if all.is_empty() || all.len() > LISTS_MAX {
-            return Err(format!("must have 1 to {LISTS_MAX} lists that begin with -----BEGIN X509 CRL-----"));
+            return Err(format!(
+                "must have 1 to {LISTS_MAX} lists that begin with -----BEGIN X509 CRL-----"
+            ));
         }
-        let trusted: Vec<_> =
-            trusted.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
-        trusted.iter().for_each(|certificate| lists.add_authority(certificate));
+        let trusted: Vec<_> = trusted
+            .iter()
+            .filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1))
+            .collect();
+        trusted
+            .iter()
+            .for_each(|certificate| lists.add_authority(certificate));
         for (index, der) in all.iter().enumerate() {
-            lists.add_list(der, roots).map_err(|error| format!("list {} {error}", index + 1))?;
+            lists
+                .add_list(der, roots)
+                .map_err(|error| format!("list {} {error}", index + 1))?;
         }
         lists.mark_revoked_authorities(&trusted);
         Ok(lists)
@@ -253,25 +291,41 @@ impl RevocationLists {
 
     /// Returns the CA that is the subject of this certificate.
     fn authority_of(&mut self, certificate: &X509Certificate<'_>) -> Option<&mut Authority> {
-        let (name, key) = (certificate.subject().as_raw(), &certificate.public_key().subject_public_key.data);
-        self.authorities.iter_mut().find(|authority| *authority.name == *name && *authority.key == **key)
+        let (name, key) = (
+            certificate.subject().as_raw(),
+            &certificate.public_key().subject_public_key.data,
+        );
+        self.authorities
+            .iter_mut()
+            .find(|authority| *authority.name == *name && *authority.key == **key)
     }
 
     /// Adds a list to the index.
     fn add_list(&mut self, der: &[u8], roots: &Arc<RootCertStore>) -> Result<(), String> {
         let Ok((rest, list)) = CertificateRevocationList::from_der(der) else {
-            return Err("is not a revocation list: check it with `openssl crl -noout -text`".to_owned());
+            return Err(
+                "is not a revocation list: check it with `openssl crl -noout -text`".to_owned(),
+            );
         };
         if !rest.is_empty() {
             return Err(
-                "is followed by more data: a DER file has one list, so use PEM for several".to_owned()
+                "is followed by more data: a DER file has one list, so use PEM for several"
+                    .to_owned(),
             );
         }
         let issuer = distinguished_name::to_text(list.issuer());
-        if list.tbs_cert_list.find_extension(&OID_X509_EXT_DELTA_CRL_INDICATOR).is_some() {
-            return Err(format!("is a delta list: use the complete list of {issuer}"));
+        if list
+            .tbs_cert_list
+            .find_extension(&OID_X509_EXT_DELTA_CRL_INDICATOR)
+            .is_some()
+        {
+            return Err(format!(
+                "is a delta list: use the complete list of {issuer}"
+            ));
         }
-        let next_update = list.next_update().ok_or("has no nextUpdate: issue it with an expiry date")?;
+        let next_update = list
+            .next_update()
+            .ok_or("has no nextUpdate: issue it with an expiry date")?;
         let signer = self.authorities.iter_mut().find(|authority| {
             *authority.name == *list.issuer().as_raw()
                 && authority.has_signed(list.tbs_cert_list.as_ref(), &list.signature_value.data)
@@ -282,7 +336,10 @@ impl RevocationLists {
                  {issuer} to client.ca, or replace the lists (--client-crl), or remove them (--no-client-crl)"
             ));
         };
-        signer.serials.extend(list.iter_revoked_certificates().map(|entry| Box::from(entry.raw_serial())));
+        signer.serials.extend(
+            list.iter_revoked_certificates()
+                .map(|entry| Box::from(entry.raw_serial())),
+        );
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let info = CrlInfo {
             issuer,
@@ -292,9 +349,15 @@ impl RevocationLists {
         };
         self.info.push(info.clone());
 
-        let scope = list.tbs_cert_list.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        let scope = list
+            .tbs_cert_list
+            .find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
         let scope = scope.map(|extension| extension.value.to_vec());
-        signer.lists.push(ListVersion { scope, number: list.crl_number().cloned(), info });
+        signer.lists.push(ListVersion {
+            scope,
+            number: list.crl_number().cloned(),
+            info,
+        });
 
         // `openssl ca -gencrl` writes no extensions without `crlnumber`. rustls can't read such a list.
         if list.extensions().is_empty() {
@@ -302,15 +365,21 @@ impl RevocationLists {
         }
         // rustls refuses the extensions that change the meaning of a list.
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone());
-        let checked = verifier.with_crls([CertificateRevocationListDer::from(der.to_vec())]).build();
-        checked.map(drop).map_err(|error| format!("is not supported ({error}): use a complete, direct list"))
+        let checked = verifier
+            .with_crls([CertificateRevocationListDer::from(der.to_vec())])
+            .build();
+        checked
+            .map(drop)
+            .map_err(|error| format!("is not supported ({error}): use a complete, direct list"))
     }
 
     /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. Their clients need
     /// not present them.
     fn mark_revoked_authorities(&mut self, trusted: &[X509Certificate<'_>]) {
-        let mut valid: Vec<_> =
-            trusted.iter().filter_map(|parsed| Some((parsed, Issued::read(parsed.as_raw())?))).collect();
+        let mut valid: Vec<_> = trusted
+            .iter()
+            .filter_map(|parsed| Some((parsed, Issued::read(parsed.as_raw())?)))
+            .collect();
         while let Some(index) = valid.iter().position(|(_, issued)| self.contains(issued)) {
             if let Some(authority) = self.authority_of(valid.swap_remove(index).0) {
                 authority.is_revoked = true;
@@ -319,13 +388,21 @@ impl RevocationLists {
     }
 
     /// Returns a list that none in `remaining` supersedes, although its CA is still `trusted`.
-    pub(super) fn find_lost(&self, remaining: &[&Self], trusted: &[&CertificateDer<'_>]) -> Option<&CrlInfo> {
+    pub(super) fn find_lost(
+        &self,
+        remaining: &[&Self],
+        trusted: &[&CertificateDer<'_>],
+    ) -> Option<&CrlInfo> {
         for authority in &self.authorities {
             let others = remaining.iter().flat_map(|lists| &lists.authorities);
-            let same = others.filter(|other| other.name == authority.name && other.key == authority.key);
+            let same =
+                others.filter(|other| other.name == authority.name && other.key == authority.key);
             let kept: Vec<&ListVersion> = same.flat_map(|other| &other.lists).collect();
 
-            let lost = authority.lists.iter().find(|old| !kept.iter().any(|new| new.supersedes(old)));
+            let lost = authority
+                .lists
+                .iter()
+                .find(|old| !kept.iter().any(|new| new.supersedes(old)));
             if let Some(lost) = lost
                 && trusted.iter().any(|der| authority.chains_to(der))
             {
@@ -336,12 +413,15 @@ impl RevocationLists {
     }
 
     fn contains(&self, issued: &Issued) -> bool {
-        self.authorities.iter().any(|authority| authority.revokes(issued))
+        self.authorities
+            .iter()
+            .any(|authority| authority.revokes(issued))
     }
 
     /// True if the lists revoke this certificate, or a trusted CA that has issued it.
     pub(super) fn revokes(&self, der: &[u8]) -> bool {
-        !self.authorities.is_empty() && Issued::read(der).is_some_and(|issued| self.contains(&issued))
+        !self.authorities.is_empty()
+            && Issued::read(der).is_some_and(|issued| self.contains(&issued))
     }
 }
 

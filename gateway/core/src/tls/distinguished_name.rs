@@ -29,8 +29,10 @@ const TYPES: [(&str, &str); 15] = [
 
 /// Formats a certificate's subject or issuer.
 pub(super) fn to_text(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<String> =
-        name.iter_rdn().map(|part| join(part.iter().map(attribute).collect())).collect();
+    let mut parts: Vec<String> = name
+        .iter_rdn()
+        .map(|part| join(part.iter().map(attribute).collect()))
+        .collect();
     // The string begins with the last RDN of the name (section 2.1).
     parts.reverse();
     parts.join(",")
@@ -62,7 +64,10 @@ fn join(mut attributes: Vec<String>) -> String {
 
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
-    let short = TYPES.iter().find(|(_, known)| *known == oid).map(|(name, _)| *name);
+    let short = TYPES
+        .iter()
+        .find(|(_, known)| *known == oid)
+        .map(|(name, _)| *name);
     match (short, attribute.as_str()) {
         (Some(name), Ok(value)) => format!("{name}={}", escape(value)),
         (name, _) => {
@@ -92,7 +97,11 @@ fn escape(value: &str) -> String {
 pub(super) fn to_ascii(text: &str) -> String {
     let mut ascii = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_ascii() { ascii.push(character) } else { push_pairs(&mut ascii, character) }
+        if character.is_ascii() {
+            ascii.push(character)
+        } else {
+            push_pairs(&mut ascii, character)
+        }
     }
     ascii
 }
@@ -109,18 +118,29 @@ fn push_pairs(text: &mut String, character: char) {
 fn read_attribute(text: &str) -> Option<(String, Option<char>, &str)> {
     let (name, rest) = text.split_once('=')?;
     let name = name.trim_matches(' ');
-    let known = TYPES.iter().find(|(short, oid)| short.eq_ignore_ascii_case(name) || *oid == name);
+    let known = TYPES
+        .iter()
+        .find(|(short, oid)| short.eq_ignore_ascii_case(name) || *oid == name);
     let rest = rest.trim_start_matches(' ');
     if let Some(rest) = rest.strip_prefix('#') {
         let end = rest.find([',', '+']).unwrap_or(rest.len());
         let digits = rest[..end].trim_end_matches(' ');
-        let is_oid = name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && name.contains('.');
+        let is_oid = name
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.')
+            && name.contains('.');
         let name = known.map(|(short, _)| *short).or(is_oid.then_some(name))?;
-        let is_hex =
-            !digits.is_empty() && digits.len() % 2 == 0 && digits.bytes().all(|b| b.is_ascii_hexdigit());
+        let is_hex = !digits.is_empty()
+            && digits.len() % 2 == 0
+            && digits.bytes().all(|b| b.is_ascii_hexdigit());
         let tail = rest.get(end + 1..).unwrap_or_default();
-        return is_hex
-            .then(|| (format!("{name}=#{}", digits.to_ascii_lowercase()), rest[end..].chars().next(), tail));
+        return is_hex.then(|| {
+            (
+                format!("{name}=#{}", digits.to_ascii_lowercase()),
+                rest[end..].chars().next(),
+                tail,
+            )
+        });
     }
     let (value, end, tail) = read_value(rest)?;
     Some((format!("{}={}", known?.0, escape(&value)), end, tail))
@@ -145,7 +165,10 @@ fn read_value(text: &str) -> Option<(String, Option<char>, &str)> {
                 if let Some(high) = next.to_digit(16) {
                     let low = characters.next()?.1.to_digit(16)?;
                     value.push(u8::try_from(high << 4 | low).ok()?);
-                } else if matches!(next, '"' | '+' | ',' | ';' | '<' | '>' | '\\' | ' ' | '#' | '=') {
+                } else if matches!(
+                    next,
+                    '"' | '+' | ',' | ';' | '<' | '>' | '\\' | ' ' | '#' | '='
+                ) {
                     value.push(u8::try_from(next).ok()?);
                 } else {
                     return None;
@@ -162,7 +185,11 @@ fn read_value(text: &str) -> Option<(String, Option<char>, &str)> {
     }
     value.truncate(end_of_value);
     let tail = end.map_or("", |(at, _)| &text[at + 1..]);
-    Some((String::from_utf8(value).ok()?, end.map(|(_, character)| character), tail))
+    Some((
+        String::from_utf8(value).ok()?,
+        end.map(|(_, character)| character),
+        tail,
+    ))
 }
 
 #[cfg(test)]
@@ -195,7 +222,10 @@ mod tests {
             (DnType::OrganizationName, "Acme, Inc.".into()),
             (DnType::CommonName, " #1 <a>+b=\"c\"\\ ".into()),
         ];
-        assert_eq!(subject(&parts), r#"CN=\ #1 \<a\>\+b=\"c\"\\\ ,O=Acme\, Inc."#);
+        assert_eq!(
+            subject(&parts),
+            r#"CN=\ #1 \<a\>\+b=\"c\"\\\ ,O=Acme\, Inc."#
+        );
         assert_eq!(named("#a\r\n\u{e9}"), "CN=\\#a\\0D\\0A\u{e9}");
         assert_eq!(to_ascii(&named("\u{e9}")), "CN=\\C3\\A9");
         assert_eq!(named("api, O=Acme"), r"CN=api\, O=Acme");

@@ -23,7 +23,8 @@ pub struct HandshakeCounts {
 impl HandshakeCounts {
     /// Records the counts of a certificate whose clients this one takes over.
     pub(super) fn follow(&self, earlier: &Self) {
-        if earlier.worked_before() || earlier.succeeded.load(Relaxed) > earlier.failed.load(Relaxed) {
+        if earlier.worked_before() || earlier.succeeded.load(Relaxed) > earlier.failed.load(Relaxed)
+        {
             self.worked_before.store(true, Relaxed);
         }
     }
@@ -47,7 +48,8 @@ impl HandshakeCounts {
     /// True if most handshakes have failed, and some still do at this Unix time.
     pub fn is_failing(&self, now_s: u64) -> bool {
         let failed = self.failed.load(Relaxed);
-        let is_recent = now_s.saturating_sub(self.failed_at_s.load(Relaxed)) <= REPORT_TIME.as_secs();
+        let is_recent =
+            now_s.saturating_sub(self.failed_at_s.load(Relaxed)) <= REPORT_TIME.as_secs();
         is_recent && failed >= FAILED_MIN && failed > self.succeeded.load(Relaxed)
     }
 }

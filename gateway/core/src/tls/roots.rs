@@ -14,17 +14,25 @@ pub fn read_trusted(pem: &str) -> Result<Trusted, String> {
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| format!("is not valid PEM: {error}"))?;
         single.push(certificate.clone());
-        roots.add(certificate).map_err(|error| format!("certificate {}: {error}", single.len()))?;
+        roots
+            .add(certificate)
+            .map_err(|error| format!("certificate {}: {error}", single.len()))?;
     }
     if roots.is_empty() {
         return Err("contains no certificate (no line -----BEGIN CERTIFICATE-----)".to_owned());
     }
-    Ok(Trusted { roots: Arc::new(roots), single: single.into() })
+    Ok(Trusted {
+        roots: Arc::new(roots),
+        single: single.into(),
+    })
 }
 
 /// Returns the system's trusted CA certificates.
 pub fn trusted_by_system() -> Trusted {
-    Trusted { roots: system_roots().clone(), single: Arc::from([]) }
+    Trusted {
+        roots: system_roots().clone(),
+        single: Arc::from([]),
+    }
 }
 
 /// The certificates that the system trusts. They are read once, from `SSL_CERT_FILE` and
@@ -38,7 +46,11 @@ pub fn system_roots() -> &'static Arc<RootCertStore> {
         }
         let mut roots = RootCertStore::empty();
         let (added, ignored) = roots.add_parsable_certificates(found.certs);
-        tracing::debug!(added, ignored, "loaded the certificates that the system trusts");
+        tracing::debug!(
+            added,
+            ignored,
+            "loaded the certificates that the system trusts"
+        );
         Arc::new(roots)
     })
 }

@@ -38,7 +38,9 @@ pub struct Tickets {
 
 impl fmt::Debug for Tickets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tickets").field("on", &self.on).finish_non_exhaustive()
+        f.debug_struct("Tickets")
+            .field("on", &self.on)
+            .finish_non_exhaustive()
     }
 }
 
@@ -66,12 +68,18 @@ impl Tickets {
     /// Returns the tickets for this secret of the cluster.
     pub fn with_secret(&self, secret: Option<&[u8; 32]>) -> Arc<Self> {
         let secret = secret.map(|secret| Salt::new(HKDF_SHA256, DOMAIN).extract(secret));
-        Arc::new(Self { on: self.on, secret })
+        Arc::new(Self {
+            on: self.on,
+            secret,
+        })
     }
 
     /// Returns the ticketer for clients with these requirements.
     pub fn for_context(self: &Arc<Self>, context: ClientAuthContext) -> Ticketer {
-        Ticketer { tickets: self.clone(), context }
+        Ticketer {
+            tickets: self.clone(),
+            context,
+        }
     }
 
     /// Derives the key for the ticket with this salt.
@@ -112,7 +120,9 @@ impl Ticketer {
         let (_, sealed) = ticket.split_at_mut(PERIOD_BYTES + SALT_BYTES);
         // The key encrypts only this ticket, so the nonce can be constant.
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
-        let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), sealed).ok()?;
+        let tag = key
+            .seal_in_place_separate_tag(nonce, Aad::empty(), sealed)
+            .ok()?;
         ticket.extend_from_slice(tag.as_ref());
         Some(ticket)
     }
@@ -130,7 +140,10 @@ impl Ticketer {
         let key = self.tickets.key(self.context, *created, salt)?;
         let mut session = sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
-        let length = key.open_in_place(nonce, Aad::empty(), &mut session).ok()?.len();
+        let length = key
+            .open_in_place(nonce, Aad::empty(), &mut session)
+            .ok()?
+            .len();
         session.truncate(length);
         Some(session)
     }
@@ -175,7 +188,13 @@ mod tests {
         let ticket = one.encrypt(b"session").unwrap();
         assert_eq!(other.decrypt(&ticket).as_deref(), Some(&b"session"[..]));
         assert_eq!(stranger.decrypt(&ticket), None);
-        assert_eq!(other.tickets.for_context(ClientAuthContext([1; 32])).decrypt(&ticket), None);
+        assert_eq!(
+            other
+                .tickets
+                .for_context(ClientAuthContext([1; 32]))
+                .decrypt(&ticket),
+            None
+        );
         assert_ne!(one.encrypt(b"session").unwrap(), ticket);
     }
 
@@ -192,7 +211,12 @@ mod tests {
     fn tickets_need_a_secret_and_can_be_disabled() {
         let tickets = Tickets::new(true);
         assert!(!tickets.for_context(ClientAuthContext::NO_CLIENT).enabled());
-        assert_eq!(tickets.for_context(ClientAuthContext::NO_CLIENT).encrypt(b"session"), None);
+        assert_eq!(
+            tickets
+                .for_context(ClientAuthContext::NO_CLIENT)
+                .encrypt(b"session"),
+            None
+        );
         let tickets = tickets.with_secret(Some(&[1; 32]));
         assert!(tickets.for_context(ClientAuthContext::NO_CLIENT).enabled());
         let off = Tickets::off().with_secret(Some(&[1; 32]));

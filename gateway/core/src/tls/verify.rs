@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -36,7 +37,11 @@ pub struct Trusted {
 
 impl Trusted {
     /// Checks the validity period of a pinned certificate. Returns `None` if it is not pinned.
-    fn check_pinned(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
+    fn check_pinned(
+        &self,
+        certificate: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Option<Result<(), Error>> {
         self.single.iter().find(|single| *single == certificate)?;
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return Some(Err(CertificateError::BadEncoding.into()));
@@ -76,9 +81,12 @@ impl ExpectedName {
             Self::Server(name) => return verify_server_name(parsed, name).is_ok(),
             Self::Uri(uri) => uri,
         };
-        let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
+        let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
+            return false;
+        };
         let names = certificate.subject_alternative_name().ok().flatten();
-        let is_uri = |name: &GeneralName<'_>| matches!(name, GeneralName::URI(found) if *found == &**uri);
+        let is_uri =
+            |name: &GeneralName<'_>| matches!(name, GeneralName::URI(found) if *found == &**uri);
         names.is_some_and(|names| names.value.general_names.iter().any(is_uri))
     }
 }
@@ -95,12 +103,18 @@ pub struct ServerVerifier {
 impl ServerVerifier {
     /// Accepts a trusted certificate with one of `names`, or with the SNI name if there are none.
     pub fn new(trusted: Trusted, names: Vec<ExpectedName>) -> Self {
-        Self { trusted: Some(trusted), names: names.into() }
+        Self {
+            trusted: Some(trusted),
+            names: names.into(),
+        }
     }
 
     /// Accepts every certificate, for `verify: false`. Checks only that the server has its key.
     pub fn insecure() -> Self {
-        Self { trusted: None, names: Box::default() }
+        Self {
+            trusted: None,
+            names: Box::default(),
+        }
     }
 }
 
@@ -113,18 +127,30 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
+        let Some(trusted) = &self.trusted else {
+            return Ok(ServerCertVerified::assertion());
+        };
         let parsed = ParsedCertificate::try_from(certificate)?;
         match trusted.check_pinned(certificate, now) {
             Some(checked) => checked?,
             None => {
                 let algorithms = PROVIDER.signature_verification_algorithms.all;
-                verify_server_cert_signed_by_trust_anchor(&parsed, &trusted.roots, others, now, algorithms)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    &trusted.roots,
+                    others,
+                    now,
+                    algorithms,
+                )?;
             }
         }
         if self.names.is_empty() {
             verify_server_name(&parsed, sent_name)?;
-        } else if !self.names.iter().any(|name| name.is_in(certificate, &parsed)) {
+        } else if !self
+            .names
+            .iter()
+            .any(|name| name.is_in(certificate, &parsed))
+        {
             return Err(CertificateError::NotValidForName.into());
         }
         Ok(ServerCertVerified::assertion())
@@ -136,7 +162,12 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signed,
+            &PROVIDER.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -145,11 +176,18 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signed,
+            &PROVIDER.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -185,7 +223,9 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if others.len() >= CLIENT_CHAIN_MAX {
-            return Err(Error::General(format!("the client sent more than {CLIENT_CHAIN_MAX} certificates")));
+            return Err(Error::General(format!(
+                "the client sent more than {CLIENT_CHAIN_MAX} certificates"
+            )));
         }
         let verified = match self.trusted.check_pinned(certificate, now) {
             Some(checked) => checked.map(|()| ClientCertVerified::assertion())?,
@@ -203,7 +243,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls12_signature(message, certificate, signed)
+        self.signed
+            .verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -212,7 +253,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed.verify_tls13_signature(message, certificate, signed)
+        self.signed
+            .verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -224,7 +266,9 @@ impl ClientCertVerifier for ClientVerifier {
 mod tests {
     use std::time::Duration;
 
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType, string::Ia5String};
+    use rcgen::{
+        BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType, string::Ia5String,
+    };
 
     use super::*;
     use crate::tls::roots::read_trusted;
@@ -242,7 +286,9 @@ mod tests {
         now: UnixTime,
     ) -> Result<(), Error> {
         let name = ServerName::try_from("a.example").unwrap();
-        verifier.verify_server_cert(certificate, &[], &name, &[], now).map(drop)
+        verifier
+            .verify_server_cert(certificate, &[], &name, &[], now)
+            .map(drop)
     }
 
     #[test]
@@ -253,10 +299,16 @@ mod tests {
         assert!(verify(&verifier, other.der(), UnixTime::now()).is_err());
         let elsewhere = self_signed("b.example");
         let verifier = ServerVerifier::new(read_trusted(&elsewhere.pem()).unwrap(), Vec::new());
-        assert!(verify(&verifier, elsewhere.der(), UnixTime::now()).is_err(), "the name is wrong");
+        assert!(
+            verify(&verifier, elsewhere.der(), UnixTime::now()).is_err(),
+            "the name is wrong"
+        );
         let late = UnixTime::since_unix_epoch(Duration::from_secs(u64::from(u32::MAX) * 100));
         let verifier = ServerVerifier::new(read_trusted(&own.pem()).unwrap(), Vec::new());
-        assert_eq!(verify(&verifier, own.der(), late), Err(CertificateError::Expired.into()));
+        assert_eq!(
+            verify(&verifier, own.der(), late),
+            Err(CertificateError::Expired.into())
+        );
     }
 
     #[test]
@@ -269,7 +321,9 @@ mod tests {
         let mut params = CertificateParams::new(vec!["b.internal".to_owned()]).unwrap();
         let uri = Ia5String::try_from("spiffe://x/shop").unwrap();
         params.subject_alt_names.push(SanType::URI(uri));
-        let signed = params.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+        let signed = params
+            .signed_by(&KeyPair::generate().unwrap(), &issuer)
+            .unwrap();
         for (names, is_valid) in [
             (&["a.internal", "b.internal"][..], true),
             (&["a.internal", "spiffe://x/shop"], true),
@@ -277,9 +331,16 @@ mod tests {
             (&["a.example"], false),
             (&[], false),
         ] {
-            let expected = names.iter().map(|name| ExpectedName::parse(name).unwrap()).collect();
+            let expected = names
+                .iter()
+                .map(|name| ExpectedName::parse(name).unwrap())
+                .collect();
             let verifier = ServerVerifier::new(trusted.clone(), expected);
-            assert_eq!(verify(&verifier, signed.der(), UnixTime::now()).is_ok(), is_valid, "{names:?}");
+            assert_eq!(
+                verify(&verifier, signed.der(), UnixTime::now()).is_ok(),
+                is_valid,
+                "{names:?}"
+            );
         }
     }
 }

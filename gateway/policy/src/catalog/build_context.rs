@@ -51,7 +51,9 @@ impl BuildContext<'_> {
     /// Returns the state that [`PolicyType::start`](crate::PolicyType::start) has created. Checks and
     /// explanations get a new default value, so they leave no trace in the running data plane.
     pub fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
-        self.node_state().filter(|_| self.purpose != Purpose::Explain).unwrap_or_default()
+        self.node_state()
+            .filter(|_| self.purpose != Purpose::Explain)
+            .unwrap_or_default()
     }
 
     /// Like [`state`](Self::state), but explanations also get the state of the running data plane.
@@ -63,7 +65,10 @@ impl BuildContext<'_> {
     /// Returns the scope in which the policy's expressions may also use `secret('NAME')`. Use it only
     /// for fields that groups can't override. In a group, the references to secrets are not found.
     pub fn scope_with_secrets(self, scope: &Scope) -> Scope {
-        let stored = self.config.map(|config| config.secrets.clone()).unwrap_or_default();
+        let stored = self
+            .config
+            .map(|config| config.secrets.clone())
+            .unwrap_or_default();
         secrets::extend_scope(scope, &stored)
     }
 

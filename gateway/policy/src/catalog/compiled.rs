@@ -10,7 +10,8 @@ use gateway_core::{
 use model::Name;
 
 use crate::{
-    BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage, Verdict,
+    BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage,
+    Verdict,
     catalog::Registration,
     notes::{PersonalChanges, RefusalCause},
     request::{exchange::Counting, snapshot::Snapshot},
@@ -93,7 +94,10 @@ impl CompiledPolicy {
     /// mode, it fails no request.
     pub fn provider_outage(&self) -> Option<ProviderOutage> {
         let outage = self.inner.provider_outage()?;
-        Some(ProviderOutage { fails_requests: outage.fails_requests && !self.is_shadow, ..outage })
+        Some(ProviderOutage {
+            fails_requests: outage.fails_requests && !self.is_shadow,
+            ..outage
+        })
     }
 
     /// Copies a request before the policy gets it, unless the declaration says all that caches need.
@@ -117,7 +121,9 @@ impl CompiledPolicy {
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         let refused = match &decided {
-            Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => return decided,
+            Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => {
+                return decided;
+            }
             Ok(Verdict::Pass | Verdict::Respond(_)) => None,
             Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
         };
@@ -154,14 +160,26 @@ impl CompiledPolicy {
         reason: Reason,
         refusal: Option<&Refusal>,
     ) {
-        let (policy, reason, detail) = (&self.name, reason.as_str(), refusal.map(|refusal| &*refusal.detail));
+        let (policy, reason, detail) = (
+            &self.name,
+            reason.as_str(),
+            refusal.map(|refusal| &*refusal.detail),
+        );
         tracing::debug!(target: DIAGNOSTIC, %policy, reason, detail, "a request would be refused");
         exchange.hooks.notes.remove::<RefusalCause>();
         exchange.remove_headers(&self.declaration.identity_headers);
-        if exchange.caller.take_if(|caller| caller.found_by.as_ref() == Some(decider)).is_some() {
+        if exchange
+            .caller
+            .take_if(|caller| caller.found_by.as_ref() == Some(decider))
+            .is_some()
+        {
             exchange.headers.remove(CONSUMER_HEADER);
             // The policy may have removed the credential, but the request is not anonymous.
-            exchange.hooks.notes.get_or_insert_default::<PersonalChanges>().is_identified = true;
+            exchange
+                .hooks
+                .notes
+                .get_or_insert_default::<PersonalChanges>()
+                .is_identified = true;
         }
     }
 }

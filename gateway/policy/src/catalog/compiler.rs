@@ -54,7 +54,13 @@ impl<'a> Compiler<'a> {
             Some(compiled) => compiled.get(name).map(|policy| policy.base.clone()),
             None => {
                 let spec = &self.config?.policies.get(name)?.spec;
-                Self { previous_stats: None, group: None, ..self }.build(name, spec).ok()
+                Self {
+                    previous_stats: None,
+                    group: None,
+                    ..self
+                }
+                .build(name, spec)
+                .ok()
             }
         }
     }
@@ -65,7 +71,10 @@ impl<'a> Compiler<'a> {
         if kind.is_none() && !model::removed::is_policy_type(&policy.kind) {
             let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
             let message = document::unknown_word(&policy.kind, &known);
-            return Err(vec![Violation { path: format!("policies.{name}.type"), message }]);
+            return Err(vec![Violation {
+                path: format!("policies.{name}.type"),
+                message,
+            }]);
         }
         let stats = self.previous_stats.cloned().unwrap_or_default();
         let context = BuildContext {

@@ -37,17 +37,28 @@ impl GroupedPolicy {
         compiler: Compiler<'_>,
     ) -> Result<Self, Vec<Violation>> {
         let previous_stats = before.map(|before| before.base.stats());
-        let base = Compiler { previous_stats, ..compiler }.build(name, policy)?;
+        let base = Compiler {
+            previous_stats,
+            ..compiler
+        }
+        .build(name, policy)?;
         let references = compiler.catalog.references(policy).unwrap_or_default();
-        let changed = references.iter().map(|one| Some(compiler.config?.get(one.kind, &one.name)?.changed));
+        let changed = references
+            .iter()
+            .map(|one| Some(compiler.config?.get(one.kind, &one.name)?.changed));
         let changed: Vec<_> = changed.collect();
         let version = |overrides: Option<&Map<String, Value>>| {
-            changed_body::version(&serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default())
+            changed_body::version(
+                &serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default(),
+            )
         };
         let mut by_group = BTreeMap::new();
         for (group, entry) in compiler.config.iter().flat_map(|config| &config.groups) {
             if let Some(fields) = entry.spec.policies.get(name) {
-                let compiler = Compiler { previous_stats: Some(base.stats()), ..compiler };
+                let compiler = Compiler {
+                    previous_stats: Some(base.stats()),
+                    ..compiler
+                };
                 let variant = build_override(name, policy, group, fields, compiler)?;
                 by_group.insert(group.clone(), (variant, version(Some(fields))));
             }
@@ -57,7 +68,12 @@ impl GroupedPolicy {
             Some(kind) if !base.declaration().is_early_limit || !by_group.is_empty() => kind.stage,
             _ => Stage::EarlyLimit,
         };
-        Ok(Self { version: version(None), base, by_group, stage })
+        Ok(Self {
+            version: version(None),
+            base,
+            by_group,
+            stage,
+        })
     }
 
     /// Returns the variant for the first of these groups that has one.
@@ -65,7 +81,8 @@ impl GroupedPolicy {
         if self.by_group.is_empty() {
             return &self.base;
         }
-        self.variant(groups).map_or(&self.base, |(variant, _)| variant)
+        self.variant(groups)
+            .map_or(&self.base, |(variant, _)| variant)
     }
 
     fn variant(&self, groups: &[Name]) -> Option<&(Arc<CompiledPolicy>, u64)> {
@@ -75,8 +92,13 @@ impl GroupedPolicy {
     /// Returns how the policy changes messages for a caller in these groups, or `None` if it is
     /// transparent.
     pub fn effect(&self, groups: &[Name]) -> Option<Effect> {
-        let version = self.variant(groups).map_or(self.version, |(_, version)| *version);
-        Some(Effect { version, dependence: self.base.declaration().assumed_dependence()? })
+        let version = self
+            .variant(groups)
+            .map_or(self.version, |(_, version)| *version);
+        Some(Effect {
+            version,
+            dependence: self.base.declaration().assumed_dependence()?,
+        })
     }
 
     /// Returns what the policy reads, adds and removes. Overrides of groups don't change this.
@@ -91,8 +113,12 @@ impl GroupedPolicy {
 
     /// True if the policy may set this fact about the caller.
     pub fn may_give(&self, fact: CallerFact) -> bool {
-        let authenticates = self.stage == Stage::Authenticate || self.declaration().requires_caller();
-        self.declaration().gives.as_ref().map_or(authenticates, |facts| facts.contains(&fact))
+        let authenticates =
+            self.stage == Stage::Authenticate || self.declaration().requires_caller();
+        self.declaration()
+            .gives
+            .as_ref()
+            .map_or(authenticates, |facts| facts.contains(&fact))
     }
 }
 
@@ -106,13 +132,21 @@ pub fn build_override(
     compiler: Compiler<'_>,
 ) -> CompileResult {
     let path = format!("groups.{group}.policies.{name}");
-    let overridable = compiler.catalog.get(&policy.kind).map_or(&[][..], |kind| kind.overridable);
-    let rejected = fields.keys().filter(|field| !overridable.contains(&field.as_str()));
+    let overridable = compiler
+        .catalog
+        .get(&policy.kind)
+        .map_or(&[][..], |kind| kind.overridable);
+    let rejected = fields
+        .keys()
+        .filter(|field| !overridable.contains(&field.as_str()));
     let rejected: Vec<Violation> = rejected
         .map(|field| Violation {
             path: format!("{path}.{field}"),
             message: match overridable {
-                [] => format!("a policy of type {} has no fields that groups can override", policy.kind),
+                [] => format!(
+                    "a policy of type {} has no fields that groups can override",
+                    policy.kind
+                ),
                 allowed => format!("groups can only override {}", allowed.join(", ")),
             },
         })
@@ -121,12 +155,23 @@ pub fn build_override(
         return Err(rejected);
     }
     let policy = with_overrides(policy, fields);
-    Compiler { group: Some(group), ..compiler }.build(name, &policy).map_err(|violations| {
+    Compiler {
+        group: Some(group),
+        ..compiler
+    }
+    .build(name, &policy)
+    .map_err(|violations| {
         let at = format!("policies.{name}");
-        let moved = violations.into_iter().map(|violation| match violation.path.strip_prefix(&at) {
-            Some(rest) => Violation { path: format!("{path}{rest}"), ..violation },
-            None => violation,
-        });
+        let moved =
+            violations
+                .into_iter()
+                .map(|violation| match violation.path.strip_prefix(&at) {
+                    Some(rest) => Violation {
+                        path: format!("{path}{rest}"),
+                        ..violation
+                    },
+                    None => violation,
+                });
         moved.collect()
     })
 }

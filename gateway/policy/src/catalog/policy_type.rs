@@ -2,7 +2,9 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use gateway_core::{message::error::Error, observe::access::LogField, support::violations::Violations};
+use gateway_core::{
+    message::error::Error, observe::access::LogField, support::violations::Violations,
+};
 use model::{
     Config, Kind, Name, Violation, document,
     policy::{CredentialUse, Reference},
@@ -53,8 +55,11 @@ pub trait PolicyType: 'static {
     const PRIVATE_COOKIES: &'static [&'static str] = &[];
     /// What `route explain` does with such policies. By default, it runs the stages up to
     /// [`Stage::Authorize`].
-    const EXPLAIN: Explain =
-        if Self::STAGE as u8 <= Stage::Authorize as u8 { Explain::Run } else { Explain::Skip };
+    const EXPLAIN: Explain = if Self::STAGE as u8 <= Stage::Authorize as u8 {
+        Explain::Run
+    } else {
+        Explain::Skip
+    };
 
     /// The fields of the policy in the config, without `type` and `shadow`.
     type Spec: PolicySpec;
@@ -195,13 +200,21 @@ pub enum Explain {
 /// Parses a part of a config that can have several forms, after its form is known.
 pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Result<T, E> {
     document::read_as("", value).map_err(|violations| {
-        E::custom(violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; "))
+        E::custom(
+            violations
+                .iter()
+                .map(Violation::to_string)
+                .collect::<Vec<_>>()
+                .join("; "),
+        )
     })
 }
 
 /// Parses an optional field that must not be `null`, for `deserialize_with`. Use it for a list that
 /// allows more if it is absent: YAML reads a list without items as `null`.
-pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
+pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }
 
@@ -236,6 +249,10 @@ impl<'de, T: DeserializeOwned, const MAX: usize> Deserialize<'de> for OneOrList<
             Value::Array(values) => values,
             one => vec![one],
         };
-        values.iter().map(parse_part).collect::<Result<_, _>>().map(Self)
+        values
+            .iter()
+            .map(parse_part)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 }

@@ -10,6 +10,10 @@ pub(super) struct RemovedPolicy;
 
 impl Policy for RemovedPolicy {
     fn request(&self, _: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        Err(Refusal::new(Code::Unavailable, Reason::PolicyRemoved, "This route is not available."))
+        Err(Refusal::new(
+            Code::Unavailable,
+            Reason::PolicyRemoved,
+            "This route is not available.",
+        ))
     }
 }

@@ -16,19 +16,28 @@ pub struct Review {
 impl Review {
     /// Refuses the field at `path`, such as `allow[0]`. An empty path stands for the whole policy.
     pub fn refuse(&mut self, path: impl Into<String>, message: impl Into<String>) {
-        self.refusals.push(Violation { path: path.into(), message: message.into() });
+        self.refusals.push(Violation {
+            path: path.into(),
+            message: message.into(),
+        });
     }
 
     /// Warns about the field at `path`.
     pub fn warn(&mut self, path: impl Into<String>, message: impl Into<String>) {
-        self.warnings.push(Violation { path: path.into(), message: message.into() });
+        self.warnings.push(Violation {
+            path: path.into(),
+            message: message.into(),
+        });
     }
 
     /// Refuses each name with a `*` in the list at `path`, whose names are compared exactly.
     pub fn refuse_wildcards(&mut self, path: &str, names: &[String]) {
         for (index, name) in names.iter().enumerate() {
             if name.contains('*') {
-                self.refuse(format!("{path}[{index}]"), "`*` is not a wildcard here: list each name");
+                self.refuse(
+                    format!("{path}[{index}]"),
+                    "`*` is not a wildcard here: list each name",
+                );
             }
         }
     }
@@ -40,7 +49,10 @@ impl Review {
                 let message = format!("{method} is not a wildcard here: list each method");
                 self.refuse(format!("{path}[{index}]"), message);
             } else if *method != method.to_ascii_uppercase() {
-                self.refuse(format!("{path}[{index}]"), "methods are case-sensitive: write upper case");
+                self.refuse(
+                    format!("{path}[{index}]"),
+                    "methods are case-sensitive: write upper case",
+                );
             }
         }
     }
@@ -49,10 +61,15 @@ impl Review {
     fn append(&mut self, parent: &str, other: Self) {
         let with_parent = |Violation { path, message }: Violation| {
             let dot = if path.is_empty() { "" } else { "." };
-            Violation { path: format!("{parent}{dot}{path}"), message }
+            Violation {
+                path: format!("{parent}{dot}{path}"),
+                message,
+            }
         };
-        self.refusals.extend(other.refusals.into_iter().map(with_parent));
-        self.warnings.extend(other.warnings.into_iter().map(with_parent));
+        self.refusals
+            .extend(other.refusals.into_iter().map(with_parent));
+        self.warnings
+            .extend(other.warnings.into_iter().map(with_parent));
     }
 }
 
@@ -65,7 +82,10 @@ impl Catalog {
             if kind == Kind::Policy
                 && let Some(policy) = after.policies.get(name)
             {
-                review.append(&format!("policies.{name}"), self.review_policy(&policy.spec));
+                review.append(
+                    &format!("policies.{name}"),
+                    self.review_policy(&policy.spec),
+                );
             }
             if kind == Kind::Group
                 && let Some(group) = after.groups.get(name)
@@ -86,13 +106,19 @@ impl Catalog {
 
     fn review_overrides(&self, config: &Config, name: &Name, group: &Group, review: &mut Review) {
         for (policy, fields) in &group.policies {
-            let Some(entry) = config.policies.get(policy) else { continue };
+            let Some(entry) = config.policies.get(policy) else {
+                continue;
+            };
             let base = self.review_policy(&entry.spec);
             let mut variant = self.review_policy(&with_overrides(&entry.spec, fields));
 
             // An error in a stored policy must not block a change of the group.
-            variant.refusals.retain(|refusal| !base.refusals.contains(refusal));
-            variant.warnings.retain(|warning| !base.warnings.contains(warning));
+            variant
+                .refusals
+                .retain(|refusal| !base.refusals.contains(refusal));
+            variant
+                .warnings
+                .retain(|warning| !base.warnings.contains(warning));
             review.append(&format!("groups.{name}.policies.{policy}"), variant);
         }
     }

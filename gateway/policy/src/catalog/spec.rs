@@ -10,21 +10,35 @@ use crate::{BuildContext, BuildResult, PolicySpec, PolicyType, Shadow};
 const SHADOW: &str = "shadow";
 
 /// Parses the config of a policy of the type `T`.
-pub fn parse_spec<T: PolicyType>(name: &Name, policy: &model::Policy) -> Result<T::Spec, Vec<Violation>> {
+pub fn parse_spec<T: PolicyType>(
+    name: &Name,
+    policy: &model::Policy,
+) -> Result<T::Spec, Vec<Violation>> {
     parse::<T>(&format!("policies.{name}"), policy)
 }
 
 /// Like [`parse_spec`], for the policy at this path.
-pub(super) fn parse<T: PolicyType>(path: &str, policy: &model::Policy) -> Result<T::Spec, Vec<Violation>> {
+pub(super) fn parse<T: PolicyType>(
+    path: &str,
+    policy: &model::Policy,
+) -> Result<T::Spec, Vec<Violation>> {
     let mut fields = policy.body.clone();
-    let shadow = if T::SHADOW == Shadow::Absent { None } else { fields.remove(SHADOW) };
+    let shadow = if T::SHADOW == Shadow::Absent {
+        None
+    } else {
+        fields.remove(SHADOW)
+    };
     let mut violations = match shadow {
-        Some(value) => {
-            document::read_as::<bool>(&format!("{path}.{SHADOW}"), &value).err().unwrap_or_default()
-        }
+        Some(value) => document::read_as::<bool>(&format!("{path}.{SHADOW}"), &value)
+            .err()
+            .unwrap_or_default(),
         None if T::SHADOW == Shadow::Required => {
-            let message = "needs the field `shadow`: true only counts requests, and false refuses them";
-            vec![Violation { path: path.to_owned(), message: message.to_owned() }]
+            let message =
+                "needs the field `shadow`: true only counts requests, and false refuses them";
+            vec![Violation {
+                path: path.to_owned(),
+                message: message.to_owned(),
+            }]
         }
         None => Vec::new(),
     };
@@ -33,15 +47,21 @@ pub(super) fn parse<T: PolicyType>(path: &str, policy: &model::Policy) -> Result
         parsed => violations.extend(parsed.err().unwrap_or_default()),
     }
     if T::SHADOW != Shadow::Absent {
-        violations.iter_mut().for_each(|violation| suggest_shadow(path, violation));
+        violations
+            .iter_mut()
+            .for_each(|violation| suggest_shadow(path, violation));
     }
     Err(violations)
 }
 
 /// Adds the hint for a misspelled `shadow`, which the type's own parser does not know.
 fn suggest_shadow(path: &str, violation: &mut Violation) {
-    let Some(field) = violation.path.strip_prefix(&format!("{path}.")) else { return };
-    let is_unknown = violation.message.starts_with(&document::unknown_field(field, &[]));
+    let Some(field) = violation.path.strip_prefix(&format!("{path}.")) else {
+        return;
+    };
+    let is_unknown = violation
+        .message
+        .starts_with(&document::unknown_field(field, &[]));
     if is_unknown && model::suggest::most_similar(field, [SHADOW]).is_some() {
         violation.message = document::unknown_field(field, &[SHADOW]);
     }
@@ -72,9 +92,15 @@ pub(super) fn build<T: PolicyType>(
 ) -> BuildResult {
     let with_policy = |Violation { path, message }: Violation| {
         let dot = if path.is_empty() { "" } else { "." };
-        Violation { path: format!("policies.{}{dot}{path}", context.name), message }
+        Violation {
+            path: format!("policies.{}{dot}{path}", context.name),
+            message,
+        }
     };
-    let built = T::build(parse_within_limits::<T>(context.name, policy, schema)?, context);
+    let built = T::build(
+        parse_within_limits::<T>(context.name, policy, schema)?,
+        context,
+    );
     built.map_err(|violations| violations.into_iter().map(with_policy).collect())
 }
 
@@ -88,7 +114,11 @@ pub(super) fn schema<T: PolicyType>(generator: &mut SchemaGenerator) -> Schema {
         Shadow::Absent => return schema,
         Shadow::Optional => field["default"] = false.into(),
         Shadow::Required => {
-            if let Some(required) = object.entry("required").or_insert_with(|| json!([])).as_array_mut() {
+            if let Some(required) = object
+                .entry("required")
+                .or_insert_with(|| json!([]))
+                .as_array_mut()
+            {
                 required.push(SHADOW.into());
             }
         }

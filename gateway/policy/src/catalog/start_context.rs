@@ -3,7 +3,8 @@
 use std::{path::Path, sync::Arc};
 
 use gateway_core::{
-    message::oauth::TokenSource, observe::metrics::Registry, outside::HttpClient, support::limits::Limits,
+    message::oauth::TokenSource, observe::metrics::Registry, outside::HttpClient,
+    support::limits::Limits,
 };
 use model::Name;
 use tokio::sync::watch;
@@ -55,7 +56,9 @@ impl InstalledPolicies {
     /// Returns the policies that have an [extension](PolicyStats::extension) of this type, and its value.
     pub fn with<T: Send + Sync + 'static>(&self) -> Vec<(Name, Arc<T>)> {
         let mut found = Vec::new();
-        (self.0)(&mut |name, stats| found.extend(stats.find_extension().map(|value| (name.clone(), value))));
+        (self.0)(&mut |name, stats| {
+            found.extend(stats.find_extension().map(|value| (name.clone(), value)))
+        });
         found
     }
 }

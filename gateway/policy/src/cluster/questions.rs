@@ -74,7 +74,9 @@ impl Responders {
         let state = state.clone();
         let responder = move |json: &RawValue| -> serde_json::Result<PendingAnswer> {
             let answer = respond(state.clone(), serde_json::from_str(json.get())?);
-            Ok(Box::pin(async move { serde_json::to_vec(&answer.await?).map_err(|error| error.to_string()) }))
+            Ok(Box::pin(async move {
+                serde_json::to_vec(&answer.await?).map_err(|error| error.to_string())
+            }))
         };
         let replaced = self.0.insert(Q::NAME, Arc::new(responder));
         assert!(replaced.is_none(), "two queries have the name {}", Q::NAME);
@@ -87,7 +89,10 @@ impl Responders {
     pub fn respond(&self, encoded: &[u8]) -> Result<PendingAnswer, BoxError> {
         let mut named: BTreeMap<String, &RawValue> = serde_json::from_slice(encoded)?;
         let (name, question) = named.pop_first().ok_or("the query has no name")?;
-        let responder = self.0.get(name.as_str()).ok_or_else(|| format!("unknown query {name}"))?;
+        let responder = self
+            .0
+            .get(name.as_str())
+            .ok_or_else(|| format!("unknown query {name}"))?;
         Ok(responder(question)?)
     }
 
@@ -118,7 +123,8 @@ mod tests {
     }
 
     async fn subtract(from: u8, Subtract(number): Subtract) -> Result<u8, String> {
-        from.checked_sub(number).ok_or_else(|| "too large".to_owned())
+        from.checked_sub(number)
+            .ok_or_else(|| "too large".to_owned())
     }
 
     #[tokio::test]
@@ -126,7 +132,10 @@ mod tests {
         let mut responders = Responders::default();
         responders.add(&5, subtract);
         assert_eq!(responders.ask(&Subtract(2)).await.unwrap(), 3);
-        assert_eq!(responders.ask(&Subtract(6)).await.unwrap_err().to_string(), "too large");
+        assert_eq!(
+            responders.ask(&Subtract(6)).await.unwrap_err().to_string(),
+            "too large"
+        );
     }
 
     #[test]

@@ -12,8 +12,11 @@ pub trait SingleSignOn: Send + Sync {
     fn watch(&self, config: &Config);
 
     /// Returns the login page of a provider, or `None` if its discovery fails.
-    fn authorization_url<'a>(&'a self, sso: &'a Sso, client: Option<IpAddr>)
-    -> BoxFuture<'a, Option<String>>;
+    fn authorization_url<'a>(
+        &'a self,
+        sso: &'a Sso,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'a, Option<String>>;
 
     /// Checks a proof, and evaluates the grants. Calls `admit_code` just before a code goes to a provider.
     ///

@@ -10,7 +10,9 @@ pub use crate::declaration::source::{CredentialSource, Subprotocol};
 
 /// Removes the other spellings of these headers, and all trailers with these names.
 pub fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[HeaderName]) {
-    let others: Vec<HeaderName> = headers::other_spellings(exchange.headers, names).cloned().collect();
+    let others: Vec<HeaderName> = headers::other_spellings(exchange.headers, names)
+        .cloned()
+        .collect();
     for name in others {
         exchange.headers.remove(name);
     }
@@ -30,7 +32,11 @@ pub fn remove_cookie_lookalikes(headers: &mut HeaderMap, names: &[&str]) {
 /// True if some servers mistake this cookie for the cookie `name`. ASP.NET ignores case. PHP reads
 /// `.` as `_`, and `a[]` as `a`. Older servers also decode the name.
 fn resembles_cookie(pair: &[u8], name: &str) -> bool {
-    let sent = pair.split(|byte| matches!(byte, b'=' | b'[')).next().unwrap_or_default().trim_ascii_end();
+    let sent = pair
+        .split(|byte| matches!(byte, b'=' | b'['))
+        .next()
+        .unwrap_or_default()
+        .trim_ascii_end();
     sent.len() >= name.len()
         && std::str::from_utf8(sent).is_ok_and(|sent| {
             let sent = String::from_utf8_lossy(&percent::decode_form(sent)).to_ascii_lowercase();
@@ -43,9 +49,12 @@ pub fn remove_cookies(headers: &mut HeaderMap, is_removed: impl Fn(&[u8]) -> boo
     if !cookie::pairs(headers).any(&is_removed) {
         return;
     }
-    let left: Vec<&[u8]> =
-        cookie::pairs(headers).filter(|pair| !pair.is_empty() && !is_removed(pair)).collect();
-    let left = HeaderValue::try_from(left.join(&b"; "[..])).ok().filter(|left| !left.is_empty());
+    let left: Vec<&[u8]> = cookie::pairs(headers)
+        .filter(|pair| !pair.is_empty() && !is_removed(pair))
+        .collect();
+    let left = HeaderValue::try_from(left.join(&b"; "[..]))
+        .ok()
+        .filter(|left| !left.is_empty());
     headers.remove(header::COOKIE);
     if let Some(left) = left {
         headers.insert(header::COOKIE, left);

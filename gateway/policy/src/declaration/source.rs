@@ -68,7 +68,9 @@ pub enum Subprotocol {
 impl fmt::Display for Subprotocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Prefix(text) | Self::Base64url(text) => write!(f, "the WebSocket subprotocol `{text}…`"),
+            Self::Prefix(text) | Self::Base64url(text) => {
+                write!(f, "the WebSocket subprotocol `{text}…`")
+            }
             Self::After(text) => write!(f, "the WebSocket subprotocol after `{text}`"),
         }
     }

@@ -35,12 +35,20 @@ impl<'r> Decision<'r> {
     /// Prepares a decision about this request.
     pub fn new(program: &'r Program, request: RequestView<'r>) -> Self {
         let method = request.method.as_str();
-        Self { program, request, method, has_plain_path: false, reading: Reading::default() }
+        Self {
+            program,
+            request,
+            method,
+            has_plain_path: false,
+            reading: Reading::default(),
+        }
     }
 
     /// Evaluates a condition. `facts` has the values that are not part of the request's head.
     pub fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> UnambiguousResult<bool> {
-        self.agree(facts, cost_max, |program, facts, cost_max| program.run_condition(facts, cost_max))
+        self.agree(facts, cost_max, |program, facts, cost_max| {
+            program.run_condition(facts, cost_max)
+        })
     }
 
     fn agree<T: PartialEq>(
@@ -49,14 +57,31 @@ impl<'r> Decision<'r> {
         cost_max: u64,
         run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
     ) -> UnambiguousResult<T> {
-        let first = run(self.program, &ReadingFacts { decision: self, facts }, cost_max);
+        let first = run(
+            self.program,
+            &ReadingFacts {
+                decision: self,
+                facts,
+            },
+            cost_max,
+        );
         check_members(&first)?;
-        if first.as_ref().is_err_and(|failure| failure.reason() == expression::Reason::Cost) {
+        if first
+            .as_ref()
+            .is_err_and(|failure| failure.reason() == expression::Reason::Cost)
+        {
             return Ok(first);
         }
         while self.reading.advance()? {
             let share = cost_max / (self.reading.count() as u64).div_ceil(FULL_COST_READINGS);
-            let other = run(self.program, &ReadingFacts { decision: self, facts }, share);
+            let other = run(
+                self.program,
+                &ReadingFacts {
+                    decision: self,
+                    facts,
+                },
+                share,
+            );
             check_members(&other)?;
             if other.ok().as_ref() != first.as_ref().ok() {
                 return Err(self.reading.ambiguous());
@@ -70,16 +95,25 @@ impl<'r> Decision<'r> {
     fn path_literals(&self) -> SmallVec<[&str; 8]> {
         let texts = self.program.text().split(['\'', '"']).map(|text| {
             let is_special = |letter: char| r"\.[(|*+?{$".contains(letter);
-            text.strip_prefix('^').and_then(|regex| regex.split(is_special).next()).unwrap_or(text)
+            text.strip_prefix('^')
+                .and_then(|regex| regex.split(is_special).next())
+                .unwrap_or(text)
         });
-        texts.filter(|text| text.contains('/') || text.starts_with([':', '.'])).collect()
+        texts
+            .filter(|text| text.contains('/') || text.starts_with([':', '.']))
+            .collect()
     }
 }
 
 /// Fails if a run has used an ambiguous member of the body.
 fn check_members<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
-    if result.as_ref().is_err_and(|failure| failure.reason() == expression::Reason::Ambiguous) {
-        return Err(Ambiguous::in_body("a member of the body is there twice, or in another case"));
+    if result
+        .as_ref()
+        .is_err_and(|failure| failure.reason() == expression::Reason::Ambiguous)
+    {
+        return Err(Ambiguous::in_body(
+            "a member of the body is there twice, or in another case",
+        ));
     }
     Ok(())
 }
@@ -89,7 +123,11 @@ impl Exchange<'_> {
     /// uses the body, call [`load_body`](Self::load_body) first.
     pub fn condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
         let reading = Reading::new(self.body.is_some()).with_one_method();
-        let mut decision = Decision { method, reading, ..Decision::new(program, self.view()) };
+        let mut decision = Decision {
+            method,
+            reading,
+            ..Decision::new(program, self.view())
+        };
         let agreed = decision.condition(&ExchangeFacts::new(self), self.cost_max(program));
         self.withhold_trailers(&mut decision.reading);
         agreed
@@ -103,14 +141,20 @@ impl Exchange<'_> {
         convert: impl Fn(Value) -> Option<T>,
     ) -> Result<Option<T>, Ambiguous> {
         let reading = Reading::new(self.body.is_some());
-        let mut decision = Decision { has_plain_path: true, reading, ..Decision::new(program, self.view()) };
+        let mut decision = Decision {
+            has_plain_path: true,
+            reading,
+            ..Decision::new(program, self.view())
+        };
         let facts = ExchangeFacts::new(self);
-        let agreed = decision.agree(&facts, self.cost_max(program), |program, facts, cost_max| match program
-            .run(facts, cost_max)
-        {
-            Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
-            result => Ok(result.ok().and_then(&convert)),
-        });
+        let agreed = decision.agree(
+            &facts,
+            self.cost_max(program),
+            |program, facts, cost_max| match program.run(facts, cost_max) {
+                Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
+                result => Ok(result.ok().and_then(&convert)),
+            },
+        );
         self.withhold_trailers(&mut decision.reading);
         agreed?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))
     }
@@ -133,8 +177,10 @@ impl Exchange<'_> {
 
 /// True for a failure that a client can cause at will with its body, to escape a limit.
 fn is_caused_by_body(failure: &Failure, program: &Program) -> bool {
-    matches!(failure.reason(), expression::Reason::Ambiguous | expression::Reason::Cost)
-        && BodyUse::of(program.names()) != BodyUse::None
+    matches!(
+        failure.reason(),
+        expression::Reason::Ambiguous | expression::Reason::Cost
+    ) && BodyUse::of(program.names()) != BodyUse::None
 }
 
 /// The head of a request, and its body if that is loaded.
@@ -145,7 +191,10 @@ struct ExchangeFacts<'e, 'a> {
 
 impl<'e, 'a> ExchangeFacts<'e, 'a> {
     fn new(exchange: &'e Exchange<'a>) -> Self {
-        Self { head: MessageFacts::head(exchange.view()), exchange }
+        Self {
+            head: MessageFacts::head(exchange.view()),
+            exchange,
+        }
     }
 }
 
@@ -175,7 +224,13 @@ struct ReadingFacts<'d, 'r> {
 
 impl Facts for ReadingFacts<'_, '_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        let Decision { request, method, has_plain_path, reading, .. } = self.decision;
+        let Decision {
+            request,
+            method,
+            has_plain_path,
+            reading,
+            ..
+        } = self.decision;
         let text = match fact(name) {
             Some(Fact::Method) => reading.method(method, request.query, request.headers),
             Some(Fact::Path) if *has_plain_path => path::plainest(request.path),
@@ -187,9 +242,10 @@ impl Facts for ReadingFacts<'_, '_> {
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
         match fact(name) {
-            Some(fact @ (Fact::Query | Fact::Headers | Fact::Params | Fact::Cookies)) => {
-                self.decision.request.entry_in(&self.decision.reading, fact, key)
-            }
+            Some(fact @ (Fact::Query | Fact::Headers | Fact::Params | Fact::Cookies)) => self
+                .decision
+                .request
+                .entry_in(&self.decision.reading, fact, key),
             _ => self.facts.entry(name, key),
         }
     }

@@ -60,7 +60,11 @@ impl RequestView<'_> {
             Fact::Port => Some(i64::from(self.port()).into()),
             Fact::Authority => Some(self.authority().to_ascii_lowercase().into()),
             Fact::Path => Some(self.path.into()),
-            Fact::QueryString => Some(self.secrets.visible_query(self.query.unwrap_or_default()).into()),
+            Fact::QueryString => Some(
+                self.secrets
+                    .visible_query(self.query.unwrap_or_default())
+                    .into(),
+            ),
             Fact::Address => Some(self.address?.to_string().into()),
             Fact::Id => Some(self.id?.to_str().ok()?.into()),
             Fact::Caller(fact) => self.caller?.fact(fact),
@@ -71,12 +75,18 @@ impl RequestView<'_> {
 
     /// Returns the `Host` header, or an empty string.
     fn authority(&self) -> &str {
-        self.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+        self.headers
+            .get(HOST)
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default()
     }
 
     /// Returns the port of the URL that the client requested.
     fn port(&self) -> u16 {
-        let named = self.authority().rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let named = self
+            .authority()
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse().ok());
         named.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
     }
 
@@ -100,7 +110,10 @@ impl RequestView<'_> {
         fact: Fact,
         key: &str,
     ) -> Result<Option<Value>, Failure> {
-        let query = self.query.filter(|_| fact == Fact::Query).map(|query| self.secrets.visible_query(query));
+        let query = self
+            .query
+            .filter(|_| fact == Fact::Query)
+            .map(|query| self.secrets.visible_query(query));
         let headers = match fact {
             Fact::Headers | Fact::Cookies => self.secrets.visible_headers(self.headers),
             _ => Cow::Borrowed(self.headers),
@@ -112,7 +125,9 @@ impl RequestView<'_> {
             }
             Fact::Headers => reading.header(&headers, key),
             Fact::Cookies => reading.cookie(&headers, key),
-            Fact::Params => self.variable(key).and_then(|encoded| reading.variable(key, encoded)),
+            Fact::Params => self
+                .variable(key)
+                .and_then(|encoded| reading.variable(key, encoded)),
             _ => None,
         };
         let hidden = || match fact {
@@ -120,8 +135,11 @@ impl RequestView<'_> {
             Fact::Headers => self.caller?.hidden.header(key).map(Into::into),
             _ => None,
         };
-        let Some(bytes) = bytes.or_else(hidden) else { return Ok(None) };
-        let text = str::from_utf8(&bytes).map_err(|_| Failure::invalid("the value is not UTF-8"))?;
+        let Some(bytes) = bytes.or_else(hidden) else {
+            return Ok(None);
+        };
+        let text =
+            str::from_utf8(&bytes).map_err(|_| Failure::invalid("the value is not UTF-8"))?;
         Ok(Some(text.into()))
     }
 
@@ -129,9 +147,10 @@ impl RequestView<'_> {
     fn variable(&self, key: &str) -> Option<&str> {
         match self.params {
             Params::Pattern(pattern) => pattern.variable(key, self.path),
-            Params::Values(values) => {
-                values.iter().find(|(name, _)| **name == *key).map(|(_, value)| value.as_str())
-            }
+            Params::Values(values) => values
+                .iter()
+                .find(|(name, _)| **name == *key)
+                .map(|(_, value)| value.as_str()),
         }
     }
 
@@ -141,7 +160,12 @@ impl RequestView<'_> {
             // Parsing many short parameters is slower than scanning a string of the same length.
             Fact::Query => self.query.map_or(0, str::len).saturating_mul(8),
             Fact::Headers => self.headers.len().saturating_mul(32),
-            Fact::Cookies => self.headers.get_all(COOKIE).iter().map(|line| line.len() * 8).sum(),
+            Fact::Cookies => self
+                .headers
+                .get_all(COOKIE)
+                .iter()
+                .map(|line| line.len() * 8)
+                .sum(),
             Fact::Params => self.path.len(),
             _ => 0,
         }
@@ -214,9 +238,17 @@ impl RequestCopy {
             Params::Values(values) => values.to_vec(),
         };
         let headers = if facts.headers {
-            request.secrets.visible_headers(request.headers).into_owned()
+            request
+                .secrets
+                .visible_headers(request.headers)
+                .into_owned()
         } else if facts.authority {
-            request.headers.get(HOST).map(|host| (HOST, host.clone())).into_iter().collect()
+            request
+                .headers
+                .get(HOST)
+                .map(|host| (HOST, host.clone()))
+                .into_iter()
+                .collect()
         } else {
             HeaderMap::new()
         };
@@ -293,15 +325,19 @@ mod tests {
     #[test]
     fn a_copy_has_what_the_expressions_read() {
         let spec = serde_json::from_str(r#"{"template":"/a/{id}"}"#).unwrap();
-        let pattern = PathPattern::compile(Some(&spec), false, "p", &mut Violations::default()).unwrap();
+        let pattern =
+            PathPattern::compile(Some(&spec), false, "p", &mut Violations::default()).unwrap();
         let headers = HeaderMap::from_iter([
             (http::header::ACCEPT, "x".parse().unwrap()),
             (HOST, "h:8443".parse().unwrap()),
         ]);
         let id = HeaderValue::from_static("id");
         let name = |text: &str| ObjectName::new(text).unwrap();
-        let caller =
-            Caller { consumer: Some(name("c")), groups: vec![name("g")].into(), ..Caller::default() };
+        let caller = Caller {
+            consumer: Some(name("c")),
+            groups: vec![name("g")].into(),
+            ..Caller::default()
+        };
         let request = RequestView {
             method: &Method::PUT,
             scheme: "https",
@@ -333,20 +369,30 @@ mod tests {
             "now",
         ] {
             let program = Program::compile(text, request_scope()).unwrap();
-            let run = |request| program.run(&MessageFacts::head(request), 100).map(|value| value.to_json());
+            let run = |request| {
+                program
+                    .run(&MessageFacts::head(request), 100)
+                    .map(|value| value.to_json())
+            };
             let copy = RequestCopy::new(&request, FactSet::of(program.names()));
             assert_eq!(run(copy.view()).unwrap(), run(request).unwrap(), "{text}");
             let again = RequestCopy::new(&copy.view(), FactSet::of(program.names()));
             assert_eq!(run(again.view()).unwrap(), run(request).unwrap(), "{text}");
         }
         let copy = RequestCopy::new(&request, FactSet::default());
-        assert!(copy.headers.is_empty() && copy.caller.is_none(), "nothing is copied that nobody reads");
+        assert!(
+            copy.headers.is_empty() && copy.caller.is_none(),
+            "nothing is copied that nobody reads"
+        );
     }
 
     #[test]
     fn searching_a_long_query_costs_more() {
-        let program =
-            Program::compile("lists.range(100).all(i, !has(request.query.x))", request_scope()).unwrap();
+        let program = Program::compile(
+            "lists.range(100).all(i, !has(request.query.x))",
+            request_scope(),
+        )
+        .unwrap();
         let run = |query: &str| {
             let request = RequestView {
                 method: &Method::GET,

@@ -121,7 +121,14 @@ impl<'a> Caller<'a> {
             CallerFact::Issuer => self.claim("iss"),
             CallerFact::Subject => self.claim("sub"),
             CallerFact::Client => self.token.as_ref()?.client(),
-            CallerFact::Scopes => Some(self.token.as_ref()?.scopes.iter().map(|scope| &**scope).collect()),
+            CallerFact::Scopes => Some(
+                self.token
+                    .as_ref()?
+                    .scopes
+                    .iter()
+                    .map(|scope| &**scope)
+                    .collect(),
+            ),
             CallerFact::Claims => Some(self.token.as_ref()?.claims.clone()),
         }
     }
@@ -135,27 +142,49 @@ impl AccessToken {
     /// Reads the claims of a token of this issuer.
     pub fn new(claims: Value, issuer: &str) -> Self {
         let claims = without_unverified(claims);
-        let issued_s = claims.member("iat").and_then(|value| value.as_double()).unwrap_or_default();
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
+        let issued_s = claims
+            .member("iat")
+            .and_then(|value| value.as_double())
+            .unwrap_or_default();
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "saturates"
+        )]
         let issued_s = issued_s as u64;
         let groups = revocations::groups(&claims, issuer);
-        Self { scopes: scopes(&claims), issued_s, groups, rotating_key: None, claims }
+        Self {
+            scopes: scopes(&claims),
+            issued_s,
+            groups,
+            rotating_key: None,
+            claims,
+        }
     }
 
     /// Returns the id of the client for which the token was issued (RFC 9068, section 2.2). Some
     /// providers have other names for it.
     fn client(&self) -> Option<Value> {
-        ["client_id", "azp", "appid"].iter().find_map(|name| self.claims.member(name))
+        ["client_id", "azp", "appid"]
+            .iter()
+            .find_map(|name| self.claims.member(name))
     }
 }
 
 /// Removes the email address and the phone number if the provider marks them as unverified (OpenID
 /// Connect Core, section 5.1). At many providers, a user can enter the address of somebody else.
 pub fn without_unverified(mut claims: Value) -> Value {
-    for (claim, flag) in [("email", "email_verified"), ("phone_number", "phone_number_verified")] {
-        let Some(flag) = claims.member(flag) else { continue };
+    for (claim, flag) in [
+        ("email", "email_verified"),
+        ("phone_number", "phone_number_verified"),
+    ] {
+        let Some(flag) = claims.member(flag) else {
+            continue;
+        };
         // Cognito sends the boolean as a string.
-        let is_verified = flag.to_text().is_some_and(|text| text.eq_ignore_ascii_case("true"));
+        let is_verified = flag
+            .to_text()
+            .is_some_and(|text| text.eq_ignore_ascii_case("true"));
         if !is_verified {
             let members = claims.members().unwrap_or_default();
             claims = Value::object(members.into_iter().filter(|(name, _)| name != claim));
@@ -167,10 +196,15 @@ pub fn without_unverified(mut claims: Value) -> Value {
 /// Returns the scopes: a space-separated string (RFC 8693, section 4.2), or a list for some
 /// providers.
 fn scopes(claims: &Value) -> Box<[Box<str>]> {
-    let Some(value) = claims.member("scope").or_else(|| claims.member("scp")) else { return Box::default() };
+    let Some(value) = claims.member("scope").or_else(|| claims.member("scp")) else {
+        return Box::default();
+    };
     match (value.as_text(), value.elements()) {
         (Some(text), _) => text.split_ascii_whitespace().map(Box::from).collect(),
-        (_, Some(elements)) => elements.iter().filter_map(|one| Some(one.as_text()?.into())).collect(),
+        (_, Some(elements)) => elements
+            .iter()
+            .filter_map(|one| Some(one.as_text()?.into()))
+            .collect(),
         _ => Box::default(),
     }
 }
@@ -192,7 +226,11 @@ mod tests {
             ] {
                 let json = format!(r#"{{"sub":"7","{claim}":"a","{claim}_verified":{flag}}}"#);
                 let token = AccessToken::new(Value::from_json(json).unwrap(), "");
-                assert_eq!(token.claims.member(claim).is_some(), is_kept, "{claim}: {flag}");
+                assert_eq!(
+                    token.claims.member(claim).is_some(),
+                    is_kept,
+                    "{claim}: {flag}"
+                );
                 assert!(token.claims.member("sub").is_some());
             }
         }

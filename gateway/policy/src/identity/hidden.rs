@@ -30,7 +30,8 @@ impl HiddenCredentials {
 
     /// Adds a pair such as `a=1`.
     pub fn add_parameter(&mut self, pair: &str) {
-        self.query.extend([if self.query.is_empty() { "" } else { "&" }, pair]);
+        self.query
+            .extend([if self.query.is_empty() { "" } else { "&" }, pair]);
     }
 
     /// Drops the headers that a later policy removes or replaces.
@@ -41,7 +42,9 @@ impl HiddenCredentials {
     /// Returns the value of a hidden header. Cookies are no such header.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         let mut lines = self.headers.iter().filter(|(own, _)| own != COOKIE);
-        lines.find(|(own, _)| own.as_str().eq_ignore_ascii_case(name)).map(|(_, value)| value.as_bytes())
+        lines
+            .find(|(own, _)| own.as_str().eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_bytes())
     }
 
     /// Returns the decoded value of a hidden query parameter.
@@ -52,7 +55,10 @@ impl HiddenCredentials {
     /// Returns all hidden values, which only equal requests have in common.
     pub fn values(&self) -> impl Iterator<Item = &[u8]> {
         let query = Some(self.query.as_bytes()).filter(|query| !query.is_empty());
-        self.headers.iter().map(|(_, value)| value.as_bytes()).chain(query)
+        self.headers
+            .iter()
+            .map(|(_, value)| value.as_bytes())
+            .chain(query)
     }
 
     /// Returns the headers of a request together with the hidden ones.
@@ -62,7 +68,11 @@ impl HiddenCredentials {
             let value = match restored.get(name) {
                 None => Some(value.clone()),
                 Some(_) if name == COOKIE => {
-                    let lines = restored.get_all(COOKIE).iter().chain([value]).map(HeaderValue::as_bytes);
+                    let lines = restored
+                        .get_all(COOKIE)
+                        .iter()
+                        .chain([value])
+                        .map(HeaderValue::as_bytes);
                     HeaderValue::try_from(lines.collect::<Vec<_>>().join(&b"; "[..])).ok()
                 }
                 // A policy has set another value.

@@ -21,10 +21,14 @@ pub fn token_group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
 pub(super) fn groups(claims: &Value, issuer: &str) -> Box<[TokenGroup]> {
     let text = |name: &str| Some(claims.member(name)?.to_text()?.into_owned());
     let issuer = text("iss").unwrap_or_else(|| issuer.to_owned());
-    let client = text("client_id").or_else(|| text("azp")).or_else(|| text("appid"));
+    let client = text("client_id")
+        .or_else(|| text("azp"))
+        .or_else(|| text("appid"));
     let of_claims = [
         // Microsoft Entra calls the token id `uti`.
-        text("jti").or_else(|| text("uti")).map(RevokedTokens::Token),
+        text("jti")
+            .or_else(|| text("uti"))
+            .map(RevokedTokens::Token),
         text("sid").map(RevokedTokens::Session),
         text("sub").map(RevokedTokens::Subject),
         client.map(RevokedTokens::Client),

@@ -10,7 +10,9 @@ pub fn correct_request(headers: &mut HeaderMap, length: usize) {
     remove_charset(headers);
     headers.remove(header::CONTENT_ENCODING);
     headers.remove(header::TRAILER);
-    DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+    DIGEST_HEADERS
+        .iter()
+        .for_each(|name| drop(headers.remove(name)));
     headers.insert(header::CONTENT_LENGTH, length.into());
 }
 
@@ -33,12 +35,16 @@ impl ChangeVersion {
         headers.remove("a-im");
         headers.remove(header::IF_MODIFIED_SINCE);
         // ETags of other versions must not validate a stored copy. The proxy has restored `If-Match`.
-        map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));
+        map_tags(headers, &header::IF_NONE_MATCH, |tag| {
+            self.original_tag(tag)
+        });
     }
 
     /// Restores the target's original ETags in `If-None-Match`. Other ETags stay.
     pub fn restore_tags(self, headers: &mut HeaderMap) {
-        map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag).or(Some(tag.to_owned())));
+        map_tags(headers, &header::IF_NONE_MATCH, |tag| {
+            self.original_tag(tag).or(Some(tag.to_owned()))
+        });
     }
 
     /// Adjusts the headers of a response that the transformation left unchanged: range requests are
@@ -53,11 +59,17 @@ impl ChangeVersion {
     /// length.
     pub fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
         remove_charset(headers);
-        for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED, header::TRAILER]
-        {
+        for name in [
+            header::CONTENT_LENGTH,
+            header::CONTENT_ENCODING,
+            header::LAST_MODIFIED,
+            header::TRAILER,
+        ] {
             headers.remove(name);
         }
-        DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+        DIGEST_HEADERS
+            .iter()
+            .for_each(|name| drop(headers.remove(name)));
         if let Some(length) = length {
             headers.insert(header::CONTENT_LENGTH, length.into());
         }
@@ -79,12 +91,19 @@ impl ChangeVersion {
     fn changed_tag(self, tag: &str) -> Option<String> {
         let (strength, tag) = tag.strip_prefix("W/").map_or(('s', tag), |tag| ('w', tag));
         let tag = tag.strip_prefix('"')?.strip_suffix('"')?;
-        Some(format!("W/\"{tag};{strength}{}\"", String::from_utf8_lossy(&self.0)))
+        Some(format!(
+            "W/\"{tag};{strength}{}\"",
+            String::from_utf8_lossy(&self.0)
+        ))
     }
 
     /// Returns the original of an ETag that was changed with this version.
     fn original_tag(self, tag: &str) -> Option<String> {
-        let tag = tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"')?.strip_suffix('"')?;
+        let tag = tag
+            .strip_prefix("W/")
+            .unwrap_or(tag)
+            .strip_prefix('"')?
+            .strip_suffix('"')?;
         let (tag, version) = tag.rsplit_once(';')?;
         match version.as_bytes().split_first()? {
             (b's', version) if version == self.0 => Some(format!("\"{tag}\"")),
@@ -99,7 +118,10 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
@@ -118,11 +140,18 @@ mod tests {
         let mut request = headers(&[("accept-encoding", "gzip")]);
         request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
         version.prepare_request(&mut request);
-        let text = |name| request.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
+        let text = |name| {
+            request
+                .get(name)
+                .map(|value: &HeaderValue| value.to_str().unwrap().to_owned())
+        };
         assert_eq!(text("if-none-match").as_deref(), Some("\"1\", W/\"2,2\""));
         assert_eq!(text("accept-encoding").as_deref(), Some("identity"));
         let mut stale = headers(&[("if-none-match", "\"plain\""), ("if-match", "*")]);
         version.prepare_request(&mut stale);
-        assert_eq!((stale.get("if-none-match"), stale.get("if-match").is_some()), (None, true));
+        assert_eq!(
+            (stale.get("if-none-match"), stale.get("if-match").is_some()),
+            (None, true)
+        );
     }
 }

@@ -46,8 +46,14 @@ impl BodyUse {
 impl ParsedBody {
     /// Parses a body. Returns `None` if the memory budget is exhausted.
     fn new(bytes: Bytes, mut memory: Permit) -> Option<Box<Self>> {
-        let json = memory.grow(Value::json_memory(&bytes)).then(|| Value::from_strict_json(bytes.clone()))?;
-        Some(Box::new(Self { bytes, json, _memory: memory }))
+        let json = memory
+            .grow(Value::json_memory(&bytes))
+            .then(|| Value::from_strict_json(bytes.clone()))?;
+        Some(Box::new(Self {
+            bytes,
+            json,
+            _memory: memory,
+        }))
     }
 }
 
@@ -80,17 +86,25 @@ impl Exchange<'_> {
         let bytes_max = self.body_bytes_max();
         let bytes = match self.body_content(bytes_max) {
             Content::Whole(bytes) => bytes,
-            Content::Unread if self.content_length().is_none_or(|length| length <= bytes_max as u64) => {
+            Content::Unread
+                if self
+                    .content_length()
+                    .is_none_or(|length| length <= bytes_max as u64) =>
+            {
                 return Ok(Some(Verdict::ReadBody(bytes_max)));
             }
-            Content::Unread | Content::TooLarge(_) => return Err(Refusal::body_too_large(bytes_max as u64)),
+            Content::Unread | Content::TooLarge(_) => {
+                return Err(Refusal::body_too_large(bytes_max as u64));
+            }
         };
         if form == BodyUse::Raw || bytes.is_empty() {
             return Ok(None);
         }
         check_encoding(self.headers, &bytes)?;
         if self.parsed(&bytes).is_none() {
-            let memory = self.memory.reserve_for(self.client.single(), self.caller.is_some());
+            let memory = self
+                .memory
+                .reserve_for(self.client.single(), self.caller.is_some());
             if bytes.len() > helper::DOCUMENT_BYTES_MAX {
                 return Ok(Some(parse_on_helper(bytes, memory, bytes_max)));
             }
@@ -107,23 +121,34 @@ impl Exchange<'_> {
     pub fn is_body_loaded(&self, form: BodyUse) -> bool {
         let fits = || matches!(self.body_content(self.body_bytes_max()), Content::Whole(_));
         // A policy may have changed the headers since the body was parsed.
-        let is_plain = |bytes: Bytes| bytes.is_empty() || check_encoding(self.headers, &bytes).is_ok();
+        let is_plain =
+            |bytes: Bytes| bytes.is_empty() || check_encoding(self.headers, &bytes).is_ok();
         match form {
             BodyUse::None => true,
             BodyUse::Raw => fits(),
-            BodyUse::Json => fits() && self.json_body().is_some() && self.raw_body().is_some_and(is_plain),
+            BodyUse::Json => {
+                fits() && self.json_body().is_some() && self.raw_body().is_some_and(is_plain)
+            }
         }
     }
 
     /// Returns the bytes of the body, which are empty without a body. `None` if they are not loaded.
     pub fn raw_body(&self) -> Option<Bytes> {
-        if let Content::Whole(bytes) = self.body_content(BYTES_MAX) { Some(bytes) } else { None }
+        if let Content::Whole(bytes) = self.body_content(BYTES_MAX) {
+            Some(bytes)
+        } else {
+            None
+        }
     }
 
     /// Returns the body as JSON, which is null without a body. `None` if it is not loaded.
     pub fn json_body(&self) -> Option<Value> {
         let bytes = self.raw_body()?;
-        if bytes.is_empty() { Some(Value::null()) } else { self.parsed(&bytes)?.as_ref().ok().cloned() }
+        if bytes.is_empty() {
+            Some(Value::null())
+        } else {
+            self.parsed(&bytes)?.as_ref().ok().cloned()
+        }
     }
 
     /// Returns the result of parsing these very bytes, if they were parsed.
@@ -134,19 +159,28 @@ impl Exchange<'_> {
 
     fn body_bytes_max(&self) -> usize {
         let limit = self.remaining.body_bytes_max(self.groups());
-        limit.map_or(BYTES_DEFAULT, |limit| usize::try_from(limit).unwrap_or(BYTES_MAX).min(BYTES_MAX))
+        limit.map_or(BYTES_DEFAULT, |limit| {
+            usize::try_from(limit).unwrap_or(BYTES_MAX).min(BYTES_MAX)
+        })
     }
 
     /// Returns the size of the body that `Content-Length` announces.
     pub fn content_length(&self) -> Option<u64> {
-        self.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+        self.headers
+            .get(header::CONTENT_LENGTH)?
+            .to_str()
+            .ok()?
+            .parse()
+            .ok()
     }
 }
 
 /// Parses a body that would block the worker for too long, and then has the policy called again.
 fn parse_on_helper(bytes: Bytes, memory: Permit, bytes_max: usize) -> Verdict {
     Verdict::wait(async move {
-        let parsed = helper::run(move || ParsedBody::new(bytes, memory)).await.flatten();
+        let parsed = helper::run(move || ParsedBody::new(bytes, memory))
+            .await
+            .flatten();
         move |exchange: &mut Exchange<'_>| {
             exchange.parsed_body = Some(parsed.ok_or_else(no_memory)?);
             Ok(Verdict::ReadBody(bytes_max))
@@ -167,11 +201,18 @@ fn check_encoding(headers: &HeaderMap, body: &[u8]) -> Result<(), Refusal> {
     if let Some(value) = headers.get(header::CONTENT_TYPE) {
         let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
         let is_harmless = |rest: &str| {
-            let name = rest.split(';').next().unwrap_or_default().trim_matches(['=', '"', ' ', '\t']);
-            matches!(name, "utf-8" | "utf8") || (matches!(name, "us-ascii" | "iso-8859-1") && body.is_ascii())
+            let name = rest
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .trim_matches(['=', '"', ' ', '\t']);
+            matches!(name, "utf-8" | "utf8")
+                || (matches!(name, "us-ascii" | "iso-8859-1") && body.is_ascii())
         };
         if !value.split("charset").skip(1).all(is_harmless) {
-            return Err(invalid("The body must be JSON in UTF-8, but names another charset.".to_owned()));
+            return Err(invalid(
+                "The body must be JSON in UTF-8, but names another charset.".to_owned(),
+            ));
         }
     }
     Ok(())

@@ -9,7 +9,10 @@ use gateway_core::{
         forged,
         upload::{Content, Upload},
     },
-    message::{body::ResponseBody, matcher::Arrival, pattern::PathPattern, reason::Reason, refusal::Refusal},
+    message::{
+        body::ResponseBody, matcher::Arrival, pattern::PathPattern, reason::Reason,
+        refusal::Refusal,
+    },
     support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
@@ -17,8 +20,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
 use crate::{
-    Hooks, caller::Caller, directory::Directory, outbound::Outbound, remaining_chain::RemainingChain,
-    stats::PolicyStats,
+    Hooks, caller::Caller, directory::Directory, outbound::Outbound,
+    remaining_chain::RemainingChain, stats::PolicyStats,
 };
 
 /// The header with the consumer's name for the target. If a client sends it, the header is removed,
@@ -132,9 +135,13 @@ impl<'a> Exchange<'a> {
     /// target.
     pub fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
         caller.found_by.get_or_insert_with(|| policy.clone());
-        let consumer = caller.consumer.as_ref().and_then(|name| HeaderValue::from_str(name.as_str()).ok());
+        let consumer = caller
+            .consumer
+            .as_ref()
+            .and_then(|name| HeaderValue::from_str(name.as_str()).ok());
         if let Some(value) = consumer {
-            self.headers.insert(HeaderName::from_static(CONSUMER_HEADER), value);
+            self.headers
+                .insert(HeaderName::from_static(CONSUMER_HEADER), value);
         }
         self.caller = Some(caller);
     }
@@ -144,7 +151,9 @@ impl<'a> Exchange<'a> {
     /// The gateway then adds no value of its own to these headers.
     pub fn remove_headers(&mut self, names: &[HeaderName]) {
         self.hooks.overrides.include(names);
-        self.caller.iter_mut().for_each(|caller| caller.hidden.forget(names));
+        self.caller
+            .iter_mut()
+            .for_each(|caller| caller.hidden.forget(names));
         forged::remove(self.headers, self.body.as_ref(), names);
     }
 

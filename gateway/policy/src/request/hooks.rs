@@ -10,7 +10,9 @@ use std::{
 };
 
 use gateway_core::{
-    message::{body::ResponseBody, error::ErrorResponse, forwarded::Overrides, secrets::AddedSecrets},
+    message::{
+        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, secrets::AddedSecrets,
+    },
     observe::access::PolicyFields,
     support::{delivery::Delivery, guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
@@ -156,9 +158,14 @@ impl Hooks {
     ///
     /// The hook also runs for responses of policies and of the gateway, and is dropped if the client
     /// leaves. `hook` creates it from the handle that says whether a target has got the request.
-    pub fn on_target_response<H: ResponseHook + 'static>(&mut self, hook: impl FnOnce(Delivery) -> H) {
+    pub fn on_target_response<H: ResponseHook + 'static>(
+        &mut self,
+        hook: impl FnOnce(Delivery) -> H,
+    ) {
         let target = self.target.get_or_insert_default();
-        target.responses.push((Box::new(hook(target.delivery.clone())), self.running));
+        target
+            .responses
+            .push((Box::new(hook(target.delivery.clone())), self.running));
     }
 
     /// Records that the response is shared with other callers, as changed by the hooks registered
@@ -175,7 +182,9 @@ impl Hooks {
     /// Returns the handle by which a policy reports the cost of the request. A request has one cost,
     /// so only the first caller gets the handle.
     pub fn claim_cost(&mut self) -> Option<CostReport> {
-        self.cost.is_none().then(|| self.cost.insert(CostReport::default()).clone())
+        self.cost
+            .is_none()
+            .then(|| self.cost.insert(CostReport::default()).clone())
     }
 
     /// Returns the handle that a policy has [claimed](Self::claim_cost).
@@ -186,7 +195,9 @@ impl Hooks {
 
     /// Returns the number of hooks and headers that can change a response which is not `private`.
     pub(super) fn count(&self) -> usize {
-        self.responses.len() + self.headers.len() + self.target.as_ref().map_or(0, |own| own.responses.len())
+        self.responses.len()
+            + self.headers.len()
+            + self.target.as_ref().map_or(0, |own| own.responses.len())
     }
 
     /// Makes the charges so far non-refundable, because the request causes work. The proxy calls
@@ -200,6 +211,9 @@ impl Hooks {
     pub(crate) fn refund(&mut self, rates: &RateLimits) {
         self.headers.clear();
         self.guards.clear();
-        self.responses.iter_mut().skip(self.settled).for_each(|(hook, _)| hook.refund(rates));
+        self.responses
+            .iter_mut()
+            .skip(self.settled)
+            .for_each(|(hook, _)| hook.refund(rates));
     }
 }

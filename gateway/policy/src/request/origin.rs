@@ -17,7 +17,11 @@ impl Exchange<'_> {
         }
         // Browsers omit `Sec-Fetch-Site` without HTTPS, and some omit it for WebSockets.
         let origin = self.headers.get(header::ORIGIN);
-        origin.is_some_and(|origin| !origin.to_str().is_ok_and(|origin| is_own_origin(origin, self)))
+        origin.is_some_and(|origin| {
+            !origin
+                .to_str()
+                .is_ok_and(|origin| is_own_origin(origin, self))
+        })
     }
 }
 

@@ -23,7 +23,11 @@ pub trait Outbound {
     ///
     /// In `route explain`, nothing is sent, and the outcome is [`Reason::NoTarget`]. So a type that
     /// sends requests should declare [`Explain::Unable`](crate::Explain::Unable).
-    fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>>;
+    fn send(
+        &self,
+        upstream: &Name,
+        request: Request<Bytes>,
+    ) -> Pin<Box<dyn Future<Output = Outcome>>>;
 
     /// Like [`send`](Self::send), for an upstream with `protocol: http2` and a body that is written while
     /// the response arrives. Of the upstream's timeouts, only `connect` applies, so the caller needs

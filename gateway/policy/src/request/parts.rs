@@ -62,7 +62,11 @@ pub struct RoutedRequest<'a> {
 impl<'a> Exchange<'a> {
     /// Creates the exchange for a request that begins now, without a caller or a remaining chain.
     #[inline]
-    pub fn new(environment: Environment<'a>, request: RoutedRequest<'a>, hooks: &'a mut Hooks) -> Self {
+    pub fn new(
+        environment: Environment<'a>,
+        request: RoutedRequest<'a>,
+        hooks: &'a mut Hooks,
+    ) -> Self {
         Self {
             directory: environment.directory,
             route: request.route,

@@ -21,7 +21,11 @@ impl Effect {
     /// Combines the effects of two parts.
     pub fn and(self, other: Self) -> Self {
         Self {
-            version: self.version.rotate_left(5).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ other.version,
+            version: self
+                .version
+                .rotate_left(5)
+                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                ^ other.version,
             dependence: self.dependence.max(other.dependence),
         }
     }

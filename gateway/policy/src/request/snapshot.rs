@@ -28,9 +28,16 @@ impl Snapshot {
         let query = exchange.query.as_deref().map(str::to_owned);
         Self {
             headers,
-            request_line: (exchange.new_method.clone(), exchange.new_path.clone(), query),
+            request_line: (
+                exchange.new_method.clone(),
+                exchange.new_path.clone(),
+                query,
+            ),
             has_body: exchange.body.is_some(),
-            caller: exchange.caller.as_ref().map(|caller| (caller.groups.len(), caller.token.is_some())),
+            caller: exchange
+                .caller
+                .as_ref()
+                .map(|caller| (caller.groups.len(), caller.token.is_some())),
             hook_count: exchange.hooks.count(),
         }
     }
@@ -39,8 +46,14 @@ impl Snapshot {
     /// policy that has made them.
     pub fn note_changes(&self, declaration: &Declaration, exchange: &mut Exchange<'_>) {
         let after = Self::take(exchange);
-        let added = after.headers.keys().filter(|name| !self.headers.contains_key(*name));
-        let changed = self.headers.keys().filter(|name| !self.has_same_lines(&after, name));
+        let added = after
+            .headers
+            .keys()
+            .filter(|name| !self.headers.contains_key(*name));
+        let changed = self
+            .headers
+            .keys()
+            .filter(|name| !self.has_same_lines(&after, name));
         let headers: Vec<HeaderName> = added.chain(changed).cloned().collect();
         // A body may change while it streams, but shared caches store only the responses to safe methods.
         let is_other_resource = self.request_line != after.request_line
@@ -49,7 +62,10 @@ impl Snapshot {
         let is_identified = is_other_resource || !headers.is_empty() || self.caller != after.caller;
         let has_hook = self.hook_count != after.hook_count && !declaration.marks_personal_responses;
         if is_identified || has_hook {
-            let changes = exchange.hooks.notes.get_or_insert_default::<PersonalChanges>();
+            let changes = exchange
+                .hooks
+                .notes
+                .get_or_insert_default::<PersonalChanges>();
             changes.headers.extend(headers);
             changes.is_identified |= is_identified;
             changes.is_private |= is_other_resource || has_hook;

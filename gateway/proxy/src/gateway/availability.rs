@@ -28,8 +28,10 @@ impl Gateway {
     ) -> impl Future<Output = Option<Name>> + use<> {
         let plan = self.plan();
         let checking = panics::spawn_blocking(move || {
-            let runtime =
-                Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).ok()?;
+            let runtime = Builder::new_current_thread()
+                .enable_all()
+                .build_local(LocalOptions::default())
+                .ok()?;
             runtime.block_on(find_down(&plan, &specs, &checks))
         });
         async move { checking.await.ok().flatten() }
@@ -44,11 +46,22 @@ async fn find_down(
     timer::refresh();
     let limits = Limits::clone(&plan.limits);
     let shared = SharedState::new(&limits);
-    let client = &Rc::new(Client::new((0, 1), limits, Arc::default(), Arc::default(), &shared));
+    let client = &Rc::new(Client::new(
+        (0, 1),
+        limits,
+        Arc::default(),
+        Arc::default(),
+        &shared,
+    ));
 
     let checking = stream::iter(checks).map(|(name, default)| async move {
-        let compile = || plan.compile_upstream(name, &specs.get(name)?.spec, None).ok();
-        availability::is_down(client, compile, default).await.then_some(name)
+        let compile = || {
+            plan.compile_upstream(name, &specs.get(name)?.spec, None)
+                .ok()
+        };
+        availability::is_down(client, compile, default)
+            .await
+            .then_some(name)
     });
     let mut results = checking.buffer_unordered(CONCURRENCY);
     while let Some(down) = results.next().await {

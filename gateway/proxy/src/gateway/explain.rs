@@ -49,12 +49,18 @@ const PEER: [u8; 4] = [127, 0, 0, 1];
 
 /// Explains which route matches a request, why the others do not, and what the route's policies
 /// decide. Must run on a thread that may block.
-pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest, role: Role) -> Explanation {
+pub(super) fn explain(
+    plan: &Plan,
+    settings: &Settings,
+    request: &ExplainRequest,
+    role: Role,
+) -> Explanation {
     let mut explanation = plan.explain_for(request, role);
     if let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits)
         && explanation.tcp_route.is_none()
         && explanation.refused.is_none()
-        && let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
+        && let Ok((matched, path)) =
+            plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
         && !plan.catalog.has_path(&path)
     {
         let path = path.into_owned();
@@ -63,20 +69,32 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
             explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
         }
         let route = matched.route;
-        let is_redirected = route.https_redirect && parsed.arrival.scheme(&parsed.headers) == Scheme::Http;
+        let is_redirected =
+            route.https_redirect && parsed.arrival.scheme(&parsed.headers) == Scheme::Http;
         let canary = route.canary().filter(|_| !is_redirected);
         if !explanation.policies.is_empty() || canary.is_some() {
-            let checks =
-                PolicyDryRun { plan, settings, body: &request.body, ends_at: Instant::now() + WAIT_MAX };
-            let side =
-                Handle::current().block_on(checks.run(&parsed, &path, matched, &mut explanation.policies));
+            let checks = PolicyDryRun {
+                plan,
+                settings,
+                body: &request.body,
+                ends_at: Instant::now() + WAIT_MAX,
+            };
+            let side = Handle::current().block_on(checks.run(
+                &parsed,
+                &path,
+                matched,
+                &mut explanation.policies,
+            ));
             if let Some(canary) = canary {
                 explanation.action = Some(canary.describe(plan, side, &route.action.describe()));
             }
         }
     }
     if !role.may_see_values() {
-        let reasons = explanation.policies.iter_mut().filter_map(|policy| policy.why.as_mut());
+        let reasons = explanation
+            .policies
+            .iter_mut()
+            .filter_map(|policy| policy.why.as_mut());
         reasons.for_each(|why| *why = credential::hide_in_urls(why));
     }
     explanation
@@ -133,12 +151,21 @@ impl PolicyDryRun<'_> {
         policies: &mut [ExplainedPolicy],
     ) -> Variant {
         let mut headers = request.headers.clone();
-        headers::clean_request(&mut headers, Trust { addresses: true, identity: false });
+        headers::clean_request(
+            &mut headers,
+            Trust {
+                addresses: true,
+                identity: false,
+            },
+        );
         let proxies = self.settings.options.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
-        let (id, memory) =
-            (HeaderValue::from_static("explain"), Memory::new(self.settings.limits.body_memory));
-        let mut body = (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
+        let (id, memory) = (
+            HeaderValue::from_static("explain"),
+            Memory::new(self.settings.limits.body_memory),
+        );
+        let mut body =
+            (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
         let mut hooks = HookQueue::default();
         let request = RoutedRequest {
             route: &matched.route.name,
@@ -181,32 +208,42 @@ impl PolicyDryRun<'_> {
                 _ => {}
             }
             if let Some(first) = unchecked.first()
-                && policy.reason.as_deref().is_some_and(|reason| is_by_rule.contains(&reason))
+                && policy
+                    .reason
+                    .as_deref()
+                    .is_some_and(|reason| is_by_rule.contains(&reason))
             {
                 let why = policy.why.get_or_insert_default();
-                why.push_str(&format!(". `{first}` was not checked, and may find another caller"));
+                why.push_str(&format!(
+                    ". `{first}` was not checked, and may find another caller"
+                ));
             }
         }
-        matched.route.canary().map_or(Variant::None, |canary| canary.choose_for(self.plan, &exchange))
+        matched.route.canary().map_or(Variant::None, |canary| {
+            canary.choose_for(self.plan, &exchange)
+        })
     }
 
     /// Runs one policy, and records its decision.
     async fn check<'e>(&self, explained: &mut ExplainedPolicy, exchange: &mut Exchange<'e>) {
-        let Some(policy) = self.compile(&explained.name) else { return };
+        let Some(policy) = self.compile(&explained.name) else {
+            return;
+        };
         let mut before = RequestSnapshot::copy(exchange);
         let mut objection = None;
-        let observe =
-            |policy: &CompiledPolicy, decided: &Result<Verdict, Refusal>, exchange: &mut Exchange<'e>| {
-                objection = match decided {
-                    Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => return,
-                    Ok(Verdict::Pass | Verdict::Respond(_)) => None,
-                    Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
-                };
-                // The policy explains the request as it has got it.
-                before.swap(exchange);
-                explained.why = explain_decision(policy, exchange, decided.as_ref().err());
-                before.swap(exchange);
+        let observe = |policy: &CompiledPolicy,
+                       decided: &Result<Verdict, Refusal>,
+                       exchange: &mut Exchange<'e>| {
+            objection = match decided {
+                Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => return,
+                Ok(Verdict::Pass | Verdict::Respond(_)) => None,
+                Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
             };
+            // The policy explains the request as it has got it.
+            before.swap(exchange);
+            explained.why = explain_decision(policy, exchange, decided.as_ref().err());
+            before.swap(exchange);
+        };
         // Nothing ticks these deadlines. They only need the present time, so that none has passed.
         timer::refresh();
         let deadlines = Deadlines::default();
@@ -216,8 +253,11 @@ impl PolicyDryRun<'_> {
             (Ok(Ok(None)), None) => {
                 let known = before.caller.as_ref().map(describe);
                 explained.result = PolicyResult::Passes;
-                explained.caller =
-                    exchange.caller.as_ref().map(describe).filter(|now| known.as_ref() != Some(now));
+                explained.caller = exchange
+                    .caller
+                    .as_ref()
+                    .map(describe)
+                    .filter(|now| known.as_ref() != Some(now));
             }
             (Ok(Ok(None)), Some(reason)) => {
                 explained.result = PolicyResult::WouldRefuse;
@@ -227,11 +267,28 @@ impl PolicyDryRun<'_> {
                 explained.result = PolicyResult::Answers;
                 explained.status = Some(response.status().as_u16());
             }
-            (Ok(Err(Refused { refusal: Refusal { code, reason, detail, form, .. }, .. })), _) => {
+            (
+                Ok(Err(Refused {
+                    refusal:
+                        Refusal {
+                            code,
+                            reason,
+                            detail,
+                            form,
+                            ..
+                        },
+                    ..
+                })),
+                _,
+            ) => {
                 explained.result = PolicyResult::Refuses;
                 explained.reason = Some(reason.as_str().to_owned());
                 explained.why.get_or_insert_with(|| detail.to_string());
-                explained.status = Some(ErrorResponse::refusal(code, reason, detail, form).status.as_u16());
+                explained.status = Some(
+                    ErrorResponse::refusal(code, reason, detail, form)
+                        .status
+                        .as_u16(),
+                );
             }
             (Err(_), _) => {
                 before.swap(exchange);
@@ -247,7 +304,10 @@ impl PolicyDryRun<'_> {
     /// Compiles a separate instance of a policy, so that the live counters are not affected.
     fn compile(&self, name: &Name) -> Option<GroupedPolicy> {
         let config = self.plan.config();
-        let compiler = Compiler { purpose: Purpose::Explain, ..self.plan.compiler(config) };
+        let compiler = Compiler {
+            purpose: Purpose::Explain,
+            ..self.plan.compiler(config)
+        };
         GroupedPolicy::build(name, &config.policies.get(name)?.spec, None, compiler).ok()
     }
 }
@@ -259,9 +319,10 @@ fn explain_decision(
     refusal: Option<&Refusal>,
 ) -> Option<String> {
     let why = match refusal.map(|refusal| refusal.reason) {
-        Some(Reason::Isolated) => {
-            Some("this node is isolated from the cluster, and the policy has `on_partition: deny`".to_owned())
-        }
+        Some(Reason::Isolated) => Some(
+            "this node is isolated from the cluster, and the policy has `on_partition: deny`"
+                .to_owned(),
+        ),
         // The refusal itself says why.
         Some(Reason::OriginDenied) => None,
         refused => policy.inner().explain(exchange, refused),

@@ -99,13 +99,16 @@ async fn run_untimed(
     };
     let (message, is_tls) = read(&explained, &settings.limits).map_err(TrialError::Request)?;
     for response in request.responses.values() {
-        header_map::parse(&response.headers, h1::response::HEADERS_MAX).map_err(TrialError::Request)?;
+        header_map::parse(&response.headers, h1::response::HEADERS_MAX)
+            .map_err(TrialError::Request)?;
     }
     let route = {
         let (config, limits) = (config.clone(), Arc::new(settings.limits.clone()));
         let empty = Plan::new(catalog.clone());
         let compiling = panics::spawn_blocking(move || {
-            let mut plan = empty.install(&config).map_err(|error| TrialError::Config(error.to_string()))?;
+            let mut plan = empty
+                .install(&config)
+                .map_err(|error| TrialError::Config(error.to_string()))?;
             plan.limits = limits;
             Ok(plan.explain(&explained).route)
         });
@@ -117,36 +120,71 @@ async fn run_untimed(
     let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {
         Some(route) => {
-            divert_to_recorders(start_relay, &mut config, route, request, &log, &mut recorders).await?
+            divert_to_recorders(
+                start_relay,
+                &mut config,
+                route,
+                request,
+                &log,
+                &mut recorders,
+            )
+            .await?
         }
         None => None,
     };
     let problems = Problems::default();
-    let gateway = start(&Settings { log: Some(problems.log()), ..settings }, &catalog, config, false)?;
-    let response = message::exchange(gateway.address(), message, is_tls).await.map_err(failed)?;
+    let gateway = start(
+        &Settings {
+            log: Some(problems.log()),
+            ..settings
+        },
+        &catalog,
+        config,
+        false,
+    )?;
+    let response = message::exchange(gateway.address(), message, is_tls)
+        .await
+        .map_err(failed)?;
     let response = message::record_response(response).await.map_err(failed)?;
     recorders.shutdown().await;
     let failures = gateway.server.shared.failures.clone();
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
     let failed = failures.list(&ListFailedRequests::default()).pop();
-    let (policy, cause, reason) = failed.map(|one| (one.policy, one.cause, one.reason)).unwrap_or_default();
+    let (policy, cause, reason) = failed
+        .map(|one| (one.policy, one.cause, one.reason))
+        .unwrap_or_default();
     if let Some(relay) = relay {
         relay.drain(Duration::ZERO).await;
     }
-    let mut trial =
-        Trial { route, policy, cause, reason, calls: log.into_calls(), problems: problems.take(), response };
+    let mut trial = Trial {
+        route,
+        policy,
+        cause,
+        reason,
+        calls: log.into_calls(),
+        problems: problems.take(),
+        response,
+    };
     secrets.hide_in(&mut trial);
     Ok(trial)
 }
 
 /// Returns the request as a client sends it, and `true` if its URL begins with `https`.
 fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes>>, bool), String> {
-    let ParsedRequest { method, path, query, headers, arrival, .. } =
-        ParsedRequest::read(request, limits).map_err(|(_, text)| text)?;
+    let ParsedRequest {
+        method,
+        path,
+        query,
+        headers,
+        arrival,
+        ..
+    } = ParsedRequest::read(request, limits).map_err(|(_, text)| text)?;
     let target = query.map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
     let mut message = Request::new(Full::from(request.body.clone()));
-    *message.uri_mut() = target.parse().map_err(|_| format!("{:?} is not a valid URL", request.url))?;
+    *message.uri_mut() = target
+        .parse()
+        .map_err(|_| format!("{:?} is not a valid URL", request.url))?;
     (*message.method_mut(), *message.headers_mut()) = (method, headers);
     Ok((message, arrival.listener == Listener::ProxyTls))
 }
@@ -174,8 +212,14 @@ fn start(
     config.sinks = Objects::default();
     let mut settings = settings.clone();
     let listen: SocketAddr = ([127, 0, 0, 1], 0).into();
-    let loopback = "127.0.0.0/8".parse().map_err(|_| failed("127.0.0.0/8 is a network"))?;
-    (settings.listen, settings.listen_tls, settings.options.workers) = (listen, None, 1);
+    let loopback = "127.0.0.0/8"
+        .parse()
+        .map_err(|_| failed("127.0.0.0/8 is a network"))?;
+    (
+        settings.listen,
+        settings.listen_tls,
+        settings.options.workers,
+    ) = (listen, None, 1);
     settings.listen_tcp.clear();
     settings.options.proxy_protocol = None;
     settings.access_log = None;
@@ -186,8 +230,8 @@ fn start(
     settings.samples = Arc::default();
     settings.is_trial = true;
     let (_, configs) = watch::channel(Arc::new(config));
-    let gateway =
-        Gateway::start(settings, catalog.clone(), configs, &super::Registry::new()).map_err(failed)?;
+    let gateway = Gateway::start(settings, catalog.clone(), configs, &super::Registry::new())
+        .map_err(failed)?;
     let error = gateway.installed().borrow().error.clone();
     error.map_or(Ok(gateway), |error| Err(TrialError::Config(error)))
 }
@@ -202,28 +246,43 @@ async fn divert_to_recorders(
     log: &Log,
     recorders: &mut JoinSet<()>,
 ) -> Result<Option<Gateway>, TrialError> {
-    let Some(entry) = config.routes.get(route).cloned() else { return Ok(None) };
+    let Some(entry) = config.routes.get(route).cloned() else {
+        return Ok(None);
+    };
     let mut spec = Route::clone(&entry.spec);
     spec.mirror.clear();
     // A trial must give the same result each time, so it uses the stable version.
     spec.canary = None;
     let steps: Vec<String> = spec.calls().map(|(step, _)| step.to_owned()).collect();
     if let Some(unknown) = request.responses.keys().find(|step| !steps.contains(step)) {
-        let known: Vec<&str> = steps.iter().map(String::as_str).filter(|step| !step.is_empty()).collect();
+        let known: Vec<&str> = steps
+            .iter()
+            .map(String::as_str)
+            .filter(|step| !step.is_empty())
+            .collect();
         let text = match known.as_slice() {
             [first, ..] if unknown.is_empty() => {
-                format!("the route {route} has steps: write for which one the response is, as {first}=FILE")
+                format!(
+                    "the route {route} has steps: write for which one the response is, as {first}=FILE"
+                )
             }
             [] => format!("the route {route} has no steps: leave out {unknown:?}"),
-            _ => format!("the route {route} has no step {unknown:?}: it has {}", known.join(", ")),
+            _ => format!(
+                "the route {route} has no step {unknown:?}: it has {}",
+                known.join(", ")
+            ),
         };
         return Err(TrialError::Request(text));
     }
-    let is_relayed = steps.iter().any(|step| !request.responses.contains_key(step));
+    let is_relayed = steps
+        .iter()
+        .any(|step| !request.responses.contains_key(step));
     let mut secret = [0; 16];
     aws_lc_rs::rand::fill(&mut secret).map_err(failed)?;
     let secret = format!("{:032x}", u128::from_be_bytes(secret));
-    let relay = is_relayed.then(|| start_relay(relay_config(config, &spec, &secret)?)).transpose()?;
+    let relay = is_relayed
+        .then(|| start_relay(relay_config(config, &spec, &secret)?))
+        .transpose()?;
     // `safe: true` does not count, because a document can claim it for any request.
     let writes = |name: &str| {
         let step = entry.spec.compose.as_ref()?.steps.get(name)?;
@@ -233,7 +292,8 @@ async fn divert_to_recorders(
         let response = request.responses.get(step);
         let real = config.upstreams.get(upstream).map(|entry| &*entry.spec);
         let target = real.and_then(|real| real.targets.first());
-        let headers = real.and_then(|real| UpstreamHeaders::compile(upstream, real, &config.secrets).ok()?);
+        let headers =
+            real.and_then(|real| UpstreamHeaders::compile(upstream, real, &config.secrets).ok()?);
         let recorder = Recorder {
             writes: writes(step),
             host: target.and_then(|target| HeaderValue::from_str(target.address.as_deref()?).ok()),
@@ -250,11 +310,18 @@ async fn divert_to_recorders(
         let address = recorder.start(recorders).await.map_err(failed)?;
         // Each upstream is named after its port, which is unique.
         let name = Name::new(&format!("trial-{}", address.port())).map_err(failed)?;
-        let recorded = json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 1}});
+        let recorded =
+            json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 1}});
         config.upstreams.insert(name.clone(), new_entry(&recorded)?);
         *upstream = name;
     }
-    config.routes.insert(route.clone(), Entry { spec: Arc::new(spec), ..entry });
+    config.routes.insert(
+        route.clone(),
+        Entry {
+            spec: Arc::new(spec),
+            ..entry
+        },
+    );
     Ok(relay)
 }
 
@@ -275,15 +342,24 @@ fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, 
             "timeout": route.timeout,
             "upstream": upstream,
         });
-        relay.routes.insert(upstream.clone(), new_entry::<Route>(&spec)?);
+        relay
+            .routes
+            .insert(upstream.clone(), new_entry::<Route>(&spec)?);
     }
     Ok(relay)
 }
 
-fn new_entry<T: serde::de::DeserializeOwned>(spec: &serde_json::Value) -> Result<Entry<T>, TrialError> {
+fn new_entry<T: serde::de::DeserializeOwned>(
+    spec: &serde_json::Value,
+) -> Result<Entry<T>, TrialError> {
     let doc: Arc<[u8]> = serde_json::to_vec(spec).map_err(failed)?.into();
     let spec = serde_json::from_slice(&doc).map_err(failed)?;
-    Ok(Entry { created: Revision(1), changed: Revision(1), doc, spec: Arc::new(spec) })
+    Ok(Entry {
+        created: Revision(1),
+        changed: Revision(1),
+        doc,
+        spec: Arc::new(spec),
+    })
 }
 
 #[cfg(test)]
@@ -295,9 +371,13 @@ mod tests {
     #[test]
     fn a_request_needs_a_host() {
         let read = |url: &str| {
-            let request =
-                ExplainRequest { method: "GET".into(), url: url.into(), ..ExplainRequest::default() };
-            read(&request, &Limits::default()).map(|(message, is_tls)| (message.uri().to_string(), is_tls))
+            let request = ExplainRequest {
+                method: "GET".into(),
+                url: url.into(),
+                ..ExplainRequest::default()
+            };
+            read(&request, &Limits::default())
+                .map(|(message, is_tls)| (message.uri().to_string(), is_tls))
         };
         assert_eq!(read("https://a/b?c").unwrap(), ("/b?c".to_owned(), true));
         assert_eq!(read("http://a").unwrap(), ("/".to_owned(), false));

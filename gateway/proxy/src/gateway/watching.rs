@@ -32,7 +32,12 @@ impl Gateway {
         id: &str,
         filter: &TapFilter,
     ) -> impl Future<Output = Result<(), TapError>> + use<> {
-        let opening = self.server.shared.taps.clone().open(id.to_owned(), filter.clone());
+        let opening = self
+            .server
+            .shared
+            .taps
+            .clone()
+            .open(id.to_owned(), filter.clone());
         async move { opening.await.map(drop) }
     }
 
@@ -46,15 +51,26 @@ impl Gateway {
         id: &str,
         filter: &TapFilter,
     ) -> impl Future<Output = Result<TapBatch, TapError>> + use<> {
-        let opening = self.server.shared.taps.clone().open(id.to_owned(), filter.clone());
+        let opening = self
+            .server
+            .shared
+            .taps
+            .clone()
+            .open(id.to_owned(), filter.clone());
         let (plan, has_headers) = (self.plan.load_full(), filter.headers);
         let read = move |tap: &Tap| {
-            let credentials = if has_headers { plan.credential_headers() } else { Vec::new() };
+            let credentials = if has_headers {
+                plan.credential_headers()
+            } else {
+                Vec::new()
+            };
             tap.read(&credentials)
         };
         async move {
             let tap = opening.await?;
-            panics::spawn_blocking(move || read(&tap)).await.map_err(|_| TapError::Stopping)
+            panics::spawn_blocking(move || read(&tap))
+                .await
+                .map_err(|_| TapError::Stopping)
         }
     }
 
@@ -77,7 +93,13 @@ impl Gateway {
 
     /// Returns the state of each sink, except for webhooks.
     pub fn sinks(&self) -> Vec<SinkState> {
-        self.plan.load().sinks.all.iter().map(|sink| sink.queue.state(&sink.name)).collect()
+        self.plan
+            .load()
+            .sinks
+            .all
+            .iter()
+            .map(|sink| sink.queue.state(&sink.name))
+            .collect()
     }
 
     /// Returns the webhooks of the served config.
@@ -96,8 +118,16 @@ impl Gateway {
     ) -> impl Future<Output = Result<(), WebhookFailure>> + use<> {
         let (outcome, receiver) = oneshot::channel();
         // If the sink thread has ended, the receiver reports that.
-        let _ = self.server.posts.send(Post { sink, body, outcome });
-        async move { receiver.await.unwrap_or_else(|_| Err(WebhookFailure::unanswered("the node is stopping"))) }
+        let _ = self.server.posts.send(Post {
+            sink,
+            body,
+            outcome,
+        });
+        async move {
+            receiver
+                .await
+                .unwrap_or_else(|_| Err(WebhookFailure::unanswered("the node is stopping")))
+        }
     }
 
     /// Opens the file of the access log again, after it was renamed. If that fails, the old file stays in

@@ -28,16 +28,24 @@ impl<'c> Affected<'c> {
     /// Takes the policies that `ops` don't change from `plan`, if there is one.
     pub(super) fn new(kinds: PolicyKinds<'c>, ops: &[Op], plan: Option<&Plan>) -> Self {
         let config = kinds.config;
-        let of_kind =
-            |kind: Kind| ops.iter().map(Op::target).filter(move |one| one.0 == kind).map(|one| one.1);
-        let mut policies = dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
+        let of_kind = |kind: Kind| {
+            ops.iter()
+                .map(Op::target)
+                .filter(move |one| one.0 == kind)
+                .map(|one| one.1)
+        };
+        let mut policies =
+            dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
         policies.extend(of_kind(Kind::Policy));
         let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
         policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
         let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
         let has_requirement = of_kind(Kind::Requirement).next().is_some();
-        let has_changed_policy =
-            |route: &Route| config.all_policies_of(route).any(|name| policies.contains(name));
+        let has_changed_policy = |route: &Route| {
+            config
+                .all_policies_of(route)
+                .any(|name| policies.contains(name))
+        };
         let routes = if has_requirement || !policies.is_empty() {
             let all = config.routes.iter();
             all.filter(|(name, entry)| {
@@ -45,11 +53,22 @@ impl<'c> Affected<'c> {
             })
             .collect()
         } else {
-            put.iter().filter_map(|name| config.routes.get_key_value(*name)).collect()
+            put.iter()
+                .filter_map(|name| config.routes.get_key_value(*name))
+                .collect()
         };
-        let kept = plan.iter().flat_map(|plan| &plan.policies).filter(|(name, _)| !policies.contains(name));
-        let compiled = kept.map(|(name, policy)| (name.clone(), Some(policy.clone()))).collect();
-        Self { kinds, routes, compiled: RefCell::new(compiled) }
+        let kept = plan
+            .iter()
+            .flat_map(|plan| &plan.policies)
+            .filter(|(name, _)| !policies.contains(name));
+        let compiled = kept
+            .map(|(name, policy)| (name.clone(), Some(policy.clone())))
+            .collect();
+        Self {
+            kinds,
+            routes,
+            compiled: RefCell::new(compiled),
+        }
     }
 
     /// Returns a policy, or `None` if it is missing or not valid. That is reported elsewhere.
@@ -57,9 +76,15 @@ impl<'c> Affected<'c> {
         let PolicyKinds { catalog, config } = self.kinds;
         let compile = || {
             let spec = &config.policies.get(name)?.spec;
-            GroupedPolicy::build(name, spec, None, Compiler::check(catalog, config)).ok().map(Arc::new)
+            GroupedPolicy::build(name, spec, None, Compiler::check(catalog, config))
+                .ok()
+                .map(Arc::new)
         };
-        self.compiled.borrow_mut().entry(name.clone()).or_insert_with(compile).clone()
+        self.compiled
+            .borrow_mut()
+            .entry(name.clone())
+            .or_insert_with(compile)
+            .clone()
     }
 }
 
@@ -70,13 +95,25 @@ pub(super) fn dependent_policies<'c>(
     ops: &[Op],
     kinds: &[Kind],
 ) -> BTreeSet<&'c Name> {
-    let changed: BTreeSet<(Kind, &Name)> =
-        ops.iter().map(Op::target).filter(|(kind, _)| kinds.contains(kind)).collect();
+    let changed: BTreeSet<(Kind, &Name)> = ops
+        .iter()
+        .map(Op::target)
+        .filter(|(kind, _)| kinds.contains(kind))
+        .collect();
     if changed.is_empty() {
         return BTreeSet::new();
     }
     let is_dependent = |policy: &model::Policy| {
-        catalog.references(policy).iter().flatten().any(|named| changed.contains(&(named.kind, &named.name)))
+        catalog
+            .references(policy)
+            .iter()
+            .flatten()
+            .any(|named| changed.contains(&(named.kind, &named.name)))
     };
-    after.policies.iter().filter(|(_, entry)| is_dependent(&entry.spec)).map(|(name, _)| name).collect()
+    after
+        .policies
+        .iter()
+        .filter(|(_, entry)| is_dependent(&entry.spec))
+        .map(|(name, _)| name)
+        .collect()
 }

@@ -21,13 +21,21 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let config = affected.kinds.config;
     let mut warnings = http_fields_for_tcp(config, changed);
-    if config.upstreams.values().any(|entry| entry.spec.sticky.is_some()) {
+    if config
+        .upstreams
+        .values()
+        .any(|entry| entry.spec.sticky.is_some())
+    {
         warnings.extend(broken_sessions(config, changed));
     }
 
-    let Some(of_node) = body_bytes_max else { return warnings };
+    let Some(of_node) = body_bytes_max else {
+        return warnings;
+    };
     for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Policy) {
-        let limit = affected.policy(name).and_then(|policy| policy.declaration().body_bytes_max);
+        let limit = affected
+            .policy(name)
+            .and_then(|policy| policy.declaration().body_bytes_max);
         if limit.is_some_and(|limit| limit > of_node) {
             warnings.push(format!(
                 "policy {name}: the setting body_bytes_max already refuses bodies above {}: raise it",
@@ -43,10 +51,14 @@ fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     for (route, entry) in &config.tcp_routes {
         for (name, _) in entry.spec.weighted_upstreams() {
-            if !changed.contains(&(Kind::TcpRoute, route)) && !changed.contains(&(Kind::Upstream, name)) {
+            if !changed.contains(&(Kind::TcpRoute, route))
+                && !changed.contains(&(Kind::Upstream, name))
+            {
                 continue;
             }
-            let Some(spec) = config.upstreams.get(name).map(|entry| &entry.spec) else { continue };
+            let Some(spec) = config.upstreams.get(name).map(|entry| &entry.spec) else {
+                continue;
+            };
 
             let hashes_requests =
                 matches!(&spec.balance, Balance::Maglev(hashing) if hashing.by != HashKey::Address);
@@ -54,14 +66,35 @@ fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
             for (field, is_set, advice) in [
                 ("sticky", spec.sticky.is_some(), "use maglev by address"),
                 ("balance.maglev.by", hashes_requests, "write address"),
-                ("limits.requests", spec.limits.requests > 0, "use limits.connections"),
-                ("timeout.idle", spec.timeout.idle.is_some(), "use idle_timeout of the route"),
-                ("timeout.response", spec.timeout.response.is_some(), "use idle_timeout of the route"),
-                ("timeout.request", !spec.timeout.request.is_zero(), "use idle_timeout of the route"),
+                (
+                    "limits.requests",
+                    spec.limits.requests > 0,
+                    "use limits.connections",
+                ),
+                (
+                    "timeout.idle",
+                    spec.timeout.idle.is_some(),
+                    "use idle_timeout of the route",
+                ),
+                (
+                    "timeout.response",
+                    spec.timeout.response.is_some(),
+                    "use idle_timeout of the route",
+                ),
+                (
+                    "timeout.request",
+                    !spec.timeout.request.is_zero(),
+                    "use idle_timeout of the route",
+                ),
                 ("hedge", spec.hedge.is_some(), "delete it"),
                 ("token", spec.token.is_some(), "delete it"),
             ] {
-                if is_set && !config.routes.values().any(|entry| calls_upstream(&entry.spec)) {
+                if is_set
+                    && !config
+                        .routes
+                        .values()
+                        .any(|entry| calls_upstream(&entry.spec))
+                {
                     warnings.push(format!(
                         "TCP route {route}: {field} of upstream {name} is only for HTTP: {advice}"
                     ));
@@ -76,14 +109,19 @@ fn http_fields_for_tcp(config: &Config, changed: &Changed<'_>) -> Vec<String> {
 fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
     let is_changed = |name: &Name, route: &Route| {
         changed.contains(&(Kind::Route, name))
-            || route.forwards_to().any(|upstream| changed.contains(&(Kind::Upstream, upstream)))
+            || route
+                .forwards_to()
+                .any(|upstream| changed.contains(&(Kind::Upstream, upstream)))
     };
 
     let mut warnings = Vec::new();
     let mut first_routes = BTreeMap::new();
     for (name, entry) in &config.routes {
         let route: &Route = &entry.spec;
-        let Some(cookie) = route.forwards_to().find_map(|upstream| sticky(config, upstream)) else {
+        let Some(cookie) = route
+            .forwards_to()
+            .find_map(|upstream| sticky(config, upstream))
+        else {
             continue;
         };
         if is_changed(name, route)
@@ -96,7 +134,9 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
 
         let scope = (&route.hosts, &cookie.cookie, &cookie.path);
         let (other_name, other) = *first_routes.entry(scope).or_insert((name, route));
-        if (is_changed(name, route) || is_changed(other_name, other)) && are_separate_services(route, other) {
+        if (is_changed(name, route) || is_changed(other_name, other))
+            && are_separate_services(route, other)
+        {
             warnings.push(format!(
                 "routes {other_name} and {name} overwrite each other's sticky cookie {}: give their upstreams \
                  different cookies",
@@ -122,7 +162,9 @@ fn split_without_sticky<'r>(config: &Config, route: &'r Route) -> Option<&'r Nam
             None => {}
         }
     }
-    let shared = others.into_iter().find(|split| sticky_conditions.contains(&&split.when))?;
+    let shared = others
+        .into_iter()
+        .find(|split| sticky_conditions.contains(&&split.when))?;
     shared.upstream.as_ref()
 }
 
@@ -131,7 +173,9 @@ fn split_without_sticky<'r>(config: &Config, route: &'r Route) -> Option<&'r Nam
 fn are_separate_services(one: &Route, other: &Route) -> bool {
     let paths = one.matches_or_any().map(|matching| &matching.path);
     let has_same_paths = paths.eq(other.matches_or_any().map(|matching| &matching.path));
-    let shares_upstream = one.forwards_to().any(|name| other.forwards_to().any(|own| own == name));
+    let shares_upstream = one
+        .forwards_to()
+        .any(|name| other.forwards_to().any(|own| own == name));
     !has_same_paths && !shares_upstream
 }
 
@@ -144,7 +188,11 @@ mod tests {
     use crate::plan::route::PolicyKinds;
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: canonical(spec),
+        }
     }
 
     #[test]
@@ -161,21 +209,56 @@ mod tests {
         let catalog = policies_standard::standard();
 
         for (kind, spec, expected) in [
-            (Kind::Route, split(json!({"upstream": "plain"})), "give upstream plain `sticky`"),
-            (Kind::Route, split(json!({"upstream": "plain", "when": "false"})), ""),
+            (
+                Kind::Route,
+                split(json!({"upstream": "plain"})),
+                "give upstream plain `sticky`",
+            ),
+            (
+                Kind::Route,
+                split(json!({"upstream": "plain", "when": "false"})),
+                "",
+            ),
             (Kind::Route, split(json!({"upstream": "b"})), ""),
-            (Kind::Route, json!({"upstream": "b", "match": [{"path": {"prefix": "/b"}}]}), "overwrite"),
+            (
+                Kind::Route,
+                json!({"upstream": "b", "match": [{"path": {"prefix": "/b"}}]}),
+                "overwrite",
+            ),
             (Kind::Route, json!({"upstream": "b", "hosts": ["b"]}), ""),
-            (Kind::TcpRoute, json!({"upstream": "b"}), "sticky of upstream b"),
+            (
+                Kind::TcpRoute,
+                json!({"upstream": "b"}),
+                "sticky of upstream b",
+            ),
             (Kind::TcpRoute, json!({"upstream": "a"}), ""),
-            (Kind::Policy, json!({"type": "body-limit", "max": "2KiB"}), "above 1KiB"),
-            (Kind::Policy, json!({"type": "body-limit", "max": "1KiB"}), ""),
+            (
+                Kind::Policy,
+                json!({"type": "body-limit", "max": "2KiB"}),
+                "above 1KiB",
+            ),
+            (
+                Kind::Policy,
+                json!({"type": "body-limit", "max": "1KiB"}),
+                "",
+            ),
         ] {
             let ops = [put(kind, "x", &spec)];
             let config = before.with_ops(&ops);
-            let affected = Affected::new(PolicyKinds { catalog: &catalog, config: &config }, &ops, None);
-            let found = warnings(&affected, &ops.iter().map(Op::target).collect(), Some(1024)).concat();
-            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{spec}: {found}");
+            let affected = Affected::new(
+                PolicyKinds {
+                    catalog: &catalog,
+                    config: &config,
+                },
+                &ops,
+                None,
+            );
+            let found =
+                warnings(&affected, &ops.iter().map(Op::target).collect(), Some(1024)).concat();
+            assert!(
+                found.contains(expected) && found.is_empty() == expected.is_empty(),
+                "{spec}: {found}"
+            );
         }
     }
 }

@@ -17,13 +17,20 @@ pub(super) use self::mtls::wider_routes;
 use crate::plan::{affected::Affected, route::PolicyKinds};
 
 /// Checks the certificates that a change of the config `before` puts, and its effects on mTLS.
-pub(super) fn check(before: &Config, affected: &Affected<'_>, change: &Change, violations: &mut Violations) {
+pub(super) fn check(
+    before: &Config,
+    affected: &Affected<'_>,
+    change: &Change,
+    violations: &mut Violations,
+) {
     let after = affected.kinds.config;
     let known = violations.len();
     // While these are alive, their revocation lists are not parsed again.
     let mut compiled = Vec::new();
     for name in change.put_names(Kind::Certificate) {
-        let Some(entry) = after.certificates.get(name) else { continue };
+        let Some(entry) = after.certificates.get(name) else {
+            continue;
+        };
         match certificate::compile(name, &entry.spec, &Tickets::off()) {
             Ok(served) => compiled.push(served),
             Err(more) => violations.extend(more),
@@ -42,16 +49,29 @@ pub(super) fn check(before: &Config, affected: &Affected<'_>, change: &Change, v
 fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Violations) {
     for diff in before.certificates.diff(&after.certificates) {
         let name = diff.name();
-        let old = before.certificates.get(name).and_then(|entry| entry.spec.client.as_ref());
-        let Some(old) = old.filter(|old| !old.crl.is_empty()) else { continue };
-        let new = after.certificates.get(name).and_then(|entry| entry.spec.client.as_ref());
+        let old = before
+            .certificates
+            .get(name)
+            .and_then(|entry| entry.spec.client.as_ref());
+        let Some(old) = old.filter(|old| !old.crl.is_empty()) else {
+            continue;
+        };
+        let new = after
+            .certificates
+            .get(name)
+            .and_then(|entry| entry.spec.client.as_ref());
         if new.is_some_and(|new| new.crl.is_empty() || new == old) {
             continue;
         }
 
-        let remaining: Vec<&ClientAuth> =
-            after.certificates.values().filter_map(|entry| entry.spec.client.as_ref()).collect();
-        let Some(lost) = find_lost_crl(old, &remaining) else { continue };
+        let remaining: Vec<&ClientAuth> = after
+            .certificates
+            .values()
+            .filter_map(|entry| entry.spec.client.as_ref())
+            .collect();
+        let Some(lost) = find_lost_crl(old, &remaining) else {
+            continue;
+        };
         let advice = match new {
             Some(_) => "Put the current lists of all CAs into one file",
             None => "First give the list to another certificate that trusts this CA",
@@ -72,12 +92,21 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
     }
 
     let after = before.with_ops(ops);
-    let affected = Affected::new(PolicyKinds { catalog, config: &after }, &[], None);
+    let affected = Affected::new(
+        PolicyKinds {
+            catalog,
+            config: &after,
+        },
+        &[],
+        None,
+    );
     let mut warnings = mtls::review(before, &affected, ops).warnings;
 
     let now_s = base::clock::unix_s();
     for diff in before.certificates.diff(&after.certificates) {
-        let Diff::Put(name, old, new) = diff else { continue };
+        let Diff::Put(name, old, new) = diff else {
+            continue;
+        };
         if new.spec.default
             && old.is_none_or(|old| !old.spec.default)
             && let Some((other, _)) = before
@@ -85,14 +114,21 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
                 .iter()
                 .find(|(other, entry)| entry.spec.default && !other.belongs_to_controller())
         {
-            warnings
-                .push(format!("certificate {other} is a default too: clients get the one that expires last"));
+            warnings.push(format!(
+                "certificate {other} is a default too: clients get the one that expires last"
+            ));
         }
 
-        let Some(chain) = ChainInfo::read(&new.spec) else { continue };
-        let replaced = old.map(|old| &*old.spec).or_else(|| find_rival(before, &new.spec));
+        let Some(chain) = ChainInfo::read(&new.spec) else {
+            continue;
+        };
+        let replaced = old
+            .map(|old| &*old.spec)
+            .or_else(|| find_rival(before, &new.spec));
         let old_chain = replaced.and_then(ChainInfo::read);
-        let risk = chain.find_risk(old_chain.as_ref(), now_s).map(str::to_owned);
+        let risk = chain
+            .find_risk(old_chain.as_ref(), now_s)
+            .map(str::to_owned);
         if let Some(reason) = risk.or_else(|| chain.find_fault(&new.spec.hosts, now_s)) {
             warnings.push(format!("clients may refuse certificate {name}: {reason}"));
         }
@@ -103,10 +139,14 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
 /// Returns a certificate that serves one of the hosts of `new`, as before a renewal under a new name.
 fn find_rival<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
     let known = hosts::Hosts::new(config);
-    hosts::served_by(new).iter().find_map(|host| Some(known.by_host.get(host)?.first()?.spec))
+    hosts::served_by(new)
+        .iter()
+        .find_map(|host| Some(known.by_host.get(host)?.first()?.spec))
 }
 
 /// True if the operations put or delete a certificate that is not from Kubernetes.
 fn changes_own_certificate(ops: &[Op]) -> bool {
-    ops.iter().map(Op::target).any(|(kind, name)| kind == Kind::Certificate && !name.belongs_to_controller())
+    ops.iter()
+        .map(Op::target)
+        .any(|(kind, name)| kind == Kind::Certificate && !name.belongs_to_controller())
 }

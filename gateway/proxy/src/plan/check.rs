@@ -36,27 +36,47 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
 }
 
 /// Like [`check`], where `after` is `config` with the change applied.
-pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change: &Change) -> Vec<Violation> {
+pub fn check_applied(
+    catalog: &Catalog,
+    config: &Config,
+    after: &Config,
+    change: &Change,
+) -> Vec<Violation> {
     let mut violations = Violations::default();
     // A secret can be too short, a member can have a type that does not fit, and an upstream can
     // lose HTTP/2.
-    let referenced = [Kind::Secret, Kind::Policy, Kind::Schema, Kind::RuleSet, Kind::Upstream];
+    let referenced = [
+        Kind::Secret,
+        Kind::Policy,
+        Kind::Schema,
+        Kind::RuleSet,
+        Kind::Upstream,
+    ];
     let mut policies = dependent_policies(catalog, after, &change.ops, &referenced);
     let mut has_changed_sinks = false;
     for op in &change.ops {
-        let Op::Put { kind, name, .. } = op else { continue };
+        let Op::Put { kind, name, .. } = op else {
+            continue;
+        };
         if let Some(unreadable) = after.unreadable.get(&(*kind, name.clone())) {
-            violations.add(format!("{}.{name}", kind.plural()), unreadable.error.clone());
+            violations.add(
+                format!("{}.{name}", kind.plural()),
+                unreadable.error.clone(),
+            );
             continue;
         }
-        catalog
-            .iter()
-            .for_each(|policy_type| (policy_type.check_object)(*kind, name, after, &mut violations));
+        catalog.iter().for_each(|policy_type| {
+            (policy_type.check_object)(*kind, name, after, &mut violations)
+        });
         match kind {
             Kind::Upstream => check_upstream(after, name, &mut violations),
             Kind::Policy => policies.extend([name]),
             Kind::Group => {
-                for policy in after.groups.get(name).into_iter().flat_map(|entry| entry.spec.policies.keys())
+                for policy in after
+                    .groups
+                    .get(name)
+                    .into_iter()
+                    .flat_map(|entry| entry.spec.policies.keys())
                 {
                     if after.policies.contains_key(policy) {
                         policies.insert(policy);
@@ -74,7 +94,10 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
                 }
             }
             Kind::Schema => {
-                let set = after.schemas.get(name).map(|entry| packed::unpack(&entry.spec));
+                let set = after
+                    .schemas
+                    .get(name)
+                    .map(|entry| packed::unpack(&entry.spec));
                 if let Some(Err(reason)) = set {
                     violations.add(format!("schemas.{name}"), reason);
                 }
@@ -91,7 +114,9 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
             | Kind::Sso => {}
         }
     }
-    policies.into_iter().for_each(|name| check_policy(catalog, after, name, &mut violations));
+    policies
+        .into_iter()
+        .for_each(|name| check_policy(catalog, after, name, &mut violations));
     violations.extend(review_policies(catalog, config, after, &change.ops));
     if has_changed_sinks {
         // Headers of sinks can contain secrets.
@@ -99,7 +124,14 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
     }
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
-    let affected = Affected::new(PolicyKinds { catalog, config: after }, &change.ops, None);
+    let affected = Affected::new(
+        PolicyKinds {
+            catalog,
+            config: after,
+        },
+        &change.ops,
+        None,
+    );
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
     let mut violations = violations.into_vec();
@@ -110,17 +142,34 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
 
 /// Returns the refusals of the policy types. An error in a stored policy does not block an addition
 /// to its deny list, because a freeze allows that addition, but not the correction.
-fn review_policies(catalog: &Catalog, before: &Config, after: &Config, ops: &[Op]) -> Vec<Violation> {
+fn review_policies(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    ops: &[Op],
+) -> Vec<Violation> {
     let mut refusals = catalog.review(after, ops).refusals;
-    if !refusals.is_empty() && ops.iter().all(|op| before.only_revokes_access(op, catalog, 0)) {
+    if !refusals.is_empty()
+        && ops
+            .iter()
+            .all(|op| before.only_revokes_access(op, catalog, 0))
+    {
         let stored = catalog.review(before, ops).refusals;
         refusals.retain(|refusal| !stored.contains(refusal));
     }
     refusals
 }
 
-fn check_route(catalog: &Catalog, before: &Config, after: &Config, name: &Name, violations: &mut Violations) {
-    let Some(entry) = after.routes.get(name) else { return };
+fn check_route(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    name: &Name,
+    violations: &mut Violations,
+) {
+    let Some(entry) = after.routes.get(name) else {
+        return;
+    };
     generated::check_headers(name, &entry.spec, violations);
     passed_canary::check(before, after, name, violations);
     if let Err(more) = install::compile_route(catalog, name, entry, after) {
@@ -129,14 +178,19 @@ fn check_route(catalog: &Catalog, before: &Config, after: &Config, name: &Name, 
 }
 
 fn check_registry(after: &Config, name: &Name, violations: &mut Violations) {
-    let ca = after.registries.get(name).and_then(|entry| entry.spec.ca.as_deref());
+    let ca = after
+        .registries
+        .get(name)
+        .and_then(|entry| entry.spec.ca.as_deref());
     if let Some(Err(error)) = ca.map(tls::roots::read_trusted) {
         violations.add(format!("registries.{name}.ca"), error);
     }
 }
 
 fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
-    let Some(entry) = after.upstreams.get(name) else { return };
+    let Some(entry) = after.upstreams.get(name) else {
+        return;
+    };
     for (index, target) in entry.spec.targets.iter().enumerate() {
         if let Some(address) = &target.address
             && TargetHost::parse(address).is_none()
@@ -160,7 +214,12 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
 }
 
 /// Checks that upstreams and routes can send the new values of their secrets.
-fn check_users_of_secrets(catalog: &Catalog, after: &Config, change: &Change, violations: &mut Violations) {
+fn check_users_of_secrets(
+    catalog: &Catalog,
+    after: &Config,
+    change: &Change,
+    violations: &mut Violations,
+) {
     let put: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
     if put.is_empty() {
         return;
@@ -179,7 +238,9 @@ fn check_users_of_secrets(catalog: &Catalog, after: &Config, change: &Change, vi
 
 /// Checks a policy and its overrides by groups.
 fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut Violations) {
-    let Some(entry) = after.policies.get(name) else { return };
+    let Some(entry) = after.policies.get(name) else {
+        return;
+    };
     let compiler = Compiler::check(catalog, after);
     // Keep the base policy alive, so that its overrides share its compiled files.
     let base = match compiler.build(name, &entry.spec) {
@@ -187,8 +248,13 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
         Err(more) => return violations.extend(more),
     };
     for upstream in &base.declaration().http2_upstreams {
-        if after.upstreams.get(upstream).is_some_and(|entry| entry.spec.protocol != Protocol::Http2) {
-            let message = format!("must be http2, because the policy {name} calls this upstream with HTTP/2");
+        if after
+            .upstreams
+            .get(upstream)
+            .is_some_and(|entry| entry.spec.protocol != Protocol::Http2)
+        {
+            let message =
+                format!("must be http2, because the policy {name} calls this upstream with HTTP/2");
             violations.add(format!("upstreams.{upstream}.protocol"), message);
         }
     }
@@ -216,7 +282,13 @@ fn check_routes_of_policies(
     if put.is_empty() && requirements.is_empty() {
         return;
     }
-    required::check(&PolicyKinds { catalog, config: after }, violations);
+    required::check(
+        &PolicyKinds {
+            catalog,
+            config: after,
+        },
+        violations,
+    );
     if let Err(more) = OwnRoutes::compile(catalog, after) {
         violations.extend(more);
     }
@@ -245,22 +317,47 @@ mod tests {
     }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: doc.as_bytes().into(),
+        }
     }
 
     #[test]
     fn all_violations_are_reported_with_their_paths() {
         let ops = vec![
             put(Kind::Upstream, "u", r#"{"targets":[{"address":"nope"}]}"#),
-            put(Kind::Policy, "keys", r#"{"type":"api-key","in":{"header":"a b"}}"#),
+            put(
+                Kind::Policy,
+                "keys",
+                r#"{"type":"api-key","in":{"header":"a b"}}"#,
+            ),
             put(Kind::Policy, "limit", r#"{"type":"nope"}"#),
             put(Kind::Policy, "more", r#"{"type":"api-key","inn":1}"#),
             put(Kind::Policy, "good", r#"{"type":"api-key"}"#),
-            put(Kind::Group, "gold", r#"{"policies":{"good":{"hide":false}}}"#),
-            put(Kind::Route, "r", r#"{"match":[{"path":{"regex":"("}}],"upstream":"u"}"#),
+            put(
+                Kind::Group,
+                "gold",
+                r#"{"policies":{"good":{"hide":false}}}"#,
+            ),
+            put(
+                Kind::Route,
+                "r",
+                r#"{"match":[{"path":{"regex":"("}}],"upstream":"u"}"#,
+            ),
         ];
-        let violations = check(&Config::default(), &Change { base: Default::default(), ops });
-        let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
+        let violations = check(
+            &Config::default(),
+            &Change {
+                base: Default::default(),
+                ops,
+            },
+        );
+        let paths: Vec<&str> = violations
+            .iter()
+            .map(|violation| &*violation.path)
+            .collect();
         assert_eq!(
             paths,
             [
@@ -282,10 +379,20 @@ mod tests {
             (r#"["10.0.0.0/8"]"#, r#"["10.0.0.1","0.0.0.0/0"]"#, false),
         ] {
             let policy = |deny: &str| {
-                put(Kind::Policy, "p", &format!(r#"{{"type":"ip","allow":{allow},"deny":{deny}}}"#))
+                put(
+                    Kind::Policy,
+                    "p",
+                    &format!(r#"{{"type":"ip","allow":{allow},"deny":{deny}}}"#),
+                )
             };
             let config = Config::default().with_ops(&[policy(r#"["10.0.0.1"]"#)]);
-            let violations = check(&config, &Change { base: config.revision, ops: vec![policy(deny)] });
+            let violations = check(
+                &config,
+                &Change {
+                    base: config.revision,
+                    ops: vec![policy(deny)],
+                },
+            );
             assert_eq!(violations.is_empty(), is_accepted, "{deny}: {violations:?}");
         }
     }
@@ -294,18 +401,48 @@ mod tests {
     fn steps_can_only_have_some_types_of_policies() {
         let route = r#"{"compose":{"steps":{"a":{"upstream":"u","policies":["p"]}}}}"#;
         let ops = [
-            put(Kind::Upstream, "u", r#"{"targets":[{"address":"10.0.0.1:80"}]}"#),
-            put(Kind::Policy, "p", r#"{"type":"transform","request":{"edit":{"remove":["a"]}}}"#),
+            put(
+                Kind::Upstream,
+                "u",
+                r#"{"targets":[{"address":"10.0.0.1:80"}]}"#,
+            ),
+            put(
+                Kind::Policy,
+                "p",
+                r#"{"type":"transform","request":{"edit":{"remove":["a"]}}}"#,
+            ),
             put(Kind::Route, "r", route),
         ];
         let mut config = Config::default();
-        assert_eq!(check(&config, &Change { base: Default::default(), ops: ops.to_vec() }), []);
-        config.apply(&Change { base: config.revision, ops: ops.to_vec() });
+        assert_eq!(
+            check(
+                &config,
+                &Change {
+                    base: Default::default(),
+                    ops: ops.to_vec()
+                }
+            ),
+            []
+        );
+        config.apply(&Change {
+            base: config.revision,
+            ops: ops.to_vec(),
+        });
         let retyped = put(Kind::Policy, "p", r#"{"type":"api-key"}"#);
-        let violations = check(&config, &Change { base: Default::default(), ops: vec![retyped] });
+        let violations = check(
+            &config,
+            &Change {
+                base: Default::default(),
+                ops: vec![retyped],
+            },
+        );
         assert_eq!(violations.len(), 1, "{violations:?}");
         assert_eq!(violations[0].path, "routes.r.compose.steps.a.policies[0]");
-        assert!(violations[0].message.contains("p has the type api-key, but steps can only have cache"));
+        assert!(
+            violations[0]
+                .message
+                .contains("p has the type api-key, but steps can only have cache")
+        );
     }
 
     /// Every config that passes the checks must be installable: nodes keep the previous one otherwise.
@@ -314,13 +451,22 @@ mod tests {
         let mut config = Config::default();
         let ops = vec![
             put(Kind::Policy, "p", r#"{"type":"compress"}"#),
-            put(Kind::Route, "r", r#"{"policies":["p"],"respond":{"status":200}}"#),
+            put(
+                Kind::Route,
+                "r",
+                r#"{"policies":["p"],"respond":{"status":200}}"#,
+            ),
         ];
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         let issuer = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#;
         let resource = |url: &str| {
             let keys = r#"{"set":{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}}"#;
-            format!(r#"{{"type":"jwt","issuer":"i","audience":["a"],"keys":{keys},"resource":"{url}"}}"#)
+            format!(
+                r#"{{"type":"jwt","issuer":"i","audience":["a"],"keys":{keys},"resource":"{url}"}}"#
+            )
         };
         for (name, policy, path) in [
             ("p", issuer.to_owned(), "routes.r.policies[0]"),
@@ -329,11 +475,27 @@ mod tests {
             ("q", resource("https://a.example/a"), ""),
         ] {
             let op = put(Kind::Policy, name, &policy);
-            let violations = check(&config, &Change { base: Default::default(), ops: vec![op.clone()] });
-            let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
-            assert_eq!(paths, path.split_terminator(' ').collect::<Vec<_>>(), "{policy}");
+            let violations = check(
+                &config,
+                &Change {
+                    base: Default::default(),
+                    ops: vec![op.clone()],
+                },
+            );
+            let paths: Vec<&str> = violations
+                .iter()
+                .map(|violation| &*violation.path)
+                .collect();
+            assert_eq!(
+                paths,
+                path.split_terminator(' ').collect::<Vec<_>>(),
+                "{policy}"
+            );
             let mut after = config.clone();
-            after.apply(&Change { base: after.revision, ops: vec![op] });
+            after.apply(&Change {
+                base: after.revision,
+                ops: vec![op],
+            });
             let is_installed = crate::plan::Plan::empty().install(&after).is_ok();
             assert_eq!(is_installed, violations.is_empty(), "{policy}");
         }
@@ -345,11 +507,27 @@ mod tests {
         let headers = r#""headers":{"k":{"secret":"s"}}"#;
         let targets = r#""targets":[{"address":"10.0.0.1:80"}]"#;
         for (kind, fields, path) in [
-            (Kind::Sink, format!(r#""type":"otlp","upstream":"u","audit":true,{headers}"#), "headers"),
+            (
+                Kind::Sink,
+                format!(r#""type":"otlp","upstream":"u","audit":true,{headers}"#),
+                "headers",
+            ),
             (Kind::Upstream, format!("{targets},{headers}"), "headers"),
-            (Kind::Policy, format!(r#""type":"transform",{set}"#), "request.headers.set"),
-            (Kind::Policy, format!(r#""type":"soap",{set}"#), "request.headers.set"),
-            (Kind::Route, format!(r#""upstream":"u",{set}"#), "request.headers.set"),
+            (
+                Kind::Policy,
+                format!(r#""type":"transform",{set}"#),
+                "request.headers.set",
+            ),
+            (
+                Kind::Policy,
+                format!(r#""type":"soap",{set}"#),
+                "request.headers.set",
+            ),
+            (
+                Kind::Route,
+                format!(r#""upstream":"u",{set}"#),
+                "request.headers.set",
+            ),
             (
                 Kind::Route,
                 format!(r#""upstreams":[{{"upstream":"u",{set}}}]"#),
@@ -372,21 +550,47 @@ mod tests {
                 put(kind, "x", &format!("{{{fields}}}")),
             ];
             let mut config = Config::default();
-            config.apply(&Change { base: config.revision, ops });
+            config.apply(&Change {
+                base: config.revision,
+                ops,
+            });
             let path = format!("{}.x.{path}.k", kind.plural());
             for value in [r#"{"value":"hush\nb"}"#, r#"{"value":"hush "}"#] {
                 let ops = vec![put(Kind::Secret, "s", value)];
-                let violations = check(&config, &Change { base: config.revision, ops });
-                assert!(violations.iter().any(|one| one.path == path), "{path}: {violations:?}");
-                assert!(violations.iter().all(|one| !one.message.contains("hush")), "{violations:?}");
+                let violations = check(
+                    &config,
+                    &Change {
+                        base: config.revision,
+                        ops,
+                    },
+                );
+                assert!(
+                    violations.iter().any(|one| one.path == path),
+                    "{path}: {violations:?}"
+                );
+                assert!(
+                    violations.iter().all(|one| !one.message.contains("hush")),
+                    "{violations:?}"
+                );
             }
-            let ops = vec![Op::Delete { kind: Kind::Secret, name: Name::new("s").unwrap() }];
+            let ops = vec![Op::Delete {
+                kind: Kind::Secret,
+                name: Name::new("s").unwrap(),
+            }];
             let violations = model::check::check(
                 &config,
-                &Change { base: config.revision, ops },
+                &Change {
+                    base: config.revision,
+                    ops,
+                },
                 &policies_standard::standard(),
             );
-            assert!(violations[0].message.contains(&format!("still used by {path}")), "{violations:?}");
+            assert!(
+                violations[0]
+                    .message
+                    .contains(&format!("still used by {path}")),
+                "{violations:?}"
+            );
         }
     }
 
@@ -395,21 +599,57 @@ mod tests {
         let set = r#""response":{"headers":{"set":{"k":{"secret":"s"}}}}"#;
         let ops = vec![
             put(Kind::Secret, "s", r#"{"value":"a"}"#),
-            put(Kind::Policy, "p", &format!(r#"{{"type":"transform",{set}}}"#)),
-            put(Kind::Route, "r", &format!(r#"{{"upstreams":[{{"upstream":"u",{set}}}],{set}}}"#)),
+            put(
+                Kind::Policy,
+                "p",
+                &format!(r#"{{"type":"transform",{set}}}"#),
+            ),
+            put(
+                Kind::Route,
+                "r",
+                &format!(r#"{{"upstreams":[{{"upstream":"u",{set}}}],{set}}}"#),
+            ),
         ];
-        let violations = check(&Config::default(), &Change { base: Default::default(), ops });
+        let violations = check(
+            &Config::default(),
+            &Change {
+                base: Default::default(),
+                ops,
+            },
+        );
         assert_eq!(violations.len(), 3, "{violations:?}");
-        assert!(violations.iter().all(|one| one.message.contains("clients would get it")), "{violations:?}");
+        assert!(
+            violations
+                .iter()
+                .all(|one| one.message.contains("clients would get it")),
+            "{violations:?}"
+        );
     }
 
     #[test]
     fn a_valid_change_has_no_violations() {
         let ops = vec![
-            put(Kind::Upstream, "u", r#"{"targets":[{"address":"10.0.0.1:80"}]}"#),
-            put(Kind::Policy, "keys", r#"{"type":"api-key","in":"bearer","allow":{"groups":["gold"]}}"#),
+            put(
+                Kind::Upstream,
+                "u",
+                r#"{"targets":[{"address":"10.0.0.1:80"}]}"#,
+            ),
+            put(
+                Kind::Policy,
+                "keys",
+                r#"{"type":"api-key","in":"bearer","allow":{"groups":["gold"]}}"#,
+            ),
             put(Kind::Route, "r", r#"{"policies":["keys"],"upstream":"u"}"#),
         ];
-        assert_eq!(check(&Config::default(), &Change { base: Default::default(), ops }), []);
+        assert_eq!(
+            check(
+                &Config::default(),
+                &Change {
+                    base: Default::default(),
+                    ops
+                }
+            ),
+            []
+        );
     }
 }

@@ -99,8 +99,10 @@ impl Composition {
         let before = violations.len();
         if spec.steps.len() > StepSet::STEPS_MAX {
             let (have, most) = (spec.steps.len(), StepSet::STEPS_MAX);
-            violations
-                .add(format!("{path}.steps"), format!("has {have} items, but at most {most} are allowed"));
+            violations.add(
+                format!("{path}.steps"),
+                format!("has {have} items, but at most {most} are allowed"),
+            );
             return None;
         }
         let variables = Variables::new(route);
@@ -109,10 +111,25 @@ impl Composition {
         let (mut steps, mut facts) = (Vec::with_capacity(spec.steps.len()), Vec::new());
         for (at, (name, step)) in spec.steps.iter().enumerate() {
             reader.begin(Some(at));
-            steps.extend(PlannedStep::compile(name, step, &format!("{path}.steps.{name}"), &mut reader));
-            let after = spec.steps.keys().enumerate().filter(|(_, other)| step.after.contains(other));
-            let needs = after.fold(reader.needs, |needs, (other, _)| needs.with(StepSet::of(other)));
-            facts.push(StepConstraints { needs, writes: !step.is_safe(), optional: step.optional });
+            steps.extend(PlannedStep::compile(
+                name,
+                step,
+                &format!("{path}.steps.{name}"),
+                &mut reader,
+            ));
+            let after = spec
+                .steps
+                .keys()
+                .enumerate()
+                .filter(|(_, other)| step.after.contains(other));
+            let needs = after.fold(reader.needs, |needs, (other, _)| {
+                needs.with(StepSet::of(other))
+            });
+            facts.push(StepConstraints {
+                needs,
+                writes: !step.is_safe(),
+                optional: step.optional,
+            });
         }
         reader.begin(None);
         let respond = spec
@@ -122,11 +139,22 @@ impl Composition {
         let uses = reader.uses;
         let waits = order(spec, &facts, path, violations);
         let credentials = |name: &HeaderName| model::credential::is_credential(name.as_str());
-        let sent: Vec<HeaderName> = steps.iter().flat_map(|step| step.send.iter().cloned()).collect();
-        let mut vary: Vec<_> = sent.iter().filter(|name| !credentials(name)).cloned().collect();
+        let sent: Vec<HeaderName> = steps
+            .iter()
+            .flat_map(|step| step.send.iter().cloned())
+            .collect();
+        let mut vary: Vec<_> = sent
+            .iter()
+            .filter(|name| !credentials(name))
+            .cloned()
+            .collect();
         vary.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
         vary.dedup();
-        let of_sent = if sent.iter().any(credentials) { Dependence::Caller } else { Dependence::None };
+        let of_sent = if sent.iter().any(credentials) {
+            Dependence::Caller
+        } else {
+            Dependence::None
+        };
         let counts = Arc::new(Counts::new(steps.len()));
         let compiled = Self {
             steps: steps.into(),
@@ -147,7 +175,12 @@ impl Composition {
 
     /// Reuses the counters of an earlier version that has the same steps.
     pub(crate) fn keep_counts(&mut self, old: &Self) {
-        if self.steps.iter().map(|step| &step.name).eq(old.steps.iter().map(|step| &step.name)) {
+        if self
+            .steps
+            .iter()
+            .map(|step| &step.name)
+            .eq(old.steps.iter().map(|step| &step.name))
+        {
             self.counts = old.counts.clone();
         }
     }
@@ -175,8 +208,15 @@ impl Respond {
             reader.header(path, name, &model::TextOrSecret::Text(text.clone()))
         };
         let headers = spec.headers.iter().filter_map(header).collect();
-        let body = spec.body.as_ref().and_then(|text| reader.program(&format!("{path}.body"), text));
-        Self { status, headers, body }
+        let body = spec
+            .body
+            .as_ref()
+            .and_then(|text| reader.program(&format!("{path}.body"), text));
+        Self {
+            status,
+            headers,
+            body,
+        }
     }
 }
 
@@ -191,9 +231,16 @@ fn order(
     match graph::order(facts) {
         Ok(waits) => Some(waits),
         Err(OrderError::Cycle(steps)) => {
-            let cycle: Vec<&str> = steps.iter().chain(steps.first()).map(|step| names[*step]).collect();
+            let cycle: Vec<&str> = steps
+                .iter()
+                .chain(steps.first())
+                .map(|step| names[*step])
+                .collect();
             let first = cycle.first().copied().unwrap_or_default();
-            let message = format!("needs itself: {}. Remove one of these references", cycle.join(" → "));
+            let message = format!(
+                "needs itself: {}. Remove one of these references",
+                cycle.join(" → ")
+            );
             violations.add(format!("{path}.steps.{first}"), message);
             None
         }

@@ -55,7 +55,10 @@ impl Plan {
 
     /// Like [`explain`](Self::explain), but hides config values that this role may not see.
     pub(crate) fn explain_for(&self, request: &ExplainRequest, role: Role) -> Explanation {
-        let mut explanation = Explanation { revision: self.revision(), ..Explanation::default() };
+        let mut explanation = Explanation {
+            revision: self.revision(),
+            ..Explanation::default()
+        };
         let parsed = match ParsedRequest::read(request, &self.limits) {
             Ok(parsed) => parsed,
             Err((why, refused)) => {
@@ -63,7 +66,13 @@ impl Plan {
                 return explanation;
             }
         };
-        let ParsedRequest { host, path: sent, headers, arrival, .. } = &parsed;
+        let ParsedRequest {
+            host,
+            path: sent,
+            headers,
+            arrival,
+            ..
+        } = &parsed;
         let (matched, path) = match self.find(&parsed.head(), sent, &mut Reading::default()) {
             Ok((matched, path)) => (Some(matched), path),
             Err(Unrouted::NoRoute) => (None, path::normalise(sent).unwrap_or(Cow::Borrowed(sent))),
@@ -75,20 +84,28 @@ impl Plan {
         };
         // The patterns of routes with `raw_path` are compared with an equivalent path.
         let is_raw = matched.is_some_and(|matched| matched.route.raw_path);
-        let compared = RawPath::read(&path).ok().filter(|_| is_raw).map(|raw| raw.equivalent);
+        let compared = RawPath::read(&path)
+            .ok()
+            .filter(|_| is_raw)
+            .map(|raw| raw.equivalent);
         // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
         let methods = matched.map(|matched| matched.route.matches[matched.index].methods());
-        let is_get =
-            methods.is_some_and(|methods| methods.contains(&get) && !methods.contains(&parsed.method));
+        let is_get = methods
+            .is_some_and(|methods| methods.contains(&get) && !methods.contains(&parsed.method));
         let method = if is_get { &get } else { &parsed.method };
-        let head = Head { method, path: compared.as_deref().unwrap_or(&path), ..parsed.head() };
+        let head = Head {
+            method,
+            path: compared.as_deref().unwrap_or(&path),
+            ..parsed.head()
+        };
         if let Some(matched) = matched {
             explanation.route = Some(matched.route.name.clone());
             if matched.route.https_redirect && arrival.scheme(headers) == Scheme::Http {
                 explanation.action = Some("redirect to https with 308".to_owned());
             } else if self.bypasses_mtls(&parsed.head(), matched) {
-                explanation.refused = Some("the host needs HTTPS with a client certificate".to_owned());
+                explanation.refused =
+                    Some("the host needs HTTPS with a client certificate".to_owned());
                 explanation.reason = reason(Reason::MtlsRequired);
             } else {
                 explanation.policies = self.unchecked_policies(matched, host, &path);
@@ -100,7 +117,9 @@ impl Plan {
         }
         (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
         if arrival.listener == Listener::ProxyTls {
-            let through = self.tcp.for_tls(Some(host), &self.certificates, &self.router);
+            let through = self
+                .tcp
+                .for_tls(Some(host), &self.certificates, &self.router);
             explanation.tcp_route = through.map(|route| route.name.clone());
         }
         explanation.host.clone_from(host);
@@ -108,8 +127,18 @@ impl Plan {
         explanation
     }
 
-    fn unchecked_policies(&self, matched: Matched<'_>, host: &str, path: &str) -> Vec<ExplainedPolicy> {
-        let kind = |name: &Name| self.config.policies.get(name).map(|entry| entry.spec.kind.clone());
+    fn unchecked_policies(
+        &self,
+        matched: Matched<'_>,
+        host: &str,
+        path: &str,
+    ) -> Vec<ExplainedPolicy> {
+        let kind = |name: &Name| {
+            self.config
+                .policies
+                .get(name)
+                .map(|entry| entry.spec.kind.clone())
+        };
         let unchecked = |name: &Name| ExplainedPolicy {
             name: name.clone(),
             kind: kind(name).unwrap_or_default(),
@@ -127,14 +156,24 @@ impl Plan {
     fn candidates(&self, head: &Head<'_>, role: Role) -> (Vec<Candidate>, usize) {
         let mut examined = Vec::new();
         for route in self.routes.values() {
-            for host in route.hosts().map(host::pattern).filter(|host| host_matches(host, head.host)) {
+            for host in route
+                .hosts()
+                .map(host::pattern)
+                .filter(|host| host_matches(host, head.host))
+            {
                 for (index, matcher) in route.matches.iter().enumerate() {
                     let distance = if matcher.path.matches(head.path) {
                         0
                     } else {
                         2 - u8::from(matcher.path.first_segment() == head.path.split('/').nth(1))
                     };
-                    examined.push(ExaminedMatch { host: host.clone(), route, index, failed: None, distance });
+                    examined.push(ExaminedMatch {
+                        host: host.clone(),
+                        route,
+                        index,
+                        failed: None,
+                        distance,
+                    });
                 }
             }
         }
@@ -146,8 +185,9 @@ impl Plan {
             one.failed = one.route.matches[one.index].explain_mismatch(head, role);
             if !one.route.is_attached(head) {
                 let (listener, host) = (head.arrival.listener.as_str(), head.host);
-                one.failed =
-                    Some(format!("not attached to a Gateway's listener that owns {host} on {listener}"));
+                one.failed = Some(format!(
+                    "not attached to a Gateway's listener that owns {host} on {listener}"
+                ));
             }
         }
         // The first match wins. Later ones are outranked.
@@ -159,7 +199,13 @@ impl Plan {
                 _ => {}
             }
         }
-        (examined.into_iter().map(|one| one.into_candidate(role)).collect(), left_out)
+        (
+            examined
+                .into_iter()
+                .map(|one| one.into_candidate(role))
+                .collect(),
+            left_out,
+        )
     }
 }
 
@@ -171,11 +217,16 @@ impl ExaminedMatch<'_> {
             (one.host.is_empty(), wildcard, usize::MAX - one.host.len())
         };
         let by_rank = rank(self).cmp(&rank(other));
-        by_rank.then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))
+        by_rank
+            .then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))
     }
 
     fn into_candidate(self, role: Role) -> Candidate {
-        let host = if self.host.is_empty() { "any host" } else { &self.host };
+        let host = if self.host.is_empty() {
+            "any host"
+        } else {
+            &self.host
+        };
         let matcher = format!("{host} {}", self.route.matches[self.index].describe(role));
         Candidate {
             route: self.route.name.clone(),
@@ -194,14 +245,19 @@ fn reason(reason: Reason) -> Option<String> {
 /// True if an exact, wildcard or empty pattern matches this host.
 pub(crate) fn host_matches(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*') {
-        Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix) && !host.starts_with('.'),
+        Some(suffix) => {
+            host.len() > suffix.len() && host.ends_with(suffix) && !host.starts_with('.')
+        }
         None => pattern.is_empty() || pattern == host,
     }
 }
 
 impl ParsedRequest {
     /// Parses the request like the proxy. Returns the reason and a message if the proxy would reject it.
-    pub(crate) fn read(request: &ExplainRequest, limits: &Limits) -> Result<Self, (Reason, String)> {
+    pub(crate) fn read(
+        request: &ExplainRequest,
+        limits: &Limits,
+    ) -> Result<Self, (Reason, String)> {
         let invalid = |text: String| (Reason::Invalid, text);
         let method = &request.method;
         let method = Method::from_bytes(method.as_bytes())
@@ -214,39 +270,70 @@ impl ParsedRequest {
             None => (None, request.url.as_str()),
         };
         if target.len() > limits.target_bytes_max {
-            let text = format!("the path and the query may have at most {} bytes", limits.target_bytes_max);
+            let text = format!(
+                "the path and the query may have at most {} bytes",
+                limits.target_bytes_max
+            );
             return Err((Reason::TargetTooLong, text));
         }
         let is_too_large = request.headers.len() > limits.headers_max;
-        let mut headers = header_map::parse(&request.headers, limits.headers_max)
-            .map_err(|text| if is_too_large { (Reason::HeadersTooLarge, text) } else { invalid(text) })?;
-        let from_header = headers.get(header::HOST).and_then(|value| value.to_str().ok());
+        let mut headers =
+            header_map::parse(&request.headers, limits.headers_max).map_err(|text| {
+                if is_too_large {
+                    (Reason::HeadersTooLarge, text)
+                } else {
+                    invalid(text)
+                }
+            })?;
+        let from_header = headers
+            .get(header::HOST)
+            .and_then(|value| value.to_str().ok());
         let authority = authority.or(request.host.as_deref()).or(from_header);
-        let authority =
-            authority.ok_or_else(|| invalid("the URL needs a host: write https://HOST/PATH".to_owned()))?;
+        let authority = authority
+            .ok_or_else(|| invalid("the URL needs a host: write https://HOST/PATH".to_owned()))?;
         let host = host::canonical(authority)
             .ok_or_else(|| invalid(format!("{authority:?} is not a valid host")))?
             .into_owned();
-        let host_value = HeaderValue::from_str(authority).map_err(|error| invalid(error.to_string()))?;
+        let host_value =
+            HeaderValue::from_str(authority).map_err(|error| invalid(error.to_string()))?;
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query.to_owned())),
             None => (target, None),
         };
         let path = if path.is_empty() { "/" } else { path };
         let is_tls = request.url.starts_with("https://");
-        let (listener, port) = if is_tls { (Listener::ProxyTls, 443) } else { (Listener::Proxy, 80) };
-        let named_port = authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let (listener, port) = if is_tls {
+            (Listener::ProxyTls, 443)
+        } else {
+            (Listener::Proxy, 80)
+        };
+        let named_port = authority
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse().ok());
         let port = named_port.unwrap_or(port);
         headers.insert(header::HOST, host_value);
         if !request.body.is_empty() {
-            headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+            headers
+                .entry(header::CONTENT_TYPE)
+                .or_insert(HeaderValue::from_static("application/json"));
             if !headers.contains_key(header::TRANSFER_ENCODING) {
                 headers.insert(header::CONTENT_LENGTH, request.body.len().into());
             }
         }
         // The user can set `X-Forwarded-Proto` to simulate a trusted proxy that terminates TLS.
-        let arrival = Arrival { listener, port, is_trusted: true };
-        Ok(Self { method, host, path: path.to_owned(), query, headers, arrival })
+        let arrival = Arrival {
+            listener,
+            port,
+            is_trusted: true,
+        };
+        Ok(Self {
+            method,
+            host,
+            path: path.to_owned(),
+            query,
+            headers,
+            arrival,
+        })
     }
 
     /// Returns the head for the router.

@@ -23,15 +23,21 @@ pub(super) fn warnings<'p>(affected: &Affected<'_>, routed: impl Fn() -> &'p Pla
 /// specific limit replaces the general one.
 fn find_capped_body_limit(affected: &Affected<'_>, route: &Route) -> Option<String> {
     let fixed_limit = |name: &Name| {
-        let policy = affected.policy(name).filter(|policy| !policy.has_variants())?;
+        let policy = affected
+            .policy(name)
+            .filter(|policy| !policy.has_variants())?;
         policy.declaration().body_bytes_max
     };
 
     for own in &route.policies {
-        let Some(own_limit) = fixed_limit(own) else { continue };
+        let Some(own_limit) = fixed_limit(own) else {
+            continue;
+        };
         let policies = affected.kinds.config.policies_of(route);
         for other in policies.names() {
-            if policies.always_runs(other) && fixed_limit(other).is_some_and(|limit| limit < own_limit) {
+            if policies.always_runs(other)
+                && fixed_limit(other).is_some_and(|limit| limit < own_limit)
+            {
                 return Some(format!(
                     "policy {own} has no effect, because policy {} has a lower body limit: use only one of \
                      them for this route",
@@ -51,14 +57,21 @@ fn find_lost_preflight<'p>(
     routed: impl Fn() -> &'p Plan,
 ) -> Option<String> {
     let answers_preflights = |name: &Name| {
-        let Some(policy) = affected.policy(name) else { return false };
-        policy.declaration().response_headers.contains(&header::ACCESS_CONTROL_ALLOW_METHODS)
+        let Some(policy) = affected.policy(name) else {
+            return false;
+        };
+        policy
+            .declaration()
+            .response_headers
+            .contains(&header::ACCESS_CONTROL_ALLOW_METHODS)
     };
     let host = route.hosts.first().map_or("", String::as_str);
 
     for entry in &route.matches {
         let mut methods = entry.methods.iter().map(String::as_str);
-        let Some(method) = methods.find(|method| !matches!(*method, "GET" | "HEAD")) else { continue };
+        let Some(method) = methods.find(|method| !matches!(*method, "GET" | "HEAD")) else {
+            continue;
+        };
         let path = match &entry.path {
             Some(PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Template(path)) => {
                 path.as_str()
@@ -67,18 +80,23 @@ fn find_lost_preflight<'p>(
             None => "/",
         };
         let policies = affected.kinds.config.policies_of(route).names();
-        let cors = policies.into_iter().find(|policy| answers_preflights(policy))?;
+        let cors = policies
+            .into_iter()
+            .find(|policy| answers_preflights(policy))?;
 
         // The example is valid only if the match has no further conditions.
         let mut headers = HeaderMap::new();
         let request = routed().route_for(host, &method.parse().ok()?, path, &headers);
-        if !request
-            .is_some_and(|matched| matched.route.name == *name && matched.policies().any(answers_preflights))
-        {
+        if !request.is_some_and(|matched| {
+            matched.route.name == *name && matched.policies().any(answers_preflights)
+        }) {
             continue;
         }
 
-        headers.insert(header::ACCESS_CONTROL_REQUEST_METHOD, HeaderValue::from_str(method).ok()?);
+        headers.insert(
+            header::ACCESS_CONTROL_REQUEST_METHOD,
+            HeaderValue::from_str(method).ok()?,
+        );
         let preflight = routed().route_for(host, &Method::OPTIONS, path, &headers);
         if !preflight.is_some_and(|matched| matched.policies().any(answers_preflights)) {
             return Some(format!(
@@ -110,10 +128,18 @@ mod tests {
             "routes": routes,
         });
         let config = Config::default();
-        let ops = Document::read(&document.to_string()).unwrap().change(&config, false).ops;
+        let ops = Document::read(&document.to_string())
+            .unwrap()
+            .change(&config, false)
+            .ops;
 
-        let found = Plan::new(policies_standard::standard()).warnings(&config.with_ops(&ops), &ops).concat();
-        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{routes}: {found}");
+        let found = Plan::new(policies_standard::standard())
+            .warnings(&config.with_ops(&ops), &ops)
+            .concat();
+        assert!(
+            found.contains(expected) && found.is_empty() == expected.is_empty(),
+            "{routes}: {found}"
+        );
     }
 
     fn route(policy: &str, methods: &[&str]) -> Value {
@@ -123,15 +149,24 @@ mod tests {
 
     #[test]
     fn a_body_limit_above_a_required_one_causes_a_warning() {
-        assert_warning(&json!({"r": route("large", &[])}), "route r: policy large has no effect");
+        assert_warning(
+            &json!({"r": route("large", &[])}),
+            "route r: policy large has no effect",
+        );
         assert_warning(&json!({"r": route("small", &[])}), "");
     }
 
     #[test]
     fn a_route_whose_preflights_miss_its_cors_policy_causes_a_warning() {
-        assert_warning(&json!({"r": route("web", &["GET", "PUT"])}), "for PUT /a/{id}: add OPTIONS");
+        assert_warning(
+            &json!({"r": route("web", &["GET", "PUT"])}),
+            "for PUT /a/{id}: add OPTIONS",
+        );
         assert_warning(&json!({"r": route("web", &["PUT", "OPTIONS"])}), "");
-        assert_warning(&json!({"r": route("web", &["PUT"]), "rest": route("web", &[])}), "");
+        assert_warning(
+            &json!({"r": route("web", &["PUT"]), "rest": route("web", &[])}),
+            "",
+        );
         assert_warning(&json!({"r": route("small", &["PUT"])}), "");
     }
 }

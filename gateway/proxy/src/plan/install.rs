@@ -57,14 +57,18 @@ impl Plan {
         }
         let mut violations = Violations::default();
         for ((kind, name), unreadable) in &config.unreadable {
-            let message = format!("was written by a newer version of the gateway: {}", unreadable.error);
+            let message = format!(
+                "was written by a newer version of the gateway: {}",
+                unreadable.error
+            );
             violations.add(format!("{}.{name}", kind.plural()), message);
         }
         let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
         if has_new_secrets {
             next.install_cluster_secrets(config);
         }
-        let old_secrets = std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
+        let old_secrets =
+            std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
         next.compile_context.drains = config.drains.clone();
         next.compile_context.leases = config.leases.clone();
         let renewed = next.install_certificates(config, &mut violations);
@@ -76,14 +80,20 @@ impl Plan {
         if has_new_secrets {
             next.recompile(|upstream| upstream.affinity.is_some());
         }
-        let changed_secrets: BTreeSet<&Name> =
-            old_secrets.diff(&config.secrets).map(|diff| diff.name()).collect();
+        let changed_secrets: BTreeSet<&Name> = old_secrets
+            .diff(&config.secrets)
+            .map(|diff| diff.name())
+            .collect();
         let has_same_secrets = changed_secrets.is_empty();
         if !has_same_secrets {
-            next.recompile(|upstream| names_any(&upstream.spec.secret_references(), &changed_secrets));
+            next.recompile(|upstream| {
+                names_any(&upstream.spec.secret_references(), &changed_secrets)
+            });
         }
         if !has_same_secrets || !self.config.sinks.ptr_eq(&config.sinks) {
-            next.sinks = self.sinks.install(config, self.catalog.log_fields(), &mut violations);
+            next.sinks = self
+                .sinks
+                .install(config, self.catalog.log_fields(), &mut violations);
         }
         let has_reordered_policies = next.install_policies(config, &mut violations);
         if !next.sinks.headers.is_empty() {
@@ -112,7 +122,10 @@ impl Plan {
         next.install_tcp_routes(config, has_removed_upstream, &mut violations);
         next.keys.update(&self.config.keys, &config.keys);
         if !violations.is_empty() {
-            return Err(CompileError { revision: config.revision, violations: violations.into_vec() });
+            return Err(CompileError {
+                revision: config.revision,
+                violations: violations.into_vec(),
+            });
         }
         next.config = config.clone();
         Ok(next)
@@ -124,9 +137,20 @@ impl Plan {
             Ok(routes) => self.own_routes = routes,
             Err(more) => violations.extend(more),
         }
-        let is_used = |kind: &str| config.policies.values().any(|policy| policy.spec.kind == kind);
-        let kinds = self.catalog.iter().filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name));
-        self.private_cookies = kinds.flat_map(|kind| kind.private_cookies).copied().collect();
+        let is_used = |kind: &str| {
+            config
+                .policies
+                .values()
+                .any(|policy| policy.spec.kind == kind)
+        };
+        let kinds = self
+            .catalog
+            .iter()
+            .filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name));
+        self.private_cookies = kinds
+            .flat_map(|kind| kind.private_cookies)
+            .copied()
+            .collect();
     }
 
     /// Installs the peppers, the secrets that are derived from them, and the secret of session tickets.
@@ -135,12 +159,24 @@ impl Plan {
             .cluster_secrets
             .iter()
             .flat_map(|secrets| std::iter::once(&secrets.pepper).chain(&secrets.old_peppers));
-        self.peppers = peppers.map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper)).collect();
-        let derived =
-            |of: &[u8]| self.peppers.first().map(|pepper| derive_secret(pepper, of)).unwrap_or_default();
-        let (rates, choice) = (derived(b"phalanx rate limits 1"), derived(b"phalanx choice of targets 1"));
+        self.peppers = peppers
+            .map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper))
+            .collect();
+        let derived = |of: &[u8]| {
+            self.peppers
+                .first()
+                .map(|pepper| derive_secret(pepper, of))
+                .unwrap_or_default()
+        };
+        let (rates, choice) = (
+            derived(b"phalanx rate limits 1"),
+            derived(b"phalanx choice of targets 1"),
+        );
         (self.rate_secret, self.compile_context.secret) = (rates, choice);
-        let secret = config.cluster_secrets.as_ref().map(|secrets| &secrets.tickets);
+        let secret = config
+            .cluster_secrets
+            .as_ref()
+            .map(|secrets| &secrets.tickets);
         self.certificates.tickets = self.certificates.tickets.with_secret(secret);
     }
 
@@ -162,14 +198,21 @@ impl Plan {
 
     /// Compiles the selected upstreams again. Their specs have not changed.
     fn recompile(&mut self, is_selected: impl Fn(&CompiledUpstream) -> bool) {
-        let selected = self.upstreams.values().filter(|upstream| is_selected(upstream));
+        let selected = self
+            .upstreams
+            .values()
+            .filter(|upstream| is_selected(upstream));
         let names: BTreeSet<Name> = selected.map(|upstream| upstream.name.clone()).collect();
         self.recompile_named(&names);
     }
 
     /// Like [`Self::recompile`], without a look at the other upstreams.
     fn recompile_named(&mut self, names: &BTreeSet<Name>) {
-        let old: Vec<_> = names.iter().filter_map(|name| self.upstreams.get(name)).cloned().collect();
+        let old: Vec<_> = names
+            .iter()
+            .filter_map(|name| self.upstreams.get(name))
+            .cloned()
+            .collect();
         for old in &old {
             match self.compile_upstream(&old.name, &old.spec, Some(old)) {
                 Ok(upstream) => self.put_upstream(&old.name, Some(Arc::new(upstream))),
@@ -212,13 +255,19 @@ impl Plan {
         spec: &Arc<model::Upstream>,
         old: Option<&CompiledUpstream>,
     ) -> Result<CompiledUpstream, Vec<Violation>> {
-        CompiledUpstream::compile(name, spec, old, &self.compile_context, |name| self.certificates.key(name))
+        CompiledUpstream::compile(name, spec, old, &self.compile_context, |name| {
+            self.certificates.key(name)
+        })
     }
 
     fn put_upstream(&mut self, name: &Name, upstream: Option<Arc<CompiledUpstream>>) {
-        let announces = |upstream: &Arc<CompiledUpstream>| upstream.transport.proxy_protocol.is_some();
+        let announces =
+            |upstream: &Arc<CompiledUpstream>| upstream.transport.proxy_protocol.is_some();
         self.proxy_protocol_upstreams += usize::from(upstream.as_ref().is_some_and(announces));
-        if upstream.as_ref().is_some_and(|upstream| upstream.spec.health.active.is_some()) {
+        if upstream
+            .as_ref()
+            .is_some_and(|upstream| upstream.spec.health.active.is_some())
+        {
             self.checked.insert(name.clone());
         } else {
             self.checked.remove(name);
@@ -256,9 +305,14 @@ impl Plan {
         }
         stale.extend(dependent_policies(&self.catalog, &self.config, config));
         for name in in_build_order(&self.catalog, config, stale) {
-            let Some(entry) = config.policies.get(name) else { continue };
+            let Some(entry) = config.policies.get(name) else {
+                continue;
+            };
             let before = self.policies.get(name).map(|before| &**before);
-            let compiler = Compiler { compiled: Some(&self.policies), ..self.compiler(config) };
+            let compiler = Compiler {
+                compiled: Some(&self.policies),
+                ..self.compiler(config)
+            };
             match GroupedPolicy::build(name, &entry.spec, before, compiler) {
                 Ok(policy) => {
                     changed |= before.is_some_and(|before| before.stage != policy.stage);
@@ -274,7 +328,9 @@ impl Plan {
         for item in self.config.consumers.diff(&config.consumers) {
             match item {
                 Diff::Removed(name, _) => self.consumers.remove(name),
-                Diff::Put(name, _, entry) => self.consumers.insert(name.clone(), entry.spec.clone()),
+                Diff::Put(name, _, entry) => {
+                    self.consumers.insert(name.clone(), entry.spec.clone())
+                }
             };
         }
     }
@@ -285,8 +341,10 @@ impl Plan {
                 Diff::Removed(name, old) => (name, Some(old), None),
                 Diff::Put(name, old, new) => (name, old, Some(new)),
             };
-            old.into_iter().for_each(|old| self.revocations.remove(name, &old.spec));
-            new.into_iter().for_each(|new| self.revocations.insert(name, &new.spec));
+            old.into_iter()
+                .for_each(|old| self.revocations.remove(name, &old.spec));
+            new.into_iter()
+                .for_each(|new| self.revocations.insert(name, &new.spec));
         }
     }
 
@@ -302,7 +360,13 @@ impl Plan {
         if changed.is_empty() {
             return;
         }
-        required::check(&PolicyKinds { catalog: &self.catalog, config }, violations);
+        required::check(
+            &PolicyKinds {
+                catalog: &self.catalog,
+                config,
+            },
+            violations,
+        );
         for (name, entry) in &config.routes {
             // New routes were just compiled.
             if old.contains_key(name) && changed.iter().any(|one| one.concerns(&entry.spec)) {
@@ -314,9 +378,17 @@ impl Plan {
     /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
     /// policy got a new type or stage.
     fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
-        required::check(&PolicyKinds { catalog: &self.catalog, config }, violations);
+        required::check(
+            &PolicyKinds {
+                catalog: &self.catalog,
+                config,
+            },
+            violations,
+        );
         for (name, entry) in &config.routes {
-            let Some(route) = self.routes.get(name) else { continue };
+            let Some(route) = self.routes.get(name) else {
+                continue;
+            };
             if route.upstreams().any(|upstream| !config.upstreams.contains_key(upstream))
                 || route.has_policies()
                 // The route may have been closed because of a policy.
@@ -336,14 +408,22 @@ impl Plan {
     ) {
         let mut compiled = compile_route(&self.catalog, name, entry, config);
         if compiled.is_err() && entry.spec.kubernetes.is_some() {
-            compiled =
-                generated::compile_closed(name, entry, &PolicyKinds { catalog: &self.catalog, config });
+            compiled = generated::compile_closed(
+                name,
+                entry,
+                &PolicyKinds {
+                    catalog: &self.catalog,
+                    config,
+                },
+            );
         }
         let mut route = match compiled {
             Ok(route) => route,
             Err(more) => return violations.extend(more),
         };
-        route.policies.sort_by_key(|name| self.policies.get(name).map(|policy| policy.stage));
+        route
+            .policies
+            .sort_by_key(|name| self.policies.get(name).map(|policy| policy.stage));
         if let Some(old) = self.routes.get(name) {
             // The route keeps its counters.
             route.counter_index = old.counter_index.clone();
@@ -381,7 +461,11 @@ impl Plan {
                     violations.extend(missing_upstreams(name, &entry.spec, config));
                     let old = self.tcp.get(name).map(|old| &**old);
                     let route = Arc::new(CompiledTcpRoute::compile(name, entry, old));
-                    for listener in route.spec.listener_names().filter(|on| !self.has_listener(on)) {
+                    for listener in route
+                        .spec
+                        .listener_names()
+                        .filter(|on| !self.has_listener(on))
+                    {
                         tracing::warn!(tcp_route = %name, listener, "a TCP route uses a listener that this node does not have");
                     }
                     self.tcp.insert(&route);
@@ -414,8 +498,9 @@ impl Plan {
             true => config.certificates.iter().map(|(name, _)| name).collect(),
             false => renewed.iter().collect(),
         };
-        for (name, entry) in
-            outdated.into_iter().filter_map(|name| Some((name, config.certificates.get(name)?)))
+        for (name, entry) in outdated
+            .into_iter()
+            .filter_map(|name| Some((name, config.certificates.get(name)?)))
         {
             match tls::certificate::compile(name, &entry.spec, &self.certificates.tickets) {
                 Ok(served) => self.certificates.insert(Arc::new(served)),
@@ -428,7 +513,9 @@ impl Plan {
 
 /// Returns the upstreams whose drains or leases differ.
 fn with_other_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
-    let names = [old, new].into_iter().flat_map(|one| one.drains.upstreams().chain(one.leases.upstreams()));
+    let names = [old, new]
+        .into_iter()
+        .flat_map(|one| one.drains.upstreams().chain(one.leases.upstreams()));
     let differs = |name: &&Name| {
         old.drains.get(name) != new.drains.get(name) || old.leases.get(name) != new.leases.get(name)
     };
@@ -443,8 +530,14 @@ fn warn_of_removed_feature(kind: Kind, name: &Name, doc: &[u8]) {
 }
 
 /// Returns a violation for each missing upstream of a TCP route.
-pub(crate) fn missing_upstreams(name: &Name, spec: &model::TcpRoute, config: &Config) -> Vec<Violation> {
-    let missing = spec.weighted_upstreams().filter(|(upstream, _)| !config.upstreams.contains_key(*upstream));
+pub(crate) fn missing_upstreams(
+    name: &Name,
+    spec: &model::TcpRoute,
+    config: &Config,
+) -> Vec<Violation> {
+    let missing = spec
+        .weighted_upstreams()
+        .filter(|(upstream, _)| !config.upstreams.contains_key(*upstream));
     let violation = |upstream| Violation {
         path: format!("tcp_routes.{name}"),
         message: format!("there is no upstream {upstream}"),
@@ -455,7 +548,10 @@ pub(crate) fn missing_upstreams(name: &Name, spec: &model::TcpRoute, config: &Co
 /// Derives a secret for one purpose. It is the same on all nodes of a cluster.
 fn derive_secret(pepper: &hmac::Key, of: &[u8]) -> (u64, u64) {
     let tag = hmac::sign(pepper, of);
-    let half = |half: &[u8]| half.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    let half = |half: &[u8]| {
+        half.iter()
+            .fold(0, |number, byte| number << 8 | u64::from(*byte))
+    };
     let (one, other) = tag.as_ref().split_at(8);
     (half(one), half(&other[..8]))
 }
@@ -471,9 +567,15 @@ pub(crate) fn compile_route(
     let kinds = PolicyKinds { catalog, config };
     let mut route = CompiledRoute::compile(name, entry, &config.requirements, &kinds)?;
     let mut violations = Violations::default();
-    kinds.check_need_routes(&entry.spec.policies, &format!("routes.{name}.policies"), &mut violations);
+    kinds.check_need_routes(
+        &entry.spec.policies,
+        &format!("routes.{name}.policies"),
+        &mut violations,
+    );
     violations.into_result()?;
-    let missing = route.upstreams().filter(|upstream| !config.upstreams.contains_key(*upstream));
+    let missing = route
+        .upstreams()
+        .filter(|upstream| !config.upstreams.contains_key(*upstream));
     let missing: Vec<Violation> = missing
         .map(|upstream| Violation {
             path: format!("routes.{name}"),
@@ -483,7 +585,12 @@ pub(crate) fn compile_route(
     if !missing.is_empty() {
         return Err(missing);
     }
-    route.share_names(|name| config.upstreams.get_key_value(name).map(|(known, _)| known.clone()));
+    route.share_names(|name| {
+        config
+            .upstreams
+            .get_key_value(name)
+            .map(|(known, _)| known.clone())
+    });
     Ok(route)
 }
 

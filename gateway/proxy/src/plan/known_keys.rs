@@ -25,7 +25,11 @@ pub(crate) struct KnownKey {
 
 impl KnownKey {
     fn new(stored: &Arc<StoredKey>, last_used_s: u32) -> Self {
-        Self { stored: stored.clone(), tag: tag(&stored.digest), last_used_s: last_used_s.into() }
+        Self {
+            stored: stored.clone(),
+            tag: tag(&stored.digest),
+            last_used_s: last_used_s.into(),
+        }
     }
 
     /// Records a use of the key. Writes at most once a second, to limit contention between workers.
@@ -59,7 +63,10 @@ impl KnownKeys {
     /// Returns the key with this digest.
     pub(crate) fn get(&self, digest: &Digest) -> Option<&KnownKey> {
         let tag = tag(digest);
-        self.0.get(&bucket(digest))?.iter().find(|key| key.tag == tag && key.stored.digest == *digest)
+        self.0
+            .get(&bucket(digest))?
+            .iter()
+            .find(|key| key.tag == tag && key.stored.digest == *digest)
     }
 
     /// Returns when this node last accepted a key, in seconds since the Unix epoch. `None` if it never
@@ -74,19 +81,29 @@ impl KnownKeys {
             KeyChange::Removed(key) => (bucket(&key.digest), false, key),
             KeyChange::Added(key) => (bucket(&key.digest), true, key),
         };
-        let mut changes: Vec<(u16, bool, &Arc<StoredKey>)> = old.changes(new).map(with_bucket).collect();
+        let mut changes: Vec<(u16, bool, &Arc<StoredKey>)> =
+            old.changes(new).map(with_bucket).collect();
         changes.sort_unstable_by_key(|(bucket, is_added, _)| (*bucket, *is_added));
         for changes in changes.chunk_by(|one, next| one.0 == next.0) {
             let bucket = changes[0].0;
-            let (removed, added) = changes.split_at(changes.partition_point(|(_, is_added, _)| !is_added));
+            let (removed, added) =
+                changes.split_at(changes.partition_point(|(_, is_added, _)| !is_added));
             let before = self.0.get(&bucket).map_or(&[][..], |keys| &keys[..]);
             let kept = before.iter().map(|key| &key.stored);
             let kept = kept.filter(|key| !removed.iter().any(|(.., gone)| Arc::ptr_eq(gone, key)));
             let known = |key: &Arc<StoredKey>| {
-                let earlier = before.iter().find(|earlier| earlier.stored.digest == key.digest);
-                KnownKey::new(key, earlier.map_or(0, |earlier| earlier.last_used_s.load(Relaxed)))
+                let earlier = before
+                    .iter()
+                    .find(|earlier| earlier.stored.digest == key.digest);
+                KnownKey::new(
+                    key,
+                    earlier.map_or(0, |earlier| earlier.last_used_s.load(Relaxed)),
+                )
             };
-            let keys: Arc<[KnownKey]> = kept.chain(added.iter().map(|(.., key)| *key)).map(known).collect();
+            let keys: Arc<[KnownKey]> = kept
+                .chain(added.iter().map(|(.., key)| *key))
+                .map(known)
+                .collect();
             match keys.is_empty() {
                 true => self.0.remove(&bucket),
                 false => self.0.insert(bucket, keys),
@@ -111,8 +128,14 @@ mod tests {
 
     fn put(config: &mut Config, number: u8, issued_at_s: u64) {
         let digest = hex::encode(&digest(number));
-        let doc = format!(r#"{{"consumer":"c","digest":"{digest}","hint":"","issued_at_s":{issued_at_s}}}"#);
-        let stored = StoredObject { created: Revision(1), changed: Revision(1), doc: doc.as_bytes().into() };
+        let doc = format!(
+            r#"{{"consumer":"c","digest":"{digest}","hint":"","issued_at_s":{issued_at_s}}}"#
+        );
+        let stored = StoredObject {
+            created: Revision(1),
+            changed: Revision(1),
+            doc: doc.as_bytes().into(),
+        };
         config.insert(Kind::Key, Name::new(&format!("k{number}")).unwrap(), stored);
     }
 
@@ -122,7 +145,12 @@ mod tests {
         (1..=3).for_each(|number| put(&mut old, number, 1));
         let mut known = KnownKeys::new(RandomState::new());
         known.update(&Keys::default(), &old.keys);
-        (1..=3).for_each(|number| known.get(&digest(number)).unwrap().record_use(number.into()));
+        (1..=3).for_each(|number| {
+            known
+                .get(&digest(number))
+                .unwrap()
+                .record_use(number.into())
+        });
 
         let mut new = old.clone();
         new.remove(Kind::Key, &Name::new("k1").unwrap());
@@ -130,7 +158,10 @@ mod tests {
         put(&mut new, 4, 1);
         known.update(&old.keys, &new.keys);
         assert!(known.get(&digest(1)).is_none());
-        assert_eq!(*known.get(&digest(2)).unwrap().stored, *new.keys.get("k2").unwrap());
+        assert_eq!(
+            *known.get(&digest(2)).unwrap().stored,
+            *new.keys.get("k2").unwrap()
+        );
         let uses: Vec<_> = new.keys.iter().map(|key| known.last_used_s(key)).collect();
         assert_eq!(uses, [Some(2), Some(3), None]);
 

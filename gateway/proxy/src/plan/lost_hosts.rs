@@ -26,7 +26,10 @@ impl Plan {
 
 /// True if `pattern` is this host, or a wildcard above it.
 pub(super) fn includes(pattern: &str, host: &str) -> bool {
-    pattern == host || pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
+    pattern == host
+        || pattern
+            .strip_prefix('*')
+            .is_some_and(|suffix| host.ends_with(suffix))
 }
 
 #[cfg(test)]
@@ -37,30 +40,56 @@ mod tests {
     use super::*;
 
     fn put(kind: Kind, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new("shop").unwrap(), doc: document::canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new("shop").unwrap(),
+            doc: document::canonical(spec),
+        }
     }
 
     fn certificate(hosts: &[&str]) -> Op {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let made = rcgen::generate_simple_self_signed(hosts).unwrap();
-        put(Kind::Certificate, &json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()}))
+        put(
+            Kind::Certificate,
+            &json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()}),
+        )
     }
 
     #[test]
     fn a_change_warns_if_the_host_of_a_route_loses_its_certificate() {
         let route = json!({"hosts": ["a.example", "plain.example"], "respond": {"status": 200}});
-        let ops = vec![put(Kind::Route, &route), certificate(&["a.example", "unused.example"])];
+        let ops = vec![
+            put(Kind::Route, &route),
+            certificate(&["a.example", "unused.example"]),
+        ];
         let mut before = Config::default();
-        before.apply(&Change { base: before.revision, ops });
+        before.apply(&Change {
+            base: before.revision,
+            ops,
+        });
         let plan = Plan::empty().install(&before).unwrap();
-        let warning = "host a.example of route shop has lost certificate shop, and no other covers it";
+        let warning =
+            "host a.example of route shop has lost certificate shop, and no other covers it";
         for (op, expected) in [
             (certificate(&["b.example"]), vec![warning]),
-            (Op::Delete { kind: Kind::Certificate, name: Name::new("shop").unwrap() }, vec![warning]),
+            (
+                Op::Delete {
+                    kind: Kind::Certificate,
+                    name: Name::new("shop").unwrap(),
+                },
+                vec![warning],
+            ),
             (certificate(&["a.example"]), vec![]),
             (certificate(&["*.example"]), vec![]),
         ] {
-            let (mut after, change) = (before.clone(), Change { base: before.revision, ops: vec![op] });
+            let (mut after, change) = (
+                before.clone(),
+                Change {
+                    base: before.revision,
+                    ops: vec![op],
+                },
+            );
             after.apply(&change);
             assert_eq!(plan.warnings(&after, &change.ops), expected);
             // The node may have installed the change before it looks for warnings.

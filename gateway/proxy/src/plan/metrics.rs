@@ -18,7 +18,10 @@ pub(crate) use routes::{CounterIndex, RouteCounts};
 const CERTIFICATES_MAX: usize = 1_000;
 
 /// Registers the metrics of all objects in the current Plan.
-pub(crate) fn register(registry: &Registry, plan: &Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+pub(crate) fn register(
+    registry: &Registry,
+    plan: &Arc<ArcSwap<Plan>>,
+) -> Result<(), prometheus::Error> {
     let parts: [fn(&Plan) -> Vec<Family>; 7] = [
         policies,
         routes::collect,
@@ -59,7 +62,10 @@ fn policies(plan: &Plan) -> Vec<Family> {
         for (reason, value) in stats.reasons() {
             refusals.add(&[name.as_str(), reason.as_str()], value);
         }
-        for (outcome, value) in ["admitted", "refused", "would_refuse"].into_iter().zip(stats.sums()) {
+        for (outcome, value) in ["admitted", "refused", "would_refuse"]
+            .into_iter()
+            .zip(stats.sums())
+        {
             requests.add(&[name.as_str(), outcome], value);
         }
     }
@@ -74,7 +80,11 @@ fn certificates(plan: &Plan) -> Vec<Family> {
         "When a certificate expires, in seconds since 1970. Only for the 1,000 \
          certificates that expire first.",
     );
-    let mut all: Vec<_> = plan.certificates.ends().map(|(name, at_s)| (at_s, name)).collect();
+    let mut all: Vec<_> = plan
+        .certificates
+        .ends()
+        .map(|(name, at_s)| (at_s, name))
+        .collect();
     all.sort_unstable();
     for (at_s, name) in all.into_iter().take(CERTIFICATES_MAX) {
         expiry.add(&[name.as_str()], at_s);

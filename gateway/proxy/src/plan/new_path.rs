@@ -31,22 +31,32 @@ impl NewPathTemplate {
         location: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let PathRewrite::Full(text) = spec else { return None };
+        let PathRewrite::Full(text) = spec else {
+            return None;
+        };
         if !text.contains(['{', '}', '?']) {
             return None;
         }
         let (path, query) = template::split_query(text);
         let mut compile = |text| {
-            let problems = |problems: Vec<_>| violations.add_problems(&format!("{location}.full"), &problems);
+            let problems =
+                |problems: Vec<_>| violations.add_problems(&format!("{location}.full"), &problems);
             Template::compile(text, scope).map_err(problems).ok()
         };
         let (path, query) = (compile(path), query.map(&mut compile));
-        Some(Self { path: path?, query: query.map_or(Some(None), |query| query.map(Some))?, is_raw })
+        Some(Self {
+            path: path?,
+            query: query.map_or(Some(None), |query| query.map(Some))?,
+            is_raw,
+        })
     }
 
     /// Returns the variables that the expressions read.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.path.names().iter().chain(self.query.iter().flat_map(Template::names))
+        self.path
+            .names()
+            .iter()
+            .chain(self.query.iter().flat_map(Template::names))
     }
 
     /// Returns the path and query for a request with this path, which matches `pattern`. Returns `None`
@@ -58,19 +68,32 @@ impl NewPathTemplate {
         path: &str,
     ) -> Option<(String, Option<String>)> {
         // A captured path variable can span several segments.
-        let part = |program: &Program| pattern.variable(variable(program.text())?, path).map(str::to_owned);
+        let part = |program: &Program| {
+            pattern
+                .variable(variable(program.text())?, path)
+                .map(str::to_owned)
+        };
         let rendered = self.path.render_path_with(facts, COST_ON_WORKER, &part);
-        let log = |failure| tracing::debug!(target: DIAGNOSTIC, %failure, "the path can't be built");
+        let log =
+            |failure| tracing::debug!(target: DIAGNOSTIC, %failure, "the path can't be built");
         let new = rendered.map_err(log).ok()?;
         let new = if self.is_raw {
             RawPath::read(&new).ok().map(|_| new)?
         } else {
             // An expression must not allow path traversal.
             let has_dots = new.split('/').any(|segment| matches!(segment, "." | ".."));
-            path::normalise(&new).ok().filter(|_| !has_dots)?.into_owned()
+            path::normalise(&new)
+                .ok()
+                .filter(|_| !has_dots)?
+                .into_owned()
         };
         let query = match &self.query {
-            Some(query) => Some(query.render_query(facts, COST_ON_WORKER).map_err(log).ok()?),
+            Some(query) => Some(
+                query
+                    .render_query(facts, COST_ON_WORKER)
+                    .map_err(log)
+                    .ok()?,
+            ),
             None => None,
         };
         Some((new, query))
@@ -80,18 +103,33 @@ impl NewPathTemplate {
 /// Returns the name in `request.params.NAME` or `request.params['NAME']`.
 fn variable(expression: &str) -> Option<&str> {
     let rest = expression.trim().strip_prefix("request.params")?;
-    let quoted =
-        |quote: char| rest.strip_prefix('[')?.strip_suffix(']')?.strip_prefix(quote)?.strip_suffix(quote);
-    let name = rest.strip_prefix('.').or_else(|| quoted('\'')).or_else(|| quoted('"'))?;
-    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_').then_some(name)
+    let quoted = |quote: char| {
+        rest.strip_prefix('[')?
+            .strip_suffix(']')?
+            .strip_prefix(quote)?
+            .strip_suffix(quote)
+    };
+    let name = rest
+        .strip_prefix('.')
+        .or_else(|| quoted('\''))
+        .or_else(|| quoted('"'))?;
+    name.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        .then_some(name)
 }
 
 /// Joins the rewritten query with the client's query. A client parameter is dropped if the
 /// rewritten query has the same name in any spelling, because many targets use the last value.
 pub(crate) fn join_queries(new: Option<String>, client: Option<&str>) -> Option<Cow<'_, str>> {
-    let Some(mut joined) = new.filter(|new| !new.is_empty()) else { return client.map(Cow::Borrowed) };
+    let Some(mut joined) = new.filter(|new| !new.is_empty()) else {
+        return client.map(Cow::Borrowed);
+    };
     let names: Vec<Cow<'_, str>> = joined.split('&').map(query_edit::name).collect();
-    let is_set = |sent: &str| names.iter().any(|name| Spelling::Parameter.matches(sent, name));
+    let is_set = |sent: &str| {
+        names
+            .iter()
+            .any(|name| Spelling::Parameter.matches(sent, name))
+    };
     let kept = query_edit::without(client.unwrap_or_default(), is_set);
     for pair in kept {
         joined.push('&');
@@ -109,12 +147,17 @@ mod tests {
 
     fn render(pattern: &str, text: &str, path: &str) -> Option<String> {
         let mut violations = Violations::default();
-        let pattern =
-            PathPattern::compile(Some(&serde_json::from_str(pattern).unwrap()), false, "p", &mut violations)
-                .unwrap();
+        let pattern = PathPattern::compile(
+            Some(&serde_json::from_str(pattern).unwrap()),
+            false,
+            "p",
+            &mut violations,
+        )
+        .unwrap();
         assert!(pattern.matches(path), "{path}");
         let spec = PathRewrite::Full(text.to_owned());
-        let new = NewPathTemplate::compile(&spec, false, head_scope(), "p", &mut violations).unwrap();
+        let new =
+            NewPathTemplate::compile(&spec, false, head_scope(), "p", &mut violations).unwrap();
         let request = RequestView {
             method: &Method::GET,
             scheme: "http",
@@ -145,15 +188,32 @@ mod tests {
                 "/users/a&b/c%20d",
                 "/v2/profile?user=a%26b&tab=c%20d",
             ),
-            (rest, "/{request.params['2']}", "/something/a/b%20c", "/a/b%20c"),
+            (
+                rest,
+                "/{request.params['2']}",
+                "/something/a/b%20c",
+                "/a/b%20c",
+            ),
             (rest, "/{request.params['2']}", "/something", "/"),
-            (template, "/{request.params.user}/x/{request.params.path}", "/files/u/a/b", "/u/x/a/b"),
+            (
+                template,
+                "/{request.params.user}/x/{request.params.path}",
+                "/files/u/a/b",
+                "/u/x/a/b",
+            ),
             (template, "/fixed?all=1", "/files/u/a", "/fixed?all=1"),
         ] {
             assert_eq!(render(pattern, text, path).as_deref(), Some(new), "{text}");
         }
         // A part of a segment could be a dot segment at another position.
-        assert_eq!(render(r#"{"regex":"/pub(.*)"}"#, "/x/{request.params['1']}", "/pub../admin"), None);
+        assert_eq!(
+            render(
+                r#"{"regex":"/pub(.*)"}"#,
+                "/x/{request.params['1']}",
+                "/pub../admin"
+            ),
+            None
+        );
         assert_eq!(render(users, "/{request.params.other}", "/users/a/b"), None);
     }
 
@@ -168,7 +228,11 @@ mod tests {
             (None, Some(""), Some("")),
             (None, None, None),
         ] {
-            assert_eq!(join_queries(new.map(str::to_owned), client).as_deref(), joined, "{new:?} {client:?}");
+            assert_eq!(
+                join_queries(new.map(str::to_owned), client).as_deref(),
+                joined,
+                "{new:?} {client:?}"
+            );
         }
     }
 }

@@ -43,7 +43,13 @@ pub struct LostRequests {
 
 impl LostRequests {
     fn new(claim: &Claim<'_>, what: String, next: &'static str) -> Self {
-        Self { route: claim.route.name.clone(), open_route: None, is_by_regex: false, what, next }
+        Self {
+            route: claim.route.name.clone(),
+            open_route: None,
+            is_by_regex: false,
+            what,
+            next,
+        }
     }
 
     /// Returns the problem and the advice as one text.
@@ -55,33 +61,64 @@ impl LostRequests {
 impl Plan {
     /// Returns the requests that the selected routes lose, or take from other routes.
     pub fn lost_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
-        let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
+        let kinds = PolicyKinds {
+            catalog: &self.catalog,
+            config: &self.config,
+        };
         find(self, &Affected::new(kinds, &[], Some(self)), selected)
     }
 
     /// Like [`Plan::lost_requests`], but looks only for lost protections, which is much faster.
     pub fn unprotected_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
-        let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
+        let kinds = PolicyKinds {
+            catalog: &self.catalog,
+            config: &self.config,
+        };
         let policies = Affected::new(kinds, &[], Some(self));
-        let mut search = Search { plan: self, policies: &policies, steps: 0 };
+        let mut search = Search {
+            plan: self,
+            policies: &policies,
+            steps: 0,
+        };
         search.find_all_unprotected(&overlaps::related_claims(self, selected))
     }
 }
 
 /// Like [`Plan::lost_requests`], for a Plan whose policies are not installed. Lost protections come
 /// first.
-pub(super) fn find(plan: &Plan, policies: &Affected<'_>, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
+pub(super) fn find(
+    plan: &Plan,
+    policies: &Affected<'_>,
+    selected: &BTreeSet<&Name>,
+) -> Vec<LostRequests> {
     let claims = overlaps::related_claims(plan, selected);
-    let mut search = Search { plan, policies, steps: 0 };
+    let mut search = Search {
+        plan,
+        policies,
+        steps: 0,
+    };
     let mut found = search.find_all_unprotected(&claims);
     let reported: BTreeSet<Name> = found.iter().map(|lost| lost.route.clone()).collect();
 
     let routes = claims.chunk_by(|one, other| one.route.name == other.route.name);
     let (changed, unchanged): (Vec<_>, Vec<_>) = routes.partition(|claims| claims[0].is_selected);
-    found.extend(changed.iter().copied().flatten().filter_map(find_plain_regex));
-    for claims in changed.into_iter().chain(unchanged.into_iter().take(UNCHANGED_MAX)) {
+    found.extend(
+        changed
+            .iter()
+            .copied()
+            .flatten()
+            .filter_map(find_plain_regex),
+    );
+    for claims in changed
+        .into_iter()
+        .chain(unchanged.into_iter().take(UNCHANGED_MAX))
+    {
         if !reported.contains(&claims[0].route.name) {
-            found.extend(claims.iter().filter_map(|claim| search.find_open_subpath(claim)));
+            found.extend(
+                claims
+                    .iter()
+                    .filter_map(|claim| search.find_open_subpath(claim)),
+            );
             found.extend(find_unreachable(plan, claims, selected));
         }
     }
@@ -103,7 +140,12 @@ impl Search<'_, '_> {
         // The claims of a group have the same rivals.
         let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
         for claim in claims.iter().filter(|claim| claim.may_protect()) {
-            let key = (claim.host, claim.path().start(), &claim.route.spec().policies, claim.denies());
+            let key = (
+                claim.host,
+                claim.path().start(),
+                &claim.route.spec().policies,
+                claim.denies(),
+            );
             groups.entry(key).or_default().push(claim);
         }
         if groups.is_empty() {
@@ -124,7 +166,8 @@ impl Search<'_, '_> {
             }
 
             if self.steps > STEPS_MAX {
-                let what = "too many routes overlap to find all requests that avoid a protected route";
+                let what =
+                    "too many routes overlap to find all requests that avoid a protected route";
                 let next = "check important requests with `gwctl route explain`";
                 found.push(LostRequests::new(first, what.to_owned(), next));
                 break;
@@ -132,7 +175,13 @@ impl Search<'_, '_> {
         }
 
         let mut pairs = BTreeSet::new();
-        found.retain(|lost| pairs.insert((lost.route.clone(), lost.open_route.clone(), lost.is_by_regex)));
+        found.retain(|lost| {
+            pairs.insert((
+                lost.route.clone(),
+                lost.open_route.clone(),
+                lost.is_by_regex,
+            ))
+        });
         found
     }
 
@@ -147,22 +196,36 @@ impl Search<'_, '_> {
             return Vec::new();
         }
 
-        let winners = rivals.iter().copied().filter(|rival| rival.may_take_from(claim));
+        let winners = rivals
+            .iter()
+            .copied()
+            .filter(|rival| rival.may_take_from(claim));
         if !claim.is_selected && !winners.clone().any(|rival| rival.is_selected) {
             return Vec::new();
         }
-        let (exceptions, others): (Vec<_>, Vec<_>) = winners.partition(|rival| rival.is_exception_to(claim));
+        let (exceptions, others): (Vec<_>, Vec<_>) =
+            winners.partition(|rival| rival.is_exception_to(claim));
 
         let mut found = Vec::new();
-        for rival in others.into_iter().filter(|rival| rival.is_selected || claim.is_selected) {
-            self.steps += STEPS_PER_PATH * claim.paths().len() * rival.paths().len() + exceptions.len();
+        for rival in others
+            .into_iter()
+            .filter(|rival| rival.is_selected || claim.is_selected)
+        {
+            self.steps +=
+                STEPS_PER_PATH * claim.paths().len() * rival.paths().len() + exceptions.len();
             if self.steps > STEPS_MAX {
                 break;
             }
-            found.extend(claim.find_request(rival, &claim.shared_paths(rival), |head| {
-                let is_excepted = exceptions.iter().any(|exception| exception.matches(head));
-                if is_excepted { None } else { self.describe_loss(claim, rival, head) }
-            }));
+            found.extend(
+                claim.find_request(rival, &claim.shared_paths(rival), |head| {
+                    let is_excepted = exceptions.iter().any(|exception| exception.matches(head));
+                    if is_excepted {
+                        None
+                    } else {
+                        self.describe_loss(claim, rival, head)
+                    }
+                }),
+            );
         }
         found
     }
@@ -170,34 +233,55 @@ impl Search<'_, '_> {
     /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths below
     /// it go to a route without its protection. In other proxies, it would match them too.
     fn find_open_subpath(&self, claim: &Claim<'_>) -> Option<LostRequests> {
-        let Some(PathMatch::Regex(regex)) = &claim.spec.path else { return None };
+        let Some(PathMatch::Regex(regex)) = &claim.spec.path else {
+            return None;
+        };
         let (_, last_segment) = regex.rsplit_once('/')?;
-        let ends_with_word =
-            last_segment.chars().all(|one| one.is_ascii_alphanumeric() || "-_(|)".contains(one));
-        if !claim.is_selected || !ends_with_word || !claim.may_protect() || find_plain_regex(claim).is_some()
+        let ends_with_word = last_segment
+            .chars()
+            .all(|one| one.is_ascii_alphanumeric() || "-_(|)".contains(one));
+        if !claim.is_selected
+            || !ends_with_word
+            || !claim.may_protect()
+            || find_plain_regex(claim).is_some()
         {
             return None;
         }
 
         claim.find_request(claim, claim.paths(), |head| {
             let path = format!("{}/1", head.path);
-            let below = Head { path: &path, ..*head };
+            let below = Head {
+                path: &path,
+                ..*head
+            };
             let winner = self.plan.matched(&below)?;
             let name = &winner.route.name;
             if claim.matches(&below) {
                 return None;
             }
 
-            let intended = claim.matched().with_exemptions(below.host, below.path).ok()?;
-            let lost = find_lost(protections(self.policies, intended), &protections(self.policies, winner));
+            let intended = claim
+                .matched()
+                .with_exemptions(below.host, below.path)
+                .ok()?;
+            let lost = find_lost(
+                protections(self.policies, intended),
+                &protections(self.policies, winner),
+            );
             let policy = lost.first()?;
-            let what = format!("{claim} does not get {path}, and route {name} lacks policy {policy}");
+            let what =
+                format!("{claim} does not get {path}, and route {name} lacks policy {policy}");
             Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
         })
     }
 
     /// Returns `None` unless `rival` gets the request, and lacks a protection of `claim`.
-    fn describe_loss(&self, claim: &Claim<'_>, rival: &Claim<'_>, head: &Head<'_>) -> Option<LostRequests> {
+    fn describe_loss(
+        &self,
+        claim: &Claim<'_>,
+        rival: &Claim<'_>,
+        head: &Head<'_>,
+    ) -> Option<LostRequests> {
         let winner = self.plan.matched(head)?;
         if winner.route.name != rival.route.name || winner.index != rival.index {
             return None;
@@ -210,12 +294,18 @@ impl Search<'_, '_> {
             )
         } else {
             let intended = claim.matched().with_exemptions(head.host, head.path).ok()?;
-            let lost = find_lost(protections(self.policies, intended), &protections(self.policies, winner));
+            let lost = find_lost(
+                protections(self.policies, intended),
+                &protections(self.policies, winner),
+            );
             let next = "add the policy there, or make the protected route more specific. For an exception, \
                         use an exact path or a longer prefix";
             (format!("lacks policy {}", lost.first()?), next)
         };
-        let what = format!("{} fits {claim}, but goes to {rival}, which {loss}", describe_request(head));
+        let what = format!(
+            "{} fits {claim}, but goes to {rival}, which {loss}",
+            describe_request(head)
+        );
         Some(LostRequests {
             open_route: Some(rival.route.name.clone()),
             is_by_regex: rival.is_regex(),
@@ -225,20 +315,32 @@ impl Search<'_, '_> {
 }
 
 /// Reports the route with these claims if other routes take all of its requests.
-fn find_unreachable(plan: &Plan, claims: &[Claim<'_>], selected: &BTreeSet<&Name>) -> Option<LostRequests> {
+fn find_unreachable(
+    plan: &Plan,
+    claims: &[Claim<'_>],
+    selected: &BTreeSet<&Name>,
+) -> Option<LostRequests> {
     let mut found = None;
     for claim in claims {
         let name = &claim.route.name;
-        let is_taken =
-            |winner: &Matched<'_>| winner.route.name != *name && claim.implies_conditions_of(*winner);
+        let is_taken = |winner: &Matched<'_>| {
+            winner.route.name != *name && claim.implies_conditions_of(*winner)
+        };
         let reached = claim.find_request(claim, claim.paths(), |head| {
-            let Some(winner) = plan.route(head).filter(is_taken) else { return Some(()) };
+            let Some(winner) = plan.route(head).filter(is_taken) else {
+                return Some(());
+            };
             let winner = &winner.route.name;
             if found.is_none() && (claim.is_selected || selected.contains(winner)) {
                 let request = describe_request(head);
-                let what =
-                    format!("route {name} gets no requests. For example, {request} goes to route {winner}");
-                found = Some(LostRequests::new(claim, what, "narrow that route, or delete one of the two"));
+                let what = format!(
+                    "route {name} gets no requests. For example, {request} goes to route {winner}"
+                );
+                found = Some(LostRequests::new(
+                    claim,
+                    what,
+                    "narrow that route, or delete one of the two",
+                ));
             }
             None
         });
@@ -252,9 +354,14 @@ fn find_unreachable(plan: &Plan, claims: &[Claim<'_>], selected: &BTreeSet<&Name
 /// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
 /// longer paths. It is valid, unlike `^/admin`, whose lone anchor shows that a prefix is meant.
 fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
-    let Some(PathMatch::Regex(regex)) = &claim.spec.path else { return None };
+    let Some(PathMatch::Regex(regex)) = &claim.spec.path else {
+        return None;
+    };
     let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
-    if !path.chars().all(|one| one.is_ascii_alphanumeric() || "/-_.".contains(one)) {
+    if !path
+        .chars()
+        .all(|one| one.is_ascii_alphanumeric() || "/-_.".contains(one))
+    {
         return None;
     }
 

@@ -19,26 +19,41 @@ pub(super) struct OwnRoutes {
 
 impl OwnRoutes {
     pub(super) fn new(hasher: RandomState) -> Self {
-        Self { all: Router::new(hasher.clone()), limited: Router::new(hasher) }
+        Self {
+            all: Router::new(hasher.clone()),
+            limited: Router::new(hasher),
+        }
     }
 
     /// Compiles the routes of all policies of a config.
     pub(super) fn compile(catalog: &Catalog, config: &Config) -> Result<Self, Vec<Violation>> {
         let mut routes = Self::new(RandomState::new());
         for (name, policy) in &config.policies {
-            let Some(kind) = catalog.get(&policy.spec.kind).filter(|kind| !kind.paths.is_empty()) else {
+            let Some(kind) = catalog
+                .get(&policy.spec.kind)
+                .filter(|kind| !kind.paths.is_empty())
+            else {
                 continue;
             };
             for PolicyRoute { route, is_limited } in (kind.routes)(name, &policy.spec, config) {
                 let (created, changed) = (policy.created, policy.changed);
-                let entry = Entry { created, changed, doc: Arc::from([]), spec: Arc::new(route) };
+                let entry = Entry {
+                    created,
+                    changed,
+                    doc: Arc::from([]),
+                    spec: Arc::new(route),
+                };
                 // These routes are exempt from requirements. Otherwise nobody could log in.
                 let kinds = PolicyKinds { catalog, config };
                 let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds);
                 // Report violations at the policy, because the user never sees the generated route.
-                let at_policy = |one| Violation { path: format!("policies.{name}"), ..one };
-                let route =
-                    Arc::new(route.map_err(|all| all.into_iter().map(at_policy).collect::<Vec<_>>())?);
+                let at_policy = |one| Violation {
+                    path: format!("policies.{name}"),
+                    ..one
+                };
+                let route = Arc::new(
+                    route.map_err(|all| all.into_iter().map(at_policy).collect::<Vec<_>>())?,
+                );
                 routes.all.insert(&route);
                 if is_limited {
                     routes.limited.insert(&route);
@@ -58,7 +73,15 @@ impl Plan {
         }
         self.own_routes.limited.route(head, &Reading::default())?;
         let (route, index) = self.router.route(head, &Reading::default())?;
-        let matched = Matched { route, index, exempt: 0 };
-        Some(matched.with_exemptions(head.host, head.path).unwrap_or(matched))
+        let matched = Matched {
+            route,
+            index,
+            exempt: 0,
+        };
+        Some(
+            matched
+                .with_exemptions(head.host, head.path)
+                .unwrap_or(matched),
+        )
     }
 }

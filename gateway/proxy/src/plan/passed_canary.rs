@@ -6,22 +6,32 @@ use model::{Config, Name, rollout::CanaryState};
 /// Checks a route that a change puts. Any change of its `canary` discards the progress, so the
 /// route's `upstream` gets requests again, although its targets may have been shut down long ago.
 pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &mut Violations) {
-    let (Some(old), Some(new)) = (before.routes.get(name), after.routes.get(name)) else { return };
-    let (Some(stable), Some(canary)) = (&old.spec.upstream, &old.spec.canary) else { return };
+    let (Some(old), Some(new)) = (before.routes.get(name), after.routes.get(name)) else {
+        return;
+    };
+    let (Some(stable), Some(canary)) = (&old.spec.upstream, &old.spec.canary) else {
+        return;
+    };
     let progress = before.canaries.progress(name, canary);
     // On a quiet route, the last step may never end. Removing the canary is still a way to abort it.
     let is_replaced_in_last_step =
         progress.step > 0 && progress.percent() == 100 && new.spec.canary.is_some();
     let is_released = progress.state() == CanaryState::Passed || is_replaced_in_last_step;
-    if !is_released || new.spec.canary == old.spec.canary || new.spec.upstream != old.spec.upstream {
+    if !is_released || new.spec.canary == old.spec.canary || new.spec.upstream != old.spec.upstream
+    {
         return;
     }
 
     // A release can also be finished by giving the stable upstream new targets.
     let passed = &canary.upstream;
     let targets = after.upstreams.get(stable).map(|entry| &entry.spec.targets);
-    let had_these_targets =
-        |upstream: &Name| before.upstreams.get(upstream).map(|entry| &entry.spec.targets) == targets;
+    let had_these_targets = |upstream: &Name| {
+        before
+            .upstreams
+            .get(upstream)
+            .map(|entry| &entry.spec.targets)
+            == targets
+    };
     if !had_these_targets(stable) || had_these_targets(passed) {
         return;
     }
@@ -45,25 +55,56 @@ mod tests {
     use super::*;
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(spec),
+        }
     }
 
     fn upstream(name: &str, address: &str) -> Op {
-        put(Kind::Upstream, name, &json!({"targets": [{"address": address}]}))
+        put(
+            Kind::Upstream,
+            name,
+            &json!({"targets": [{"address": address}]}),
+        )
     }
 
     fn route(stable: &str, canary: Value) -> Op {
-        put(Kind::Route, "r", &json!({"upstream": stable, "canary": canary}))
+        put(
+            Kind::Route,
+            "r",
+            &json!({"upstream": stable, "canary": canary}),
+        )
     }
 
     /// True if `ops` are refused at this step of a canary from `v1` to `v2`, which has 4 steps.
     fn is_refused(step: usize, failure: Option<Reason>, ops: &[Op]) -> bool {
         let name = Name::new("r").unwrap();
-        let objects =
-            [upstream("v1", "a:80"), upstream("v2", "b:80"), route("v1", json!({"upstream": "v2"}))];
+        let objects = [
+            upstream("v1", "a:80"),
+            upstream("v2", "b:80"),
+            route("v1", json!({"upstream": "v2"})),
+        ];
         let mut before = Config::default().with_ops(&objects);
-        let start = CanaryProgress::start(before.routes.get(&name).unwrap().spec.canary.as_ref().unwrap());
-        before.canaries.insert(name.clone(), CanaryProgress { step, failure, ..start });
+        let start = CanaryProgress::start(
+            before
+                .routes
+                .get(&name)
+                .unwrap()
+                .spec
+                .canary
+                .as_ref()
+                .unwrap(),
+        );
+        before.canaries.insert(
+            name.clone(),
+            CanaryProgress {
+                step,
+                failure,
+                ..start
+            },
+        );
 
         let mut violations = Violations::default();
         check(&before, &before.with_ops(ops), &name, &mut violations);
@@ -72,15 +113,33 @@ mod tests {
 
     #[test]
     fn a_passed_canary_changes_only_with_the_stable_version_or_after_an_abort() {
-        assert!(!is_refused(4, None, &[route("v1", json!({"upstream": "v2"}))]));
-        for canary in [json!({"upstream": "v3"}), json!({"upstream": "v2", "every": "1h"}), Value::Null] {
+        assert!(!is_refused(
+            4,
+            None,
+            &[route("v1", json!({"upstream": "v2"}))]
+        ));
+        for canary in [
+            json!({"upstream": "v3"}),
+            json!({"upstream": "v2", "every": "1h"}),
+            Value::Null,
+        ] {
             let with_stable = |stable: &str| route(stable, canary.clone());
             assert!(!is_refused(2, None, &[with_stable("v1")]), "{canary}");
-            assert_eq!(is_refused(3, None, &[with_stable("v1")]), !canary.is_null(), "{canary}");
+            assert_eq!(
+                is_refused(3, None, &[with_stable("v1")]),
+                !canary.is_null(),
+                "{canary}"
+            );
             assert!(is_refused(4, None, &[with_stable("v1")]), "{canary}");
             assert!(!is_refused(4, None, &[with_stable("v2")]), "{canary}");
-            assert!(!is_refused(4, None, &[with_stable("v1"), upstream("v1", "c:80")]), "{canary}");
-            assert!(!is_refused(4, Some(Reason::Person), &[with_stable("v1")]), "{canary}");
+            assert!(
+                !is_refused(4, None, &[with_stable("v1"), upstream("v1", "c:80")]),
+                "{canary}"
+            );
+            assert!(
+                !is_refused(4, Some(Reason::Person), &[with_stable("v1")]),
+                "{canary}"
+            );
         }
     }
 }

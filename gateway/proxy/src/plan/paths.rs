@@ -67,19 +67,39 @@ impl Plan {
         reading: &mut Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
         // Methods are case-sensitive (RFC 9110, section 9.1), but Django and others ignore case.
-        if head.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
+        if head
+            .method
+            .as_str()
+            .bytes()
+            .any(|byte| byte.is_ascii_lowercase())
+        {
             return Err(Unrouted::MethodCase);
         }
         let (matched, path) = self.find_by_path(head, sent, reading)?;
-        if *head.method == Method::HEAD && matched.route.matches[matched.index].methods().is_empty() {
+        if *head.method == Method::HEAD && matched.route.matches[matched.index].methods().is_empty()
+        {
             // Targets serve HEAD with their GET handler (RFC 9110, section 9.3.2).
-            let get = self.find(&Head { method: &Method::GET, ..*head }, sent, &mut Reading::default())?;
+            let get = self.find(
+                &Head {
+                    method: &Method::GET,
+                    ..*head
+                },
+                sent,
+                &mut Reading::default(),
+            )?;
             if guards(get.0.route, matched.route) {
                 return Ok(get);
             }
         }
         if reading.count() > 1 {
-            self.check_readings(&Head { path: &path::equivalent(&path), ..*head }, matched, reading)?;
+            self.check_readings(
+                &Head {
+                    path: &path::equivalent(&path),
+                    ..*head
+                },
+                matched,
+                reading,
+            )?;
         }
         let matched = matched.with_exemptions(head.host, &path)?;
         Ok((matched, path))
@@ -105,8 +125,13 @@ impl Plan {
             }
         }
         let path = normal.map_err(|why| refusal.take().unwrap_or(why.into()))?;
-        let head = Head { path: &path, ..*head };
-        let Some(matched) = self.route_in(&head, reading) else { return Err(Unrouted::NoRoute) };
+        let head = Head {
+            path: &path,
+            ..*head
+        };
+        let Some(matched) = self.route_in(&head, reading) else {
+            return Err(Unrouted::NoRoute);
+        };
         if self.bypasses_route_loosely(&head, matched, reading) {
             return Err(Unrouted::Guarded);
         }
@@ -135,10 +160,21 @@ impl Plan {
         sent: &str,
         reading: &Reading,
     ) -> Result<Option<Matched<'_>>, Unrouted> {
-        let matched = self.route_in(&Head { path: &path::equivalent(sent), ..*head }, reading);
-        let Some(matched) = matched.filter(|matched| matched.route.raw_path) else { return Ok(None) };
+        let matched = self.route_in(
+            &Head {
+                path: &path::equivalent(sent),
+                ..*head
+            },
+            reading,
+        );
+        let Some(matched) = matched.filter(|matched| matched.route.raw_path) else {
+            return Ok(None);
+        };
         let raw = RawPath::read(sent)?;
-        if raw.readings().any(|path| self.bypasses_route(&Head { path, ..*head }, matched, reading)) {
+        if raw
+            .readings()
+            .any(|path| self.bypasses_route(&Head { path, ..*head }, matched, reading))
+        {
             return Err(Unrouted::Guarded);
         }
         Ok(Some(matched))
@@ -147,16 +183,34 @@ impl Plan {
     /// Checks that targets can't interpret a normalised path as another route's path: servlet
     /// containers ignore parameters (`;`), and most targets decode `%40` to `@`. A pattern that
     /// itself requires the parameter or the escape is exempt.
-    fn check_normal(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> Result<(), Unrouted> {
+    fn check_normal(
+        &self,
+        head: &Head<'_>,
+        matched: Matched<'_>,
+        reading: &Reading,
+    ) -> Result<(), Unrouted> {
         let pattern = &matched.route.matches[matched.index].path;
         if let Some(path) = path::without_parameters(head.path)
             && (!pattern.contains(';') || pattern.matches(&path))
         {
-            let other = self.route_in(&Head { path: &path, ..*head }, reading);
+            let other = self.route_in(
+                &Head {
+                    path: &path,
+                    ..*head
+                },
+                reading,
+            );
             if !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route)) {
                 return Err(Unrouted::Parameters);
             }
-            if self.bypasses_route_loosely(&Head { path: &path, ..*head }, matched, reading) {
+            if self.bypasses_route_loosely(
+                &Head {
+                    path: &path,
+                    ..*head
+                },
+                matched,
+                reading,
+            ) {
                 return Err(Unrouted::Guarded);
             }
         }
@@ -183,13 +237,20 @@ impl Plan {
         let pattern = &matched.route.matches[matched.index].path;
         while reading.advance()? {
             let path = reading.path(head.path, &[]);
-            let other = Head { path: &path, ..*head };
-            let is_refused = if matches!(matched.route.action, Action::Respond(_) | Action::Redirect(_)) {
+            let other = Head {
+                path: &path,
+                ..*head
+            };
+            let is_refused = if matches!(
+                matched.route.action,
+                Action::Respond(_) | Action::Redirect(_)
+            ) {
                 // The request reaches no target, so only policies matter.
                 self.route_in(&other, reading)
                     .is_some_and(|other| other.route.has_more_policies_than(matched.route))
             } else if path == head.path {
-                self.route_in(&other, reading).is_none() || self.bypasses_route(&other, matched, reading)
+                self.route_in(&other, reading).is_none()
+                    || self.bypasses_route(&other, matched, reading)
             } else {
                 (matched.route.raw_path || !is_exempt(pattern, &path))
                     && self.bypasses_route(&other, matched, reading)
@@ -211,7 +272,8 @@ impl Plan {
             other.is_some_and(|other| guards(other.route, matched.route))
         };
         is_guarded(head.path)
-            || path::encode_signs(head.path).is_some_and(|path| pattern.matches(&path) && is_guarded(&path))
+            || path::encode_signs(head.path)
+                .is_some_and(|path| pattern.matches(&path) && is_guarded(&path))
             || self.bypasses_route_loosely(head, matched, reading)
     }
 
@@ -219,7 +281,12 @@ impl Plan {
     /// a route that has an additional policy or a fixed error. A pattern that itself contains the
     /// uppercase letter or the slash is exempt.
     #[inline]
-    fn bypasses_route_loosely(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
+    fn bypasses_route_loosely(
+        &self,
+        head: &Head<'_>,
+        matched: Matched<'_>,
+        reading: &Reading,
+    ) -> bool {
         let is_guarded = |path: &String| {
             let other = self.route_in(&Head { path, ..*head }, reading);
             matched.route.matches[matched.index].path.matches(path)
@@ -260,7 +327,11 @@ mod tests {
         let mut config = Config::default();
         for (kind, name, doc) in [
             (Kind::Upstream, "u", r#"{"targets":[{"address":"a:1"}]}"#),
-            (Kind::Policy, "inside", r#"{"allow":["10.0.0.0/8"],"type":"ip"}"#),
+            (
+                Kind::Policy,
+                "inside",
+                r#"{"allow":["10.0.0.0/8"],"type":"ip"}"#,
+            ),
             (Kind::Route, "store", r#"{"raw_path":true,"upstream":"u"}"#),
             (
                 Kind::Route,
@@ -277,21 +348,41 @@ mod tests {
                 "admin",
                 r#"{"match":[{"path":{"prefix":"/admin"}}],"policies":["inside"],"upstream":"u"}"#,
             ),
-            (Kind::Route, "closed", r#"{"match":[{"path":{"prefix":"/closed"}}],"respond":{"status":404}}"#),
-            (Kind::Route, "list", r#"{"match":[{"path":{"exact":"/plain/a[0]"}}],"respond":{"status":404}}"#),
+            (
+                Kind::Route,
+                "closed",
+                r#"{"match":[{"path":{"prefix":"/closed"}}],"respond":{"status":404}}"#,
+            ),
+            (
+                Kind::Route,
+                "list",
+                r#"{"match":[{"path":{"exact":"/plain/a[0]"}}],"respond":{"status":404}}"#,
+            ),
             (
                 Kind::Route,
                 "map",
                 r#"{"match":[{"path":{"exact":"/plain/b%7B0%7D"}}],"respond":{"status":404}}"#,
             ),
-            (Kind::Route, "open", r#"{"match":[{"path":{"exact":"/admin/a[0]"}}],"upstream":"u"}"#),
-            (Kind::Route, "plain", r#"{"match":[{"path":{"prefix":"/plain"}}],"upstream":"u"}"#),
+            (
+                Kind::Route,
+                "open",
+                r#"{"match":[{"path":{"exact":"/admin/a[0]"}}],"upstream":"u"}"#,
+            ),
+            (
+                Kind::Route,
+                "plain",
+                r#"{"match":[{"path":{"prefix":"/plain"}}],"upstream":"u"}"#,
+            ),
         ] {
             let (created, changed) = (Revision(1), Revision(1));
             config.insert(
                 kind,
                 Name::new(name).unwrap(),
-                StoredObject { created, changed, doc: doc.as_bytes().into() },
+                StoredObject {
+                    created,
+                    changed,
+                    doc: doc.as_bytes().into(),
+                },
             );
         }
         Plan::empty().install(&config).unwrap()
@@ -310,7 +401,10 @@ mod tests {
             arrival: Arrival::PLAIN,
         };
         for (sent, found) in [
-            ("/bucket/dir//two.txt", Ok(("store", "/bucket/dir//two.txt"))),
+            (
+                "/bucket/dir//two.txt",
+                Ok(("store", "/bucket/dir//two.txt")),
+            ),
             ("/bucket/a%2520b%2Fc", Ok(("store", "/bucket/a%2520b%2Fc"))),
             ("/projects/a%2fb", Ok(("project", "/projects/a%2fb"))),
             ("/projects/a/b", Ok(("store", "/projects/a/b"))),
@@ -343,7 +437,9 @@ mod tests {
             ("/bucket/./two.txt", Err(Unrouted::Path(BadPath::Dots))),
         ] {
             let found_route = plan.find(&head, sent, &mut Reading::default());
-            let shown = found_route.as_ref().map(|(matched, path)| (matched.route.name.as_str(), &**path));
+            let shown = found_route
+                .as_ref()
+                .map(|(matched, path)| (matched.route.name.as_str(), &**path));
             assert_eq!(shown.map_err(Unrouted::clone), found, "{sent}");
         }
     }

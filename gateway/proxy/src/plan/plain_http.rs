@@ -12,18 +12,27 @@ impl Plan {
     /// True if a request must be refused, because it would get around the mTLS of its host. A trusted
     /// proxy that has ended TLS is responsible for the client certificate.
     pub(crate) fn bypasses_mtls(&self, head: &Head<'_>, matched: Matched<'_>) -> bool {
-        if head.arrival.listener == Listener::ProxyTls || !self.certificates.requires_client(head.host) {
+        if head.arrival.listener == Listener::ProxyTls
+            || !self.certificates.requires_client(head.host)
+        {
             return false;
         }
 
-        let redirects = matched.route.https_redirect || matches!(matched.route.action, Action::Redirect(_));
-        head.arrival.scheme(head.headers) == Scheme::Http && !redirects && !is_challenge(head.path, matched)
+        let redirects =
+            matched.route.https_redirect || matches!(matched.route.action, Action::Redirect(_));
+        head.arrival.scheme(head.headers) == Scheme::Http
+            && !redirects
+            && !is_challenge(head.path, matched)
     }
 }
 
 /// True for an ACME challenge that has its own route, such as to certbot or cert-manager.
 fn is_challenge(path: &str, matched: Matched<'_>) -> bool {
-    let Some(token) = path.strip_prefix(CHALLENGE_PREFIX) else { return false };
-    let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    let Some(token) = path.strip_prefix(CHALLENGE_PREFIX) else {
+        return false;
+    };
+    let is_token = token
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
     is_token && matched.route.matches[matched.index].path.first_segment() == Some(".well-known")
 }

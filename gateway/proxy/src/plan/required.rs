@@ -46,22 +46,38 @@ impl PartialRequirements {
         kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let mut compiled = Self { requirements: Vec::new(), policies: Vec::new(), conflicts: Vec::new() };
+        let mut compiled = Self {
+            requirements: Vec::new(),
+            policies: Vec::new(),
+            conflicts: Vec::new(),
+        };
         let partial = policies.requirements.iter().filter(|one| one.is_partial);
         for (one, position) in partial.zip(0..RequirementSet::BITS) {
-            compiled.requirements.push((Arc::clone(one.spec), 1 << position));
+            compiled
+                .requirements
+                .push((Arc::clone(one.spec), 1 << position));
         }
         let names = policies.names();
-        for name in names.iter().copied().filter(|name| !policies.always_runs(name)) {
-            let requiring = compiled.requirements.iter().filter(|(spec, _)| spec.policies.contains(name));
+        for name in names
+            .iter()
+            .copied()
+            .filter(|name| !policies.always_runs(name))
+        {
+            let requiring = compiled
+                .requirements
+                .iter()
+                .filter(|(spec, _)| spec.policies.contains(name));
             let set: RequirementSet = requiring.map(|(_, bit)| *bit).sum();
             compiled.policies.push((name.clone(), set));
         }
         for (role, one, other) in kinds.conflicts(&names) {
             if policies.can_meet(one, other) {
-                let message = describe_conflict(role, &policies.describe(one), &policies.describe(other));
+                let message =
+                    describe_conflict(role, &policies.describe(one), &policies.describe(other));
                 violations.add(format!("{path}.policies"), message);
-            } else if let (Some(one), Some(other)) = (compiled.requiring(one), compiled.requiring(other)) {
+            } else if let (Some(one), Some(other)) =
+                (compiled.requiring(one), compiled.requiring(other))
+            {
                 compiled.conflicts.push([one, other]);
             }
         }
@@ -71,16 +87,26 @@ impl PartialRequirements {
     /// Returns the requirements on which it depends whether a policy runs, or `None` if it always
     /// runs.
     pub(super) fn requiring(&self, policy: &Name) -> Option<RequirementSet> {
-        self.policies.iter().find(|(name, _)| name == policy).map(|(_, set)| *set)
+        self.policies
+            .iter()
+            .find(|(name, _)| name == policy)
+            .map(|(_, set)| *set)
     }
 
     /// Returns the requirements that do not hold for a request.
     fn find_exemptions(&self, host: &str, path: &str) -> Result<RequirementSet, Unrouted> {
         let exempt: RequirementSet = with_readings(path, |readings| {
-            let exempting = self.requirements.iter().filter(|(spec, _)| !spec.holds(host, readings));
+            let exempting = self
+                .requirements
+                .iter()
+                .filter(|(spec, _)| !spec.holds(host, readings));
             exempting.map(|(_, bit)| *bit).sum::<RequirementSet>()
         })?;
-        if self.conflicts.iter().any(|pair| pair.iter().all(|set| (*set & !exempt) != 0)) {
+        if self
+            .conflicts
+            .iter()
+            .any(|pair| pair.iter().all(|set| (*set & !exempt) != 0))
+        {
             return Err(Unrouted::Requirements);
         }
         Ok(exempt)
@@ -103,10 +129,13 @@ fn describe_conflict(role: &str, one: &str, other: &str) -> String {
 
 /// Returns the old and the new version of each requirement that differs between two configs.
 pub(super) fn changed(old: &Config, new: &Config) -> Vec<Arc<Requirement>> {
-    let versions = old.requirements.diff(&new.requirements).flat_map(|item| match item {
-        Diff::Removed(_, before) => [Some(before), None],
-        Diff::Put(_, before, after) => [before, Some(after)],
-    });
+    let versions = old
+        .requirements
+        .diff(&new.requirements)
+        .flat_map(|item| match item {
+            Diff::Removed(_, before) => [Some(before), None],
+            Diff::Put(_, before, after) => [before, Some(after)],
+        });
     versions.flatten().map(|entry| entry.spec.clone()).collect()
 }
 
@@ -118,7 +147,10 @@ pub(super) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
         kinds.check_need_routes(&entry.spec.policies, &path, violations);
         let names: Vec<&Name> = entry.spec.policies.iter().collect();
         for (role, one, other) in kinds.conflicts(&names) {
-            violations.add(path.clone(), describe_conflict(role, one.as_str(), other.as_str()));
+            violations.add(
+                path.clone(),
+                describe_conflict(role, one.as_str(), other.as_str()),
+            );
         }
     }
 }
@@ -129,7 +161,10 @@ impl<'p> Matched<'p> {
     #[inline]
     pub(super) fn with_exemptions(self, host: &str, path: &str) -> Result<Self, Unrouted> {
         match self.route.partial_requirements() {
-            Some(partial) => Ok(Self { exempt: partial.find_exemptions(host, path)?, ..self }),
+            Some(partial) => Ok(Self {
+                exempt: partial.find_exemptions(host, path)?,
+                ..self
+            }),
             None => Ok(self),
         }
     }
@@ -138,10 +173,9 @@ impl<'p> Matched<'p> {
     #[inline]
     pub(crate) fn policies(self) -> impl Iterator<Item = &'p Name> {
         let Self { route, exempt, .. } = self;
-        route
-            .policies
-            .iter()
-            .filter(move |name| exempt == 0 || route.requiring(name).is_none_or(|set| (set & !exempt) != 0))
+        route.policies.iter().filter(move |name| {
+            exempt == 0 || route.requiring(name).is_none_or(|set| (set & !exempt) != 0)
+        })
     }
 
     /// Returns a version that differs between requests whose responses the config changes in
@@ -175,13 +209,19 @@ impl Plan {
         path: &str,
     ) -> Option<Name> {
         // The routes that the gateway adds itself are exempt.
-        if !self.routes.get(&matched.route.name).is_some_and(|route| Arc::ptr_eq(route, matched.route)) {
+        if !self
+            .routes
+            .get(&matched.route.name)
+            .is_some_and(|route| Arc::ptr_eq(route, matched.route))
+        {
             return None;
         }
         let found = with_readings(path, |readings| {
             let mut all = self.config.requirements.iter();
-            all.find(|(_, one)| one.spec.policies.contains(policy) && one.spec.holds(host, readings))
-                .map(|(name, _)| name.clone())
+            all.find(|(_, one)| {
+                one.spec.policies.contains(policy) && one.spec.holds(host, readings)
+            })
+            .map(|(name, _)| name.clone())
         });
         found.ok().flatten()
     }

@@ -41,26 +41,44 @@ impl Plan {
         }
         // This Plan usually has the routes of one of the configs, so only the others are compiled.
         let [old, new] = [before, after].map(|config| self.with_routes_of(config));
-        let [old_policies, new_policies] = [before, after]
-            .map(|config| Affected::new(PolicyKinds { catalog: &self.catalog, config }, &[], None));
+        let [old_policies, new_policies] = [before, after].map(|config| {
+            Affected::new(
+                PolicyKinds {
+                    catalog: &self.catalog,
+                    config,
+                },
+                &[],
+                None,
+            )
+        });
         let mut moved = BTreeMap::<(Option<Name>, Option<Name>), Tally>::new();
         let mut opened = BTreeMap::<(Name, Name), (BTreeSet<Name>, Tally)>::new();
         let mut compare = |request: &RecentRequest, is_real: bool| {
-            let Some((from, to)) = request.with_head(|head| (old.matched(head), new.matched(head))) else {
+            let Some((from, to)) = request.with_head(|head| (old.matched(head), new.matched(head)))
+            else {
                 return;
             };
-            let names = (from.map(|one| one.route.name.clone()), to.map(|one| one.route.name.clone()));
+            let names = (
+                from.map(|one| one.route.name.clone()),
+                to.map(|one| one.route.name.clone()),
+            );
             if is_real && names.0 != names.1 {
                 moved.entry(names).or_default().add(request, is_real);
             }
-            let Some((from, to)) = from.zip(to) else { return };
+            let Some((from, to)) = from.zip(to) else {
+                return;
+            };
             if has_same_policies && from.policies().eq(to.policies()) {
                 return;
             }
-            let lost = find_lost(protections(&old_policies, from), &protections(&new_policies, to));
+            let lost = find_lost(
+                protections(&old_policies, from),
+                &protections(&new_policies, to),
+            );
             if !lost.is_empty() {
-                let (policies, tally) =
-                    opened.entry((from.route.name.clone(), to.route.name.clone())).or_default();
+                let (policies, tally) = opened
+                    .entry((from.route.name.clone(), to.route.name.clone()))
+                    .or_default();
                 policies.extend(lost);
                 tally.add(request, is_real);
             }
@@ -76,13 +94,15 @@ impl Plan {
             share: tally.share(total),
             examples: tally.examples(),
         });
-        let unprotected = opened.into_iter().map(|((from, to), (policies, tally))| Unprotected {
-            from,
-            to,
-            policies: policies.into_iter().collect(),
-            share: tally.share(total),
-            examples: tally.examples(),
-        });
+        let unprotected = opened
+            .into_iter()
+            .map(|((from, to), (policies, tally))| Unprotected {
+                from,
+                to,
+                policies: policies.into_iter().collect(),
+                share: tally.share(total),
+                examples: tally.examples(),
+            });
         (
             most_frequent(reroutes.collect(), |one| one.share),
             most_frequent(unprotected.collect(), |one| one.share),
@@ -90,7 +110,9 @@ impl Plan {
     }
 
     pub(super) fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
-        self.find(head, head.path, &mut Reading::default()).ok().map(|(matched, _)| matched)
+        self.find(head, head.path, &mut Reading::default())
+            .ok()
+            .map(|(matched, _)| matched)
     }
 }
 
@@ -98,7 +120,9 @@ impl Plan {
 fn keeps_routing(before: &Config, after: &Config) -> bool {
     before.requirements.ptr_eq(&after.requirements)
         && before.routes.diff(&after.routes).all(|diff| match diff {
-            Diff::Put(_, Some(old), new) => old.created == new.created && routes_alike(&old.spec, &new.spec),
+            Diff::Put(_, Some(old), new) => {
+                old.created == new.created && routes_alike(&old.spec, &new.spec)
+            }
             Diff::Put(_, None, _) | Diff::Removed(..) => false,
         })
 }
@@ -107,8 +131,18 @@ fn keeps_routing(before: &Config, after: &Config) -> bool {
 /// is not listed here counts as a difference. So does the kind of action, because it decides about
 /// ambiguous requests: a valid route forwards unless it has `redirect`, `respond` or `compose`.
 fn routes_alike(old: &Route, new: &Route) -> bool {
-    let Route { labels, access_log, request, response, timeout, upstream, canary, upstreams, mirror, .. } =
-        old.clone();
+    let Route {
+        labels,
+        access_log,
+        request,
+        response,
+        timeout,
+        upstream,
+        canary,
+        upstreams,
+        mirror,
+        ..
+    } = old.clone();
     *old == Route {
         labels,
         access_log,
@@ -149,17 +183,24 @@ pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Prot
     let mut found = Protections::new();
     for name in matched.policies() {
         let stage = policies.kinds.enforcing_stage(name);
-        let Some((stage, entry)) = stage.zip(policies.kinds.config.policies.get(name)) else { continue };
+        let Some((stage, entry)) = stage.zip(policies.kinds.config.policies.get(name)) else {
+            continue;
+        };
         let mut add = |protection| found.entry(protection).or_default().insert(name.clone());
         if stage == Stage::Inspect {
             add(Protection::Content(entry.spec.kind.as_str().to_owned()));
         } else if stage.controls_access() {
             add(Protection::Access(stage));
             // An invalid policy lets no request pass.
-            if policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller()) {
+            if policies
+                .policy(name)
+                .is_none_or(|policy| policy.declaration().requires_caller())
+            {
                 add(Protection::Caller);
             }
-            let Some(schema) = policies.kinds.catalog.schema(&entry.spec.kind) else { continue };
+            let Some(schema) = policies.kinds.catalog.schema(&entry.spec.kind) else {
+                continue;
+            };
             for (field, value) in &entry.spec.body {
                 if let Some(list) = schema.access_list(field, value) {
                     add(Protection::List(stage, list));
@@ -173,7 +214,11 @@ pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Prot
 /// Returns the policies whose protection is lost without a replacement.
 pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
     let lost = before.into_iter().flat_map(|(protection, mut names)| {
-        let needed = if matches!(protection, Protection::Caller) { 1 } else { names.len() };
+        let needed = if matches!(protection, Protection::Caller) {
+            1
+        } else {
+            names.len()
+        };
         if let Some(kept) = after.get(&protection) {
             names.retain(|name| kept.len() < needed && !kept.contains(name));
         }
@@ -197,18 +242,29 @@ impl Tally {
         self.samples += usize::from(is_real);
         self.weight += request.weight();
         if is_real || self.descriptions.len() < EXAMPLES_MAX {
-            let description = request.describe().replacen(&format!(" {}/", invented::ANY_HOST), " /", 1);
+            let description =
+                request
+                    .describe()
+                    .replacen(&format!(" {}/", invented::ANY_HOST), " /", 1);
             *self.descriptions.entry(description).or_default() += request.weight();
         }
     }
 
     fn share(&self, total: f64) -> f64 {
-        if total > 0.0 { self.weight / total } else { 0.0 }
+        if total > 0.0 {
+            self.weight / total
+        } else {
+            0.0
+        }
     }
 
     fn examples(self) -> Vec<String> {
         let sorted = most_frequent(Vec::from_iter(self.descriptions), |one| one.1);
-        sorted.into_iter().take(EXAMPLES_MAX).map(|(description, _)| description).collect()
+        sorted
+            .into_iter()
+            .take(EXAMPLES_MAX)
+            .map(|(description, _)| description)
+            .collect()
     }
 }
 

@@ -23,14 +23,22 @@ impl Revocations {
 
     /// Adds a revocation.
     pub(crate) fn insert(&mut self, name: &Name, revocation: &Revocation) {
-        let entry = Entry { name: name.clone(), issued_before_s: revocation.issued_before_s };
-        self.0.entry(token_group(&revocation.issuer, &revocation.tokens)).or_default().push(entry);
+        let entry = Entry {
+            name: name.clone(),
+            issued_before_s: revocation.issued_before_s,
+        };
+        self.0
+            .entry(token_group(&revocation.issuer, &revocation.tokens))
+            .or_default()
+            .push(entry);
     }
 
     /// Removes a revocation.
     pub(crate) fn remove(&mut self, name: &Name, revocation: &Revocation) {
         let group = token_group(&revocation.issuer, &revocation.tokens);
-        let Some(entries) = self.0.get_mut(&group) else { return };
+        let Some(entries) = self.0.get_mut(&group) else {
+            return;
+        };
         entries.retain(|entry| entry.name != *name);
         if entries.is_empty() {
             self.0.remove(&group);
@@ -41,7 +49,9 @@ impl Revocations {
     pub(crate) fn refuse(&self, token: &AccessToken) -> bool {
         let is_refused = |group: &TokenGroup| {
             let entries = self.0.get(group).into_iter().flatten();
-            entries.into_iter().any(|entry| token.issued_s < entry.issued_before_s)
+            entries
+                .into_iter()
+                .any(|entry| token.issued_s < entry.issued_before_s)
         };
         !self.0.is_empty() && token.groups.iter().any(is_refused)
     }
@@ -55,13 +65,19 @@ mod tests {
     use super::*;
 
     fn revocation(tokens: RevokedTokens, issued_before_s: u64) -> Revocation {
-        Revocation { issuer: "https://a".into(), tokens, issued_before_s, ends_at_s: u64::MAX }
+        Revocation {
+            issuer: "https://a".into(),
+            tokens,
+            issued_before_s,
+            ends_at_s: u64::MAX,
+        }
     }
 
     #[test]
     fn a_revocation_refuses_only_earlier_tokens_with_its_claim() {
-        let token =
-            |claims: &str| AccessToken::new(Value::from_json(claims.as_bytes().to_vec()).unwrap(), "");
+        let token = |claims: &str| {
+            AccessToken::new(Value::from_json(claims.as_bytes().to_vec()).unwrap(), "")
+        };
         let old = token(r#"{"iss":"https://a","sub":"7f","sid":"s","jti":"j","azp":"c","iat":99}"#);
         let all = [
             RevokedTokens::All,
@@ -79,8 +95,14 @@ mod tests {
             assert!(revocations.refuse(&old), "{revocation:?}");
             let later = r#"{"iss":"https://a","sub":"7f","sid":"s","jti":"j","azp":"c","iat":100}"#;
             assert!(!revocations.refuse(&token(later)), "{revocation:?}");
-            assert!(revocations.refuse(&token(&later.replace(",\"iat\":100", ""))), "{revocation:?}");
-            assert!(!revocations.refuse(&token(&later.replace("//a", "//b"))), "{revocation:?}");
+            assert!(
+                revocations.refuse(&token(&later.replace(",\"iat\":100", ""))),
+                "{revocation:?}"
+            );
+            assert!(
+                !revocations.refuse(&token(&later.replace("//a", "//b"))),
+                "{revocation:?}"
+            );
             revocations.remove(&name, &revocation);
             assert!(!revocations.refuse(&old));
         }
@@ -93,7 +115,8 @@ mod tests {
         let [early, late] = [10, 100].map(|at| revocation(RevokedTokens::Subject("7f".into()), at));
         revocations.insert(&one, &late);
         revocations.insert(&other, &early);
-        let claims = Value::from_json(br#"{"iss":"https://a","sub":"7f","iat":50}"#.to_vec()).unwrap();
+        let claims =
+            Value::from_json(br#"{"iss":"https://a","sub":"7f","iat":50}"#.to_vec()).unwrap();
         let token = AccessToken::new(claims, "");
         assert!(revocations.refuse(&token));
         revocations.remove(&one, &late);

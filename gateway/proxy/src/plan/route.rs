@@ -122,11 +122,16 @@ impl CompiledResponse {
         for (name, value) in spec.headers.iter().take(header_map::CONFIGURED_MAX) {
             let location = format!("{path}.respond.headers.{name}");
             headers.extend(
-                changes::header(name, value, location, violations).map(|(name, value)| (Some(name), value)),
+                changes::header(name, value, location, violations)
+                    .map(|(name, value)| (Some(name), value)),
             );
         }
         let status = StatusCode::from_u16(spec.status).ok()?;
-        Some(Self { status, headers, body: Bytes::copy_from_slice(spec.body.as_bytes()) })
+        Some(Self {
+            status,
+            headers,
+            body: Bytes::copy_from_slice(spec.body.as_bytes()),
+        })
     }
 }
 
@@ -145,20 +150,40 @@ impl CompiledRoute {
         for (index, one) in spec.matches_or_any().enumerate() {
             let location = format!("{path}.match[{index}]");
             let (scheme, is_raw) = (spec.scheme(one), spec.raw_path);
-            matches.extend(CompiledMatch::compile(one, scheme, is_raw, &location, &mut violations));
+            matches.extend(CompiledMatch::compile(
+                one,
+                scheme,
+                is_raw,
+                &location,
+                &mut violations,
+            ));
         }
         let secrets = &kinds.config.secrets;
-        let [request, response] =
-            compile_headers(&spec.request, &spec.response, secrets, &path, &mut violations);
-        let mut rare = RareParts::compile(spec, &path, [&request, &response], kinds, &mut violations);
+        let [request, response] = compile_headers(
+            &spec.request,
+            &spec.response,
+            secrets,
+            &path,
+            &mut violations,
+        );
+        let mut rare =
+            RareParts::compile(spec, &path, [&request, &response], kinds, &mut violations);
         let effective = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
         let policies = kinds.sort(effective.names());
         let partial = PartialRequirements::compile(&effective, &path, kinds, &mut violations);
-        if policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.stage == Stage::Cache) {
+        if policies
+            .iter()
+            .filter_map(|name| kinds.get(name))
+            .any(|kind| kind.stage == Stage::Cache)
+        {
             rare.get_or_insert_default().version = version(spec, &effective);
         }
-        if policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.reads_received_request) {
+        if policies
+            .iter()
+            .filter_map(|name| kinds.get(name))
+            .any(|kind| kind.reads_received_request)
+        {
             rare.get_or_insert_default().keeps_received_request = true;
         }
         if spec.kubernetes.is_some() {
@@ -169,7 +194,8 @@ impl CompiledRoute {
         }
         if let Some(canary) = &spec.canary {
             rare.get_or_insert_default().canary =
-                CompiledCanary::compile(name, spec.upstream.clone(), canary, &mut violations).map(Box::new);
+                CompiledCanary::compile(name, spec.upstream.clone(), canary, &mut violations)
+                    .map(Box::new);
         }
         let action = Action::compile(spec, &path, kinds, &mut violations);
         match action {
@@ -198,29 +224,47 @@ impl CompiledRoute {
     pub(crate) fn dependence(&self) -> Dependence {
         match (&self.action, &self.rare) {
             (Action::Compose(composition), None) => composition.dependence,
-            (Action::Compose(composition), Some(rare)) => composition.dependence.max(rare.dependence),
-            (_, rare) => rare.as_ref().map_or(Dependence::None, |rare| rare.dependence),
+            (Action::Compose(composition), Some(rare)) => {
+                composition.dependence.max(rare.dependence)
+            }
+            (_, rare) => rare
+                .as_ref()
+                .map_or(Dependence::None, |rare| rare.dependence),
         }
     }
 
     /// Returns the variables of the request and its caller that the route's expressions read.
     pub(crate) fn variables(&self) -> impl Iterator<Item = &expression::Name> {
-        let own = self.rare.iter().flat_map(|rare| rare.variables([&self.request, &self.response]));
-        let of_mirrors = self.rare.iter().flat_map(|rare| &rare.mirrors).flat_map(CompiledHeaders::names);
-        let of_steps =
-            if let Action::Compose(composition) = &self.action { &*composition.reads } else { &[] };
+        let own = self
+            .rare
+            .iter()
+            .flat_map(|rare| rare.variables([&self.request, &self.response]));
+        let of_mirrors = self
+            .rare
+            .iter()
+            .flat_map(|rare| &rare.mirrors)
+            .flat_map(CompiledHeaders::names);
+        let of_steps = if let Action::Compose(composition) = &self.action {
+            &*composition.reads
+        } else {
+            &[]
+        };
         own.chain(of_mirrors).chain(of_steps)
     }
 
     /// True if the headers or the address of a request select its upstream, its path, its query, or the
     /// changes for one upstream. A target's `public` then does not hold for the client's URL.
     pub(crate) fn selects_by_request(&self) -> bool {
-        self.rare.as_ref().is_some_and(|rare| rare.selects_by_request)
+        self.rare
+            .as_ref()
+            .is_some_and(|rare| rare.selects_by_request)
     }
 
     /// True if a policy needs the request as the client has sent it.
     pub(crate) fn keeps_received_request(&self) -> bool {
-        self.rare.as_ref().is_some_and(|rare| rare.keeps_received_request)
+        self.rare
+            .as_ref()
+            .is_some_and(|rare| rare.keeps_received_request)
     }
 
     /// Returns the new path, query and host of forwarded requests.
@@ -314,7 +358,11 @@ impl CompiledRoute {
 
     /// Returns the steps of the composition. Other routes have none.
     pub(crate) fn steps(&self) -> &[PlannedStep] {
-        if let Action::Compose(composition) = &self.action { &composition.steps } else { &[] }
+        if let Action::Compose(composition) = &self.action {
+            &composition.steps
+        } else {
+            &[]
+        }
     }
 
     /// True if a match has a condition for this request header, a step sends it, or it is the
@@ -333,7 +381,11 @@ impl CompiledRoute {
 
     /// Returns the upstreams that get copies of requests.
     pub(crate) fn mirrors(&self) -> &[Mirror] {
-        if self.is_mirrored { &self.spec.mirror } else { &[] }
+        if self.is_mirrored {
+            &self.spec.mirror
+        } else {
+            &[]
+        }
     }
 
     /// Returns the header changes of the mirror with this index.
@@ -348,7 +400,11 @@ impl CompiledRoute {
 
     /// Returns all upstreams to which the route refers.
     pub(crate) fn upstreams(&self) -> impl Iterator<Item = &Name> {
-        let weighted = if let Action::Forward(weighted) = &self.action { Some(weighted) } else { None };
+        let weighted = if let Action::Forward(weighted) = &self.action {
+            Some(weighted)
+        } else {
+            None
+        };
         let mirrors = self.mirrors().iter().map(|mirror| &mirror.upstream);
         weighted
             .into_iter()
@@ -366,7 +422,9 @@ impl CompiledRoute {
     /// Replaces the names of upstreams by shared copies from `known`, which are more likely to be
     /// in the CPU cache.
     pub(crate) fn share_names(&mut self, known: impl Fn(&Name) -> Option<Name>) {
-        let Action::Forward(weighted) = &mut self.action else { return };
+        let Action::Forward(weighted) = &mut self.action else {
+            return;
+        };
         for name in weighted.all_mut() {
             if let Some(known) = known(name) {
                 *name = known;
@@ -377,15 +435,30 @@ impl CompiledRoute {
 
 /// Returns the version of everything in a route that can change its responses.
 fn version(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
-    let required: Vec<_> =
-        policies.requirements.iter().map(|one| (&one.spec.policies, one.is_partial)).collect();
-    let upstreams = spec
-        .upstreams
+    let required: Vec<_> = policies
+        .requirements
         .iter()
-        .map(|choice| (&choice.upstream, &choice.respond, &choice.when, &*choice.request, &*choice.response));
+        .map(|one| (&one.spec.policies, one.is_partial))
+        .collect();
+    let upstreams = spec.upstreams.iter().map(|choice| {
+        (
+            &choice.upstream,
+            &choice.respond,
+            &choice.when,
+            &*choice.request,
+            &*choice.response,
+        )
+    });
     let upstreams: Vec<_> = upstreams.collect();
-    let action = (&spec.upstream, upstreams, &spec.redirect, &spec.respond, &spec.compose);
-    let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required)).unwrap_or_default();
+    let action = (
+        &spec.upstream,
+        upstreams,
+        &spec.redirect,
+        &spec.respond,
+        &spec.compose,
+    );
+    let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required))
+        .unwrap_or_default();
     SipHasher13::new().hash(&text)
 }
 
@@ -399,18 +472,24 @@ impl Action {
         let forward = spec.upstream.is_some() || !spec.upstreams.is_empty();
         match (forward, &spec.redirect, &spec.respond, &spec.compose) {
             (true, None, None, None) => Some(Self::Forward(Weighted::compile(spec))),
-            (false, Some(redirect), None, None) => {
-                CompiledRedirect::compile(redirect, spec.raw_path, &format!("{path}.redirect"), violations)
-                    .map(|redirect| Self::Redirect(Box::new(redirect)))
-            }
+            (false, Some(redirect), None, None) => CompiledRedirect::compile(
+                redirect,
+                spec.raw_path,
+                &format!("{path}.redirect"),
+                violations,
+            )
+            .map(|redirect| Self::Redirect(Box::new(redirect))),
             (false, None, None, Some(compose)) => {
                 Composition::compile(compose, spec, &format!("{path}.compose"), kinds, violations)
                     .map(|composition| Self::Compose(Box::new(composition)))
             }
-            (false, None, Some(respond), None) => CompiledResponse::compile(respond, path, violations)
-                .map(|fixed| Self::Respond(Box::new(fixed))),
+            (false, None, Some(respond), None) => {
+                CompiledResponse::compile(respond, path, violations)
+                    .map(|fixed| Self::Respond(Box::new(fixed)))
+            }
             _ => {
-                let message = "must have exactly one of upstream, upstreams, redirect, respond and compose";
+                let message =
+                    "must have exactly one of upstream, upstreams, redirect, respond and compose";
                 violations.add(path.to_owned(), message.to_owned());
                 None
             }
@@ -434,31 +513,61 @@ mod tests {
 
     pub(super) fn compile(text: &str) -> Result<CompiledRoute, Vec<Violation>> {
         let spec: Arc<Route> = Arc::new(serde_json::from_str(text).unwrap());
-        let entry = Entry { created: Revision(1), changed: Revision(1), doc: text.as_bytes().into(), spec };
+        let entry = Entry {
+            created: Revision(1),
+            changed: Revision(1),
+            doc: text.as_bytes().into(),
+            spec,
+        };
         // The name of a policy begins with its type.
         let policies = entry.spec.policies.iter().filter_map(|name| {
-            let docs = [("ip", r#"{"type":"ip"}"#), ("api-key", r#"{"type":"api-key"}"#)];
-            let (_, doc) = docs.into_iter().find(|(kind, _)| name.as_str().starts_with(kind))?;
+            let docs = [
+                ("ip", r#"{"type":"ip"}"#),
+                ("api-key", r#"{"type":"api-key"}"#),
+            ];
+            let (_, doc) = docs
+                .into_iter()
+                .find(|(kind, _)| name.as_str().starts_with(kind))?;
             Some((model::Kind::Policy, name.as_str(), doc))
         });
         let config = testkit::config(&policies.collect::<Vec<_>>());
-        let kinds = PolicyKinds { catalog: &policies_standard::standard(), config: &config };
-        CompiledRoute::compile(&Name::new("r").unwrap(), &entry, &config.requirements, &kinds)
+        let kinds = PolicyKinds {
+            catalog: &policies_standard::standard(),
+            config: &config,
+        };
+        CompiledRoute::compile(
+            &Name::new("r").unwrap(),
+            &entry,
+            &config.requirements,
+            &kinds,
+        )
     }
 
     #[test]
     fn requests_are_distributed_evenly_by_weight() {
-        let text =
-            r#"{"upstreams":[{"upstream":"a","weight":9},{"upstream":"b"},{"upstream":"c","weight":0}]}"#;
+        let text = r#"{"upstreams":[{"upstream":"a","weight":9},{"upstream":"b"},{"upstream":"c","weight":0}]}"#;
         let route = compile(text).unwrap();
-        let Action::Forward(weighted) = &route.action else { panic!("not forwarded") };
-        let picked: Vec<&str> = (0..1000).map(|turn| weighted.pick(turn).unwrap().as_str()).collect();
+        let Action::Forward(weighted) = &route.action else {
+            panic!("not forwarded")
+        };
+        let picked: Vec<&str> = (0..1000)
+            .map(|turn| weighted.pick(turn).unwrap().as_str())
+            .collect();
         let count = |name| picked.iter().filter(|picked| **picked == name).count();
-        assert!((899..=901).contains(&count("a")) && count("c") == 0, "{}", count("a"));
+        assert!(
+            (899..=901).contains(&count("a")) && count("c") == 0,
+            "{}",
+            count("a")
+        );
         assert!(picked.chunks(20).all(|chunk| chunk.contains(&"b")));
-        assert_eq!(route.action.describe(), "forward to a (weight 9), b (weight 1), c (weight 0)");
+        assert_eq!(
+            route.action.describe(),
+            "forward to a (weight 9), b (weight 1), c (weight 0)"
+        );
         let none = compile(r#"{"upstreams":[{"upstream":"a","weight":0}]}"#).unwrap();
-        let Action::Forward(weighted) = &none.action else { panic!("not forwarded") };
+        let Action::Forward(weighted) = &none.action else {
+            panic!("not forwarded")
+        };
         assert_eq!(weighted.pick(1), None);
     }
 
@@ -473,11 +582,24 @@ mod tests {
     fn all_violations_are_reported_at_once() {
         let text = r#"{"match":[{"path":{"exact":"x"}},{"path":{"exact":"/x"}}],"policies":["nope"],
             "request":{"host":"a b"},"respond":{"status":200}}"#;
-        let paths: Vec<String> =
-            compile(text).unwrap_err().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(paths, ["routes.r.match[0].path.exact", "routes.r.request.host", "routes.r.policies[0]"]);
+        let paths: Vec<String> = compile(text)
+            .unwrap_err()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect();
+        assert_eq!(
+            paths,
+            [
+                "routes.r.match[0].path.exact",
+                "routes.r.request.host",
+                "routes.r.policies[0]"
+            ]
+        );
         assert_eq!(compile("{}").unwrap_err()[0].path, "routes.r");
-        assert_eq!(compile(r#"{"upstream":"u","redirect":{}}"#).unwrap_err()[0].path, "routes.r");
+        assert_eq!(
+            compile(r#"{"upstream":"u","redirect":{}}"#).unwrap_err()[0].path,
+            "routes.r"
+        );
     }
 
     #[test]
@@ -485,7 +607,11 @@ mod tests {
         let text = r#"{"upstream":"u","match":[{"path":{"prefix":"/a/"}},{"path":{"prefix":"/b/c"}}],
             "request":{"path":{"prefix":"/x"}}}"#;
         let route = compile(text).unwrap();
-        let Some(NewTarget { path: Some(NewPath::Rewrite(rewrite)), .. }) = route.new_target() else {
+        let Some(NewTarget {
+            path: Some(NewPath::Rewrite(rewrite)),
+            ..
+        }) = route.new_target()
+        else {
             panic!("there is no new path")
         };
         assert_eq!(rewrite.apply("/a/1", route.prefix(0)), "/x/1");
@@ -497,9 +623,13 @@ mod tests {
         let text = r#"{"upstreams":[{"upstream":"a","weight":9},
             {"upstream":"b","request":{"headers":{"set":{"x-canary":"1"}}}}]}"#;
         let route = compile(text).unwrap();
-        let Action::Forward(weighted) = &route.action else { panic!("not forwarded") };
+        let Action::Forward(weighted) = &route.action else {
+            panic!("not forwarded")
+        };
         for (index, name) in weighted.upstreams().enumerate() {
-            let is_changed = route.split_changes(index).is_some_and(|split| !split.request.is_empty());
+            let is_changed = route
+                .split_changes(index)
+                .is_some_and(|split| !split.request.is_empty());
             assert_eq!(is_changed, name.as_str() == "b");
         }
         let plain = compile(r#"{"upstreams":[{"upstream":"a"},{"upstream":"b"}]}"#).unwrap();

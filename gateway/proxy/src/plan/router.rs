@@ -79,7 +79,12 @@ enum Bucket {
 
 impl Host {
     fn new(key: &str, id: u32) -> Self {
-        Self { name: key.into(), id, own_routes: 0, shapes: SmallVec::new() }
+        Self {
+            name: key.into(),
+            id,
+            own_routes: 0,
+            shapes: SmallVec::new(),
+        }
     }
 }
 
@@ -90,7 +95,10 @@ impl Candidate {
 
     /// Returns the order of candidates whose hosts are equally specific.
     fn order(&self, other: &Self) -> Ordering {
-        precedence((&self.route, self.index.into()), (&other.route, other.index.into()))
+        precedence(
+            (&self.route, self.index.into()),
+            (&other.route, other.index.into()),
+        )
     }
 
     fn belongs_to(&self, route: &Arc<CompiledRoute>) -> bool {
@@ -147,8 +155,16 @@ pub(crate) fn precedence(
     let (a_origin, b_origin) = (a.kubernetes(), b.kubernetes());
     by_path
         // In the Gateway API, the scheme that a redirect implies makes no rule more specific.
-        .then_with(|| a_match.rank(a_origin.is_none()).cmp(&b_match.rank(b_origin.is_none())))
-        .then_with(|| a_origin.map(KubernetesOrigin::rank).cmp(&b_origin.map(KubernetesOrigin::rank)))
+        .then_with(|| {
+            a_match
+                .rank(a_origin.is_none())
+                .cmp(&b_match.rank(b_origin.is_none()))
+        })
+        .then_with(|| {
+            a_origin
+                .map(KubernetesOrigin::rank)
+                .cmp(&b_origin.map(KubernetesOrigin::rank))
+        })
         .then_with(|| a.created.cmp(&b.created))
         .then_with(|| a.name.cmp(&b.name))
         .then_with(|| a_index.cmp(&b_index))
@@ -168,27 +184,46 @@ impl Router {
     }
 
     /// Returns the route of the request, and the index of its match.
-    pub(crate) fn route(&self, head: &Head<'_>, reading: &Reading) -> Option<(&Arc<CompiledRoute>, usize)> {
+    pub(crate) fn route(
+        &self,
+        head: &Head<'_>,
+        reading: &Reading,
+    ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
         let find = |key: &str| self.find(self.host(key)?, head, reading, &segments);
-        let candidate = find(if head.host.starts_with('.') { "" } else { head.host })
-            .or_else(|| self.suffixes(head.host).find_map(find))
-            .or_else(|| find(""))?;
+        let candidate = find(if head.host.starts_with('.') {
+            ""
+        } else {
+            head.host
+        })
+        .or_else(|| self.suffixes(head.host).find_map(find))
+        .or_else(|| find(""))?;
         Some((&candidate.route, candidate.index.into()))
     }
 
     /// True if a route from `gwctl` names this host exactly, or by a wildcard with at least `suffix_min`
     /// bytes after `*.`.
     pub(crate) fn has_own_route(&self, host: &str, suffix_min: usize) -> bool {
-        let keys = self.suffixes(host).filter(|key| key.len() > suffix_min).chain([host]);
-        keys.filter_map(|key| self.host(key)).any(|host| host.own_routes > 0)
+        let keys = self
+            .suffixes(host)
+            .filter(|key| key.len() > suffix_min)
+            .chain([host]);
+        keys.filter_map(|key| self.host(key))
+            .any(|host| host.own_routes > 0)
     }
 
     /// Returns the suffixes of a host, longest first. Skips label counts that no wildcard has.
     fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
         let any = self.wildcard_count > 0;
-        let dots = if any { host.bytes().filter(|byte| *byte == b'.').count() } else { 0 };
-        let positions = host.bytes().enumerate().filter(|(position, byte)| *byte == b'.' && *position > 0);
+        let dots = if any {
+            host.bytes().filter(|byte| *byte == b'.').count()
+        } else {
+            0
+        };
+        let positions = host
+            .bytes()
+            .enumerate()
+            .filter(|(position, byte)| *byte == b'.' && *position > 0);
         // A dot at the beginning of the host is not in `positions`.
         let skipped = usize::from(host.starts_with('.'));
         positions
@@ -202,7 +237,9 @@ impl Router {
     }
 
     fn host(&self, key: &str) -> Option<&Host> {
-        self.hosts.get(host_hash(&self.hasher, key)).find(|host| host.name == *key)
+        self.hosts
+            .get(host_hash(&self.hasher, key))
+            .find(|host| host.name == *key)
     }
 
     fn find<'t>(
@@ -221,17 +258,29 @@ impl Router {
         };
         let look_up = |(shape, _): &(Shape, u32)| {
             let hash = self.probe(host.id, *shape, segments)?;
-            self.buckets.get(hash).find_map(|bucket| bucket.candidates().iter().find(takes))
+            self.buckets
+                .get(hash)
+                .find_map(|bucket| bucket.candidates().iter().find(takes))
         };
 
-        let first_regex = host.shapes.partition_point(|(shape, _)| !matches!(shape, Shape::Regex(_)));
+        let first_regex = host
+            .shapes
+            .partition_point(|(shape, _)| !matches!(shape, Shape::Regex(_)));
         let (others, regexes) = host.shapes.split_at(first_regex);
-        let Some(found) = others.iter().find_map(look_up) else { return regexes.iter().find_map(look_up) };
+        let Some(found) = others.iter().find_map(look_up) else {
+            return regexes.iter().find_map(look_up);
+        };
 
         // A regular expression wins against a prefix that is no longer than its literal beginning.
-        let Some(prefix) = found.matcher().path.prefix() else { return Some(found) };
+        let Some(prefix) = found.matcher().path.prefix() else {
+            return Some(found);
+        };
         let tie = Shape::regex(prefix);
-        regexes.iter().take_while(|(shape, _)| *shape <= tie).find_map(look_up).or(Some(found))
+        regexes
+            .iter()
+            .take_while(|(shape, _)| *shape <= tie)
+            .find_map(look_up)
+            .or(Some(found))
     }
 
     /// Returns the hash that a matching pattern of this shape would have, or `None` if no pattern
@@ -241,9 +290,14 @@ impl Router {
         match shape {
             Shape::Exact => hash_piece(&mut hash, segments.path),
             Shape::Prefix(inverse) => {
-                hash_piece(&mut hash, segments.first(SEGMENTS_MAX - usize::from(inverse))?);
+                hash_piece(
+                    &mut hash,
+                    segments.first(SEGMENTS_MAX - usize::from(inverse))?,
+                );
             }
-            Shape::Regex(Reverse(len)) => hash_lowercase(&mut hash, segments.path.get(..usize::from(len))?),
+            Shape::Regex(Reverse(len)) => {
+                hash_lowercase(&mut hash, segments.path.get(..usize::from(len))?)
+            }
             Shape::Template(code) => {
                 let mut position = 0;
                 for kind in Shape::kinds(code) {
@@ -274,12 +328,21 @@ impl Router {
                 self.next_host = self.next_host.wrapping_add(1);
                 self.count_wildcard(key, 1);
             }
-            let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else { continue };
+            let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
+                continue;
+            };
             host.own_routes += u32::from(route.kubernetes().is_none());
             for (index, matcher) in (0u16..).zip(&route.matches) {
-                let candidate = Candidate { route: route.clone(), host: host.id, index };
+                let candidate = Candidate {
+                    route: route.clone(),
+                    host: host.id,
+                    index,
+                };
                 let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
-                match host.shapes.binary_search_by_key(&shape, |(shape, _)| *shape) {
+                match host
+                    .shapes
+                    .binary_search_by_key(&shape, |(shape, _)| *shape)
+                {
                     Ok(at) => host.shapes[at].1 += 1,
                     Err(at) => host.shapes.insert(at, (shape, 1)),
                 }
@@ -296,17 +359,27 @@ impl Router {
         for pattern in distinct_hosts(route) {
             let key = host_key(&pattern);
             let hash = host_hash(&self.hasher, key);
-            let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else { continue };
-            host.own_routes = host.own_routes.saturating_sub(route.kubernetes().is_none().into());
+            let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
+                continue;
+            };
+            host.own_routes = host
+                .own_routes
+                .saturating_sub(route.kubernetes().is_none().into());
             for matcher in &route.matches {
                 let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
-                if let Ok(at) = host.shapes.binary_search_by_key(&shape, |(shape, _)| *shape) {
+                if let Ok(at) = host
+                    .shapes
+                    .binary_search_by_key(&shape, |(shape, _)| *shape)
+                {
                     host.shapes[at].1 -= 1;
                     if host.shapes[at].1 == 0 {
                         host.shapes.remove(at);
                     }
                 }
-                let left = self.buckets.get_mut(hash, |_| true).map_or(1, |bucket| bucket.remove(route));
+                let left = self
+                    .buckets
+                    .get_mut(hash, |_| true)
+                    .map_or(1, |bucket| bucket.remove(route));
                 if left == 0 {
                     self.buckets.remove(hash, |_| true);
                 }
@@ -400,9 +473,17 @@ struct Segments<'a> {
 
 impl<'a> Segments<'a> {
     fn new(path: &'a str) -> Self {
-        let mut this = Self { path, ends: [0; SEGMENTS_MAX + 1], count: 0 };
-        let slashes =
-            path.bytes().enumerate().skip(1).filter(|(_, byte)| *byte == b'/').map(|(position, _)| position);
+        let mut this = Self {
+            path,
+            ends: [0; SEGMENTS_MAX + 1],
+            count: 0,
+        };
+        let slashes = path
+            .bytes()
+            .enumerate()
+            .skip(1)
+            .filter(|(_, byte)| *byte == b'/')
+            .map(|(position, _)| position);
         for (end, position) in this.ends.iter_mut().zip(slashes.chain([path.len()])) {
             *end = u32::try_from(position).unwrap_or(u32::MAX);
             this.count += 1;
@@ -422,7 +503,11 @@ impl<'a> Segments<'a> {
     /// Returns the segment at this index without its slash.
     fn get(&self, position: usize) -> Option<&'a str> {
         let end = *self.ends[..self.count].get(position)?;
-        let start = if position == 0 { 0 } else { self.ends[position - 1] };
+        let start = if position == 0 {
+            0
+        } else {
+            self.ends[position - 1]
+        };
         self.path.get(start as usize + 1..end as usize)
     }
 }

@@ -8,9 +8,16 @@ use crate::plan::affected::Affected;
 
 /// Returns a warning for each shared limit that is on a route, or that a group overrides.
 /// `changed` are the objects of the change.
-pub(super) fn warnings(affected: &Affected<'_>, changed: &BTreeSet<(Kind, &Name)>) -> BTreeSet<String> {
+pub(super) fn warnings(
+    affected: &Affected<'_>,
+    changed: &BTreeSet<(Kind, &Name)>,
+) -> BTreeSet<String> {
     let (config, mut warnings) = (affected.kinds.config, BTreeSet::new());
-    let is_shared = |name: &Name| affected.policy(name).is_some_and(|one| one.declaration().is_shared_limit);
+    let is_shared = |name: &Name| {
+        affected
+            .policy(name)
+            .is_some_and(|one| one.declaration().is_shared_limit)
+    };
 
     // One route is enough as an example for each limit.
     let mut reported = BTreeSet::new();
@@ -54,7 +61,12 @@ mod tests {
         let tier = r#"{"policies":{"limit":{"limit":{"requests":9,"per":"1s"}}}}"#;
         for (limit, policies, group, expected) in [
             (rate, r#"["keys","limit"]"#, "{}", "one caller of route api"),
-            (quota, r#"["keys","limit"]"#, "{}", "one caller of route api"),
+            (
+                quota,
+                r#"["keys","limit"]"#,
+                "{}",
+                "one caller of route api",
+            ),
             (rate, "[]", tier, "all members of group gold"),
             (rate, r#"["limit"]"#, "{}", "by: address"),
             (rate, "[]", "{}", ""),
@@ -73,9 +85,17 @@ mod tests {
                 doc: doc.as_bytes().into(),
             });
             let mut config = Config::default();
-            config.apply(&Change { base: config.revision, ops: ops.to_vec() });
-            let found = Plan::new(policies_standard::standard()).warnings(&config, &ops).concat();
-            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{limit}: {found}");
+            config.apply(&Change {
+                base: config.revision,
+                ops: ops.to_vec(),
+            });
+            let found = Plan::new(policies_standard::standard())
+                .warnings(&config, &ops)
+                .concat();
+            assert!(
+                found.contains(expected) && found.is_empty() == expected.is_empty(),
+                "{limit}: {found}"
+            );
         }
     }
 }

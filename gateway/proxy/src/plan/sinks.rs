@@ -31,7 +31,12 @@ const RESERVED: [HeaderName; 6] = [
     header::CONNECTION,
 ];
 /// Request headers that always carry credentials, and so must not be logged.
-const CREDENTIALS: [&str; 4] = ["authorization", "proxy-authorization", "cookie", "x-api-key"];
+const CREDENTIALS: [&str; 4] = [
+    "authorization",
+    "proxy-authorization",
+    "cookie",
+    "x-api-key",
+];
 /// The minimum size of a spool that is turned on.
 const SPOOL_BYTES_MIN: u64 = 1 << 20;
 /// The maximum number of bytes in flight to a sink.
@@ -87,7 +92,9 @@ pub struct Webhook {
 
 impl fmt::Debug for Webhook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Webhook").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Webhook")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }
 
@@ -99,20 +106,44 @@ impl Sinks {
         policy_fields: &[LogField],
         violations: &mut Violations,
     ) -> Self {
-        let old = |name: &Name| self.all.iter().find(|sink| sink.name == *name).map(|sink| &**sink);
-        let webhooks = config.sinks.iter().filter(|(_, entry)| entry.spec.kind == SinkType::Webhook);
+        let old = |name: &Name| {
+            self.all
+                .iter()
+                .find(|sink| sink.name == *name)
+                .map(|sink| &**sink)
+        };
+        let webhooks = config
+            .sinks
+            .iter()
+            .filter(|(_, entry)| entry.spec.kind == SinkType::Webhook);
         let webhooks: Arc<[Webhook]> = webhooks
-            .filter_map(|(name, entry)| compile_webhook(name, entry.created, &entry.spec, config, violations))
+            .filter_map(|(name, entry)| {
+                compile_webhook(name, entry.created, &entry.spec, config, violations)
+            })
             .collect();
-        let sinks = config.sinks.iter().filter(|(_, entry)| entry.spec.kind != SinkType::Webhook);
+        let sinks = config
+            .sinks
+            .iter()
+            .filter(|(_, entry)| entry.spec.kind != SinkType::Webhook);
         let sinks = sinks.filter_map(|(name, entry)| {
-            compile(name, &entry.spec, config, policy_fields, old(name), violations)
+            compile(
+                name,
+                &entry.spec,
+                config,
+                policy_fields,
+                old(name),
+                violations,
+            )
         });
         let all: Arc<[_]> = sinks.map(Arc::new).collect();
-        let percents = all.iter().filter_map(|sink| Some(sink.rules.traces.as_ref()?.percent));
+        let percents = all
+            .iter()
+            .filter_map(|sink| Some(sink.rules.traces.as_ref()?.percent));
         let trace_percent = percents.reduce(f64::max);
         let lines = || all.iter().filter_map(|sink| sink.rules.logs.as_ref());
-        let mut headers: Vec<HeaderName> = lines().flat_map(|rule| rule.headers.iter().cloned()).collect();
+        let mut headers: Vec<HeaderName> = lines()
+            .flat_map(|rule| rule.headers.iter().cloned())
+            .collect();
         headers.sort_by(|one, other| one.as_str().cmp(other.as_str()));
         headers.dedup();
         let wants_requests = trace_percent.is_some() || lines().next().is_some();
@@ -128,7 +159,10 @@ impl Sinks {
 
     /// Finds the wanted headers that hold credentials. Policies read credentials from `of_policies`.
     pub(crate) fn hide_credentials(&mut self, of_policies: &[HeaderName]) {
-        let hidden = self.headers.iter().filter(|name| redact::is_credential(name, of_policies));
+        let hidden = self
+            .headers
+            .iter()
+            .filter(|name| redact::is_credential(name, of_policies));
         self.hidden_headers = hidden.cloned().collect();
     }
 }
@@ -146,9 +180,16 @@ fn compile(
     let before = violations.len();
     check_fields(spec, &path, violations);
     let traces = spec.traces.as_ref().and_then(|traces| {
-        let always =
-            Condition::compile(&traces.always, policy_fields, &format!("{path}.traces.always"), violations)?;
-        Some(TraceRule { percent: traces.percent, always })
+        let always = Condition::compile(
+            &traces.always,
+            policy_fields,
+            &format!("{path}.traces.always"),
+            violations,
+        )?;
+        Some(TraceRule {
+            percent: traces.percent,
+            always,
+        })
     });
     let logs = spec
         .logs
@@ -158,17 +199,25 @@ fn compile(
     let prefix = resolve_path(spec, config, &path, violations)?;
     let uri = |end: &str| parse_path(&format!("{}{end}", prefix.trim_end_matches('/')));
     let Some((traces_uri, logs_uri)) = uri("/v1/traces").zip(uri("/v1/logs")) else {
-        violations
-            .add(format!("{path}.path"), "must be a path that begins with a slash, as /otlp".to_owned());
+        violations.add(
+            format!("{path}.path"),
+            "must be a path that begins with a slash, as /otlp".to_owned(),
+        );
         return None;
     };
     let buffer_bytes = usize::try_from(spec.buffer).unwrap_or(usize::MAX);
     let in_flight_bytes_max = (buffer_bytes / 8).min(IN_FLIGHT_BYTES_MAX);
-    let old_memory = old.filter(|old| old.buffer_bytes == buffer_bytes).map(|old| old.memory.clone());
+    let old_memory = old
+        .filter(|old| old.buffer_bytes == buffer_bytes)
+        .map(|old| old.memory.clone());
     (violations.len() == before).then(|| CompiledSink {
         name: name.clone(),
         upstream: spec.upstream.clone(),
-        rules: SinkRules { kind: spec.kind, traces, logs },
+        rules: SinkRules {
+            kind: spec.kind,
+            traces,
+            logs,
+        },
         traces_uri,
         logs_uri,
         headers,
@@ -189,26 +238,48 @@ fn compile_webhook(
 ) -> Option<Webhook> {
     let path = format!("sinks.{name}");
     check_fields(spec, &path, violations);
-    let known: Vec<&str> =
-        ProblemKind::ALL.iter().map(|kind| kind.as_str()).chain([sink::REVERTED]).collect();
+    let known: Vec<&str> = ProblemKind::ALL
+        .iter()
+        .map(|kind| kind.as_str())
+        .chain([sink::REVERTED])
+        .collect();
     for (at, problem) in spec.ignore.iter().enumerate() {
         if !known.contains(&problem.as_str()) {
-            let message = format!("there is no problem {problem:?}. The problems are {}", known.join(", "));
+            let message = format!(
+                "there is no problem {problem:?}. The problems are {}",
+                known.join(", ")
+            );
             violations.add(format!("{path}.ignore[{at}]"), message);
         }
     }
     let headers = compile_headers(spec, config, &path, violations);
     let target = resolve_path(spec, config, &path, violations)?;
-    let Some(uri) = parse_path(if target.is_empty() { "/" } else { target.as_str() }) else {
-        let message = "must be a path that begins with a slash, as /alerts, without spaces or line breaks";
+    let Some(uri) = parse_path(if target.is_empty() {
+        "/"
+    } else {
+        target.as_str()
+    }) else {
+        let message =
+            "must be a path that begins with a slash, as /alerts, without spaces or line breaks";
         violations.add(format!("{path}.path"), message.to_owned());
         return None;
     };
-    Some(Webhook { name: name.clone(), created, spec: spec.clone(), uri, headers })
+    Some(Webhook {
+        name: name.clone(),
+        created,
+        spec: spec.clone(),
+        uri,
+        headers,
+    })
 }
 
 /// Returns the text of the field `path`, or `None` if its secret is missing or too long.
-fn resolve_path(spec: &Sink, config: &Config, path: &str, violations: &mut Violations) -> Option<String> {
+fn resolve_path(
+    spec: &Sink,
+    config: &Config,
+    path: &str,
+    violations: &mut Violations,
+) -> Option<String> {
     match &spec.path {
         TextOrSecret::Text(text) => Some(text.clone()),
         TextOrSecret::Secret(secret) => {
@@ -218,7 +289,10 @@ fn resolve_path(spec: &Sink, config: &Config, path: &str, violations: &mut Viola
 }
 
 fn parse_path(path: &str) -> Option<Uri> {
-    path.parse::<PathAndQuery>().ok().filter(|_| path.starts_with('/')).map(Uri::from)
+    path.parse::<PathAndQuery>()
+        .ok()
+        .filter(|_| path.starts_with('/'))
+        .map(Uri::from)
 }
 
 /// Checks that the fields are valid for the sink's type.
@@ -233,15 +307,27 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
     let not_webhook = "a webhook gets only notifications: use a sink of another type";
     let only_webhook = "only sinks of the type webhook have it";
     for (field, is_wrong, message) in [
-        ("traces", spec.kind != SinkType::Otlp && spec.traces.is_some(), only_otlp),
+        (
+            "traces",
+            spec.kind != SinkType::Otlp && spec.traces.is_some(),
+            only_otlp,
+        ),
         ("logs", is_webhook && spec.logs.is_some(), not_webhook),
         ("audit", is_webhook && spec.audit, not_webhook),
         ("spool", is_webhook && spec.spool > 0, not_webhook),
         ("format", !is_webhook && spec.format.is_some(), only_webhook),
-        ("ignore", !is_webhook && !spec.ignore.is_empty(), only_webhook),
+        (
+            "ignore",
+            !is_webhook && !spec.ignore.is_empty(),
+            only_webhook,
+        ),
         ("path", is_syslog && spec.has_path(), not_syslog),
         ("headers", is_syslog && !spec.headers.is_empty(), not_syslog),
-        ("spool", !is_webhook && (1..SPOOL_BYTES_MIN).contains(&spec.spool), "must be at least 1MiB"),
+        (
+            "spool",
+            !is_webhook && (1..SPOOL_BYTES_MIN).contains(&spec.spool),
+            "must be at least 1MiB",
+        ),
     ] {
         if is_wrong {
             violations.add(format!("{path}.{field}"), message.to_owned());
@@ -255,10 +341,9 @@ fn compile_lines(
     path: &str,
     violations: &mut Violations,
 ) -> LineRule {
-    let when = spec
-        .when
-        .as_ref()
-        .and_then(|when| Condition::compile(when, policy_fields, &format!("{path}.when"), violations));
+    let when = spec.when.as_ref().and_then(|when| {
+        Condition::compile(when, policy_fields, &format!("{path}.when"), violations)
+    });
     let (mut fields, mut omitted) = (Fields::ALL, Vec::new());
     let added = || policy_fields.iter().map(|field| field.name());
     for (at, name) in spec.omit.iter().enumerate() {
@@ -267,8 +352,15 @@ fn compile_lines(
         } else if let Some(name) = added().find(|added| *added == name.as_str()) {
             omitted.push(name);
         } else {
-            let known: Vec<&str> = Field::ALL.iter().map(|field| field.name()).chain(added()).collect();
-            let message = format!("a log line has no field {name:?}. Its fields are {}", known.join(", "));
+            let known: Vec<&str> = Field::ALL
+                .iter()
+                .map(|field| field.name())
+                .chain(added())
+                .collect();
+            let message = format!(
+                "a log line has no field {name:?}. Its fields are {}",
+                known.join(", ")
+            );
             violations.add(format!("{path}.omit[{at}]"), message);
         }
     }
@@ -285,20 +377,34 @@ fn compile_lines(
             None => refuse("must be the name of a header".to_owned()),
         }
     }
-    LineRule { when, fields, omitted, headers }
+    LineRule {
+        when,
+        fields,
+        omitted,
+        headers,
+    }
 }
 
 /// Returns the headers for requests to the sink.
-fn compile_headers(spec: &Sink, config: &Config, path: &str, violations: &mut Violations) -> HeaderMap {
+fn compile_headers(
+    spec: &Sink,
+    config: &Config,
+    path: &str,
+    violations: &mut Violations,
+) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in spec.headers.iter().take(sink::HEADERS_MAX) {
         let path = format!("{path}.headers.{name}");
-        let Some(name) = HeaderName::try_from(name.as_str()).ok().filter(|name| !RESERVED.contains(name))
+        let Some(name) = HeaderName::try_from(name.as_str())
+            .ok()
+            .filter(|name| !RESERVED.contains(name))
         else {
             violations.add(path, "can't be set".to_owned());
             continue;
         };
-        if let Some(mut value) = secrets::fixed_header_value(value, &config.secrets, &path, violations) {
+        if let Some(mut value) =
+            secrets::fixed_header_value(value, &config.secrets, &path, violations)
+        {
             // Most of these headers carry credentials.
             value.set_sensitive(true);
             headers.insert(name, value);
@@ -321,8 +427,21 @@ mod tests {
         });
         let spec: Arc<Sink> = Arc::new(serde_json::from_value(spec).unwrap());
         let (name, mut violations) = (Name::new("s").unwrap(), Violations::default());
-        assert!(compile_webhook(&name, Revision(1), &spec, &Config::default(), &mut violations).is_none());
-        let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
+        assert!(
+            compile_webhook(
+                &name,
+                Revision(1),
+                &spec,
+                &Config::default(),
+                &mut violations
+            )
+            .is_none()
+        );
+        let paths: Vec<String> = violations
+            .into_vec()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect();
         let expected = ["traces", "logs", "audit", "spool", "ignore[2]", "path"];
         assert_eq!(paths, expected.map(|path| format!("sinks.s.{path}")));
     }
@@ -333,11 +452,27 @@ mod tests {
         let spec = json!({"type": "syslog", "upstream": "u", "logs": logs,  "spool": 1});
         let (spec, mut violations) = (serde_json::from_value(spec).unwrap(), Violations::default());
         assert!(
-            compile(&Name::new("s").unwrap(), &spec, &Config::default(), &[], None, &mut violations)
-                .is_none()
+            compile(
+                &Name::new("s").unwrap(),
+                &spec,
+                &Config::default(),
+                &[],
+                None,
+                &mut violations
+            )
+            .is_none()
         );
-        let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
-        let expected = ["spool", "logs.omit[1]", "logs.headers[1]", "logs.headers[2]"];
+        let paths: Vec<String> = violations
+            .into_vec()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect();
+        let expected = [
+            "spool",
+            "logs.omit[1]",
+            "logs.headers[1]",
+            "logs.headers[2]",
+        ];
         assert_eq!(paths, expected.map(|path| format!("sinks.s.{path}")));
     }
 }

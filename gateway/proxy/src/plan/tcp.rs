@@ -29,12 +29,19 @@ pub(crate) struct CompiledTcpRoute {
 
 impl CompiledTcpRoute {
     /// Compiles a TCP route. It keeps the state of `old`, the earlier route with the same name.
-    pub(crate) fn compile(name: &Name, entry: &model::Entry<model::TcpRoute>, old: Option<&Self>) -> Self {
+    pub(crate) fn compile(
+        name: &Name,
+        entry: &model::Entry<model::TcpRoute>,
+        old: Option<&Self>,
+    ) -> Self {
         Self {
             name: name.clone(),
             spec: entry.spec.clone(),
             to: Weighted::new(
-                entry.spec.weighted_upstreams().map(|(upstream, weight)| (Some(upstream), weight.into())),
+                entry
+                    .spec
+                    .weighted_upstreams()
+                    .map(|(upstream, weight)| (Some(upstream), weight.into())),
             ),
             state: old.map_or_else(Arc::default, |old| old.state.clone()),
         }
@@ -43,12 +50,18 @@ impl CompiledTcpRoute {
     /// Returns the rank among routes for the same host. The lowest wins, so routes from Kubernetes
     /// come last.
     pub(crate) fn rank(&self) -> (Option<(u64, &str, u16)>, &Name) {
-        (self.spec.kubernetes.as_deref().map(KubernetesOrigin::rank), &self.name)
+        (
+            self.spec.kubernetes.as_deref().map(KubernetesOrigin::rank),
+            &self.name,
+        )
     }
 
     /// False if the host belongs to a listener of a Gateway to which the route is not attached.
     pub(crate) fn is_attached(&self, host: &str) -> bool {
-        self.spec.kubernetes.as_ref().is_none_or(|origin| origin.is_attached(route::Listener::ProxyTls, host))
+        self.spec
+            .kubernetes
+            .as_ref()
+            .is_none_or(|origin| origin.is_attached(route::Listener::ProxyTls, host))
     }
 }
 
@@ -118,7 +131,11 @@ fn host_key(pattern: &str) -> &str {
 
 impl TcpRoutes {
     pub(crate) fn new(hasher: RandomState) -> Self {
-        Self { by_name: OrdMap::new(), listeners: OrdMap::new(), hasher }
+        Self {
+            by_name: OrdMap::new(),
+            listeners: OrdMap::new(),
+            hasher,
+        }
     }
 
     pub(crate) fn get(&self, name: &Name) -> Option<&Arc<CompiledTcpRoute>> {
@@ -133,13 +150,15 @@ impl TcpRoutes {
     pub(crate) fn insert(&mut self, route: &Arc<CompiledTcpRoute>) {
         self.remove(&route.name);
         for name in route.spec.listener_names() {
-            let mut listener = self
-                .listeners
-                .remove(name)
-                .unwrap_or_else(|| Listener { by_host: Map::with_hasher(self.hasher.clone()) });
+            let mut listener = self.listeners.remove(name).unwrap_or_else(|| Listener {
+                by_host: Map::with_hasher(self.hasher.clone()),
+            });
             for key in route.spec.host_patterns().map(host_key) {
                 let mut routes = listener.by_host.remove(key).unwrap_or_default();
-                routes.insert(routes.partition_point(|other| other.rank() < route.rank()), route.clone());
+                routes.insert(
+                    routes.partition_point(|other| other.rank() < route.rank()),
+                    route.clone(),
+                );
                 listener.by_host.insert(key.into(), routes);
             }
             self.listeners.insert(name.into(), listener);
@@ -149,9 +168,13 @@ impl TcpRoutes {
 
     /// Removes the route with this name.
     pub(crate) fn remove(&mut self, name: &Name) {
-        let Some(route) = self.by_name.remove(name) else { return };
+        let Some(route) = self.by_name.remove(name) else {
+            return;
+        };
         for on in route.spec.listener_names() {
-            let Some(mut listener) = self.listeners.remove(on) else { continue };
+            let Some(mut listener) = self.listeners.remove(on) else {
+                continue;
+            };
             for key in route.spec.host_patterns().map(host_key) {
                 let mut routes = listener.by_host.remove(key).unwrap_or_default();
                 routes.retain(|other| other.name != *name);
@@ -183,12 +206,15 @@ impl TcpRoutes {
     ) -> Option<&Arc<CompiledTcpRoute>> {
         let (route, specificity) = self.on(PROXY_TLS)?.best_match(host)?;
         let is_generated = route.spec.kubernetes.is_some();
-        let is_own = |host: &str| certificates.has_own_for(host) && router.has_own_route(host, specificity);
+        let is_own =
+            |host: &str| certificates.has_own_for(host) && router.has_own_route(host, specificity);
         let wins = match certificates.best_match(host) {
             _ if is_generated && host.is_some_and(is_own) => false,
             None => true,
             Some((other, _)) if other != specificity => other < specificity,
-            Some((_, is_other_generated)) if is_other_generated != is_generated => is_other_generated,
+            Some((_, is_other_generated)) if is_other_generated != is_generated => {
+                is_other_generated
+            }
             Some(_) => specificity > 0,
         };
         wins.then_some(route)
@@ -216,17 +242,30 @@ impl Listener {
     fn best_match(&self, host: Option<&str>) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
         let host = host.filter(|host| !host.starts_with('.')).unwrap_or(ANY);
         let exact = (!host.is_empty()).then_some((host, EXACT));
-        let wildcards = host.match_indices('.').map(|(at, _)| (&host[at..], host.len() - at - 1));
-        exact.into_iter().chain(wildcards).chain([(ANY, 0)]).find_map(|(key, specificity)| {
-            let route = self.by_host.get(key)?.iter().find(|route| route.is_attached(host))?;
-            Some((route, specificity))
-        })
+        let wildcards = host
+            .match_indices('.')
+            .map(|(at, _)| (&host[at..], host.len() - at - 1));
+        exact
+            .into_iter()
+            .chain(wildcards)
+            .chain([(ANY, 0)])
+            .find_map(|(key, specificity)| {
+                let route = self
+                    .by_host
+                    .get(key)?
+                    .iter()
+                    .find(|route| route.is_attached(host))?;
+                Some((route, specificity))
+            })
     }
 }
 
 /// Normalises a host name: lower case, without a final dot.
 pub(crate) fn normalise_host(named: &str) -> String {
-    named.strip_suffix('.').unwrap_or(named).to_ascii_lowercase()
+    named
+        .strip_suffix('.')
+        .unwrap_or(named)
+        .to_ascii_lowercase()
 }
 
 #[cfg(test)]
@@ -239,13 +278,23 @@ mod tests {
 
     fn compiled(name: &str, spec: &str) -> Arc<CompiledTcpRoute> {
         let spec = Arc::new(serde_json::from_str(spec).unwrap());
-        let entry = model::Entry { created: Revision(1), changed: Revision(1), doc: Arc::from([]), spec };
-        Arc::new(CompiledTcpRoute::compile(&Name::new(name).unwrap(), &entry, None))
+        let entry = model::Entry {
+            created: Revision(1),
+            changed: Revision(1),
+            doc: Arc::from([]),
+            spec,
+        };
+        Arc::new(CompiledTcpRoute::compile(
+            &Name::new(name).unwrap(),
+            &entry,
+            None,
+        ))
     }
 
     fn routes(all: &[(&str, &str)]) -> TcpRoutes {
         let mut routes = TcpRoutes::new(RandomState::new());
-        all.iter().for_each(|(name, spec)| routes.insert(&compiled(name, spec)));
+        all.iter()
+            .for_each(|(name, spec)| routes.insert(&compiled(name, spec)));
         routes
     }
 
@@ -279,14 +328,23 @@ mod tests {
 
     #[test]
     fn removing_a_route_does_not_affect_others() {
-        let mut all = routes(&[("one", r#"{"hosts":["a.example","*.a.example"],"upstream":"u"}"#)]);
-        let two = compiled("two", r#"{"hosts":["a.example"],"listeners":["proxy-tls","x"],"upstream":"u"}"#);
+        let mut all = routes(&[(
+            "one",
+            r#"{"hosts":["a.example","*.a.example"],"upstream":"u"}"#,
+        )]);
+        let two = compiled(
+            "two",
+            r#"{"hosts":["a.example"],"listeners":["proxy-tls","x"],"upstream":"u"}"#,
+        );
         all.insert(&two);
         all.insert(&compiled("one", r#"{"listeners":["y"],"upstream":"u"}"#));
         assert_eq!(route_for(&all, PROXY_TLS, Some("a.example")), Some("two"));
         assert_eq!(route_for(&all, PROXY_TLS, Some("b.a.example")), None);
         assert_eq!(
-            (route_for(&all, "y", None), route_for(&all, "x", Some("a.example"))),
+            (
+                route_for(&all, "y", None),
+                route_for(&all, "x", Some("a.example"))
+            ),
             (Some("one"), Some("two"))
         );
         assert!(!all.on("y").unwrap().reads_hello() && all.on("x").unwrap().reads_hello());
@@ -306,13 +364,25 @@ mod tests {
             let origin = serde_json::json!({
                 "kind": "TLSRoute", "name": "a/b", "created_s": created_s, "rule": 0, "listeners": listeners,
             });
-            serde_json::json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin}).to_string()
+            serde_json::json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin})
+                .to_string()
         };
-        let (new, old, own) = (generated(9), generated(5), r#"{"hosts":["*.example"],"upstream":"u"}"#);
-        let mut all = routes(&[("k8s.p.old", old.as_str()), ("own", own), ("k8s.p.new", new.as_str())]);
+        let (new, old, own) = (
+            generated(9),
+            generated(5),
+            r#"{"hosts":["*.example"],"upstream":"u"}"#,
+        );
+        let mut all = routes(&[
+            ("k8s.p.old", old.as_str()),
+            ("own", own),
+            ("k8s.p.new", new.as_str()),
+        ]);
         for name in ["own", "k8s.p.old", "k8s.p.new"] {
             assert_eq!(route_for(&all, PROXY_TLS, Some("a.example")), Some(name));
-            assert_eq!(route_for(&all, PROXY_TLS, Some("b.example")).is_some(), name == "own");
+            assert_eq!(
+                route_for(&all, PROXY_TLS, Some("b.example")).is_some(),
+                name == "own"
+            );
             all.remove(&Name::new(name).unwrap());
         }
     }
@@ -320,7 +390,10 @@ mod tests {
     #[test]
     fn closed_connections_no_longer_count() {
         let state = Arc::<TcpState>::default();
-        let two = [ConnectionSlot::acquire(&state, 2), ConnectionSlot::acquire(&state, 2)];
+        let two = [
+            ConnectionSlot::acquire(&state, 2),
+            ConnectionSlot::acquire(&state, 2),
+        ];
         assert!(two.iter().all(Option::is_some) && ConnectionSlot::acquire(&state, 2).is_none());
         drop(two);
         assert!(ConnectionSlot::acquire(&state, 1).is_some());
@@ -334,7 +407,10 @@ mod tests {
             ("rest", r#"{"listeners":["proxy-tls"],"upstream":"u"}"#),
         ]);
         let router = Router::new(RandomState::new());
-        let of = |host| all.for_tls(host, &certificates, &router).map(|route| route.name.as_str());
+        let of = |host| {
+            all.for_tls(host, &certificates, &router)
+                .map(|route| route.name.as_str())
+        };
         assert_eq!(
             (of(Some("db.example")), of(Some("x")), of(None)),
             (Some("db"), Some("rest"), Some("rest"))

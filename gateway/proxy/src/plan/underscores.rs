@@ -26,16 +26,31 @@ impl Plan {
         if Call::from_request(method, headers).is_some() && self.can_forward_grpc(route) {
             return Vec::new();
         }
-        let read: Vec<HeaderName> = self.declarations(matched).flat_map(Declaration::read_headers).collect();
-        let variables = self.declarations(matched).flat_map(|one| &one.variables).chain(route.variables());
-        let keys = variables.filter(|name| name.as_str() == "request.headers").filter_map(|name| name.key());
-        let keys: Vec<&str> =
-            keys.chain(route.upstreams().filter_map(|name| self.hashed_header(name))).collect();
+        let read: Vec<HeaderName> = self
+            .declarations(matched)
+            .flat_map(Declaration::read_headers)
+            .collect();
+        let variables = self
+            .declarations(matched)
+            .flat_map(|one| &one.variables)
+            .chain(route.variables());
+        let keys = variables
+            .filter(|name| name.as_str() == "request.headers")
+            .filter_map(|name| name.key());
+        let keys: Vec<&str> = keys
+            .chain(
+                route
+                    .upstreams()
+                    .filter_map(|name| self.hashed_header(name)),
+            )
+            .collect();
         let is_dropped = |name: &&HeaderName| {
             headers::has_punctuation(name.as_str())
                 && !read.contains(name)
                 && !route.names_header(name)
-                && !keys.iter().any(|key| key.eq_ignore_ascii_case(name.as_str()))
+                && !keys
+                    .iter()
+                    .any(|key| key.eq_ignore_ascii_case(name.as_str()))
         };
         let dropped: Vec<HeaderName> = headers.keys().filter(is_dropped).cloned().collect();
         for name in &dropped {
@@ -47,17 +62,24 @@ impl Plan {
     /// Returns the header by which an upstream chooses its targets.
     fn hashed_header(&self, upstream: &Name) -> Option<&str> {
         match &self.upstream(upstream)?.spec.balance {
-            Balance::Maglev(Hashing { by: HashKey::Header(name) }) => Some(name.as_str()),
+            Balance::Maglev(Hashing {
+                by: HashKey::Header(name),
+            }) => Some(name.as_str()),
             _ => None,
         }
     }
 
     /// True if all upstreams of the route may speak HTTP/2. Any client can claim to send gRPC.
     fn can_forward_grpc(&self, route: &CompiledRoute) -> bool {
-        let Action::Forward(weighted) = &route.action else { return false };
+        let Action::Forward(weighted) = &route.action else {
+            return false;
+        };
         weighted
             .upstreams()
             .chain(route.canary().map(CompiledCanary::upstream))
-            .all(|name| self.upstream(name).is_some_and(|upstream| upstream.spec.protocol != Protocol::Http1))
+            .all(|name| {
+                self.upstream(name)
+                    .is_some_and(|upstream| upstream.spec.protocol != Protocol::Http1)
+            })
     }
 }

@@ -15,8 +15,8 @@ use model::{Config, Kind, Name, Op, Requirement, Route};
 use policy::{Operations, Stage};
 
 use crate::plan::{
-    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, idle_policies, needs,
-    outranked, required::bypasses, route::PolicyKinds, shared_keys, shared_limits,
+    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, idle_policies,
+    needs, outranked, required::bypasses, route::PolicyKinds, shared_keys, shared_limits,
 };
 
 /// At most this many routes are examined for each policy.
@@ -28,22 +28,75 @@ impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
         let changed: BTreeSet<(Kind, &Name)> = ops.iter().map(Op::target).collect();
-        let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &changed));
-        warnings.extend(self.catalog.review(after, ops).warnings.iter().map(ToString::to_string));
-        let affected = Affected::new(PolicyKinds { catalog: &self.catalog, config: after }, ops, Some(self));
-        warnings.extend(combinations::closed_routes(&affected, &changed).into_iter().take(ROUTES_MAX));
-        warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));
-        warnings.extend(needs::missing_facts(&affected, self).into_iter().take(ROUTES_MAX));
-        warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));
-        warnings.extend(shared_limits::warnings(&affected, &changed).into_iter().take(ROUTES_MAX));
-        warnings.extend(super::certificates::wider_routes(&affected).into_iter().take(ROUTES_MAX));
+        let mut warnings =
+            BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &changed));
+        warnings.extend(
+            self.catalog
+                .review(after, ops)
+                .warnings
+                .iter()
+                .map(ToString::to_string),
+        );
+        let affected = Affected::new(
+            PolicyKinds {
+                catalog: &self.catalog,
+                config: after,
+            },
+            ops,
+            Some(self),
+        );
+        warnings.extend(
+            combinations::closed_routes(&affected, &changed)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
+        warnings.extend(
+            idle_caches::warnings(&affected)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
+        warnings.extend(
+            needs::missing_facts(&affected, self)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
+        warnings.extend(
+            needs::missing_http2(&affected, ops)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
+        warnings.extend(
+            shared_limits::warnings(&affected, &changed)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
+        warnings.extend(
+            super::certificates::wider_routes(&affected)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
         let routed = LazyCell::new(|| self.with_routes_of(after));
-        warnings.extend(idle_policies::warnings(&affected, || &*routed).into_iter().take(ROUTES_MAX));
+        warnings.extend(
+            idle_policies::warnings(&affected, || &*routed)
+                .into_iter()
+                .take(ROUTES_MAX),
+        );
         // Only a policy that changes messages can offer operations.
-        let transforms =
-            |name: &&Name| affected.kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
-        for name in after.policies.keys().take_while(|_| !affected.routes.is_empty()).filter(transforms) {
-            let Some(policy) = affected.policy(name) else { continue };
+        let transforms = |name: &&Name| {
+            affected
+                .kinds
+                .get(name)
+                .is_some_and(|kind| kind.stage == Stage::Transform)
+        };
+        for name in after
+            .policies
+            .keys()
+            .take_while(|_| !affected.routes.is_empty())
+            .filter(transforms)
+        {
+            let Some(policy) = affected.policy(name) else {
+                continue;
+            };
             if let Some(operations) = policy.for_groups(&[]).inner().operations() {
                 warnings.extend(routed.find_exposed_operations(name, operations, &affected));
             }
@@ -52,15 +105,32 @@ impl Plan {
         if !affected.routes.is_empty() {
             let selected = affected.routes.iter().map(|(name, _)| *name).collect();
             let lost = outranked::find(&routed, &affected, &selected);
-            warnings.splice(..0, lost.iter().take(ROUTES_MAX).map(outranked::LostRequests::warning));
+            warnings.splice(
+                ..0,
+                lost.iter()
+                    .take(ROUTES_MAX)
+                    .map(outranked::LostRequests::warning),
+            );
         }
         // Only TCP routes get around a requirement for all requests.
-        let has_gaps =
-            |one: &Requirement| one.listed_shares().next().is_some() || !after.tcp_routes.is_empty();
-        if after.requirements.values().any(|entry| has_gaps(&entry.spec)) {
+        let has_gaps = |one: &Requirement| {
+            one.listed_shares().next().is_some() || !after.tcp_routes.is_empty()
+        };
+        if after
+            .requirements
+            .values()
+            .any(|entry| has_gaps(&entry.spec))
+        {
             // A deleted route or requirement may have closed any way.
-            let is_all_new =
-                ops.iter().any(|op| matches!(op, Op::Delete { kind: Kind::Route | Kind::Requirement, .. }));
+            let is_all_new = ops.iter().any(|op| {
+                matches!(
+                    op,
+                    Op::Delete {
+                        kind: Kind::Route | Kind::Requirement,
+                        ..
+                    }
+                )
+            });
             let is_new = |kind: Kind, name: &Name| is_all_new || changed.contains(&(kind, name));
             // These come first, because callers show only the first warnings.
             warnings = [bypasses::warnings(&routed, &is_new), warnings].concat();
@@ -68,12 +138,23 @@ impl Plan {
         if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
             let mut changed_plan = self.clone();
             changed_plan.install_certificates(after, &mut Violations::default());
-            warnings.extend(changed_plan.lost_hosts(0).take(HOSTS_MAX).map(|(_, what, _)| what));
+            warnings.extend(
+                changed_plan
+                    .lost_hosts(0)
+                    .take(HOSTS_MAX)
+                    .map(|(_, what, _)| what),
+            );
         }
         for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Route) {
-            let Some(entry) = after.routes.get(*name) else { continue };
+            let Some(entry) = after.routes.get(*name) else {
+                continue;
+            };
             let found = model::check::foreign_syntax::value_warnings(&entry.spec);
-            warnings.extend(found.iter().map(|sentence| format!("route {name}: {sentence}")));
+            warnings.extend(
+                found
+                    .iter()
+                    .map(|sentence| format!("route {name}: {sentence}")),
+            );
         }
         // These matter least.
         let cancelled = cancelled_fields::warnings(&affected, &changed, self.limits.body_bytes_max);
@@ -81,7 +162,11 @@ impl Plan {
         for (name, entry) in &after.requirements {
             if changed.contains(&(Kind::Requirement, name)) {
                 let unused = entry.spec.unused_shares(&after.routes);
-                warnings.extend(unused.iter().map(|sentence| format!("requirement {name}: {sentence}")));
+                warnings.extend(
+                    unused
+                        .iter()
+                        .map(|sentence| format!("requirement {name}: {sentence}")),
+                );
             }
         }
         warnings
@@ -97,25 +182,45 @@ impl Plan {
         let config = &self.config;
         let changed: BTreeSet<&Name> = affected.routes.iter().map(|(route, _)| *route).collect();
         let is_new = |route: &Name| changed.contains(route);
-        let shares = config.requirements.values().flat_map(|entry| entry.spec.listed_shares());
-        let required_hosts: BTreeSet<&str> = shares.map(|share| share.host).take(HOSTS_MAX).collect();
+        let shares = config
+            .requirements
+            .values()
+            .flat_map(|entry| entry.spec.listed_shares());
+        let required_hosts: BTreeSet<&str> =
+            shares.map(|share| share.host).take(HOSTS_MAX).collect();
         let mut warnings = Vec::new();
-        let routes = config.routes.iter().filter(|(_, route)| config.policies_of(&route.spec).contains(name));
+        let routes = config
+            .routes
+            .iter()
+            .filter(|(_, route)| config.policies_of(&route.spec).contains(name));
         for (route, entry) in routes.take(ROUTES_MAX) {
-            for other in config.policies_of(&entry.spec).names().into_iter().filter(|_| is_new(route)) {
+            for other in config
+                .policies_of(&entry.spec)
+                .names()
+                .into_iter()
+                .filter(|_| is_new(route))
+            {
                 let found = affected
                     .policy(other)
                     .and_then(|own| operations.describe_bypass(other, own.declaration()));
                 warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
             }
-            for host in hosts_to_examine(config, &entry.spec).into_iter().take(HOSTS_MAX) {
-                let mut pairs = [&host].into_iter().chain(&required_hosts).map(|called| [host, *called]);
-                warnings.extend(
-                    pairs.find_map(|hosts| {
-                        self.find_guarded_grpc_call(name, operations, hosts, route, &is_new)
-                    }),
-                );
-                for (operation, addresses) in operations.addresses().iter().filter(|(_, all)| all.len() > 1) {
+            for host in hosts_to_examine(config, &entry.spec)
+                .into_iter()
+                .take(HOSTS_MAX)
+            {
+                let mut pairs = [&host]
+                    .into_iter()
+                    .chain(&required_hosts)
+                    .map(|called| [host, *called]);
+                warnings.extend(pairs.find_map(|hosts| {
+                    self.find_guarded_grpc_call(name, operations, hosts, route, &is_new)
+                }));
+                for (operation, addresses) in operations
+                    .addresses()
+                    .iter()
+                    .filter(|(_, all)| all.len() > 1)
+                {
                     let found = self.find_less_protected_address(name, host, addresses, &is_new);
                     warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
                 }
@@ -173,8 +278,12 @@ impl Plan {
         is_new: &dyn Fn(&Name) -> bool,
     ) -> Option<String> {
         let json = &self.config.routes.get(name)?.spec;
-        let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
-        let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
+        let kinds = PolicyKinds {
+            catalog: &self.catalog,
+            config: &self.config,
+        };
+        let headers =
+            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
         operations.addresses().iter().find_map(|(operation, addresses)| {
             let called = self.route_for(called_host, &Method::POST, operation, &headers)?;
             let other = &called.route.name;
@@ -228,7 +337,14 @@ impl Plan {
         path: &str,
         headers: &HeaderMap,
     ) -> Option<Matched<'_>> {
-        let head = Head { method, host, path, query: None, headers, arrival: Arrival::PLAIN };
+        let head = Head {
+            method,
+            host,
+            path,
+            query: None,
+            headers,
+            arrival: Arrival::PLAIN,
+        };
         self.route(&head)?.with_exemptions(host, path).ok()
     }
 }
@@ -236,9 +352,22 @@ impl Plan {
 /// Returns the hosts on which the requests of a route may get different policies. A wildcard matches
 /// itself, and the empty name stands for all other hosts.
 pub(super) fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
-    let own = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some(""));
-    let partial = config.policies_of(route).requirements.into_iter().filter(|one| one.is_partial);
-    own.chain(partial.flat_map(|one| one.spec.listed_shares()).map(|share| share.host)).collect()
+    let own = route
+        .hosts
+        .iter()
+        .map(String::as_str)
+        .chain(route.hosts.is_empty().then_some(""));
+    let partial = config
+        .policies_of(route)
+        .requirements
+        .into_iter()
+        .filter(|one| one.is_partial);
+    own.chain(
+        partial
+            .flat_map(|one| one.spec.listed_shares())
+            .map(|share| share.host),
+    )
+    .collect()
 }
 
 /// True if the policy runs for the request.

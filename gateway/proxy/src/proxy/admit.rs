@@ -33,8 +33,10 @@ impl<'a> Flow<'a> {
             return Err(ErrorResponse::headers_too_many().into());
         }
         let addressed = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
-        let trust =
-            Trust { addresses: self.connection.trusted, identity: self.connection.is_identity_trusted };
+        let trust = Trust {
+            addresses: self.connection.trusted,
+            identity: self.connection.is_identity_trusted,
+        };
         let found = headers::clean_request_into(&mut head.headers, trust, removed);
         if found.expects_more {
             return Err(ErrorResponse::expectation().into());
@@ -75,10 +77,19 @@ impl<'a> Flow<'a> {
         query: Option<&str>,
     ) -> Result<(Matched<'a>, Cow<'h, str>), Rejection> {
         let (method, headers, arrival) = (&head.method, &head.headers, self.connection.arrival());
-        let wanted = Head { method, host, path: sent, query, headers, arrival };
+        let wanted = Head {
+            method,
+            host,
+            path: sent,
+            query,
+            headers,
+            arrival,
+        };
         let mut reading = Reading::new(self.upload.is_some());
-        let (matched, path) =
-            self.plan.find(&wanted, sent, &mut reading).map_err(|why| self.unrouted_error(&wanted, why))?;
+        let (matched, path) = self
+            .plan
+            .find(&wanted, sent, &mut reading)
+            .map_err(|why| self.unrouted_error(&wanted, why))?;
         if let Some(upload) = &self.upload {
             upload.withhold_trailers(&reading.take_headers());
         }
@@ -105,9 +116,13 @@ impl<'a> Flow<'a> {
             }
             details.condition = route.log_condition().cloned();
         }
-        record.trail.set_route(&route.name, services.client.traffic.route_label(&route.name));
+        record.trail.set_route(
+            &route.name,
+            services.client.traffic.route_label(&route.name),
+        );
         let counts = &self.plan.route_counts;
-        self.counted.counts = Some(counts.for_worker(self.plan, route, self.services.client.number));
+        self.counted.counts =
+            Some(counts.for_worker(self.plan, route, self.services.client.number));
 
         if self.plan.bypasses_mtls(&wanted, matched) {
             let client = client_address(self.services, self.connection, headers);
@@ -128,11 +143,14 @@ impl<'a> Flow<'a> {
             self.services.sampler.count(head, None);
         }
         // The empty config of a new cluster also has revision 0, but a majority confirms it.
-        let lacks_config = self.plan.revision().0 == 0 && self.services.settings.lease.age().is_none();
+        let lacks_config =
+            self.plan.revision().0 == 0 && self.services.settings.lease.age().is_none();
         match why {
             Unrouted::NoRoute if lacks_config => ErrorResponse::NO_CONFIG,
             Unrouted::NoRoute => ErrorResponse::NO_ROUTE,
-            why => ErrorResponse::bad_request(format!("The request is not safe to forward: {why}.")),
+            why => {
+                ErrorResponse::bad_request(format!("The request is not safe to forward: {why}."))
+            }
         }
     }
 

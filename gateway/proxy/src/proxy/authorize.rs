@@ -4,7 +4,9 @@ use std::{borrow::Cow, cell::Cell, future::poll_fn, ptr, time::Duration};
 
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Content},
-    message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
+    message::{
+        body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal,
+    },
     support::timer::{self, Deadlines},
 };
 use http::{Response, request::Parts};
@@ -80,17 +82,27 @@ impl Flow<'_> {
             arrival: self.connection.arrival(),
             id: self.id,
             client,
-            certificate: self.connection.certificate_for(&target.host, &self.plan.certificates),
+            certificate: self
+                .connection
+                .certificate_for(&target.host, &self.plan.certificates),
         };
-        let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut self.hooks);
+        let mut exchange = Exchange::new(
+            self.services.environment(self.plan),
+            request,
+            &mut self.hooks,
+        );
         (exchange.remaining, exchange.caller) = (&remaining, start.caller.map(|caller| *caller));
         exchange.received = remaining.received.as_deref();
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
-        let outcome =
-            run_policies(&self.services.deadlines, policies, &mut exchange, |policy, decided, _| {
+        let outcome = run_policies(
+            &self.services.deadlines,
+            policies,
+            &mut exchange,
+            |policy, decided, _| {
                 record_decision(&mut self.ending, self.plan, policy.name(), decided);
-            })
-            .await;
+            },
+        )
+        .await;
         self.side = remaining.side.get();
         record_chain(&mut self.ending, &mut exchange, outcome.as_ref().err());
         if let Some(facts) = route.expression_facts() {
@@ -99,20 +111,35 @@ impl Flow<'_> {
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
         if let Some(conditions) = route.conditions().filter(|_| matches!(outcome, Ok(None))) {
             let found = Box::pin(self.services.find_candidates(conditions, &mut exchange)).await;
-            outcome = found.map(|candidates| head.extensions.insert(candidates)).and(outcome);
+            outcome = found
+                .map(|candidates| head.extensions.insert(candidates))
+                .and(outcome);
         }
         let is_composed = matches!(route.action, Action::Compose(_));
-        let caller =
-            exchange.caller.as_ref().filter(|_| is_composed).map(|caller| Box::new(caller.detached()));
-        let hidden =
-            exchange.caller.as_mut().map(|caller| std::mem::take(&mut caller.hidden)).unwrap_or_default();
+        let caller = exchange
+            .caller
+            .as_ref()
+            .filter(|_| is_composed)
+            .map(|caller| Box::new(caller.detached()));
+        let hidden = exchange
+            .caller
+            .as_mut()
+            .map(|caller| std::mem::take(&mut caller.hidden))
+            .unwrap_or_default();
         self.caller = exchange.caller.take().map(CallerId::from);
         let changed_query = changed_query(exchange.query.take(), target.query);
         let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
         if let Some(method) = new_method {
-            head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
+            head.extensions
+                .insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
-        Ok(Authorized { response: outcome?, changed_query, new_path, caller, hidden })
+        Ok(Authorized {
+            response: outcome?,
+            changed_query,
+            new_path,
+            caller,
+            hidden,
+        })
     }
 
     /// Records that the policy that has run last, or its hook, has refused or failed the request.
@@ -120,8 +147,11 @@ impl Flow<'_> {
     pub(super) fn blame_running_policy(&mut self) {
         let (plan, running) = (self.plan, self.hooks.running);
         let mut names = self.matched.into_iter().flat_map(Matched::policies);
-        if let Some(name) = names.find(|name| plan.policies.get(*name).is_some_and(|one| id(one) == running))
-        {
+        if let Some(name) = names.find(|name| {
+            plan.policies
+                .get(*name)
+                .is_some_and(|one| id(one) == running)
+        }) {
             self.ending.record.trail.set_policy(name);
         }
     }
@@ -134,15 +164,28 @@ fn id(policy: &GroupedPolicy) -> usize {
 
 /// Records a result of a policy, and how long the policy has waited for it.
 #[inline]
-fn record_decision(ending: &mut Ending, plan: &Plan, policy: &Name, decided: &Result<Verdict, Refusal>) {
+fn record_decision(
+    ending: &mut Ending,
+    plan: &Plan,
+    policy: &Name,
+    decided: &Result<Verdict, Refusal>,
+) {
     if let Some(began) = ending.wait_began.take() {
-        ending.record.trail.add_wait(policy, timer::refresh().saturating_duration_since(began));
+        ending
+            .record
+            .trail
+            .add_wait(policy, timer::refresh().saturating_duration_since(began));
     }
     ending.denial = None;
     match decided {
         Ok(Verdict::Deny(reason, _)) => ending.denial = Some(*reason),
         // A cache waits for the target.
-        Ok(Verdict::Wait(_)) if plan.policies.get(policy).is_some_and(|one| one.stage != Stage::Cache) => {
+        Ok(Verdict::Wait(_))
+            if plan
+                .policies
+                .get(policy)
+                .is_some_and(|one| one.stage != Stage::Cache) =>
+        {
             ending.wait_began = Some(timer::last());
         }
         _ => {}
@@ -158,17 +201,31 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
             ending.record.trail.set_cause(cause);
         }
     }
-    if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref())
+    if let Some(policy) = exchange
+        .caller
+        .as_ref()
+        .and_then(|caller| caller.found_by.as_ref())
         && let Some(details) = &mut ending.record.details
     {
         details.auth = Some(policy.as_str().into());
     }
-    ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
+    ending
+        .record
+        .take_policy_fields(&mut exchange.hooks.log_fields);
     ending.cost = exchange.hooks.cost().cloned();
-    for id in exchange.hooks.notes.get::<AcceptedIds>().into_iter().flat_map(|ids| &ids.0) {
+    for id in exchange
+        .hooks
+        .notes
+        .get::<AcceptedIds>()
+        .into_iter()
+        .flat_map(|ids| &ids.0)
+    {
         ending.record.trail.add_id(id);
     }
-    let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
+    let consumer = exchange
+        .caller
+        .as_ref()
+        .and_then(|caller| caller.consumer.as_ref());
     if let Some(consumer) = consumer.or(exchange.verified_consumer.filter(|_| refused.is_some())) {
         ending.record.trail.set_consumer(consumer);
     }
@@ -192,14 +249,21 @@ fn policies_to_run<'p>(
     });
     let names = limiting.into_iter().flat_map(Matched::policies);
     let limits = names.filter_map(move |name| plan.policies.get(name));
-    let limits = limits.filter(|policy| policy.stage == Stage::EarlyLimit).map(|policy| Some(&**policy));
-    let skipped = after.map_or(0, |after| matched.policies().take_while(|name| *name != after).count() + 1);
+    let limits = limits
+        .filter(|policy| policy.stage == Stage::EarlyLimit)
+        .map(|policy| Some(&**policy));
+    let skipped = after.map_or(0, |after| {
+        matched.policies().take_while(|name| *name != after).count() + 1
+    });
     let names = matched.policies().skip(skipped);
     limits.chain(names.map(move |name| plan.policies.get(name).map(|policy| &**policy)))
 }
 
 /// Returns the query if policies have changed it. The inner value is `None` if they have removed it.
-pub(super) fn changed_query(query: Option<Cow<'_, str>>, before: Option<&str>) -> Option<Option<String>> {
+pub(super) fn changed_query(
+    query: Option<Cow<'_, str>>,
+    before: Option<&str>,
+) -> Option<Option<String>> {
     match query {
         Some(Cow::Owned(query)) => Some(Some(query)),
         None if before.is_some() => Some(None),
@@ -226,7 +290,10 @@ pub(crate) async fn run_policies<'p, 'e>(
         // Fail closed: a route is never served if one of its policies is missing.
         let policy = policy.ok_or_else(|| {
             let text = "The gateway can't serve this route. Try again later.";
-            Refused { policy: None, refusal: Refusal::new(Code::Unavailable, Reason::Internal, text) }
+            Refused {
+                policy: None,
+                refusal: Refusal::new(Code::Unavailable, Reason::Internal, text),
+            }
         })?;
         exchange.hooks.running = id(policy);
         let policy = policy.for_groups(exchange.groups());
@@ -245,18 +312,24 @@ pub(crate) async fn run_policies<'p, 'e>(
             Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
             Ok(wait) => {
                 // A limit that asks other nodes does no work for the request.
-                if !(policy.declaration().refunds_earlier_limits && matches!(wait, Verdict::Wait(_))) {
+                if !(policy.declaration().refunds_earlier_limits
+                    && matches!(wait, Verdict::Wait(_)))
+                {
                     exchange.hooks.settle_charges();
                 }
                 let mut deciding = Box::pin(decide(deadlines, exchange, wait, step));
-                poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx))).await
+                poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx)))
+                    .await
             }
             Err(refusal) => Err(refusal),
         };
         if let Some(snapshot) = snapshot {
             snapshot.note_changes(policy.declaration(), exchange);
         }
-        let response = decided.map_err(|refusal| Refused { policy: Some(policy.name()), refusal })?;
+        let response = decided.map_err(|refusal| Refused {
+            policy: Some(policy.name()),
+            refusal,
+        })?;
         if response.is_some() {
             return Ok(response);
         }
@@ -298,10 +371,14 @@ pub(super) async fn decide<'e>(
 }
 
 async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
-    let Some(body) = exchange.body else { return Ok(()) };
+    let Some(body) = exchange.body else {
+        return Ok(());
+    };
     if !matches!(body.content(bytes_max), Content::Whole(_)) {
         // Unauthenticated clients may send their bodies slowly.
-        let memory = exchange.memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
+        let memory = exchange
+            .memory
+            .reserve_for(exchange.client.single(), exchange.caller.is_some());
         let read = body.read(bytes_max, memory).await;
         read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
     }

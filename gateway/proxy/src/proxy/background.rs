@@ -42,13 +42,21 @@ impl RouteChain<'_> {
     /// Returns the effect of the route's action. The responses of a canary have their own version.
     fn action_effect(&self, exchange: &Exchange<'_>) -> Effect {
         let route = self.matched.route;
-        let stable = Effect { version: self.matched.version(), dependence: route.dependence() };
-        let Some(canary) = route.canary() else { return stable };
+        let stable = Effect {
+            version: self.matched.version(),
+            dependence: route.dependence(),
+        };
+        let Some(canary) = route.canary() else {
+            return stable;
+        };
         if self.side.get() == Variant::None {
             self.side.set(canary.choose_for(self.plan, exchange));
         }
         match self.side.get() {
-            Variant::Canary => stable.and(Effect { version: canary.upstream_hash, ..Effect::default() }),
+            Variant::Canary => stable.and(Effect {
+                version: canary.upstream_hash,
+                ..Effect::default()
+            }),
             _ => stable,
         }
     }
@@ -57,7 +65,11 @@ impl RouteChain<'_> {
 impl RemainingChain for RouteChain<'_> {
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect {
         let (route, groups) = (self.matched.route, exchange.groups());
-        let later = self.matched.policies().skip_while(|name| *name != after).skip(1);
+        let later = self
+            .matched
+            .policies()
+            .skip_while(|name| *name != after)
+            .skip(1);
         let later = later.chain(route.steps().iter().flat_map(|step| &step.policies));
         let later = later.filter_map(|name| self.plan.policies.get(name)?.effect(groups));
         later.fold(self.action_effect(exchange), Effect::and)
@@ -68,8 +80,13 @@ impl RemainingChain for RouteChain<'_> {
     }
 
     fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
-        let policies = self.matched.policies().filter_map(|name| self.plan.policies.get(name));
-        policies.filter_map(|policy| policy.for_groups(groups).declaration().body_bytes_max).min()
+        let policies = self
+            .matched
+            .policies()
+            .filter_map(|name| self.plan.policies.get(name));
+        policies
+            .filter_map(|policy| policy.for_groups(groups).declaration().body_bytes_max)
+            .min()
     }
 
     fn owns(&self, address: &Address, head: &Head<'_>) -> bool {
@@ -82,7 +99,11 @@ impl RemainingChain for RouteChain<'_> {
     }
 
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>> {
-        let Matched { route, index, exempt } = self.matched;
+        let Matched {
+            route,
+            index,
+            exempt,
+        } = self.matched;
         let detached = Detached {
             services: self.services.clone(),
             connection: self.connection.clone(),
@@ -121,21 +142,64 @@ struct Detached {
 
 impl Detached {
     async fn run(self, request: BackgroundRequest) {
-        let Self { services, connection, plan, route, index, exempt, target, version, received, side } = self;
-        let BackgroundRequest { after, headers, query, caller, hook } = request;
-        let target = Target { query: query.as_deref(), ..target };
-        let Ok(uri) = origin_form(&target.path, target.query) else { return };
+        let Self {
+            services,
+            connection,
+            plan,
+            route,
+            index,
+            exempt,
+            target,
+            version,
+            received,
+            side,
+        } = self;
+        let BackgroundRequest {
+            after,
+            headers,
+            query,
+            caller,
+            hook,
+        } = request;
+        let target = Target {
+            query: query.as_deref(),
+            ..target
+        };
+        let Ok(uri) = origin_form(&target.path, target.query) else {
+            return;
+        };
         let (mut head, ()) = Request::new(()).into_parts();
         (head.method, head.uri, head.version, head.headers) = (Method::GET, uri, version, headers);
-        let (id, ending) = (services.ids.create(), Ending::without_client(&services, &connection));
+        let (id, ending) = (
+            services.ids.create(),
+            Ending::without_client(&services, &connection),
+        );
         let mut flow = Flow::new(&services, &connection, &plan, &id, ending);
         flow.side = side;
         flow.hooks.share_response();
         flow.hooks.on_boxed_response(hook);
-        let start = Start { after: Some(after), caller: caller.map(Box::new), received, ..Start::default() };
-        let outcome =
-            flow.serve(Box::new(head), Matched { route: &route, index, exempt }, &target, start).await;
-        let form = ResponseForm { is_websocket: false, is_http2_head: false };
+        let start = Start {
+            after: Some(after),
+            caller: caller.map(Box::new),
+            received,
+            ..Start::default()
+        };
+        let outcome = flow
+            .serve(
+                Box::new(head),
+                Matched {
+                    route: &route,
+                    index,
+                    exempt,
+                },
+                &target,
+                start,
+            )
+            .await;
+        let form = ResponseForm {
+            is_websocket: false,
+            is_http2_head: false,
+        };
         let response = flow.run_hooks(outcome, &form).await;
         let mut body = flow.finish(response, &form).into_body();
         // The exchange counts as a request in flight until its end.

@@ -28,7 +28,9 @@ impl Services {
                 Some(resume) => resume(exchange),
                 None => Ok(exchange.load_body(form)?.unwrap_or(Verdict::Pass)),
             };
-            decide(&self.deadlines, exchange, wait, step).await.map_err(Rejection::Refusal)?;
+            decide(&self.deadlines, exchange, wait, step)
+                .await
+                .map_err(Rejection::Refusal)?;
         }
         let selected =
             conditions.select(|program| match exchange.condition(program, exchange.method.as_str())? {

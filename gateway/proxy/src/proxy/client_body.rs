@@ -80,7 +80,10 @@ impl Ending {
     }
 
     /// Begins a background exchange that a request on this connection has triggered.
-    pub(super) fn without_client(services: &Rc<Services>, connection: &Rc<Connection>) -> Box<Self> {
+    pub(super) fn without_client(
+        services: &Rc<Services>,
+        connection: &Rc<Connection>,
+    ) -> Box<Self> {
         Box::new(Self::new(services.clone(), connection.clone(), None, false))
     }
 
@@ -140,15 +143,20 @@ impl Ending {
     /// Returns the time for which the client has waited since the end of its request.
     fn measure_latency(&self) -> Duration {
         let total = timer::last().saturating_duration_since(self.began);
-        self.upload.as_deref().map_or(total, |upload| upload.exclude_upload_time(total))
+        self.upload
+            .as_deref()
+            .map_or(total, |upload| upload.exclude_upload_time(total))
     }
 
     /// Records that an error with this status and reason replaces the response. The verdict stays if
     /// the error only translates an error of the target.
     pub(super) fn replace_verdict(&mut self, status: StatusCode, reason: Reason) {
         if !reason.is_reported_by_target() {
-            self.record.trail.verdict =
-                if status.is_server_error() { Verdict::Failed } else { Verdict::Refused };
+            self.record.trail.verdict = if status.is_server_error() {
+                Verdict::Failed
+            } else {
+                Verdict::Refused
+            };
         }
     }
 }
@@ -166,7 +174,11 @@ impl Drop for Ending {
         let duration = timer::refresh().saturating_duration_since(self.began);
         let metrics = &self.services.metrics;
         metrics.count_response(self.status, duration);
-        if self.stream.as_ref().is_some_and(|stream| !stream.is_complete()) {
+        if self
+            .stream
+            .as_ref()
+            .is_some_and(|stream| !stream.is_complete())
+        {
             self.reason.get_or_insert(Reason::ClientGone);
         }
         if let Some(reason) = self.reason {
@@ -180,19 +192,30 @@ impl Drop for Ending {
             duration,
             cost: self.cost.as_ref().and_then(CostReport::get),
         };
-        self.record.trail.is_past_deadline =
-            self.call.as_ref().is_some_and(|call| call.is_past_deadline(duration));
+        self.record.trail.is_past_deadline = self
+            .call
+            .as_ref()
+            .is_some_and(|call| call.is_past_deadline(duration));
         let latency = self.latency.unwrap_or_else(|| self.measure_latency());
-        self.services.end_record(&mut self.record, &outcome, latency);
+        self.services
+            .end_record(&mut self.record, &outcome, latency);
         self.connection.end_exchange();
     }
 }
 
 impl ClientBody {
-    pub(super) fn new(body: ResponseBody, tunnel: Option<Box<Tunnel>>, mut exchange: Box<Ending>) -> Self {
+    pub(super) fn new(
+        body: ResponseBody,
+        tunnel: Option<Box<Tunnel>>,
+        mut exchange: Box<Ending>,
+    ) -> Self {
         exchange.latency = Some(exchange.measure_latency());
         exchange.announce_end_if(|| body.is_end_stream());
-        Self { body, tunnel, exchange }
+        Self {
+            body,
+            tunnel,
+            exchange,
+        }
     }
 
     /// True if the response opens a tunnel.
@@ -212,12 +235,19 @@ impl ClientBody {
 
     /// Continues to send the request's body. A target may respond before it has all of the request.
     pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.exchange.upload.is_some() { self.body.poll_upload(cx) } else { Poll::Ready(()) }
+        if self.exchange.upload.is_some() {
+            self.body.poll_upload(cx)
+        } else {
+            Poll::Ready(())
+        }
     }
 
     /// Returns when the request's body last moved ([`timer::now_ms`]), or 0.
     pub(crate) fn upload_moved_at_ms(&self) -> u64 {
-        self.exchange.upload.as_deref().map_or(0, Progress::moved_at_ms)
+        self.exchange
+            .upload
+            .as_deref()
+            .map_or(0, Progress::moved_at_ms)
     }
 
     /// Records that the client gets this status instead, for this reason.

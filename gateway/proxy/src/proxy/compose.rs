@@ -83,16 +83,27 @@ impl Flow<'_> {
         composition: &Composition,
         request: ComposedRequest<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let ComposedRequest { matched, target, query, client, caller } = request;
+        let ComposedRequest {
+            matched,
+            target,
+            query,
+            client,
+            caller,
+        } = request;
         let Matched { route, index, .. } = matched;
-        let memory = || self.services.body_memory.reserve_for(client.single(), caller.is_some());
+        let memory = || {
+            self.services
+                .body_memory
+                .reserve_for(client.single(), caller.is_some())
+        };
         let budget = Budget::reserve(memory(), composition.bytes_max)
             .ok_or_else(|| Rejection::Refusal(no_memory()))?;
         let client_body = self.client_body(composition, &budget, memory()).await?;
         let body = match &client_body {
             Some(body) if composition.client_body.is_json => {
                 if let Some(upload) = &self.upload {
-                    let checking = super::decoded_size::check(upload, &head.headers, composition.bytes_max);
+                    let checking =
+                        super::decoded_size::check(upload, &head.headers, composition.bytes_max);
                     checking.await.map_err(Rejection::Refusal)?;
                 }
                 Some(read_json(&head.headers, body, composition.bytes_max, &budget).await?)
@@ -116,7 +127,9 @@ impl Flow<'_> {
         let request = ClientRequest { view, body };
         let client_headers = caller
             .as_ref()
-            .map_or(Cow::Borrowed(&head.headers), |caller| caller.hidden.restore_headers(&head.headers));
+            .map_or(Cow::Borrowed(&head.headers), |caller| {
+                caller.hidden.restore_headers(&head.headers)
+            });
         let upstreams = Upstreams {
             services: self.services,
             connection: self.connection,
@@ -162,10 +175,13 @@ impl Flow<'_> {
         let mut headers = header_map::with_capacity(16);
         // A step gets a credential only if its `send` names it.
         let describes_caller = |name: &HeaderName| {
-            self.plan.declarations(matched).any(|policy| policy.identity_headers.contains(name))
+            self.plan
+                .declarations(matched)
+                .any(|policy| policy.identity_headers.contains(name))
                 && !model::credential::is_credential(name.as_str())
         };
-        let is_sent = |name: &HeaderName| headers::is_for_every_target(name) || describes_caller(name);
+        let is_sent =
+            |name: &HeaderName| headers::is_for_every_target(name) || describes_caller(name);
         for (name, value) in head.headers.iter().filter(|(name, _)| is_sent(name)) {
             headers.append_line(name, value.clone());
         }
@@ -179,7 +195,11 @@ impl Flow<'_> {
         let Composed { response, steps } = composed;
         self.count(composition, steps, response.is_ok());
         if response.is_err() || self.ending.record.details.is_some() {
-            let lines = composition.steps.iter().zip(steps).map(|(step, report)| log_line(step, report));
+            let lines = composition
+                .steps
+                .iter()
+                .zip(steps)
+                .map(|(step, report)| log_line(step, report));
             self.ending.record.trail.steps = lines.collect();
         }
         // As for other routes, the time measures the targets only if the client has sent no body.
@@ -195,16 +215,24 @@ impl Flow<'_> {
     /// Counts the request and its steps.
     fn count(&self, composition: &Composition, reports: &[StepReport], has_response: bool) {
         let client = &self.services.client;
-        let is_incomplete = reports.iter().any(|report| report.outcome == Some(StepOutcome::Failed));
+        let is_incomplete = reports
+            .iter()
+            .any(|report| report.outcome == Some(StepOutcome::Failed));
         let outcome = match (has_response, is_incomplete) {
             (true, false) => RequestOutcome::Complete,
             (true, true) => RequestOutcome::Incomplete,
             (false, _) => RequestOutcome::Failed,
         };
-        composition.counts.requests.worker(client.number, || client.worker_count).add(outcome);
+        composition
+            .counts
+            .requests
+            .worker(client.number, || client.worker_count)
+            .add(outcome);
         for (counts, report) in composition.counts.steps.iter().zip(reports) {
             if let Some(outcome) = report.outcome {
-                counts.worker(client.number, || client.worker_count).add(outcome, report.duration);
+                counts
+                    .worker(client.number, || client.worker_count)
+                    .add(outcome, report.duration);
             }
         }
     }
@@ -219,7 +247,9 @@ impl Flow<'_> {
     ) -> Result<Option<Bytes>, Rejection> {
         let is_read = composition.client_body.is_json || composition.client_body.is_forwarded;
         let writes = || composition.steps.iter().any(|step| step.writes);
-        let Some(upload) = self.upload.as_mut().filter(|_| is_read || writes()) else { return Ok(None) };
+        let Some(upload) = self.upload.as_mut().filter(|_| is_read || writes()) else {
+            return Ok(None);
+        };
         let bytes_max = composition.bytes_max;
         let refusal = match upload.read(bytes_max, memory).await {
             Ok(()) if !is_read => return Ok(None),
@@ -253,21 +283,31 @@ async fn read_json(
     bytes_max: usize,
     budget: &Budget,
 ) -> Result<Value, Rejection> {
-    if ContentKind::from_headers(headers) != ContentKind::Json || !reading::is_json_only(headers, body) {
+    if ContentKind::from_headers(headers) != ContentKind::Json
+        || !reading::is_json_only(headers, body)
+    {
         return Err(Rejection::Refusal(Refusal::not_json()));
     }
     let encoding = BodyEncoding::from_headers(headers);
-    let document = Document { body: body.clone(), encoding, ..Document::default() };
+    let document = Document {
+        body: body.clone(),
+        encoding,
+        ..Document::default()
+    };
     let (value, decoded) = document.read(bytes_max).await.map_err(|why| {
         Rejection::Refusal(match why {
             Unreadable::Encoding(DecodeError::Larger) => Refusal::body_too_large(bytes_max as u64),
             Unreadable::Encoding(DecodeError::Invalid) | Unreadable::Text => {
-                let text = "The body does not have the Content-Encoding or charset that its headers name.";
+                let text =
+                    "The body does not have the Content-Encoding or charset that its headers name.";
                 Refusal::new(Code::Invalid, Reason::Invalid, text)
             }
             Unreadable::Json(error) => {
                 let detail = Cow::Owned(format!("The body is not valid JSON: {error}."));
-                Refusal { detail, ..Refusal::new(Code::Invalid, Reason::Invalid, "") }
+                Refusal {
+                    detail,
+                    ..Refusal::new(Code::Invalid, Reason::Invalid, "")
+                }
             }
             Unreadable::Stopped => no_memory(),
         })
@@ -286,7 +326,11 @@ fn respond_to_failed_step(
     composition: &Composition,
     failed: FailedStep,
 ) -> Result<Response<Bytes>, Rejection> {
-    let FailedStep { step, failure, response } = failed;
+    let FailedStep {
+        step,
+        failure,
+        response,
+    } = failed;
     if let Some(target) = response {
         let (head, body) = target.into_parts();
         let mut response = Response::new(body);
@@ -299,7 +343,9 @@ fn respond_to_failed_step(
         for (name, value) in failure.headers {
             response.headers_mut().append_line(name, value);
         }
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return Ok(response);
     }
     let name = step.map(|step| &*composition.steps[step].name);
@@ -308,7 +354,9 @@ fn respond_to_failed_step(
         status: Some(failure.client_status()),
         title: (failure.client_status() != StatusCode::BAD_REQUEST)
             .then_some("A part of the response is missing"),
-        members: [("step".to_owned(), name.unwrap_or(RESPOND).into())].into_iter().collect(),
+        members: [("step".to_owned(), name.unwrap_or(RESPOND).into())]
+            .into_iter()
+            .collect(),
         ..Form::default()
     };
     let refusal = Refusal {
@@ -326,7 +374,10 @@ fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> St
         step: step.name.clone(),
         upstream: step.upstream.clone(),
         outcome: report.outcome.map_or("unfinished", StepOutcome::as_str),
-        reason: report.failure.as_ref().map(failure::StepFailure::logged_reason),
+        reason: report
+            .failure
+            .as_ref()
+            .map(failure::StepFailure::logged_reason),
         status: report.status.map(|status| status.as_u16()),
         ms: report.duration.as_micros() as f64 / 1e3,
         bytes: report.bytes,

@@ -30,7 +30,11 @@ impl Flow<'_> {
         let is_refused = outcome.is_err() && !is_failure;
         let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
         if reason.is_some() {
-            self.ending.record.trail.verdict = if is_refused { Verdict::Refused } else { Verdict::Failed };
+            self.ending.record.trail.verdict = if is_refused {
+                Verdict::Refused
+            } else {
+                Verdict::Failed
+            };
         } else if let Some(denial) = self.ending.denial.filter(|_| self.is_from_policy) {
             reason = Some(denial);
             self.ending.replace_verdict(response.status(), denial);
@@ -45,11 +49,15 @@ impl Flow<'_> {
             };
             let (name, client) = (hook.type_name(), (self.client, self.caller.is_some()));
             let caught = {
-                let changing = pin!(self.services.change_response(hook, &mut response, &facts, client));
+                let changing =
+                    pin!(
+                        self.services
+                            .change_response(hook, &mut response, &facts, client)
+                    );
                 panics::catch_future(changing).await
             };
-            let changed =
-                caught.unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
+            let changed = caught
+                .unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
             if let Err(error) = changed {
                 self.ending.replace_verdict(error.status, error.reason);
                 if !error.reason.is_reported_by_target() {
@@ -63,7 +71,9 @@ impl Flow<'_> {
                 (self.is_from_policy, is_failure) = (true, false);
                 self.ending.record.trail.verdict = Verdict::Admitted;
             }
-            self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
+            self.hooks
+                .log_fields
+                .take_from(&mut facts.log_fields.borrow_mut());
         }
         if let Some(matched) = self.matched {
             outer_caches::describe(self.plan, matched, self.hooks.notes.get(), &mut response);
@@ -82,7 +92,9 @@ impl Flow<'_> {
         mut response: Response<ResponseBody>,
         form: &ResponseForm,
     ) -> Response<ClientBody> {
-        self.ending.record.respond(response.headers(), &mut self.hooks.log_fields);
+        self.ending
+            .record
+            .respond(response.headers(), &mut self.hooks.log_fields);
         if response.status().as_u16() >= 400
             && let Some(id) = response.headers().get(X_REQUEST_ID)
         {
@@ -94,10 +106,19 @@ impl Flow<'_> {
         if form.is_http2_head && !response.body().is_end_stream() {
             // Clients treat a body as a protocol error.
             let length = response.body().full_length().map(HeaderValue::from);
-            response.headers_mut().extend(length.map(|length| (header::CONTENT_LENGTH, length)));
+            response
+                .headers_mut()
+                .extend(length.map(|length| (header::CONTENT_LENGTH, length)));
             *response.body_mut() = ResponseBody::empty();
         }
-        let Self { mut ending, upload, mut counted, tunnel, call, .. } = self;
+        let Self {
+            mut ending,
+            upload,
+            mut counted,
+            tunnel,
+            call,
+            ..
+        } = self;
         ending.call = call;
         if ending.call.is_some() {
             // A trailers-only gRPC response has its status in the headers.
@@ -126,9 +147,13 @@ impl Flow<'_> {
             }
             Ok(response) => return (response, None, None),
             Err(Rejection::Error(error)) => (error, Vec::new()),
-            Err(Rejection::Refusal(Refusal { code, reason, detail, headers, form })) => {
-                (ErrorResponse::refusal(code, reason, detail, form), headers)
-            }
+            Err(Rejection::Refusal(Refusal {
+                code,
+                reason,
+                detail,
+                headers,
+                form,
+            })) => (ErrorResponse::refusal(code, reason, detail, form), headers),
         };
         let mut response = match &self.call {
             Some(call) => call.refusal(&error, self.id),

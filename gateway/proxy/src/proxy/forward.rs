@@ -23,7 +23,8 @@ use gateway_core::{
     support::timer,
 };
 use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, request::Parts,
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
+    request::Parts,
 };
 use http_body::Body;
 use model::{Code, route::Scheme};
@@ -79,7 +80,9 @@ pub(super) struct Forwarding<'f> {
 
 /// True if a body may take a long time to transfer.
 fn is_long(body: &impl Body) -> bool {
-    body.size_hint().exact().is_none_or(|length| length > SHORT_BODY_BYTES_MAX)
+    body.size_hint()
+        .exact()
+        .is_none_or(|length| length > SHORT_BODY_BYTES_MAX)
 }
 
 impl Flow<'_> {
@@ -91,16 +94,23 @@ impl Flow<'_> {
         query: Option<&str>,
         to: &Forwarding<'_>,
     ) -> Result<Version, Rejection> {
-        let Forwarding { matched, split, found, .. } = to;
+        let Forwarding {
+            matched,
+            split,
+            found,
+            ..
+        } = to;
         let route = matched.route;
         let (path, query) = match to.changed_path() {
-            _ if to.new_path.is_some() => {
-                (Cow::Owned(to.new_path.clone().unwrap_or_default()), query.map(Cow::Borrowed))
-            }
+            _ if to.new_path.is_some() => (
+                Cow::Owned(to.new_path.clone().unwrap_or_default()),
+                query.map(Cow::Borrowed),
+            ),
             None => (Cow::Borrowed(&*target.path), query.map(Cow::Borrowed)),
-            Some(NewPath::Rewrite(new)) => {
-                (new.apply(&target.path, route.prefix(matched.index)), query.map(Cow::Borrowed))
-            }
+            Some(NewPath::Rewrite(new)) => (
+                new.apply(&target.path, route.prefix(matched.index)),
+                query.map(Cow::Borrowed),
+            ),
             Some(NewPath::Text(text)) => {
                 let (path, new_query) = self.render_path(text, *matched, target)?;
                 (Cow::Owned(path), join_queries(new_query, query))
@@ -138,11 +148,25 @@ impl Flow<'_> {
     }
 
     /// Applies the changes of the route and of its split to the query.
-    fn change_query<'q>(&self, to: &Forwarding<'_>, mut query: Option<Cow<'q, str>>) -> Option<Cow<'q, str>> {
-        let targets = to.matched.route.new_target().into_iter().chain(to.split.map(|split| &split.target));
-        for changes in targets.map(|target| &target.query).filter(|changes| !changes.is_empty()) {
+    fn change_query<'q>(
+        &self,
+        to: &Forwarding<'_>,
+        mut query: Option<Cow<'q, str>>,
+    ) -> Option<Cow<'q, str>> {
+        let targets = to
+            .matched
+            .route
+            .new_target()
+            .into_iter()
+            .chain(to.split.map(|split| &split.target));
+        for changes in targets
+            .map(|target| &target.query)
+            .filter(|changes| !changes.is_empty())
+        {
             let rendered = match &self.request {
-                Some(request) => changes.render(&MessageFacts::head(request.view()), COST_ON_WORKER),
+                Some(request) => {
+                    changes.render(&MessageFacts::head(request.view()), COST_ON_WORKER)
+                }
                 None => changes.render(&NoFacts, COST_ON_WORKER),
             };
             if let Some(changed) = rendered.apply(query.as_deref()) {
@@ -154,7 +178,12 @@ impl Flow<'_> {
 
     /// Applies the route's changes to the request headers.
     #[inline]
-    fn change_headers(&self, changes: &CompiledHeaders, headers: &mut HeaderMap, overrides: &mut Overrides) {
+    fn change_headers(
+        &self,
+        changes: &CompiledHeaders,
+        headers: &mut HeaderMap,
+        overrides: &mut Overrides,
+    ) {
         overrides.include(changes.removed());
         forged::remove(headers, self.upload.as_ref(), changes.removed());
         changes.apply(headers, |changes, _| self.render(changes, None));
@@ -181,7 +210,8 @@ impl Flow<'_> {
         if !is_added {
             return Err(ErrorResponse::LOOP);
         }
-        if let Some(certificate) = connection.certificate_for(&target.host, &self.plan.certificates) {
+        if let Some(certificate) = connection.certificate_for(&target.host, &self.plan.certificates)
+        {
             certificate.add_headers(headers, |name| !overrides.contains(name));
         }
         if !overrides.contains(&X_REQUEST_ID) {
@@ -205,8 +235,8 @@ impl Flow<'_> {
             let caller = self.caller.clone();
             let response = self.forward(head, target, query, to.clone()).await?;
             // Several ranges have the type `multipart/byteranges`, and no `Content-Range`.
-            let partial =
-                Some(response.headers()).filter(|headers| headers.contains_key(header::CONTENT_RANGE));
+            let partial = Some(response.headers())
+                .filter(|headers| headers.contains_key(header::CONTENT_RANGE));
             let is_part = response.status() == StatusCode::PARTIAL_CONTENT
                 || (response.status().is_success() && partial.is_some());
             if !is_part || !self.hooks.needs_whole_body(partial) {
@@ -226,40 +256,70 @@ impl Flow<'_> {
         to: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         // A trusted proxy reports the host that the client has requested.
-        let reported_host =
-            self.connection.trusted.then(|| head.headers.get(forwarded::X_FORWARDED_HOST).cloned()).flatten();
+        let reported_host = self
+            .connection
+            .trusted
+            .then(|| head.headers.get(forwarded::X_FORWARDED_HOST).cloned())
+            .flatten();
         let version = self.prepare(&mut head, target, query, &to)?;
-        let Forwarding { matched: Matched { route, .. }, upstream, split, client: address, found, .. } = to;
+        let Forwarding {
+            matched: Matched { route, .. },
+            upstream,
+            split,
+            client: address,
+            found,
+            ..
+        } = to;
         let client = &self.services.client;
         if let Some(in_flight) = upstream::admit(client, upstream)? {
             self.hooks.hold(in_flight);
         }
         let began_ms = timer::now_ms();
-        let body = self.upload.as_mut().map_or(RequestBody::Empty, Upload::take);
+        let body = self
+            .upload
+            .as_mut()
+            .map_or(RequestBody::Empty, Upload::take);
         // A target may answer only at the end of an upload, which can take hours.
-        let uploader =
-            is_long(&body).then(|| self.services.open_stream(self.caller.clone(), self.connection));
+        let uploader = is_long(&body).then(|| {
+            self.services
+                .open_stream(self.caller.clone(), self.connection)
+        });
         let uploader = uploader.flatten();
         let mut request = Box::new(Request::from_parts(*head, body));
-        let upgrade = if found.upgrade { requested_upgrade(&mut request, version) } else { None };
+        let upgrade = if found.upgrade {
+            requested_upgrade(&mut request, version)
+        } else {
+            None
+        };
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
         let times = Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
-        let copies = if to.is_repeat { None } else { self.mirror(route, upstream, &mut request) };
+        let copies = if to.is_repeat {
+            None
+        } else {
+            self.mirror(route, upstream, &mut request)
+        };
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
-        let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
+        let public_urls = split
+            .and_then(|split| split.public_urls)
+            .or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version)
             .for_route(self.ending.record.trail.route_label)
             .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;
-            let forwarding =
-                std::pin::pin!(upstream::forward(client, upstream, times, &caller, request, record));
+            let forwarding = std::pin::pin!(upstream::forward(
+                client, upstream, times, &caller, request, record
+            ));
             unless_revoked(uploader, forwarding).await
         };
         let Some(forwarded) = forwarded else {
             let text = "The caller's access has expired or was revoked.";
-            return Err(Rejection::Refusal(Refusal::new(Code::Denied, Reason::AccessEnded, text)));
+            return Err(Rejection::Refusal(Refusal::new(
+                Code::Denied,
+                Reason::AccessEnded,
+                text,
+            )));
         };
         if let Some(copies) = copies {
             copies.send(client, self.connection);
@@ -276,15 +336,27 @@ impl Flow<'_> {
             let response = Box::pin(self.switch_protocols(answer, upgrade, times.end_ms)).await?;
             return Ok(self.finish_target_response(route, split, response));
         }
-        let TargetResponse { response, lease, target: answered_by, .. } = *answer;
+        let TargetResponse {
+            response,
+            lease,
+            target: answered_by,
+            ..
+        } = *answer;
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
         if has_secrets {
-            self.added_secrets(route).for_each(|added| added.remove_from_urls(&mut head.headers));
+            self.added_secrets(route)
+                .for_each(|added| added.remove_from_urls(&mut head.headers));
         }
         if public_urls::may_need_rewrite(head.status, public_urls) {
             let (headers, is_complete) = (&mut head.headers, public_urls == Some(true));
-            self.rewrite_public_urls(headers, (&to, answered_by), target, reported_host, is_complete);
+            self.rewrite_public_urls(
+                headers,
+                (&to, answered_by),
+                target,
+                reported_host,
+                is_complete,
+            );
         }
         let idle = times.idle(&upstream.spec.timeout);
         let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.end_ms);
@@ -319,7 +391,9 @@ impl Flow<'_> {
     fn is_upload(&self, began_ms: u64) -> bool {
         self.ending.upload.as_ref().is_some_and(|upload| {
             self.call.is_none()
-                || upload.ended_at_ms().is_none_or(|at_ms| at_ms > began_ms + CALL_UPLOAD_MS_MAX)
+                || upload
+                    .ended_at_ms()
+                    .is_none_or(|at_ms| at_ms > began_ms + CALL_UPLOAD_MS_MAX)
         })
     }
 
@@ -330,17 +404,29 @@ impl Flow<'_> {
         upgrade: Option<Box<upgrade::RequestedUpgrade>>,
         end_ms: Option<u64>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let TargetResponse { mut response, lease, .. } = *answer;
+        let TargetResponse {
+            mut response,
+            lease,
+            ..
+        } = *answer;
         if let RawBody::Http1(body) = response.body_mut() {
             // The other protocol begins after the body of the request (RFC 9110, section 7.8).
             let uploading = std::future::poll_fn(|cx| body.poll_upload(cx));
-            self.services.client.deadlines.until(end_ms, std::pin::pin!(uploading)).await;
+            self.services
+                .client
+                .deadlines
+                .until(end_ms, std::pin::pin!(uploading))
+                .await;
         }
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
         let guards = self.hooks.take_guards();
-        let owned = self.services.open_stream(self.caller.take(), self.connection);
-        let opened = accepted.and_then(|accepted| upgrade::open(*accepted, response, (lease, guards, owned)));
-        let (response, tunnel) = opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
+        let owned = self
+            .services
+            .open_stream(self.caller.take(), self.connection);
+        let opened = accepted
+            .and_then(|accepted| upgrade::open(*accepted, response, (lease, guards, owned)));
+        let (response, tunnel) =
+            opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
         self.tunnel = Some(tunnel);
         Ok(response)
     }
@@ -348,7 +434,9 @@ impl Flow<'_> {
     /// Arranges for a long response to be aborted when its caller loses access.
     pub(super) fn watch_access(&mut self, body: &mut ResponseBody) {
         if is_long(body)
-            && let Some(stream) = self.services.open_stream(self.caller.take(), self.connection)
+            && let Some(stream) = self
+                .services
+                .open_stream(self.caller.take(), self.connection)
         {
             body.wrap(|body| OwnedBody { body, stream });
         }
@@ -365,22 +453,37 @@ impl Flow<'_> {
         is_complete: bool,
     ) {
         let text = |value: Option<&HeaderValue>| -> String {
-            value.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+            value
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+                .to_owned()
         };
         let public = text(reported_host.as_ref().or(target.authority.as_ref()));
         let authority = public.split(',').next().unwrap_or_default().trim();
         let endpoints = &to.upstream.endpoints;
-        let endpoint = endpoints.index_of_target(answered_by).and_then(|index| endpoints.all().get(index));
-        let Some(endpoint) = endpoint.filter(|_| !authority.is_empty()) else { return };
+        let endpoint = endpoints
+            .index_of_target(answered_by)
+            .and_then(|index| endpoints.all().get(index));
+        let Some(endpoint) = endpoint.filter(|_| !authority.is_empty()) else {
+            return;
+        };
         let new_prefix = match to.changed_path() {
             Some(NewPath::Rewrite(new)) => new.prefix(),
             _ => None,
         };
-        let upstream_host = to.upstream.headers.as_ref().and_then(|headers| headers.host());
+        let upstream_host = to
+            .upstream
+            .headers
+            .as_ref()
+            .and_then(|headers| headers.host());
         let urls = PublicUrls {
             scheme: to.scheme.as_str(),
             authority,
-            sent_host: &text(upstream_host.or(to.new_host()).or(target.authority.as_ref())),
+            sent_host: &text(
+                upstream_host
+                    .or(to.new_host())
+                    .or(target.authority.as_ref()),
+            ),
             prefixes: new_prefix.zip(to.matched.route.prefix(to.matched.index)),
             is_complete,
         };
@@ -415,7 +518,10 @@ fn requested_upgrade(
 
 /// True if the response time is a valid latency sample for the target. Uploads, 5xx responses and
 /// failures don't count, except for timeouts.
-fn is_latency_sample(forwarded: &Result<Box<TargetResponse>, ErrorResponse>, is_upload: bool) -> bool {
+fn is_latency_sample(
+    forwarded: &Result<Box<TargetResponse>, ErrorResponse>,
+    is_upload: bool,
+) -> bool {
     match forwarded {
         Ok(answer) => !is_upload && !answer.status.is_server_error(),
         Err(error) => error.code == Code::Timeout,
@@ -425,12 +531,20 @@ fn is_latency_sample(forwarded: &Result<Box<TargetResponse>, ErrorResponse>, is_
 /// Removes the response headers that are meant only for the gateway. `version` is the client's.
 fn clean_head(head: &mut http::response::Parts, version: Version) {
     // A 426 response names the protocol to upgrade to in `Upgrade`, which HTTP/2 does not have.
-    let asks_for_upgrade = head.status == StatusCode::UPGRADE_REQUIRED && version == Version::HTTP_11;
-    let protocols = if asks_for_upgrade { upgrade::permitted_protocols(&head.headers) } else { None };
+    let asks_for_upgrade =
+        head.status == StatusCode::UPGRADE_REQUIRED && version == Version::HTTP_11;
+    let protocols = if asks_for_upgrade {
+        upgrade::permitted_protocols(&head.headers)
+    } else {
+        None
+    };
     headers::clean_response(&mut head.headers, false);
     if let Some(protocols) = protocols {
         head.headers.insert(header::UPGRADE, protocols);
-        head.headers.insert(header::CONNECTION, gateway_core::message::websocket::UPGRADE);
+        head.headers.insert(
+            header::CONNECTION,
+            gateway_core::message::websocket::UPGRADE,
+        );
     }
     head.version = Version::HTTP_11;
 }

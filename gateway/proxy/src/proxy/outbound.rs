@@ -15,7 +15,11 @@ use upstream::forward::Duplex;
 use super::services::Services;
 
 impl Outbound for Services {
-    fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
+    fn send(
+        &self,
+        upstream: &Name,
+        request: Request<Bytes>,
+    ) -> Pin<Box<dyn Future<Output = Outcome>>> {
         let request = request.map(|bytes| match bytes.is_empty() {
             true => RequestBody::Empty,
             false => RequestBody::Full(Some(bytes)),
@@ -44,9 +48,21 @@ impl Services {
         let (services, upstream) = (self.this.upgrade(), upstream.clone());
         Box::pin(async move {
             let services = services.ok_or(Reason::NoTarget)?;
-            let found = services.plan().upstream(&upstream).cloned().ok_or(Reason::NoTarget)?;
-            let found = if found.is_resolving { services.resolved(found).await } else { found };
-            services.client.send(&found, request).await.map_err(|error| error.reason)
+            let found = services
+                .plan()
+                .upstream(&upstream)
+                .cloned()
+                .ok_or(Reason::NoTarget)?;
+            let found = if found.is_resolving {
+                services.resolved(found).await
+            } else {
+                found
+            };
+            services
+                .client
+                .send(&found, request)
+                .await
+                .map_err(|error| error.reason)
         })
     }
 }

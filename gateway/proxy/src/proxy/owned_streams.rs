@@ -38,19 +38,33 @@ pub(super) struct CallerId {
 
 impl From<Caller<'_>> for CallerId {
     fn from(caller: Caller<'_>) -> Self {
-        Self { consumer: caller.consumer, key: caller.key, token: caller.token }
+        Self {
+            consumer: caller.consumer,
+            key: caller.key,
+            token: caller.token,
+        }
     }
 }
 
 impl CallerId {
     /// True if the caller would still be accepted with the same credential.
     fn has_access(&self, directory: &dyn Directory, now_s: u64) -> bool {
-        let is_enabled =
-            |name: &Name| directory.consumer(name.as_str()).is_some_and(|(_, consumer)| !consumer.disabled);
-        let is_valid = |id: &str| directory.key_named(id).is_some_and(|key| !key.is_expired(now_s));
+        let is_enabled = |name: &Name| {
+            directory
+                .consumer(name.as_str())
+                .is_some_and(|(_, consumer)| !consumer.disabled)
+        };
+        let is_valid = |id: &str| {
+            directory
+                .key_named(id)
+                .is_some_and(|key| !key.is_expired(now_s))
+        };
         let is_accepted = |token: &AccessToken| {
             !directory.is_revoked(token)
-                && token.rotating_key.as_deref().is_none_or(|id| directory.has_rotating_key(id))
+                && token
+                    .rotating_key
+                    .as_deref()
+                    .is_none_or(|id| directory.has_rotating_key(id))
         };
         self.consumer.as_ref().is_none_or(is_enabled)
             && self.key.as_deref().is_none_or(is_valid)
@@ -67,8 +81,13 @@ pub(super) struct Owner {
 
 impl Owner {
     fn has_access(&self, plan: &Plan, now_s: u64) -> bool {
-        self.caller.as_ref().is_none_or(|caller| caller.has_access(plan, now_s))
-            && !self.chain.as_ref().is_some_and(|chain| plan.certificates.is_revoked(chain))
+        self.caller
+            .as_ref()
+            .is_none_or(|caller| caller.has_access(plan, now_s))
+            && !self
+                .chain
+                .as_ref()
+                .is_some_and(|chain| plan.certificates.is_revoked(chain))
     }
 }
 
@@ -94,7 +113,11 @@ impl OwnedStreams {
     pub(super) fn open(&self, owner: Owner, plan: &Plan, now_s: u64) -> Rc<OwnedStream> {
         // The caller may have lost access before the target responded.
         let is_revoked = Cell::new(!owner.has_access(plan, now_s));
-        let stream = Rc::new(OwnedStream { owner, is_revoked, waker: RefCell::default() });
+        let stream = Rc::new(OwnedStream {
+            owner,
+            is_revoked,
+            waker: RefCell::default(),
+        });
         let mut open = self.open.borrow_mut();
         // Removes closed streams before the list grows.
         if open.len() == open.capacity() {
@@ -110,7 +133,9 @@ impl OwnedStreams {
             return;
         }
         self.open.borrow_mut().retain(|stream| {
-            let Some(stream) = stream.upgrade() else { return false };
+            let Some(stream) = stream.upgrade() else {
+                return false;
+            };
             let has_access = stream.owner.has_access(plan, now_s);
             if !has_access {
                 stream.is_revoked.set(true);
@@ -128,7 +153,10 @@ impl OwnedStream {
             return Poll::Ready(());
         }
         let mut waker = self.waker.borrow_mut();
-        if !waker.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
+        if !waker
+            .as_ref()
+            .is_some_and(|known| known.will_wake(cx.waker()))
+        {
             *waker = Some(cx.waker().clone());
         }
         Poll::Pending

@@ -39,22 +39,41 @@ impl PublicUrls<'_> {
         self.replace(headers, &REFRESH, |value| {
             let at = value.to_ascii_lowercase().find("url=")? + "url=".len();
             let (before, url) = value.split_at(at);
-            Some(format!("{before}{}", self.url(url.trim_matches(['"', '\'', ' ']), target)?))
+            Some(format!(
+                "{before}{}",
+                self.url(url.trim_matches(['"', '\'', ' ']), target)?
+            ))
         });
         if self.is_complete {
             self.replace(headers, &header::LINK, |value| self.links(value, target));
-            self.replace(headers, &header::SET_COOKIE, |cookie| self.cookie(cookie, target));
+            self.replace(headers, &header::SET_COOKIE, |cookie| {
+                self.cookie(cookie, target)
+            });
         }
     }
 
     /// Replaces each value of a header for which `new` returns `Some`.
-    fn replace(&self, headers: &mut HeaderMap, name: &HeaderName, new: impl Fn(&str) -> Option<String>) {
+    fn replace(
+        &self,
+        headers: &mut HeaderMap,
+        name: &HeaderName,
+        new: impl Fn(&str) -> Option<String>,
+    ) {
         let changed = |value: &HeaderValue| HeaderValue::try_from(new(value.to_str().ok()?)?).ok();
-        let values: Vec<_> = headers.get_all(name).iter().map(|value| (value, changed(value))).collect();
+        let values: Vec<_> = headers
+            .get_all(name)
+            .iter()
+            .map(|value| (value, changed(value)))
+            .collect();
         if values.iter().any(|(_, new)| new.is_some()) {
-            let values: Vec<_> =
-                values.into_iter().map(|(old, new)| new.unwrap_or_else(|| old.clone())).collect();
-            headers::replace(headers, values.into_iter().map(|value| (name.clone(), value)));
+            let values: Vec<_> = values
+                .into_iter()
+                .map(|(old, new)| new.unwrap_or_else(|| old.clone()))
+                .collect();
+            headers::replace(
+                headers,
+                values.into_iter().map(|value| (name.clone(), value)),
+            );
         }
     }
 
@@ -68,7 +87,11 @@ impl PublicUrls<'_> {
                 let path = Some(self.path(url)).filter(|path| path != url)?;
                 // Browsers treat `//other.example` as another host, also with a backslash or tab.
                 let names_host = matches!(path.as_bytes(), [_, b'/' | b'\\' | b'\t', ..]);
-                return Some(if names_host { self.absolute(&path) } else { path });
+                return Some(if names_host {
+                    self.absolute(&path)
+                } else {
+                    path
+                });
             }
             _ => return None,
         };
@@ -86,7 +109,10 @@ impl PublicUrls<'_> {
     fn is_own(&self, scheme: &str, authority: &str, target: &Endpoint) -> bool {
         let (host, port) = split_port(authority, scheme);
         let is = |(name, at): (&str, u16)| host.eq_ignore_ascii_case(name) && port == at;
-        let (public, sent) = (split_port(self.authority, self.scheme), split_port(self.sent_host, scheme));
+        let (public, sent) = (
+            split_port(self.authority, self.scheme),
+            split_port(self.sent_host, scheme),
+        );
         let own_port = target.address.port();
         is(split_port(&target.authority, scheme))
             || is((&target.address.ip().to_string(), own_port))
@@ -99,15 +125,19 @@ impl PublicUrls<'_> {
     /// Returns the path that a client must request for this path of the target.
     fn path(&self, path: &str) -> String {
         let (path, rest) = path.split_at(path.find(['?', '#']).unwrap_or(path.len()));
-        let below =
-            |prefix: &str| path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+        let below = |prefix: &str| {
+            path.strip_prefix(prefix)
+                .filter(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
         match self.prefixes {
             // Some applications know their public path, for example from `X-Forwarded-Prefix`.
-            Some((own, public)) if below(public).is_none() || own.len() >= public.len() => match below(own) {
-                Some("") if public.is_empty() => format!("/{rest}"),
-                Some(below) => format!("{public}{below}{rest}"),
-                None => format!("{path}{rest}"),
-            },
+            Some((own, public)) if below(public).is_none() || own.len() >= public.len() => {
+                match below(own) {
+                    Some("") if public.is_empty() => format!("/{rest}"),
+                    Some(below) => format!("{public}{below}{rest}"),
+                    None => format!("{path}{rest}"),
+                }
+            }
             _ => format!("{path}{rest}"),
         }
     }
@@ -116,8 +146,9 @@ impl PublicUrls<'_> {
     fn links(&self, value: &str, target: &Endpoint) -> Option<String> {
         let mut links = String::with_capacity(value.len());
         let (mut rest, mut is_changed) = (value, false);
-        while let Some((before, (url, after))) =
-            rest.split_once('<').and_then(|(before, link)| Some((before, link.split_once('>')?)))
+        while let Some((before, (url, after))) = rest
+            .split_once('<')
+            .and_then(|(before, link)| Some((before, link.split_once('>')?)))
         {
             let new = self.url(url, target);
             is_changed |= new.is_some();
@@ -137,11 +168,16 @@ impl PublicUrls<'_> {
             if at > 0 && name.eq_ignore_ascii_case("path") && value.starts_with('/') {
                 let path = self.path(value);
                 // The cookie path `/a/` would not match a request for `/a`.
-                let path = if value == "/" && path.len() > 1 { path.trim_end_matches('/') } else { &path };
+                let path = if value == "/" && path.len() > 1 {
+                    path.trim_end_matches('/')
+                } else {
+                    &path
+                };
                 parts.push(format!(" {name}={path}"));
             } else if at > 0 && name.eq_ignore_ascii_case("domain") {
                 let domain = value.trim_start_matches('.');
-                let is = |authority: &str| split_port(authority, "http").0.eq_ignore_ascii_case(domain);
+                let is =
+                    |authority: &str| split_port(authority, "http").0.eq_ignore_ascii_case(domain);
                 if !(is(&target.authority) || is(self.sent_host)) || is(self.authority) {
                     parts.push(part.to_owned());
                 }
@@ -178,8 +214,14 @@ mod tests {
     fn upstream() -> CompiledUpstream {
         let spec = serde_json::from_str(r#"{"targets":[{"address":"127.0.0.1:7003"}]}"#).unwrap();
         let context = CompileContext::new(Sources::new().0, None);
-        CompiledUpstream::compile(&Name::new("u").unwrap(), &Arc::new(spec), None, &context, |_| None)
-            .unwrap()
+        CompiledUpstream::compile(
+            &Name::new("u").unwrap(),
+            &Arc::new(spec),
+            None,
+            &context,
+            |_| None,
+        )
+        .unwrap()
     }
 
     fn urls(is_complete: bool) -> PublicUrls<'static> {
@@ -197,28 +239,59 @@ mod tests {
         let upstream = upstream();
         let target = &upstream.endpoints.all()[0];
         for (url, by_default, complete) in [
-            ("http://127.0.0.1:7003/dir/", Some("https://shop.example/ng/dir/"), None),
-            ("http://shop.example:7003/dir/?a=/b#c", Some("https://shop.example/ng/dir/?a=/b#c"), None),
+            (
+                "http://127.0.0.1:7003/dir/",
+                Some("https://shop.example/ng/dir/"),
+                None,
+            ),
+            (
+                "http://shop.example:7003/dir/?a=/b#c",
+                Some("https://shop.example/ng/dir/?a=/b#c"),
+                None,
+            ),
             ("//127.0.0.1:7003", Some("https://shop.example/ng"), None),
-            ("http://127.0.0.1:7003/ng/dir/", Some("https://shop.example/ng/dir/"), None),
-            ("http://shop.example/dir/", None, Some("https://shop.example/ng/dir/")),
-            ("https://shop.example/dir/", None, Some("https://shop.example/ng/dir/")),
+            (
+                "http://127.0.0.1:7003/ng/dir/",
+                Some("https://shop.example/ng/dir/"),
+                None,
+            ),
+            (
+                "http://shop.example/dir/",
+                None,
+                Some("https://shop.example/ng/dir/"),
+            ),
+            (
+                "https://shop.example/dir/",
+                None,
+                Some("https://shop.example/ng/dir/"),
+            ),
             ("/dir/", None, Some("/ng/dir/")),
             ("/ng/dir/", None, None),
             ("dir/", None, None),
-            ("https://login.example/?back=http://127.0.0.1:7003/", None, None),
+            (
+                "https://login.example/?back=http://127.0.0.1:7003/",
+                None,
+                None,
+            ),
             ("http://127.0.0.1:7004/", None, None),
             ("", None, None),
         ] {
             assert_eq!(urls(false).url(url, target).as_deref(), by_default, "{url}");
-            assert_eq!(urls(true).url(url, target).as_deref(), complete.or(by_default), "{url}");
+            assert_eq!(
+                urls(true).url(url, target).as_deref(),
+                complete.or(by_default),
+                "{url}"
+            );
         }
     }
 
     #[test]
     fn a_path_never_becomes_the_address_of_another_host() {
         let upstream = upstream();
-        let urls = PublicUrls { prefixes: Some(("/app", "")), ..urls(true) };
+        let urls = PublicUrls {
+            prefixes: Some(("/app", "")),
+            ..urls(true)
+        };
         for path in ["//evil.example/", "/\\evil.example/", "/\t/evil.example/"] {
             let public = urls.url(&format!("/app{path}"), &upstream.endpoints.all()[0]);
             assert_eq!(public, Some(format!("https://shop.example{path}")));
@@ -227,7 +300,13 @@ mod tests {
 
     #[test]
     fn prefixes_are_replaced_as_whole_segments() {
-        let path = |own, public, path| PublicUrls { prefixes: Some((own, public)), ..urls(true) }.path(path);
+        let path = |own, public, path| {
+            PublicUrls {
+                prefixes: Some((own, public)),
+                ..urls(true)
+            }
+            .path(path)
+        };
         assert_eq!(path("/v2", "/api", "/v2/a"), "/api/a");
         assert_eq!(path("/v2", "/api", "/v2"), "/api");
         assert_eq!(path("/v2", "/api", "/v20"), "/v20");
@@ -243,7 +322,10 @@ mod tests {
         for (name, value) in [
             ("location", "/login"),
             ("refresh", "5; URL=\"http://127.0.0.1:7003/a\""),
-            ("link", "</a?page=2>; rel=\"next\", <https://other.example/>; rel=\"help\""),
+            (
+                "link",
+                "</a?page=2>; rel=\"next\", <https://other.example/>; rel=\"help\"",
+            ),
             ("set-cookie", "a=1; Path=/; HttpOnly"),
             ("set-cookie", "path=/x; path=/sub; domain=.127.0.0.1"),
             ("set-cookie", "b=2; Domain=example"),
@@ -252,14 +334,25 @@ mod tests {
         }
         urls(true).apply(&mut headers, &upstream.endpoints.all()[0]);
         let values = |name: &str| -> Vec<&str> {
-            headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect()
+            headers
+                .get_all(name)
+                .iter()
+                .map(|value| value.to_str().unwrap())
+                .collect()
         };
         assert_eq!(values("location"), ["/ng/login"]);
         assert_eq!(values("refresh"), ["5; URL=https://shop.example/ng/a"]);
-        assert_eq!(values("link"), ["</ng/a?page=2>; rel=\"next\", <https://other.example/>; rel=\"help\""]);
+        assert_eq!(
+            values("link"),
+            ["</ng/a?page=2>; rel=\"next\", <https://other.example/>; rel=\"help\""]
+        );
         assert_eq!(
             values("set-cookie"),
-            ["a=1; Path=/ng; HttpOnly", "path=/x; path=/ng/sub", "b=2; Domain=example"]
+            [
+                "a=1; Path=/ng; HttpOnly",
+                "path=/x; path=/ng/sub",
+                "b=2; Domain=example"
+            ]
         );
     }
 }

@@ -51,10 +51,14 @@ impl Services {
         let details = self.add_details(record, plan, connection, &head.headers);
         if self.taps.is_active() {
             // Requests to the gateway's own routes carry passwords and tokens.
-            let is_own = path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
+            let is_own =
+                path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
             details.capture = self.taps.capture(&head.headers, !is_own);
-            if let Some((copy, upload)) =
-                details.capture.as_ref().and_then(|capture| capture.request_body()).zip(upload)
+            if let Some((copy, upload)) = details
+                .capture
+                .as_ref()
+                .and_then(|capture| capture.request_body())
+                .zip(upload)
             {
                 upload.progress().copy_to(copy);
             }
@@ -66,7 +70,12 @@ impl Services {
 
     /// Counts a finished request, and publishes its record if anyone wants it.
     #[inline]
-    pub(crate) fn end_record(&self, record: &mut ExchangeRecord, outcome: &Outcome, latency: Duration) {
+    pub(crate) fn end_record(
+        &self,
+        record: &mut ExchangeRecord,
+        outcome: &Outcome,
+        latency: Duration,
+    ) {
         self.client.traffic.count(&record.trail, outcome, latency);
         if record.details.is_some() || record.trail.has_failed(outcome) {
             self.publish(record, outcome);
@@ -84,7 +93,8 @@ impl Services {
         }
         if let Some(line) = Line::new(record, outcome) {
             self.access.write(&line);
-            self.sinks.record(&self.plan().sinks, &self.settings.name, &line);
+            self.sinks
+                .record(&self.plan().sinks, &self.settings.name, &line);
             self.taps.record(&line);
         }
     }

@@ -26,14 +26,17 @@ pub(super) fn build_redirect(
     let authority = target.authority.as_ref();
     if authority.is_none() && !redirect.sets_host() {
         // An HTTP/1.0 request may lack a `Host` header.
-        return Err(
-            ErrorResponse::bad_request("The request can't be redirected, since it names no host").into()
-        );
+        return Err(ErrorResponse::bad_request(
+            "The request can't be redirected, since it names no host",
+        )
+        .into());
     }
     let request = RedirectedRequest {
         method: head.method.as_str(),
         scheme: connection.arrival().scheme(&head.headers).as_str(),
-        authority: authority.and_then(|value| value.to_str().ok()).unwrap_or_default(),
+        authority: authority
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default(),
         path: &target.path,
         query: target.query,
     };
@@ -41,7 +44,14 @@ pub(super) fn build_redirect(
         None => redirect.location(&request, route.prefix(index)),
         Some((path, query)) => {
             let query = join_queries(query, target.query);
-            redirect.location(&RedirectedRequest { path: &path, query: query.as_deref(), ..request }, None)
+            redirect.location(
+                &RedirectedRequest {
+                    path: &path,
+                    query: query.as_deref(),
+                    ..request
+                },
+                None,
+            )
         }
     };
     if redirect.repeats(&request, &location) {

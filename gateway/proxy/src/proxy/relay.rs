@@ -111,7 +111,9 @@ impl Direction {
             }
             match Pin::new(&mut *to).poll_write(cx, read) {
                 Poll::Ready(Ok(count)) if count == read.len() => {}
-                Poll::Ready(Ok(count)) => self.pending = read.get(count..).unwrap_or_default().to_vec(),
+                Poll::Ready(Ok(count)) => {
+                    self.pending = read.get(count..).unwrap_or_default().to_vec()
+                }
                 Poll::Pending => self.pending = read.to_vec(),
                 Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedSide::Receiver)),
             }
@@ -153,11 +155,20 @@ impl<S: Side> Drop for Relay<S> {
 impl<S: Side> Relay<S> {
     /// Connects these two sides. `first` is sent to the target before anything else; its last
     /// `read` bytes came from the client.
-    pub(crate) fn new(client: S, target: S, (first, read): (Vec<u8>, usize), idle: Duration) -> Self {
+    pub(crate) fn new(
+        client: S,
+        target: S,
+        (first, read): (Vec<u8>, usize),
+        idle: Duration,
+    ) -> Self {
         Self {
             client,
             target,
-            up: Direction { pending: first, bytes: read as u64, ..Direction::default() },
+            up: Direction {
+                pending: first,
+                bytes: read as u64,
+                ..Direction::default()
+            },
             down: Direction::default(),
             idle_ms: timer::millis(idle),
             stall_ms: None,
@@ -174,7 +185,11 @@ impl<S: Side> Relay<S> {
 
     /// Copies data until both directions are closed. Calls `moved` after each step.
     pub(crate) async fn run(&mut self, services: &Services, mut moved: impl FnMut(&Self)) -> End {
-        let mut idle_timer = IdleTimer { services, slot: None, at_ms: 0 };
+        let mut idle_timer = IdleTimer {
+            services,
+            slot: None,
+            at_ms: 0,
+        };
         std::future::poll_fn(move |cx| {
             let polled = BUFFER.with_borrow_mut(|buffer| {
                 buffer.resize(BUFFER_BYTES, 0);
@@ -202,7 +217,13 @@ impl<S: Side> Relay<S> {
     }
 
     fn poll_directions(&mut self, buffer: &mut [u8], cx: &mut Context<'_>) -> Poll<End> {
-        let Self { client, target, up, down, .. } = self;
+        let Self {
+            client,
+            target,
+            up,
+            down,
+            ..
+        } = self;
         match up.poll(client, target, buffer, cx) {
             Poll::Ready(Err(FailedSide::Sender)) => {
                 return Poll::Ready(end_after_failure(End::ClientReset, up, &*target));
@@ -229,7 +250,8 @@ impl<S: Side> Relay<S> {
 
     /// Changes whenever data is transferred, or a direction is blocked or closed.
     fn progress(&self) -> [(u64, u64, bool, bool); 2] {
-        [&self.up, &self.down].map(|way| (way.bytes, way.written_total, way.is_blocked, way.is_closed))
+        [&self.up, &self.down]
+            .map(|way| (way.bytes, way.written_total, way.is_blocked, way.is_closed))
     }
 
     fn is_blocked(&self) -> bool {
@@ -241,7 +263,10 @@ impl<S: Side> Relay<S> {
         let is_half = self.up.is_closed || self.down.is_closed;
         let of_all = Some(self.idle_ms).filter(|idle_ms| *idle_ms > 0);
         let of_stall = self.stall_ms.filter(|_| is_half || self.is_blocked());
-        let limit_ms = of_all.into_iter().chain(of_stall.or(is_half.then_some(HALF_CLOSED_MS))).min()?;
+        let limit_ms = of_all
+            .into_iter()
+            .chain(of_stall.or(is_half.then_some(HALF_CLOSED_MS)))
+            .min()?;
         Some(self.moved_at_ms.saturating_add(limit_ms))
     }
 }
@@ -266,14 +291,18 @@ struct IdleTimer<'w> {
 impl IdleTimer<'_> {
     /// Returns `true` if the idle timeout has expired. Otherwise arms the timer.
     fn is_closed(&mut self, idle_until_ms: Option<u64>, cx: &Context<'_>) -> bool {
-        let Some(until_ms) = idle_until_ms else { return false };
+        let Some(until_ms) = idle_until_ms else {
+            return false;
+        };
         let now_ms = timer::now_ms();
         if now_ms >= until_ms {
             return true;
         }
         if self.slot.is_none() || self.at_ms <= now_ms || self.at_ms > until_ms {
             self.at_ms = until_ms;
-            self.services.deadlines.set(&mut self.slot, until_ms, cx.waker());
+            self.services
+                .deadlines
+                .set(&mut self.slot, until_ms, cx.waker());
         }
         false
     }
@@ -293,16 +322,25 @@ mod tests {
 
     async fn socket() -> TcpStream {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        TcpStream::connect(listener.local_addr().unwrap()).await.unwrap()
+        TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap()
     }
 
     #[tokio::test]
     async fn a_half_closed_connection_has_an_idle_timeout() {
-        for (idle, open_ms, half_ms) in
-            [(0, None, HALF_CLOSED_MS), (1_000, Some(1_000), 1_000), (600_000, Some(600_000), HALF_CLOSED_MS)]
-        {
+        for (idle, open_ms, half_ms) in [
+            (0, None, HALF_CLOSED_MS),
+            (1_000, Some(1_000), 1_000),
+            (600_000, Some(600_000), HALF_CLOSED_MS),
+        ] {
             let first = (Vec::new(), 0);
-            let mut relay = Relay::new(socket().await, socket().await, first, Duration::from_millis(idle));
+            let mut relay = Relay::new(
+                socket().await,
+                socket().await,
+                first,
+                Duration::from_millis(idle),
+            );
             let began_ms = relay.moved_at_ms;
             assert_eq!(relay.idle_until_ms(), open_ms.map(|ms| began_ms + ms));
             relay.up.is_closed = true;

@@ -34,8 +34,9 @@ impl Flow<'_> {
         response: &mut Response<ResponseBody>,
     ) {
         let status = response.status();
-        changes
-            .apply(response.headers_mut(), |changes, headers| self.render(changes, Some((status, headers))));
+        changes.apply(response.headers_mut(), |changes, headers| {
+            self.render(changes, Some((status, headers)))
+        });
         if changes.is_personal() {
             changed_body::make_private(response);
         }
@@ -50,7 +51,9 @@ impl Flow<'_> {
     ) -> Result<(String, Option<String>), Rejection> {
         let pattern = &route.matches[index].path;
         let rendered = match &self.request {
-            Some(request) => text.render(&MessageFacts::head(request.view()), pattern, &target.path),
+            Some(request) => {
+                text.render(&MessageFacts::head(request.view()), pattern, &target.path)
+            }
             None => text.render(&NoFacts, pattern, &target.path),
         };
         rendered.ok_or_else(|| {
@@ -67,7 +70,10 @@ impl Flow<'_> {
     ) -> RenderedHeaders {
         match &self.request {
             Some(request) => {
-                let facts = MessageFacts { response, ..MessageFacts::head(request.view()) };
+                let facts = MessageFacts {
+                    response,
+                    ..MessageFacts::head(request.view())
+                };
                 changes.render(&facts, COST_ON_WORKER)
             }
             // Before the policies, only the literal values are known.

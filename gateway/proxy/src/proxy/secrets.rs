@@ -20,7 +20,11 @@ impl Flow<'_> {
         &'s self,
         route: &'s CompiledRoute,
     ) -> impl Iterator<Item = &'s AddedSecrets> {
-        route.secrets().into_iter().chain([&self.hooks.secrets]).filter(|added| !added.is_empty())
+        route
+            .secrets()
+            .into_iter()
+            .chain([&self.hooks.secrets])
+            .filter(|added| !added.is_empty())
     }
 
     /// Refuses a request whose response could show the secrets of the route or its policies. Returns
@@ -60,8 +64,13 @@ impl Flow<'_> {
             }
         };
         let client = &self.services.client;
-        let mut copies =
-            Copies::prepare(client, |name| self.plan.upstream(name), route.mirrors(), request, change);
+        let mut copies = Copies::prepare(
+            client,
+            |name| self.plan.upstream(name),
+            route.mirrors(),
+            request,
+            change,
+        );
         if let Some(copies) = copies.take_if(|copies| copies.is_ready()) {
             copies.send(client, self.connection);
         }

@@ -13,7 +13,8 @@ use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
     message::{
-        body::ResponseBody, changed_body, error::ErrorResponse, forwarded::RequestIds, reason::Reason,
+        body::ResponseBody, changed_body, error::ErrorResponse, forwarded::RequestIds,
+        reason::Reason,
     },
     observe::{
         access,
@@ -133,7 +134,10 @@ impl Services {
             body_memory,
             response_memory,
         } = shared;
-        let WorkerCounts { exchanges: metrics, client: client_counts } = counts;
+        let WorkerCounts {
+            exchanges: metrics,
+            client: client_counts,
+        } = counts;
         let (limits, workers) = (&settings.limits, settings.worker_count());
         // The sink thread counts its requests as if it were an additional worker.
         let mut client = upstream::Client::new(
@@ -145,7 +149,11 @@ impl Services {
         );
         client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
-        let is_json = settings.access_log.as_ref().unwrap_or(&settings.route_log).json;
+        let is_json = settings
+            .access_log
+            .as_ref()
+            .unwrap_or(&settings.route_log)
+            .json;
         Rc::new_cyclic(|this| Self {
             this: this.clone(),
             deadlines: client.deadlines.clone(),
@@ -184,20 +192,33 @@ impl Services {
         caller: Option<CallerId>,
         connection: &Connection,
     ) -> Option<Rc<OwnedStream>> {
-        let owner = Owner { caller, chain: connection.chain().cloned() };
+        let owner = Owner {
+            caller,
+            chain: connection.chain().cloned(),
+        };
         let is_known = owner.caller.is_some() || owner.chain.is_some();
-        is_known.then(|| self.owned_streams.open(owner, &self.plan(), clock::unix_s()))
+        is_known.then(|| {
+            self.owned_streams
+                .open(owner, &self.plan(), clock::unix_s())
+        })
     }
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked_streams(&self) {
-        self.owned_streams.end_revoked(&self.plan(), clock::unix_s());
+        self.owned_streams
+            .end_revoked(&self.plan(), clock::unix_s());
     }
 
     /// Returns the environment in which the policies of this Plan run.
     pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
         let (lease, rates) = (&self.settings.lease, &self.settings.rate_limits);
-        Environment { directory: plan, outbound: self, lease, rates, memory: &self.body_memory }
+        Environment {
+            directory: plan,
+            outbound: self,
+            lease,
+            rates,
+            memory: &self.body_memory,
+        }
     }
 
     /// The facts about a response that hooks of policies can use.
@@ -232,14 +253,20 @@ impl Services {
         let headers = response.headers();
         // Several ranges have no `Content-Range`, and don't show the type of the body.
         if changed_body::is_byte_range(response.status(), headers)
-            && hook.needs_whole_body(headers.contains_key(header::CONTENT_RANGE).then_some(headers))
+            && hook.needs_whole_body(
+                headers
+                    .contains_key(header::CONTENT_RANGE)
+                    .then_some(headers),
+            )
         {
             return Err(ErrorResponse::from_target(Reason::InvalidResponse));
         }
         if let Some(bytes_max) = hook.reads_body(response) {
             // The hook may replace the body, and a cache must still know that it can be truncated.
             if response.body_mut().ends_with_connection() {
-                response.extensions_mut().insert(gateway_core::message::body::Unframed);
+                response
+                    .extensions_mut()
+                    .insert(gateway_core::message::body::Unframed);
             }
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
             let memory = self.response_memory.reserve_for(client, has_caller);
@@ -270,7 +297,10 @@ impl Services {
                 resolved.await;
             }
         };
-        let newest = self.deadlines.within(upstream.spec.timeout.connect, pin!(waiting)).await;
+        let newest = self
+            .deadlines
+            .within(upstream.spec.timeout.connect, pin!(waiting))
+            .await;
         newest.flatten().unwrap_or(upstream)
     }
 
@@ -290,6 +320,9 @@ impl Services {
     /// Returns `true` if that address is busy. Trusted proxies stand for many clients and are not
     /// counted.
     pub(crate) fn count_for_address(&self, connection: &Connection, count: u64) -> bool {
-        !connection.trusted && self.cancellations.add(connection.peer.ip(), count, timer::now_ms())
+        !connection.trusted
+            && self
+                .cancellations
+                .add(connection.peer.ip(), count, timer::now_ms())
     }
 }

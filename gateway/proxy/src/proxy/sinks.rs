@@ -46,7 +46,11 @@ struct Buffer {
 
 impl Buffer {
     fn new(content: Content) -> Self {
-        Self { content, bytes: Vec::new(), count: 0 }
+        Self {
+            content,
+            bytes: Vec::new(),
+            count: 0,
+        }
     }
 
     /// Counts spans or lines that were just written.

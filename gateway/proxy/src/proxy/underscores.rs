@@ -9,8 +9,7 @@ use http::request::Parts;
 use super::Flow;
 use crate::plan::Matched;
 
-const ADVICE: &str =
-    "its name has `_` or other punctuation. Use `-`, or turn on the setting `underscores_in_headers`";
+const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on the setting `underscores_in_headers`";
 
 static REPORTS: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
@@ -22,7 +21,10 @@ impl Flow<'_> {
         if settings.limits.underscores_in_headers {
             return;
         }
-        for name in self.plan.drop_punctuated(matched, &head.method, &mut head.headers) {
+        for name in self
+            .plan
+            .drop_punctuated(matched, &head.method, &mut head.headers)
+        {
             // Truncate the name, because its length is client-controlled.
             let header = name.as_str().get(..64).unwrap_or(name.as_str());
             if !settings.is_trial && REPORTS.admit() {

@@ -30,12 +30,19 @@ const REFUSED: [&[u8]; 2] = [b"http", b"tls"];
 
 /// True if clients can upgrade to this protocol.
 fn is_permitted(protocol: &[u8]) -> bool {
-    let name = protocol.split(|byte| *byte == b'/').next().unwrap_or_default();
+    let name = protocol
+        .split(|byte| *byte == b'/')
+        .next()
+        .unwrap_or_default();
     let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~/".contains(byte);
     !name.is_empty()
         && protocol.iter().all(is_token)
-        && !name.get(..2).is_some_and(|beginning| beginning.eq_ignore_ascii_case(b"h2"))
-        && !REFUSED.iter().any(|refused| name.eq_ignore_ascii_case(refused))
+        && !name
+            .get(..2)
+            .is_some_and(|beginning| beginning.eq_ignore_ascii_case(b"h2"))
+        && !REFUSED
+            .iter()
+            .any(|refused| name.eq_ignore_ascii_case(refused))
 }
 
 /// An upgrade that a client has requested.
@@ -57,7 +64,9 @@ pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade>
         request.headers_mut().remove(header::UPGRADE);
         return None;
     };
-    request.headers_mut().insert(header::UPGRADE, protocols.clone());
+    request
+        .headers_mut()
+        .insert(header::UPGRADE, protocols.clone());
     request.headers_mut().insert(header::CONNECTION, UPGRADE);
     let id = request.headers().get(X_REQUEST_ID).cloned();
     Some(RequestedUpgrade { protocols, id, key })
@@ -67,14 +76,22 @@ pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade>
 /// 9110, sections 7.8 and 15.5.22).
 pub(crate) fn permitted_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
     let lines = headers.get_all(header::UPGRADE).iter();
-    let named = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+    let named = lines
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
+        .map(<[u8]>::trim_ascii);
     let permitted: Vec<&[u8]> = named.filter(|protocol| is_permitted(protocol)).collect();
-    HeaderValue::from_bytes(&permitted.join(&b", "[..])).ok().filter(|protocols| !protocols.is_empty())
+    HeaderValue::from_bytes(&permitted.join(&b", "[..]))
+        .ok()
+        .filter(|protocols| !protocols.is_empty())
 }
 
 impl RequestedUpgrade {
     fn offers(&self, protocol: &[u8]) -> bool {
-        let mut offered = self.protocols.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+        let mut offered = self
+            .protocols
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .map(<[u8]>::trim_ascii);
         offered.any(|offered| offered.eq_ignore_ascii_case(protocol))
     }
 
@@ -83,7 +100,10 @@ impl RequestedUpgrade {
         let answer = response.headers().get(header::UPGRADE);
         response.status() == StatusCode::SWITCHING_PROTOCOLS
             && answer.is_some_and(|answer| self.offers(answer.as_bytes()))
-            && self.key.as_ref().is_none_or(|key| key.is_accepted(response.headers()))
+            && self
+                .key
+                .as_ref()
+                .is_none_or(|key| key.is_accepted(response.headers()))
     }
 }
 
@@ -106,7 +126,14 @@ impl Tunnel {
     /// also ends after `stall_timeout` without data.
     pub(crate) async fn run(self, services: &Services, mut client: impl Duplex) {
         services.metrics.tunnels.add(1);
-        let Self { mut target, permit, guards, lease, owned, .. } = self;
+        let Self {
+            mut target,
+            permit,
+            guards,
+            lease,
+            owned,
+            ..
+        } = self;
         let _in_flight = (permit, guards, lease);
         let revoked = async {
             match owned {
@@ -114,8 +141,12 @@ impl Tunnel {
                 None => std::future::pending().await,
             }
         };
-        let mut relay =
-            Relay::<&mut dyn Duplex>::new(&mut client, &mut target, (Vec::new(), 0), Duration::ZERO);
+        let mut relay = Relay::<&mut dyn Duplex>::new(
+            &mut client,
+            &mut target,
+            (Vec::new(), 0),
+            Duration::ZERO,
+        );
         relay.stall_ms = Some(timer::millis(services.settings.limits.stall_timeout));
         tokio::select! {
             end = relay.run(services, |_| ()) => match end {
@@ -137,13 +168,26 @@ pub(super) fn open(
     let (mut head, body) = response.into_parts();
     let (target, permit) = match body {
         RawBody::Http1(body) => body.into_tunnel()?,
-        RawBody::WebSocket(stream) => (WithFirstBytes::new(BytesMut::new(), Io::Layered(stream)), None),
+        RawBody::WebSocket(stream) => (
+            WithFirstBytes::new(BytesMut::new(), Io::Layered(stream)),
+            None,
+        ),
         RawBody::Http2(_) | RawBody::Peeked(_) => return None,
     };
-    let tunnel = Tunnel { id: upgrade.id, target, permit, guards, lease, owned };
+    let tunnel = Tunnel {
+        id: upgrade.id,
+        target,
+        permit,
+        guards,
+        lease,
+        owned,
+    };
     headers::clean_response(&mut head.headers, true);
     head.headers.insert(header::CONNECTION, UPGRADE);
-    Some((Response::from_parts(head, ResponseBody::empty()), Box::new(tunnel)))
+    Some((
+        Response::from_parts(head, ResponseBody::empty()),
+        Box::new(tunnel),
+    ))
 }
 
 #[cfg(test)]
@@ -167,7 +211,11 @@ mod tests {
         ] {
             let headers = HeaderMap::from_iter([(header::UPGRADE, protocols.parse().unwrap())]);
             let found = permitted_protocols(&headers);
-            assert_eq!(found.as_ref().map(|found| found.to_str().unwrap()), permitted, "{protocols}");
+            assert_eq!(
+                found.as_ref().map(|found| found.to_str().unwrap()),
+                permitted,
+                "{protocols}"
+            );
         }
     }
 }

@@ -22,10 +22,15 @@ use crate::proxy::services::Services;
 pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {
     if services.settings.options.http2_plain {
         let start = Box::pin(connection.unless_ended(http2::has_preface(&stream)));
-        match services.deadlines.within(services.settings.limits.header_timeout, start).await {
+        match services
+            .deadlines
+            .within(services.settings.limits.header_timeout, start)
+            .await
+        {
             Some(Some(Ok(false))) => {}
             Some(Some(Ok(true))) => {
-                let io = h1::io::Io::Layered(Box::new(Watched::new(stream, connection.watch.clone())));
+                let io =
+                    h1::io::Io::Layered(Box::new(Watched::new(stream, connection.watch.clone())));
                 return Box::pin(http2::serve(&services, io, &connection)).await;
             }
             Some(Some(Err(_)) | None) => return,
@@ -36,7 +41,11 @@ pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection:
 }
 
 /// Serves a TLS connection until it ends.
-pub(crate) async fn serve_tls(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {
+pub(crate) async fn serve_tls(
+    services: Rc<Services>,
+    stream: TcpStream,
+    connection: Rc<Connection>,
+) {
     let start = HandshakeStart::New(Watched::new(stream, connection.watch.clone()));
     let limit = services.settings.limits.handshake_timeout;
     serve_handshake(services, start, limit, connection).await;
@@ -53,7 +62,12 @@ pub(crate) async fn serve_handshake(
     let accepted = Box::pin(handshake::accept(&services, start, left, &connection)).await;
     match accepted {
         Some(accepted) if accepted.http2 => {
-            Box::pin(http2::serve(&services, h1::io::Io::Layered(accepted.stream), &connection)).await;
+            Box::pin(http2::serve(
+                &services,
+                h1::io::Io::Layered(accepted.stream),
+                &connection,
+            ))
+            .await;
         }
         Some(accepted) => {
             http1::serve(&services, h1::io::Io::Layered(accepted.stream), &connection).await;
@@ -63,17 +77,34 @@ pub(crate) async fn serve_handshake(
 }
 
 /// Counts and logs a request head that can't be parsed, and returns the error response.
-pub(super) fn refuse_head(connection: &Connection, services: &Services, error: h1::ParseError) -> Bytes {
+pub(super) fn refuse_head(
+    connection: &Connection,
+    services: &Services,
+    error: h1::ParseError,
+) -> Bytes {
     let error = ErrorResponse::from_head(error);
     services.metrics.count_invalid_head(error.status);
     services.metrics.count_refusal(error.reason);
-    let (id, plan, mut record) = (services.ids.create(), services.plan(), ExchangeRecord::default());
-    services.trails.begin(&mut record.trail, &id, connection.peer.ip(), plan.revision());
+    let (id, plan, mut record) = (
+        services.ids.create(),
+        services.plan(),
+        ExchangeRecord::default(),
+    );
+    services.trails.begin(
+        &mut record.trail,
+        &id,
+        connection.peer.ip(),
+        plan.revision(),
+    );
     record.trail.verdict = Verdict::Refused;
     if services.records_all(&plan) {
         services.add_details(&mut record, &plan, connection, &HeaderMap::new());
     }
-    let outcome = Outcome { status: error.status, reason: Some(error.reason), ..Outcome::default() };
+    let outcome = Outcome {
+        status: error.status,
+        reason: Some(error.reason),
+        ..Outcome::default()
+    };
     services.end_record(&mut record, &outcome, Duration::ZERO);
     error.message(&id)
 }

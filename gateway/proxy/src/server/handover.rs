@@ -26,16 +26,28 @@ pub(super) struct LocalConnections {
 
 impl LocalConnections {
     pub(super) fn new(handovers: watch::Receiver<Handovers>) -> Self {
-        Self { handovers, tracked: RefCell::default() }
+        Self {
+            handovers,
+            tracked: RefCell::default(),
+        }
     }
 
     /// Tracks a new connection, which `task` serves.
     pub(super) fn insert(&self, number: u64, connection: Rc<Connection>, task: AbortHandle) {
-        let Some(local) = connection.local.map(|local| local.ip().to_canonical()) else { return };
+        let Some(local) = connection.local.map(|local| local.ip().to_canonical()) else {
+            return;
+        };
         if self.handovers.borrow().contains_key(&local) {
             connection.end_soon();
         }
-        self.tracked.borrow_mut().insert(number, Tracked { local, connection, task });
+        self.tracked.borrow_mut().insert(
+            number,
+            Tracked {
+                local,
+                connection,
+                task,
+            },
+        );
     }
 
     pub(super) fn remove(&self, number: u64) {
@@ -48,10 +60,17 @@ impl LocalConnections {
         loop {
             let steps = handovers.borrow_and_update().clone();
             timer::refresh();
-            for Tracked { local, connection, task } in self.tracked.borrow().values() {
+            for Tracked {
+                local,
+                connection,
+                task,
+            } in self.tracked.borrow().values()
+            {
                 match steps.get(local) {
                     None => {}
-                    Some(HandoverStep::Drain) if connection.is_idle_for(IDLE_MAX) => connection.finish(),
+                    Some(HandoverStep::Drain) if connection.is_idle_for(IDLE_MAX) => {
+                        connection.finish()
+                    }
                     Some(HandoverStep::Notify | HandoverStep::Drain) => connection.end_soon(),
                     Some(HandoverStep::Close) => {
                         connection.end_now();

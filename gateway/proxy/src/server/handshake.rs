@@ -55,15 +55,25 @@ pub(crate) async fn accept(
 ) -> Option<Accepted> {
     let handshaking = connection.unless_ended(handshake(services, start));
     let metrics = &services.metrics;
-    match services.deadlines.within(limit, std::pin::pin!(handshaking)).await {
+    match services
+        .deadlines
+        .within(limit, std::pin::pin!(handshaking))
+        .await
+    {
         Some(Some(Ok((stream, served)))) => {
             let (_, session) = stream.get_ref();
             let leaf = session.peer_certificates().and_then(<[_]>::first);
             let client = leaf
                 .and_then(|leaf| ClientCertificate::from_der(leaf, served.forwards_certificate))
                 .map(Box::new);
-            let chain = session.peer_certificates().map(|chain| Rc::new(ClientChain::new(chain)));
-            connection.set_handshake(Handshake { context: served.context, client, chain });
+            let chain = session
+                .peer_certificates()
+                .map(|chain| Rc::new(ClientChain::new(chain)));
+            connection.set_handshake(Handshake {
+                context: served.context,
+                client,
+                chain,
+            });
             metrics.tls_handshakes.add(1);
             if session.handshake_kind() == Some(HandshakeKind::Resumed) {
                 metrics.tls_resumptions.add(1);
@@ -71,7 +81,10 @@ pub(crate) async fn accept(
                 served.handshakes.count_success();
             }
             let http2 = session.alpn_protocol() == Some(b"h2");
-            return Some(Accepted { stream: Box::new(stream), http2 });
+            return Some(Accepted {
+                stream: Box::new(stream),
+                http2,
+            });
         }
         Some(Some(Err(HandshakeError::NoCertificate))) => {
             metrics.tls_no_certificate.add(1);
@@ -96,9 +109,9 @@ async fn handshake(
 ) -> Result<(TlsStream<Watched>, Arc<ServerCertificate>), HandshakeError> {
     let has_tcp_routes = matches!(start, HandshakeStart::Hello(_));
     let start = match start {
-        HandshakeStart::New(stream) => {
-            LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(HandshakeError::Io)?
-        }
+        HandshakeStart::New(stream) => LazyConfigAcceptor::new(Acceptor::default(), stream)
+            .await
+            .map_err(HandshakeError::Io)?,
         HandshakeStart::Hello(start) => *start,
     };
     if let Some(config) = services.settings.challenges.config(&start.client_hello()) {
@@ -143,7 +156,9 @@ async fn handshake(
 /// True if mTLS has refused a client that has no certificate, or a revoked one.
 fn is_intended(error: &io::Error) -> bool {
     matches!(
-        error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()),
+        error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>()),
         Some(
             rustls::Error::NoCertificatesPresented
                 | rustls::Error::InvalidCertificate(CertificateError::Revoked)

@@ -87,7 +87,9 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
                 break;
             }
             Some(NextStep::Tunnel(tunnel)) => {
-                let Some((io, first)) = Rc::into_inner(wire).map(Wire::into_parts) else { return };
+                let Some((io, first)) = Rc::into_inner(wire).map(Wire::into_parts) else {
+                    return;
+                };
                 return Box::pin(tunnel.run(services, WithFirstBytes::new(first, io))).await;
             }
             None => break,
@@ -126,14 +128,22 @@ async fn exchange(
     connection: &Rc<Connection>,
     head: Head,
 ) -> Option<NextStep> {
-    let Head { parts, decoder, keep_alive, expects, trailers } = head;
+    let Head {
+        parts,
+        decoder,
+        keep_alive,
+        expects,
+        trailers,
+    } = head;
     let request = RequestProperties {
         is_head: parts.method == Method::HEAD,
         version: parts.version,
         keep_alive,
         trailers,
     };
-    let body = wire.begin(decoder, expects).map_or(Incoming::Empty, Incoming::H1);
+    let body = wire
+        .begin(decoder, expects)
+        .map_or(Incoming::Empty, Incoming::H1);
     let response = {
         let mut handling = pin!(proxy::handle(services, connection, parts, body, None));
         let mut next_check = None;
@@ -147,12 +157,20 @@ async fn exchange(
             connection.wake_on_end(cx.waker());
             wire.queue_interims(&connection.interims.take());
             if wire.is_body_stalled() {
-                let check = next_check.insert(services.deadlines.within(TICK, std::future::pending::<()>()));
+                let check = next_check.insert(
+                    services
+                        .deadlines
+                        .within(TICK, std::future::pending::<()>()),
+                );
                 let _ = Pin::new(check).poll(cx);
             }
-            let has_left =
-                matches!(wire.poll_write_interims(cx), Poll::Ready(Err(_))) || wire.poll_left(cx).is_ready();
-            if has_left { Poll::Ready(None) } else { Poll::Pending }
+            let has_left = matches!(wire.poll_write_interims(cx), Poll::Ready(Err(_)))
+                || wire.poll_left(cx).is_ready();
+            if has_left {
+                Poll::Ready(None)
+            } else {
+                Poll::Pending
+            }
         })
         .await
     };
@@ -208,14 +226,28 @@ async fn respond(
         // The client sent more data without waiting for the 101. That data could be a smuggled
         // request.
         body.replace_status(StatusCode::BAD_REQUEST, Reason::Invalid);
-        let id = body.take_tunnel().and_then(|tunnel| tunnel.id).unwrap_or_else(|| services.ids.create());
-        let message = gateway_core::message::error::ErrorResponse::from_head(ParseError::DataBeforeUpgrade)
-            .message(&id);
-        send_error(services, wire, connection, ParseError::DataBeforeUpgrade, &message).await;
+        let id = body
+            .take_tunnel()
+            .and_then(|tunnel| tunnel.id)
+            .unwrap_or_else(|| services.ids.create());
+        let message =
+            gateway_core::message::error::ErrorResponse::from_head(ParseError::DataBeforeUpgrade)
+                .message(&id);
+        send_error(
+            services,
+            wire,
+            connection,
+            ParseError::DataBeforeUpgrade,
+            &message,
+        )
+        .await;
         return Some(NextStep::Close);
     }
     let status_has_no_body = head.status.is_informational()
-        || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        || matches!(
+            head.status,
+            StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
+        );
     let has_no_body = request.is_head || status_has_no_body;
     let framing = match body.size_hint().exact() {
         _ if has_no_body => Framing::None,
@@ -227,7 +259,10 @@ async fn respond(
         || framing == Framing::Close
         || connection.is_ending_soon()
         || wire.is_closed() && wire.is_between_requests()
-        || head.headers.get(header::CONNECTION).is_some_and(|value| value == "close");
+        || head
+            .headers
+            .get(header::CONNECTION)
+            .is_some_and(|value| value == "close");
     let persistence = match closes {
         _ if switches => Persistence::Implied,
         true => Persistence::Close,
@@ -238,8 +273,19 @@ async fn respond(
         wire.begin_response(out);
         let at = out.len();
         // The length that a GET response would have (RFC 9110, section 8.6).
-        let length = if request.is_head && !status_has_no_body { body.full_length() } else { None };
-        encode::response(out, head.status, &head.headers, framing, persistence, length);
+        let length = if request.is_head && !status_has_no_body {
+            body.full_length()
+        } else {
+            None
+        };
+        encode::response(
+            out,
+            head.status,
+            &head.headers,
+            framing,
+            persistence,
+            length,
+        );
         if services.settings.options.title_case_headers {
             encode::to_title_case(&mut out[at..]);
         }
@@ -264,19 +310,29 @@ async fn respond(
     drop(outbox);
     // If a target has responded early, it still gets the rest of the request.
     let is_forwarded = !(closes && wire.is_body_unwanted());
-    let is_sent = wire.is_body_read() && body.poll_upload(&mut Context::from_waker(Waker::noop())).is_ready();
+    let is_sent = wire.is_body_read()
+        && body
+            .poll_upload(&mut Context::from_waker(Waker::noop()))
+            .is_ready();
     let read = is_sent || (is_forwarded && read_rest(services, wire, connection, &mut body).await);
     drop(body);
-    Some(if read && !closes && connection.watch.parse_error().is_none() {
-        NextStep::Request
-    } else {
-        NextStep::Close
-    })
+    Some(
+        if read && !closes && connection.watch.parse_error().is_none() {
+            NextStep::Request
+        } else {
+            NextStep::Close
+        },
+    )
 }
 
 /// Drains the body of an already answered request, forwarding it to the target or discarding it.
 /// Returns `false` if the upload stands still before its end.
-async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, body: &mut ClientBody) -> bool {
+async fn read_rest(
+    services: &Services,
+    wire: &Wire,
+    connection: &Connection,
+    body: &mut ClientBody,
+) -> bool {
     let mut left = UNWANTED_BYTES_MAX;
     let unwanted = wire.is_body_unwanted();
     loop {
@@ -369,6 +425,9 @@ mod tests {
     fn the_futures_of_connections_and_requests_are_small() {
         let idle = size_of_future(|services, io, connection, ()| serve(services, io, connection));
         let busy = size_of_future(exchange);
-        assert!(idle <= 256 && busy <= 4_608, "a connection has {idle} bytes, and a request {busy}");
+        assert!(
+            idle <= 256 && busy <= 4_608,
+            "a connection has {idle} bytes, and a request {busy}"
+        );
     }
 }

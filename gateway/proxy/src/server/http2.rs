@@ -44,13 +44,23 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     services.metrics.http2_connections_total.add(1);
     connection.watch.linger.enable(Linger::SHORT_MS);
     let limits = &services.settings.limits;
-    let (allowance, is_busy) = (&connection.streams.allowance, services.count_for_address(connection, 1));
+    let (allowance, is_busy) = (
+        &connection.streams.allowance,
+        services.count_for_address(connection, 1),
+    );
     allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now_ms());
     let transport = Transport::for_client(io);
     let mut handshake = builder(limits).handshake(transport.clone());
-    let shaking = run(&transport, connection, |cx| Pin::new(&mut handshake).poll(cx));
-    let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else { return };
-    let pings = limits.http2.ping_interval.and_then(|interval| Some((h2.ping_pong()?, interval)));
+    let shaking = run(&transport, connection, |cx| {
+        Pin::new(&mut handshake).poll(cx)
+    });
+    let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else {
+        return;
+    };
+    let pings = limits
+        .http2
+        .ping_interval
+        .and_then(|interval| Some((h2.ping_pong()?, interval)));
     let heads = Allowance::default();
     heads.reset(LOST_HEADS_MAX, false, timer::now_ms());
     let mut server = Server {
@@ -117,7 +127,8 @@ impl Server<'_> {
             connection.finish();
         }
         // A new connection is not closed before its first request.
-        let is_ending = connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
+        let is_ending =
+            connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
         if is_ending && !std::mem::replace(&mut self.is_finishing, true) {
             self.h2.graceful_shutdown();
         }
@@ -130,7 +141,9 @@ impl Server<'_> {
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
         while let Poll::Ready(accepted) = self.h2.poll_accept(cx) {
-            let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
+            let Some(accepted) = accepted else {
+                return Poll::Ready(Ok(()));
+            };
             stream::accept(self.services, connection, &self.inboxes, accepted?);
             // One for the head, and one for trailers.
             self.heads.earn();

@@ -32,14 +32,23 @@ pub(crate) struct Addresses {
 }
 
 /// Binds all listeners for `count` workers.
-pub(super) fn bind(settings: &Settings, count: usize) -> Result<(Addresses, Vec<Listeners>), Error> {
+pub(super) fn bind(
+    settings: &Settings,
+    count: usize,
+) -> Result<(Addresses, Vec<Listeners>), Error> {
     let mut workers: Vec<Listeners> = (0..count).map(|_| Vec::new()).collect();
     let mut bind = |wanted, kind| bind_all(wanted, &kind, &mut workers);
     let plain = bind(settings.listen, ListenerKind::Plain)?;
-    let tls = settings.listen_tls.map(|wanted| bind(wanted, ListenerKind::Tls)).transpose()?;
+    let tls = settings
+        .listen_tls
+        .map(|wanted| bind(wanted, ListenerKind::Tls))
+        .transpose()?;
     let mut tcp = Vec::new();
     for (name, wanted) in &settings.listen_tcp {
-        tcp.push((name.clone(), bind(*wanted, ListenerKind::Tcp(name.clone()))?));
+        tcp.push((
+            name.clone(),
+            bind(*wanted, ListenerKind::Tcp(name.clone()))?,
+        ));
     }
     Ok((Addresses { plain, tls, tcp }, workers))
 }
@@ -47,15 +56,26 @@ pub(super) fn bind(settings: &Settings, count: usize) -> Result<(Addresses, Vec<
 /// Fails if another process uses the address. Listeners with `SO_REUSEPORT` would silently share it
 /// with another gateway.
 fn check_unused(address: SocketAddr) -> std::io::Result<()> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())
 }
 
 /// Gives each worker a listener on the same address. Returns the address, which has a real port even
 /// if `wanted` has port 0.
-fn bind_all(wanted: SocketAddr, kind: &ListenerKind, workers: &mut [Listeners]) -> Result<SocketAddr, Error> {
-    let listen_error = |error| Error::Listen { address: wanted, error };
+fn bind_all(
+    wanted: SocketAddr,
+    kind: &ListenerKind,
+    workers: &mut [Listeners],
+) -> Result<SocketAddr, Error> {
+    let listen_error = |error| Error::Listen {
+        address: wanted,
+        error,
+    };
     check_unused(wanted).map_err(listen_error)?;
     let mut address = wanted;
     for listeners in workers {
@@ -69,7 +89,11 @@ fn bind_all(wanted: SocketAddr, kind: &ListenerKind, workers: &mut [Listeners]) 
 /// Binds a listener that shares its address with others. The kernel distributes connections among
 /// them.
 fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
@@ -97,6 +121,9 @@ mod tests {
         let (accepted, _) = listener.accept().unwrap();
         let accepted = socket2::SockRef::from(&accepted);
         assert!(accepted.tcp_nodelay().unwrap() && accepted.keepalive().unwrap());
-        assert_eq!(accepted.tcp_keepalive_time().unwrap(), Duration::from_secs(60));
+        assert_eq!(
+            accepted.tcp_keepalive_time().unwrap(),
+            Duration::from_secs(60)
+        );
     }
 }

@@ -51,19 +51,34 @@ pub(super) fn accept(
     if connection.streams.is_refusing() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
-    if matches!(respond.poll_reset(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(_))) {
+    if matches!(
+        respond.poll_reset(&mut Context::from_waker(Waker::noop())),
+        Poll::Ready(Ok(_))
+    ) {
         return count_rapid_reset(services, connection);
     }
     let (head, received) = request.into_parts();
     let client = proxy::client_address(services, connection, &head.headers).single();
-    let account = Account::new(&services.client.request_budget, client, connection.streams.is_empty());
+    let account = Account::new(
+        &services.client.request_budget,
+        client,
+        connection.streams.is_empty(),
+    );
     let Ok(memory) = account.admit(head_bytes(&head.uri, &head.headers)) else {
         services.metrics.count_limit(Limit::RequestMemory);
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     };
-    let body = (!received.is_end_stream() || head.method == Method::CONNECT)
-        .then(|| ReceivedBody::new(received, http2::content_length(&head.headers), inboxes, account.clone()));
-    let state = connection.streams.open(services.settings.limits.client_rate_min);
+    let body = (!received.is_end_stream() || head.method == Method::CONNECT).then(|| {
+        ReceivedBody::new(
+            received,
+            http2::content_length(&head.headers),
+            inboxes,
+            account.clone(),
+        )
+    });
+    let state = connection
+        .streams
+        .open(services.settings.limits.client_rate_min);
     let stream = OpenStream {
         services: services.clone(),
         connection: connection.clone(),
@@ -81,8 +96,13 @@ pub(super) fn accept(
 /// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on each
 /// stream (RFC 7541, section 7.3).
 fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
-    let lines = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES);
-    lines.sum::<usize>() + uri.path_and_query().map_or(0, |target| target.as_str().len())
+    let lines = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES);
+    lines.sum::<usize>()
+        + uri
+            .path_and_query()
+            .map_or(0, |target| target.as_str().len())
 }
 
 impl OpenStream {
@@ -92,11 +112,27 @@ impl OpenStream {
             tokio::task::yield_now().await;
         }
         // The data of a CONNECT request belongs to its tunnel.
-        let body = received.take_if(|_| head.method != Method::CONNECT).map_or(Incoming::Empty, Incoming::H2);
-        let mut expects = !matches!(body, Incoming::Empty) && head.headers.contains_key(header::EXPECT);
-        let Self { services, connection, state, respond, opened_at_ms, .. } = &mut self;
+        let body = received
+            .take_if(|_| head.method != Method::CONNECT)
+            .map_or(Incoming::Empty, Incoming::H2);
+        let mut expects =
+            !matches!(body, Incoming::Empty) && head.headers.contains_key(header::EXPECT);
+        let Self {
+            services,
+            connection,
+            state,
+            respond,
+            opened_at_ms,
+            ..
+        } = &mut self;
         let response = {
-            let mut handling = pin!(proxy::handle(services, connection, head, body, Some(state.clone())));
+            let mut handling = pin!(proxy::handle(
+                services,
+                connection,
+                head,
+                body,
+                Some(state.clone())
+            ));
             poll_fn(|cx| {
                 if let Poll::Ready(reset) = respond.poll_reset(cx) {
                     // h2 also resets a stream if the client sends an invalid frame on it (CVE-2025-8671).
@@ -117,9 +153,13 @@ impl OpenStream {
             .await
         };
         let Some(response) = response else { return };
-        let (mut body, Some(sender)) = self.send_head(response) else { return };
+        let (mut body, Some(sender)) = self.send_head(response) else {
+            return;
+        };
         match body.take_tunnel().zip(received) {
-            Some((tunnel, received)) => Box::pin(self.run_tunnel(tunnel, body, received, sender)).await,
+            Some((tunnel, received)) => {
+                Box::pin(self.run_tunnel(tunnel, body, received, sender)).await
+            }
             None => self.send_body(&mut body, &sender).await,
         }
     }
@@ -128,11 +168,20 @@ impl OpenStream {
     fn send_head(&mut self, response: Response<ClientBody>) -> (ClientBody, Option<BodySender>) {
         self.connection.streams.allowance.earn();
         let (mut head, body) = response.into_parts();
-        let has_no_body = matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let has_no_body = matches!(
+            head.status,
+            StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
+        );
         let is_empty = (has_no_body || body.is_end_stream()) && !body.has_tunnel();
-        let length = body.size_hint().exact().filter(|_| !is_empty && !body.has_tunnel());
+        let length = body
+            .size_hint()
+            .exact()
+            .filter(|_| !is_empty && !body.has_tunnel());
         http2::prepare_response(&mut head.headers, length);
-        let stream = self.respond.send_response(Response::from_parts(head, ()), is_empty).ok();
+        let stream = self
+            .respond
+            .send_response(Response::from_parts(head, ()), is_empty)
+            .ok();
         if is_empty && stream.is_some() {
             self.state.complete_response();
         }
@@ -140,7 +189,9 @@ impl OpenStream {
         let sender = stream
             .filter(|_| !is_empty)
             .map(|stream| BodySender::new(stream, self.account.clone(), rate_min));
-        sender.iter().for_each(|sender| self.state.begin_response(sender.backlog()));
+        sender
+            .iter()
+            .for_each(|sender| self.state.begin_response(sender.backlog()));
         (body, sender)
     }
 
@@ -153,7 +204,9 @@ impl OpenStream {
             }
             sent
         };
-        let Err(error) = poll_fn(sending).await else { return self.state.complete_response() };
+        let Err(error) = poll_fn(sending).await else {
+            return self.state.complete_response();
+        };
         tracing::debug!(peer = %self.connection.peer, %error, "a response could not be sent completely");
         match error {
             SendError::Body(_) => write_before_reset(sender).await,

@@ -61,7 +61,13 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
     }
     let mut reader = Reader::default();
     let reading = connection.unless_ended(reader.read(stream));
-    let read = services.deadlines.within(services.settings.limits.handshake_timeout, Box::pin(reading)).await;
+    let read = services
+        .deadlines
+        .within(
+            services.settings.limits.handshake_timeout,
+            Box::pin(reading),
+        )
+        .await;
     // The config may have changed while the ClientHello was read.
     let plan = services.plan();
     let on = plan.tcp.on(session.listener.as_str());
@@ -69,7 +75,9 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
     let (route, end, alert) = match read {
         Some(Some(Ok(accepted))) => {
             session.sni = server_name(&accepted);
-            let route = on.and_then(|on| on.for_host(session.sni.as_deref())).cloned();
+            let route = on
+                .and_then(|on| on.for_host(session.sni.as_deref()))
+                .cloned();
             (route, End::NoRoute, &UNRECOGNIZED_NAME[..])
         }
         Some(Some(Err(HelloError::Closed))) => (None, End::Gone, &[][..]),
@@ -101,13 +109,20 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
 
 /// Serves a connection of the TLS listener until it ends. A matching TCP route forwards it;
 /// otherwise the gateway terminates TLS.
-pub(crate) async fn serve_tls(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {
+pub(crate) async fn serve_tls(
+    services: Rc<Services>,
+    stream: TcpStream,
+    connection: Rc<Connection>,
+) {
     match Box::pin(decide_tls(&services, stream, &connection)).await {
         Some(TlsDecision::Forward(session, stream, (route, read))) => {
             forward(session, stream, route, read).await
         }
         Some(TlsDecision::Terminate(start, left)) => {
-            Box::pin(connection::serve_handshake(services, start, left, connection)).await;
+            Box::pin(connection::serve_handshake(
+                services, start, left, connection,
+            ))
+            .await;
         }
         None => {}
     }
@@ -129,22 +144,40 @@ async fn decide_tls(
     let since_ms = timer::now_ms();
     let mut reader = Reader::default();
     let reading = connection.unless_ended(reader.read(&mut stream));
-    match services.deadlines.within(services.settings.limits.handshake_timeout, Box::pin(reading)).await {
+    match services
+        .deadlines
+        .within(
+            services.settings.limits.handshake_timeout,
+            Box::pin(reading),
+        )
+        .await
+    {
         Some(Some(Ok(accepted))) => {
             let host = server_name(&accepted);
             let plan = services.plan();
-            let Some(route) = plan.tcp.for_tls(host.as_deref(), &plan.certificates, &plan.router).cloned()
+            let Some(route) = plan
+                .tcp
+                .for_tls(host.as_deref(), &plan.certificates, &plan.router)
+                .cloned()
             else {
                 let stream = Watched::new(stream, connection.watch.clone());
                 let start = Box::new(StartHandshake::from_parts(accepted, stream));
                 let passed = Duration::from_millis(timer::now_ms().saturating_sub(since_ms));
-                let left = services.settings.limits.handshake_timeout.saturating_sub(passed);
+                let left = services
+                    .settings
+                    .limits
+                    .handshake_timeout
+                    .saturating_sub(passed);
                 return Some(TlsDecision::Terminate(HandshakeStart::Hello(start), left));
             };
             let listener = Name::new(PROXY_TLS).ok()?;
             let mut session = TcpSession::begin(services, connection, listener);
             session.sni = host;
-            return Some(TlsDecision::Forward(session, stream, (route, reader.into_bytes())));
+            return Some(TlsDecision::Forward(
+                session,
+                stream,
+                (route, reader.into_bytes()),
+            ));
         }
         Some(Some(Err(error))) => {
             services.metrics.tls_handshake_failures.add(1);
@@ -164,7 +197,10 @@ async fn decide_tls(
 
 /// Returns the normalised server name (SNI) that the client requests.
 fn server_name(accepted: &Accepted) -> Option<String> {
-    accepted.client_hello().server_name().map(tcp::normalise_host)
+    accepted
+        .client_hello()
+        .server_name()
+        .map(tcp::normalise_host)
 }
 
 /// Sends a TLS alert and closes the connection.
@@ -178,42 +214,75 @@ async fn send_alert(stream: &mut TcpStream, alert: &[u8]) {
 
 /// Forwards a connection by this route until it ends. `read` are bytes that were already read from
 /// the client.
-async fn forward(mut session: TcpSession, client: TcpStream, route: Arc<CompiledTcpRoute>, read: Vec<u8>) {
+async fn forward(
+    mut session: TcpSession,
+    client: TcpStream,
+    route: Arc<CompiledTcpRoute>,
+    read: Vec<u8>,
+) {
     let (services, connection) = (session.services.clone(), session.connection.clone());
     // The limits for HTTP requests do not apply.
     connection.watch.become_tunnel();
     session.set_route(&route);
     let max = route.spec.connections_max;
-    let slot = if max == 0 { None } else { ConnectionSlot::acquire(&route.state, max) };
+    let slot = if max == 0 {
+        None
+    } else {
+        ConnectionSlot::acquire(&route.state, max)
+    };
     if max > 0 && slot.is_none() {
         session.end = End::Limited;
         return;
     }
     let upstream = {
         let plan = services.plan();
-        route.to.pick(services.turn()).and_then(|name| plan.upstream(name)).cloned()
+        route
+            .to
+            .pick(services.turn())
+            .and_then(|name| plan.upstream(name))
+            .cloned()
     };
     let Some(upstream) = upstream else {
         session.end = End::Unconnected;
         return;
     };
-    let upstream = if upstream.is_resolving { services.resolved(upstream).await } else { upstream };
-    let target_stream =
-        Box::pin(stream::open(&services.client, upstream, &connection, &client, &mut session.record)).await;
+    let upstream = if upstream.is_resolving {
+        services.resolved(upstream).await
+    } else {
+        upstream
+    };
+    let target_stream = Box::pin(stream::open(
+        &services.client,
+        upstream,
+        &connection,
+        &client,
+        &mut session.record,
+    ))
+    .await;
     let target_stream = match target_stream {
         Ok(target_stream) => target_stream,
         Err(why) => {
-            session.end =
-                if why == upstream::retry::FailureKind::Overflow { End::Overflow } else { End::Unconnected };
+            session.end = if why == upstream::retry::FailureKind::Overflow {
+                End::Overflow
+            } else {
+                End::Unconnected
+            };
             return;
         }
     };
-    let stream::TargetStream { stream: target, proxy_header: mut first, load, permit } = target_stream;
+    let stream::TargetStream {
+        stream: target,
+        proxy_header: mut first,
+        load,
+        permit,
+    } = target_stream;
     let _in_use = (slot, load, permit);
     let count = read.len();
     first.extend_from_slice(&read);
     drop(read);
     let mut relay = Relay::new(client, target, (first, count), route.spec.idle_timeout);
     drop(route);
-    session.end = relay.run(&services, |relay| session.record_bytes(relay.bytes())).await;
+    session.end = relay
+        .run(&services, |relay| session.record_bytes(relay.bytes()))
+        .await;
 }

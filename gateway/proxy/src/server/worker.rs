@@ -128,7 +128,12 @@ impl Worker {
         Self {
             services: Services::new(number, shared.services.clone(), counts),
             connections: RefCell::default(),
-            local_connections: shared.services.settings.handovers.clone().map(LocalConnections::new),
+            local_connections: shared
+                .services
+                .settings
+                .handovers
+                .clone()
+                .map(LocalConnections::new),
             accepted: Cell::new(0),
             changed: Notify::new(),
             shared,
@@ -154,22 +159,39 @@ impl Worker {
         }
         let number = self.accepted.get();
         self.accepted.set(number + 1);
-        let guard = ConnectionGuard { worker: self.clone(), number, slot: None };
+        let guard = ConnectionGuard {
+            worker: self.clone(),
+            number,
+            slot: None,
+        };
         self.services.metrics.connections.add(1);
         timer::refresh();
-        match self.services.settings.options.proxy_protocol.filter(|_| self.trusts(peer.ip())) {
+        match self
+            .services
+            .settings
+            .options
+            .proxy_protocol
+            .filter(|_| self.trusts(peer.ip()))
+        {
             None => self.serve(guard, stream, peer, listener),
             Some(version) => {
                 let (worker, listener) = (self.clone(), listener.clone());
                 task::spawn(Operation::Connection, async move {
-                    worker.serve_behind_proxy(version, guard, stream, peer, &listener).await
+                    worker
+                        .serve_behind_proxy(version, guard, stream, peer, &listener)
+                        .await
                 });
             }
         }
     }
 
     fn trusts(&self, peer: IpAddr) -> bool {
-        self.services.settings.options.trusted_proxies.iter().any(|range| range.contains(peer))
+        self.services
+            .settings
+            .options
+            .trusted_proxies
+            .iter()
+            .any(|range| range.contains(peer))
     }
 
     /// Serves a connection after reading the client's address from the header of the PROXY
@@ -183,7 +205,12 @@ impl Worker {
         listener: &ListenerInfo,
     ) {
         let reading = Box::pin(proxy_protocol::read(&mut stream, version));
-        match self.services.deadlines.within(self.services.settings.limits.header_timeout, reading).await {
+        match self
+            .services
+            .deadlines
+            .within(self.services.settings.limits.header_timeout, reading)
+            .await
+        {
             Some(Ok(source)) => self.serve(guard, stream, source.unwrap_or(proxy), listener),
             Some(Err(error)) => {
                 self.services.metrics.proxy_header_failures.add(1);
@@ -208,7 +235,9 @@ impl Worker {
         if let Some(addresses) = self.shared.addresses.as_ref().filter(|_| !trusted) {
             let Some(slot) = addresses.acquire(peer.ip()) else {
                 self.services.metrics.connections_refused.add(1);
-                self.services.metrics.count_limit(Limit::ConnectionsByAddress);
+                self.services
+                    .metrics
+                    .count_limit(Limit::ConnectionsByAddress);
                 return;
             };
             guard.slot = Some(slot);
@@ -217,7 +246,9 @@ impl Worker {
         let secure = matches!(listener.kind, ListenerKind::Tls);
         let mut connection = Connection::new(peer, trusted, rate_min, secure);
         let identity_proxies = &self.services.settings.options.trusted_identity_proxies;
-        connection.is_identity_trusted = identity_proxies.iter().any(|range| range.contains(peer.ip()));
+        connection.is_identity_trusted = identity_proxies
+            .iter()
+            .any(|range| range.contains(peer.ip()));
         let plan = self.services.plan();
         if plan.proxy_protocol_upstreams > 0 || self.local_connections.is_some() {
             connection.local = stream.local_addr().ok();
@@ -227,11 +258,19 @@ impl Worker {
             connection.end_soon();
         }
         let connection = Rc::new(connection);
-        if self.connections.borrow_mut().insert(guard.number, connection.clone()).is_none() {
+        if self
+            .connections
+            .borrow_mut()
+            .insert(guard.number, connection.clone())
+            .is_none()
+        {
             self.changed.notify_waiters();
         }
         let (services, number) = (self.services.clone(), guard.number);
-        let local = self.local_connections.as_ref().map(|all| (all, connection.clone()));
+        let local = self
+            .local_connections
+            .as_ref()
+            .map(|all| (all, connection.clone()));
         // Spawn a separate future for each kind, so that small ones don't pay for the size of the
         // largest.
         let task = match &listener.kind {
@@ -240,7 +279,10 @@ impl Worker {
                 spawn(guard, tcp::serve_tls(services, stream, connection))
             }
             ListenerKind::Tls => spawn(guard, connection::serve_tls(services, stream, connection)),
-            ListenerKind::Tcp(name) => spawn(guard, tcp::serve(services, stream, connection, name.clone())),
+            ListenerKind::Tcp(name) => spawn(
+                guard,
+                tcp::serve(services, stream, connection, name.clone()),
+            ),
         };
         if let Some((all, connection)) = local {
             all.insert(number, connection, task.abort_handle());
@@ -297,7 +339,10 @@ impl Worker {
         kind: ListenerKind,
         mut phase: watch::Receiver<Phase>,
     ) {
-        let info = ListenerInfo { kind, port: listener.local_addr().map_or(0, |address| address.port()) };
+        let info = ListenerInfo {
+            kind,
+            port: listener.local_addr().map_or(0, |address| address.port()),
+        };
         let mut ending = std::pin::pin!(phase.wait_for(|phase| phase.is_ending()));
         loop {
             let accepted = tokio::select! {
@@ -319,9 +364,13 @@ impl Worker {
         // Accept connections that are still in the kernel's queue, because closing the listener
         // would reset them. tokio may not have noticed them yet. Clients can refill the queue, so
         // take no more than it holds.
-        let Ok(listener) = listener.into_std() else { return };
+        let Ok(listener) = listener.into_std() else {
+            return;
+        };
         for _ in 0..=BACKLOG {
-            let Ok((stream, peer)) = listener.accept() else { break };
+            let Ok((stream, peer)) = listener.accept() else {
+                break;
+            };
             if stream.set_nonblocking(true).is_ok()
                 && let Ok(stream) = TcpStream::from_std(stream)
             {
@@ -333,7 +382,10 @@ impl Worker {
     /// Notifies the clients of all connections that the node will stop soon.
     async fn announce_end(&self, mut phase: watch::Receiver<Phase>) {
         if phase.wait_for(|phase| *phase != Phase::Serve).await.is_ok() {
-            self.connections.borrow().values().for_each(|connection| connection.end_soon());
+            self.connections
+                .borrow()
+                .values()
+                .for_each(|connection| connection.end_soon());
         }
         std::future::pending().await
     }
@@ -393,7 +445,10 @@ fn spawn(guard: ConnectionGuard, serving: impl Future<Output = ()> + 'static) ->
 /// True if the error only concerns one connection, so that others can still be accepted.
 fn concerns_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
-    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+    matches!(
+        error.kind(),
+        ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted
+    )
 }
 
 /// Runs a worker on this thread until it ends.
@@ -404,9 +459,19 @@ pub(crate) fn run(
     listeners: Listeners,
 ) -> io::Result<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.max_blocking_threads(helper::THREADS_MAX).thread_stack_size(panics::STACK_BYTES);
-    let runtime = runtime.enable_all().event_interval(EVENT_INTERVAL).build_local(LocalOptions::default())?;
-    let _log = shared.services.settings.log.as_ref().map(tracing::dispatcher::set_default);
+    runtime
+        .max_blocking_threads(helper::THREADS_MAX)
+        .thread_stack_size(panics::STACK_BYTES);
+    let runtime = runtime
+        .enable_all()
+        .event_interval(EVENT_INTERVAL)
+        .build_local(LocalOptions::default())?;
+    let _log = shared
+        .services
+        .settings
+        .log
+        .as_ref()
+        .map(tracing::dispatcher::set_default);
     runtime.block_on(async move {
         timer::refresh();
         tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
@@ -437,5 +502,10 @@ pub(crate) fn run(
 /// Runs the active health checks of the node.
 async fn check_targets(services: &Services) {
     let checked = || services.plan().checked().cloned().collect();
-    active::run(services.client.clone(), services.settings.checks.clone(), checked).await;
+    active::run(
+        services.client.clone(),
+        services.settings.checks.clone(),
+        checked,
+    )
+    .await;
 }

@@ -66,29 +66,41 @@ impl Options {
     /// Returns the way to outside servers.
     pub fn connector(&self) -> Connector {
         let resolver = Resolver::new(self.dns_servers.clone());
-        Connector { resolver, proxy: self.http_proxy.clone(), exceptions: self.no_proxy.clone() }
+        Connector {
+            resolver,
+            proxy: self.http_proxy.clone(),
+            exceptions: self.no_proxy.clone(),
+        }
     }
 }
 
 fn check(options: &Options, reader: &mut Reader) {
     if options.proxy_protocol.is_some() && options.trusted_proxies.is_empty() {
-        reader.reject("proxy_protocol", "needs trusted_proxies, but there are none");
+        reader.reject(
+            "proxy_protocol",
+            "needs trusted_proxies, but there are none",
+        );
     }
 }
 
 fn name_server() -> Parser<SocketAddr> {
     Parser::new("ADDR[:PORT]", |text| {
         let text = text.trim();
-        let address = text.parse().map(|ip: IpAddr| SocketAddr::new(ip, DNS_PORT)).or_else(|_| text.parse());
-        address.map_err(|_| format!("{text:?} is not ADDRESS or ADDRESS:PORT, for example 10.0.0.2"))
+        let address = text
+            .parse()
+            .map(|ip: IpAddr| SocketAddr::new(ip, DNS_PORT))
+            .or_else(|_| text.parse());
+        address
+            .map_err(|_| format!("{text:?} is not ADDRESS or ADDRESS:PORT, for example 10.0.0.2"))
     })
 }
 
 /// The URL of a forward proxy. The error does not repeat the URL, which may contain a password.
 fn proxy_url() -> Parser<HttpProxy> {
-    let expected =
-        "must be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT with percent-encoded credentials";
-    Parser::new("URL", move |text| HttpProxy::parse(text).ok_or_else(|| expected.to_owned()))
+    let expected = "must be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT with percent-encoded credentials";
+    Parser::new("URL", move |text| {
+        HttpProxy::parse(text).ok_or_else(|| expected.to_owned())
+    })
 }
 
 fn proxy_exception() -> Parser<ProxyException> {
@@ -99,7 +111,10 @@ fn proxy_exception() -> Parser<ProxyException> {
 }
 
 fn automatic_switch() -> Parser<Option<bool>> {
-    one_of("on|off|auto", &[("on", Some(true)), ("off", Some(false)), ("auto", None)])
+    one_of(
+        "on|off|auto",
+        &[("on", Some(true)), ("off", Some(false)), ("auto", None)],
+    )
 }
 
 fn network() -> Parser<Cidr> {
@@ -108,5 +123,13 @@ fn network() -> Parser<Cidr> {
 
 fn proxy_protocol() -> Parser<Option<ProxyProtocol>> {
     use ProxyProtocol::{Any, V1, V2};
-    one_of("VERSION", &[("off", None), ("v1", Some(V1)), ("v2", Some(V2)), ("any", Some(Any))])
+    one_of(
+        "VERSION",
+        &[
+            ("off", None),
+            ("v1", Some(V1)),
+            ("v2", Some(V2)),
+            ("any", Some(Any)),
+        ],
+    )
 }

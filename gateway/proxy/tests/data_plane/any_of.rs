@@ -20,8 +20,15 @@ pub(crate) fn issued_key(seed: u8) -> String {
 }
 
 pub(crate) fn key_of(consumer: &str, credential: &str) -> Value {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &PEPPER), credential.as_bytes());
-    let digest: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, &PEPPER),
+        credential.as_bytes(),
+    );
+    let digest: String = tag
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     json!({"consumer": consumer, "digest": digest, "hint": "abcd", "issued_at_s": 1})
 }
 
@@ -31,13 +38,18 @@ pub(crate) struct Issuer(pub(crate) &'static str, pub(crate) EcdsaKeyPair);
 impl Issuer {
     pub(crate) fn policy(&self, more: &Value) -> Value {
         let keys = json!({"set": {"keys": [jwk("k", &self.1)]}});
-        let mut policy = json!({"type": "jwt", "issuer": self.0, "audience": ["shop"], "keys": keys});
-        policy.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let mut policy =
+            json!({"type": "jwt", "issuer": self.0, "audience": ["shop"], "keys": keys});
+        policy
+            .as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
         policy
     }
 
     pub(crate) fn token(&self, subject: &str) -> String {
-        let claims = json!({"iss": self.0, "aud": "shop", "exp": 99_999_999_999_u64, "sub": subject});
+        let claims =
+            json!({"iss": self.0, "aud": "shop", "exp": 99_999_999_999_u64, "sub": subject});
         sign(&self.1, "k", &claims)
     }
 }
@@ -54,21 +66,40 @@ impl World {
     /// `callers` are further fields of the `any-of` policy.
     async fn start(callers: Value) -> Self {
         let target = Origin::with_body("hello").await;
-        let (staff, partners) = (Issuer("https://staff", new_key()), Issuer("https://partners", new_key()));
+        let (staff, partners) = (
+            Issuer("https://staff", new_key()),
+            Issuer("https://partners", new_key()),
+        );
         let list = json!(["keys", "bearer-keys", "logins", "staff", "partners"]);
         let mut any_of = json!({"type": "any-of", "policies": list});
-        any_of.as_object_mut().unwrap().extend(callers.as_object().unwrap().clone());
-        let rule = json!({"type": "authorize", "allow": [{"methods": ["GET"]}, {"consumers": ["acme"]}]});
+        any_of
+            .as_object_mut()
+            .unwrap()
+            .extend(callers.as_object().unwrap().clone());
+        let rule =
+            json!({"type": "authorize", "allow": [{"methods": ["GET"]}, {"consumers": ["acme"]}]});
         let objects = [
-            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": target.address.to_string()}]}),
+            ),
             (Kind::Consumer, "acme", json!({"aliases": ["Acme Inc."]})),
             (Kind::Consumer, "other", json!({})),
             (Kind::Key, "k1", key_of("acme", &issued_key(1))),
             (Kind::Key, "k2", key_of("acme", "old:key:with-colons")),
             (Kind::Policy, "keys", json!({"type": "api-key"})),
-            (Kind::Policy, "bearer-keys", json!({"type": "api-key", "in": "bearer"})),
+            (
+                Kind::Policy,
+                "bearer-keys",
+                json!({"type": "api-key", "in": "bearer"}),
+            ),
             (Kind::Policy, "logins", json!({"type": "basic"})),
-            (Kind::Policy, "staff", staff.policy(&json!({"headers": {"x-user": "{claims.sub}"}}))),
+            (
+                Kind::Policy,
+                "staff",
+                staff.policy(&json!({"headers": {"x-user": "{claims.sub}"}})),
+            ),
             (
                 Kind::Policy,
                 "partners",
@@ -76,21 +107,43 @@ impl World {
             ),
             (Kind::Policy, "callers", any_of),
             (Kind::Policy, "may", rule),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["callers", "may"]})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["callers", "may"]}),
+            ),
         ];
         let mut config = with(&Config::default(), &objects);
         config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
-        Self { gateway: start_config(settings(), config), target, staff, partners }
+        Self {
+            gateway: start_config(settings(), config),
+            target,
+            staff,
+            partners,
+        }
     }
 
     /// Sends a request with these headers. Returns the status, and the headers about the caller that
     /// the target gets.
-    async fn send(&self, method: &str, headers: &[(&str, &str)]) -> (u16, BTreeMap<String, String>) {
-        let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    async fn send(
+        &self,
+        method: &str,
+        headers: &[(&str, &str)],
+    ) -> (u16, BTreeMap<String, String>) {
+        let lines: String = headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\r\n"))
+            .collect();
         let mut client = self.gateway.client().await;
-        client.write(format!("{method} /a HTTP/1.1\r\nHost: a\r\n{lines}\r\n")).await;
+        client
+            .write(format!("{method} /a HTTP/1.1\r\nHost: a\r\n{lines}\r\n"))
+            .await;
         let status = client.response().await.status;
-        let head = if status == 200 { self.target.last().head } else { String::new() };
+        let head = if status == 200 {
+            self.target.last().head
+        } else {
+            String::new()
+        };
         let left_out = [
             "content-length",
             "host",
@@ -100,9 +153,17 @@ impl World {
             "x-forwarded-proto",
             "x-forwarded-host",
         ];
-        let lines = head.lines().skip(1).filter_map(|line| line.split_once(": "));
+        let lines = head
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split_once(": "));
         let lines = lines.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
-        (status, lines.filter(|(name, _)| !left_out.contains(&name.as_str())).collect())
+        (
+            status,
+            lines
+                .filter(|(name, _)| !left_out.contains(&name.as_str()))
+                .collect(),
+        )
     }
 }
 
@@ -111,13 +172,20 @@ pub(crate) fn basic(user: &str, password: &str) -> String {
 }
 
 fn seen(headers: &[(&str, &str)]) -> BTreeMap<String, String> {
-    headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    headers
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect()
 }
 
 #[tokio::test]
 async fn the_policy_to_which_a_credential_belongs_decides_alone() {
     let world = World::start(json!({})).await;
-    let (key, ann, bob) = (issued_key(1), world.staff.token("ann"), world.partners.token("bob"));
+    let (key, ann, bob) = (
+        issued_key(1),
+        world.staff.token("ann"),
+        world.partners.token("bob"),
+    );
     let bearer = |token: &str| format!("Bearer {token}");
     let (staff, partner, bearer_key) = (bearer(&ann), bearer(&bob), bearer(&key));
     let stranger = bearer(&Issuer("https://eve", new_key()).token("eve"));
@@ -127,23 +195,43 @@ async fn the_policy_to_which_a_credential_belongs_decides_alone() {
     let cases = [
         // envoyproxy/gateway#8491: each filter refused the credentials of the others.
         (vec![("x-api-key", &*key)], (200, acme.clone())),
-        (vec![("authorization", &*staff)], (200, seen(&[("x-user", "ann")]))),
+        (
+            vec![("authorization", &*staff)],
+            (200, seen(&[("x-user", "ann")])),
+        ),
         (
             vec![("authorization", &*partner)],
-            (200, seen(&[("authorization", &partner), ("x-partner", "bob")])),
+            (
+                200,
+                seen(&[("authorization", &partner), ("x-partner", "bob")]),
+            ),
         ),
         // apache/apisix#11069: several policies could not share a header and hide the credential.
         (vec![("authorization", &*bearer_key)], (200, acme.clone())),
         // apache/apisix#13905: identity headers of skipped policies could be forged.
         (
-            vec![("x-api-key", &*key), ("x-user", "root"), ("x_partner", "root"), ("x-consumer", "root")],
+            vec![
+                ("x-api-key", &*key),
+                ("x-user", "root"),
+                ("x_partner", "root"),
+                ("x-consumer", "root"),
+            ],
             (200, acme.clone()),
         ),
         // Kong/kong#2222: a later policy replaced the caller of an earlier one.
-        (vec![("authorization", &*staff), ("x-api-key", &*key)], (200, acme.clone())),
+        (
+            vec![("authorization", &*staff), ("x-api-key", &*key)],
+            (200, acme.clone()),
+        ),
         // The target would trust an unverified token.
-        (vec![("authorization", &*forged), ("x-api-key", &*key)], (200, acme)),
-        (vec![("authorization", &*staff), ("x-api-key", "wrong")], refused.clone()),
+        (
+            vec![("authorization", &*forged), ("x-api-key", &*key)],
+            (200, acme),
+        ),
+        (
+            vec![("authorization", &*staff), ("x-api-key", "wrong")],
+            refused.clone(),
+        ),
         (vec![("authorization", &*stranger)], refused.clone()),
         (vec![("authorization", &*forged)], refused.clone()),
         (vec![("authorization", "Bearer nonsense")], refused.clone()),
@@ -153,7 +241,11 @@ async fn the_policy_to_which_a_credential_belongs_decides_alone() {
         assert_eq!(world.send("GET", &headers).await, want, "{headers:?}");
     }
     let two = [("authorization", &*staff), ("authorization", &*partner)];
-    assert_eq!(world.send("GET", &two).await.0, 401, "envoyproxy/envoy#31298: the last token decided");
+    assert_eq!(
+        world.send("GET", &two).await.0,
+        401,
+        "envoyproxy/envoy#31298: the last token decided"
+    );
 }
 
 #[tokio::test]
@@ -173,12 +265,22 @@ async fn basic_authentication_takes_a_consumer_and_its_key() {
         ("", &*key, 401),
     ];
     for (user, password, status) in cases {
-        let (got, headers) = world.send("POST", &[("authorization", &basic(user, password))]).await;
-        let consumer = if status == 200 { seen(&[("x-consumer", "acme")]) } else { BTreeMap::new() };
+        let (got, headers) = world
+            .send("POST", &[("authorization", &basic(user, password))])
+            .await;
+        let consumer = if status == 200 {
+            seen(&[("x-consumer", "acme")])
+        } else {
+            BTreeMap::new()
+        };
         assert_eq!((got, headers), (status, consumer), "{user}:{password}");
     }
     for malformed in ["Basic !", "Basic YWNtZQ==", "Basic"] {
-        assert_eq!(world.send("GET", &[("authorization", malformed)]).await.0, 401, "{malformed}");
+        assert_eq!(
+            world.send("GET", &[("authorization", malformed)]).await.0,
+            401,
+            "{malformed}"
+        );
     }
 }
 
@@ -189,9 +291,15 @@ async fn only_requests_without_any_credential_are_anonymous() {
     let digest = "Digest username=a";
     let cases = [
         // OpenIDC/mod_auth_openidc#222: anonymous requests kept forged headers.
-        (vec![("x-user", "root"), ("x_partner", "root"), ("x-other", "1")], (200, seen(&[("x-other", "1")]))),
+        (
+            vec![("x-user", "root"), ("x_partner", "root"), ("x-other", "1")],
+            (200, seen(&[("x-other", "1")])),
+        ),
         // Credentials for the target itself are no business of these policies.
-        (vec![("authorization", digest)], (200, seen(&[("authorization", digest)]))),
+        (
+            vec![("authorization", digest)],
+            (200, seen(&[("authorization", digest)])),
+        ),
         // envoyproxy/envoy#15194: a token of an unknown issuer counted as none.
         (vec![("authorization", &*stranger)], (401, BTreeMap::new())),
         (vec![("x-api-key", "wrong")], (401, BTreeMap::new())),
@@ -203,7 +311,9 @@ async fn only_requests_without_any_credential_are_anonymous() {
     // Kong/kong#2547: rules did not work for anonymous callers.
     assert_eq!(world.send("POST", &[]).await.0, 403);
     assert_eq!(
-        world.gateway.metric("phalanx_policy_requests_total{policy=\"callers\",outcome=\"admitted\"}"),
+        world
+            .gateway
+            .metric("phalanx_policy_requests_total{policy=\"callers\",outcome=\"admitted\"}"),
         Some(3.0)
     );
 }
@@ -211,13 +321,22 @@ async fn only_requests_without_any_credential_are_anonymous() {
 #[tokio::test]
 async fn clients_learn_which_credentials_are_accepted() {
     let world = World::start(json!({})).await;
-    let response = world.gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    let response = world
+        .gateway
+        .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
     // yiisoft/auth#124 sent only the last challenge, and pallets/werkzeug#1755 all in one line.
-    let challenges: Vec<&str> =
-        response.lines().filter_map(|line| line.strip_prefix("www-authenticate: ")).collect();
+    let challenges: Vec<&str> = response
+        .lines()
+        .filter_map(|line| line.strip_prefix("www-authenticate: "))
+        .collect();
     assert_eq!(
         challenges,
-        ["ApiKey", r#"Basic realm="restricted", charset="UTF-8""#, "Bearer"],
+        [
+            "ApiKey",
+            r#"Basic realm="restricted", charset="UTF-8""#,
+            "Bearer"
+        ],
         "{response}"
     );
     // envoyproxy/envoy#10385 reported the problem of the last policy.
@@ -233,39 +352,71 @@ async fn a_changed_policy_counts_at_once_and_the_others_keep_their_keys_and_coun
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let staff = json!({"type": "jwt", "issuer": provider.issuer(), "audience": ["shop-api"]});
     let objects = [
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
         (Kind::Consumer, "acme", json!({})),
         (Kind::Key, "k1", key_of("acme", &issued_key(1))),
         (Kind::Policy, "keys", json!({"type": "api-key"})),
         (Kind::Policy, "staff", staff),
-        (Kind::Policy, "callers", json!({"type": "any-of", "policies": ["keys", "staff"]})),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["callers"]})),
+        (
+            Kind::Policy,
+            "callers",
+            json!({"type": "any-of", "policies": ["keys", "staff"]}),
+        ),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["callers"]}),
+        ),
     ];
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
     let gateway = start_config(settings(), config);
     let (token, key) = (provider.token("k1", "ann"), issued_key(1));
     let send = async |line: String| {
-        let response =
-            gateway.send(format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{line}\r\n\r\n")).await;
+        let response = gateway
+            .send(format!(
+                "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{line}\r\n\r\n"
+            ))
+            .await;
         (
             response.split(' ').nth(1).unwrap().to_owned(),
             header(&target.last().head, "cookie").map(str::to_owned),
         )
     };
     let accepted = ("200".to_owned(), None);
-    assert_eq!(send(format!("Authorization: Bearer {token}")).await, accepted);
+    assert_eq!(
+        send(format!("Authorization: Bearer {token}")).await,
+        accepted
+    );
     assert_eq!(send(format!("X-Api-Key: {key}")).await, accepted);
-    gateway.put(&[(Kind::Policy, "keys", json!({"type": "api-key", "in": {"cookie": "key"}}))]).await;
+    gateway
+        .put(&[(
+            Kind::Policy,
+            "keys",
+            json!({"type": "api-key", "in": {"cookie": "key"}}),
+        )])
+        .await;
     assert_eq!(send(format!("X-Api-Key: {key}")).await.0, "401");
     assert_eq!(
         send(format!("Cookie: a=\u{e9}; key=\"{key}\"")).await,
         ("200".to_owned(), Some("a=\u{e9}".to_owned()))
     );
-    assert_eq!(send(format!("Authorization: Bearer {token}")).await, accepted);
+    assert_eq!(
+        send(format!("Authorization: Bearer {token}")).await,
+        accepted
+    );
     assert_eq!(provider.fetches(), 1);
     let admitted = |policy: &str| {
-        gateway.metric(&format!("phalanx_policy_requests_total{{policy=\"{policy}\",outcome=\"admitted\"}}"))
+        gateway.metric(&format!(
+            "phalanx_policy_requests_total{{policy=\"{policy}\",outcome=\"admitted\"}}"
+        ))
     };
-    assert_eq!((admitted("staff"), admitted("keys")), (Some(2.0), Some(2.0)));
+    assert_eq!(
+        (admitted("staff"), admitted("keys")),
+        (Some(2.0), Some(2.0))
+    );
 }

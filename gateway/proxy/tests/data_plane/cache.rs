@@ -19,7 +19,8 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Client, Origin, ReceivedRequest, ReceivedResponse, TestGateway, header, settings, start, wait_until,
+    Client, Origin, ReceivedRequest, ReceivedResponse, TestGateway, header, settings, start,
+    wait_until,
 };
 
 /// Starts a gateway with a cached route to this target.
@@ -37,9 +38,17 @@ fn cached_with(origin: &Origin, mut policy: Value, more: &[(Kind, &str, Value)])
     let mut objects = vec![
         (Kind::Upstream, "u", upstream),
         (Kind::Policy, "pages", policy),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["pages"]})),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["pages"]}),
+        ),
     ];
-    objects.retain(|(kind, name, _)| !more.iter().any(|(other, same, _)| (kind, name) == (other, same)));
+    objects.retain(|(kind, name, _)| {
+        !more
+            .iter()
+            .any(|(other, same, _)| (kind, name) == (other, same))
+    });
     objects.extend(more.iter().cloned());
     let mut settings = settings();
     settings.limits.cache_wait = Duration::from_secs(3600);
@@ -50,15 +59,24 @@ fn cached_with(origin: &Origin, mut policy: Value, more: &[(Kind, &str, Value)])
 async fn counting(headers: &'static str) -> Origin {
     let count = std::sync::atomic::AtomicUsize::new(1);
     Origin::with_response(move |_| {
-        let number = count.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
-        format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{number}", number.len())
+        let number = count
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed)
+            .to_string();
+        format!(
+            "HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{number}",
+            number.len()
+        )
     })
     .await
 }
 
 /// Sends a GET request for this path with these headers.
 async fn get(client: &mut Client, path: &str, headers: &str) -> ReceivedResponse {
-    client.write(format!("GET {path} HTTP/1.1\r\nHost: a.example\r\n{headers}\r\n")).await;
+    client
+        .write(format!(
+            "GET {path} HTTP/1.1\r\nHost: a.example\r\n{headers}\r\n"
+        ))
+        .await;
     client.response().await
 }
 
@@ -76,24 +94,40 @@ async fn a_stored_response_answers_further_requests() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     let first = get(&mut client, "/a", "").await;
-    assert_eq!((&*first.body, cache_status(&first)), ("1", "phalanx; fwd=uri-miss; stored"));
+    assert_eq!(
+        (&*first.body, cache_status(&first)),
+        ("1", "phalanx; fwd=uri-miss; stored")
+    );
     wait_until(|| {
-        gateway.metric("phalanx_cache_requests_total{policy=\"pages\",outcome=\"miss\"}") == Some(1.0)
+        gateway.metric("phalanx_cache_requests_total{policy=\"pages\",outcome=\"miss\"}")
+            == Some(1.0)
     })
     .await;
     let second = get(&mut client, "/a", "").await;
     assert_eq!(second.body, "1", "{}", second.head);
-    assert!(cache_status(&second).starts_with("phalanx; hit; ttl=5"), "{}", second.head);
+    assert!(
+        cache_status(&second).starts_with("phalanx; hit; ttl=5"),
+        "{}",
+        second.head
+    );
     assert!(header(&second.head, "age").unwrap().parse::<u32>().unwrap() >= 5);
     assert_eq!(header(&second.head, "date"), header(&second.head, "date"));
     // The client already has the response.
     let same = get(&mut client, "/a", "If-None-Match: \"a\"\r\n").await;
     assert_eq!((same.status, &*same.body), (304, ""));
-    client.write("HEAD /a HTTP/1.1\r\nHost: a.example\r\n\r\n").await;
+    client
+        .write("HEAD /a HTTP/1.1\r\nHost: a.example\r\n\r\n")
+        .await;
     let head = client.head().await;
     assert_eq!(header(&head, "content-length"), Some("1"), "{head}");
-    assert_eq!((&*get(&mut client, "/b", "").await.body, origin.count()), ("2", 2));
-    assert_eq!(gateway.metric("phalanx_cache_requests_total{policy=\"pages\",outcome=\"hit\"}"), Some(3.0));
+    assert_eq!(
+        (&*get(&mut client, "/b", "").await.body, origin.count()),
+        ("2", 2)
+    );
+    assert_eq!(
+        gateway.metric("phalanx_cache_requests_total{policy=\"pages\",outcome=\"hit\"}"),
+        Some(3.0)
+    );
 }
 
 #[tokio::test]
@@ -108,14 +142,28 @@ async fn a_range_is_cut_from_the_stored_body() {
     get(&mut client, "/", "").await;
     for (headers, status, range, body) in [
         ("Range: bytes=2-4\r\n", 206, Some("bytes 2-4/10"), "234"),
-        ("Range: bytes=-1\r\nIf-Range: \"a\"\r\n", 206, Some("bytes 9-9/10"), "9"),
-        ("Range: bytes=2-4\r\nIf-Range: \"b\"\r\n", 200, None, "0123456789"),
+        (
+            "Range: bytes=-1\r\nIf-Range: \"a\"\r\n",
+            206,
+            Some("bytes 9-9/10"),
+            "9",
+        ),
+        (
+            "Range: bytes=2-4\r\nIf-Range: \"b\"\r\n",
+            200,
+            None,
+            "0123456789",
+        ),
         ("Range: bytes=0-1,3-4\r\n", 200, None, "0123456789"),
         ("Range: bytes=10-\r\n", 416, Some("bytes */10"), ""),
     ] {
         let got = get(&mut client, "/", headers).await;
         let want = (status, range, body);
-        assert_eq!((got.status, header(&got.head, "content-range"), &*got.body), want, "{headers}");
+        assert_eq!(
+            (got.status, header(&got.head, "content-range"), &*got.body),
+            want,
+            "{headers}"
+        );
     }
     assert_eq!(origin.count(), 1);
 }
@@ -166,14 +214,21 @@ async fn a_response_of_unknown_end_is_not_stored() {
         while let Ok((mut stream, _)) = listener.accept().await {
             let _ = stream.read(&mut [0; 4096]).await;
             requests.lock().unwrap().push(ReceivedRequest::default());
-            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n\r\nhalf of it").await;
+            let _ = stream
+                .write_all(b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n\r\nhalf of it")
+                .await;
         }
     });
     let origin = Origin { address, ..closing };
     let gateway = cached(&origin, json!({}));
     for count in 1..=2 {
-        let got = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
-        assert!(got.contains("detail=unframed") && got.contains("half of it"), "{got}");
+        let got = gateway
+            .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+            .await;
+        assert!(
+            got.contains("detail=unframed") && got.contains("half of it"),
+            "{got}"
+        );
         assert_eq!(origin.count(), count);
     }
 }
@@ -182,20 +237,26 @@ async fn a_response_of_unknown_end_is_not_stored() {
 async fn an_incomplete_body_is_not_stored() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let origin = Origin { address, requests: Default::default() };
+    let origin = Origin {
+        address,
+        requests: Default::default(),
+    };
     let requests = origin.requests.clone();
     tokio::spawn(async move {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         while let Ok((mut stream, _)) = listener.accept().await {
             let _ = stream.read(&mut [0; 4096]).await;
             requests.lock().unwrap().push(ReceivedRequest::default());
-            let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 99\r\n\r\nhalf";
+            let head =
+                "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 99\r\n\r\nhalf";
             let _ = stream.write_all(head.as_bytes()).await;
         }
     });
     let gateway = cached(&origin, json!({}));
     for count in 1..=2 {
-        let got = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+        let got = gateway
+            .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+            .await;
         assert!(got.ends_with("half"), "{got}");
         assert_eq!(origin.count(), count);
     }
@@ -217,8 +278,14 @@ async fn a_stale_response_is_validated() {
     get(&mut client, "/", "").await;
     let got = get(&mut client, "/", "If-None-Match: \"client\"\r\n").await;
     assert_eq!((got.status, &*got.body), (200, "body"), "{}", got.head);
-    assert_eq!(cache_status(&got), "phalanx; fwd=stale; fwd-status=304; stored");
-    assert_eq!((header(&got.head, "x-old"), header(&got.head, "x-new")), (Some("yes"), Some("yes")));
+    assert_eq!(
+        cache_status(&got),
+        "phalanx; fwd=stale; fwd-status=304; stored"
+    );
+    assert_eq!(
+        (header(&got.head, "x-old"), header(&got.head, "x-new")),
+        (Some("yes"), Some("yes"))
+    );
     let got = get(&mut client, "/", "If-None-Match: \"old\"\r\n").await;
     assert_eq!((got.status, origin.count()), (304, 2));
 }
@@ -244,16 +311,25 @@ async fn a_client_that_has_the_page_fills_the_cache() {
 
 #[tokio::test]
 async fn stale_responses_are_used_while_they_are_refreshed() {
-    let origin = counting("Cache-Control: max-age=9, stale-while-revalidate=60\r\nAge: 10\r\n").await;
+    let origin =
+        counting("Cache-Control: max-age=9, stale-while-revalidate=60\r\nAge: 10\r\n").await;
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     get(&mut client, "/", "X-Request: 1\r\n").await;
     let got = get(&mut client, "/", "X-Request: 2\r\n").await;
-    assert_eq!((&*got.body, cache_status(&got)), ("1", "phalanx; hit; ttl=-1"), "{}", got.head);
+    assert_eq!(
+        (&*got.body, cache_status(&got)),
+        ("1", "phalanx; hit; ttl=-1"),
+        "{}",
+        got.head
+    );
     wait_until(|| origin.count() == 2).await;
     assert_eq!(header(&origin.last().head, "x-request"), Some("2"));
     // The refresh is not a request of a client.
-    assert_eq!(gateway.metric("phalanx_requests_total{class=\"2xx\"}"), Some(2.0));
+    assert_eq!(
+        gateway.metric("phalanx_requests_total{class=\"2xx\"}"),
+        Some(2.0)
+    );
     wait_until(|| gateway.metric("phalanx_cache_waiting") == Some(0.0)).await;
 }
 
@@ -285,11 +361,17 @@ async fn changes_and_purges_remove_responses() {
     let mut client = gateway.client().await;
     let cache = gateway.cache();
     let purges = &cache.purges;
-    assert_eq!(header(&get(&mut client, "/a/b?c", "").await.head, "surrogate-key"), None);
+    assert_eq!(
+        header(&get(&mut client, "/a/b?c", "").await.head, "surrogate-key"),
+        None
+    );
     let stored = gateway.cache().explain(&page("a.example/a/b"));
     assert_eq!(
         (&*stored[0].url, &*stored[0].variants[0].tags),
-        ("http://a.example/a/b?c", &["red".to_owned(), "blue".into()][..])
+        (
+            "http://a.example/a/b?c",
+            &["red".to_owned(), "blue".into()][..]
+        )
     );
     for (count, purge) in [
         policies_cache::Mark::tag("blue"),
@@ -301,12 +383,26 @@ async fn changes_and_purges_remove_responses() {
     .enumerate()
     {
         let body = get(&mut client, "/a/b?c", "").await.body;
-        assert_eq!((&*body, origin.count()), (&*(count + 1).to_string(), count + 1));
+        assert_eq!(
+            (&*body, origin.count()),
+            (&*(count + 1).to_string(), count + 1)
+        );
         purges.add(purge, policies_cache::PurgeKind::Hard);
-        assert_eq!(get(&mut client, "/a/b?c", "").await.body, (count + 2).to_string());
+        assert_eq!(
+            get(&mut client, "/a/b?c", "").await.body,
+            (count + 2).to_string()
+        );
     }
-    client.write("POST /a/b HTTP/1.1\r\nHost: A.example:80\r\nContent-Length: 0\r\n\r\n").await;
-    assert_eq!((client.response().await.status, &*get(&mut client, "/a/b?c", "").await.body), (200, "7"));
+    client
+        .write("POST /a/b HTTP/1.1\r\nHost: A.example:80\r\nContent-Length: 0\r\n\r\n")
+        .await;
+    assert_eq!(
+        (
+            client.response().await.status,
+            &*get(&mut client, "/a/b?c", "").await.body
+        ),
+        (200, "7")
+    );
 }
 
 #[tokio::test]
@@ -317,11 +413,16 @@ async fn a_changed_policy_does_not_serve_its_old_output() {
             .into()
     })
     .await;
-    let transform =
-        |name: &str| json!({"type": "transform", "response": {"body": format!("{{'{name}': body.a}}")}});
+    let transform = |name: &str| json!({"type": "transform", "response": {"body": format!("{{'{name}': body.a}}")}});
     let route = json!({"upstream": "u", "policies": ["pages", "t"]});
-    let gateway =
-        cached_with(&origin, json!({}), &[(Kind::Policy, "t", transform("b")), (Kind::Route, "r", route)]);
+    let gateway = cached_with(
+        &origin,
+        json!({}),
+        &[
+            (Kind::Policy, "t", transform("b")),
+            (Kind::Route, "r", route),
+        ],
+    );
     let mut client = gateway.client().await;
     for _ in 0..2 {
         assert_eq!(get(&mut client, "/", "").await.body, "{\"b\":1}");
@@ -334,20 +435,37 @@ async fn a_changed_policy_does_not_serve_its_old_output() {
 #[tokio::test]
 async fn a_transformed_response_of_unknown_end_is_not_stored() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let origin = Origin { address: listener.local_addr().unwrap(), requests: Default::default() };
+    let origin = Origin {
+        address: listener.local_addr().unwrap(),
+        requests: Default::default(),
+    };
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let mut target = Client(tokio::io::BufReader::new(stream));
             target.head().await;
-            let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Type: application/json";
+            let head =
+                "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Type: application/json";
             target.write(format!("{head}\r\n\r\n12")).await;
         }
     });
     let objects = [
-        (Kind::Policy, "wrap", json!({"type": "transform", "response": {"body": "{'a': body}"}})),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["pages", "wrap"]})),
+        (
+            Kind::Policy,
+            "wrap",
+            json!({"type": "transform", "response": {"body": "{'a': body}"}}),
+        ),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["pages", "wrap"]}),
+        ),
     ];
     let gateway = cached_with(&origin, json!({}), &objects);
-    let got = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
-    assert!(got.contains("detail=unframed") && got.contains(r#"{"a":12"#), "{got}");
+    let got = gateway
+        .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
+    assert!(
+        got.contains("detail=unframed") && got.contains(r#"{"a":12"#),
+        "{got}"
+    );
 }

@@ -11,7 +11,8 @@ use model::{
 use serde_json::{Value, json};
 
 use crate::support::{
-    Client, Origin, ReceivedResponse, TestGateway, header, settings, start, wait_until, with_timeout,
+    Client, Origin, ReceivedResponse, TestGateway, header, settings, start, wait_until,
+    with_timeout,
 };
 
 /// Starts a gateway whose routes `a` and `b` move from `old` to `new`. Only `b` has a cache.
@@ -38,7 +39,10 @@ fn start_canaries(old: &Origin, new: &Origin) -> TestGateway {
 
 /// Starts a target whose responses have this body and this `Cache-Control`.
 async fn cacheable(body: &'static str, directives: &'static str) -> Origin {
-    let head = format!("HTTP/1.1 200 OK\r\nCache-Control: {directives}\r\nContent-Length: {}", body.len());
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nCache-Control: {directives}\r\nContent-Length: {}",
+        body.len()
+    );
     Origin::with_response(move |_| format!("{head}\r\n\r\n{body}")).await
 }
 
@@ -46,8 +50,24 @@ async fn cacheable(body: &'static str, directives: &'static str) -> Origin {
 async fn set_progress(gateway: &TestGateway, step: usize, failure: Option<Reason>) {
     let mut config = Config::clone(&gateway.config.borrow());
     for name in ["a", "b"].map(|name| Name::new(name).unwrap()) {
-        let start = CanaryProgress::start(config.routes.get(&name).unwrap().spec.canary.as_ref().unwrap());
-        config.canaries.insert(name, CanaryProgress { step, failure, ..start });
+        let start = CanaryProgress::start(
+            config
+                .routes
+                .get(&name)
+                .unwrap()
+                .spec
+                .canary
+                .as_ref()
+                .unwrap(),
+        );
+        config.canaries.insert(
+            name,
+            CanaryProgress {
+                step,
+                failure,
+                ..start
+            },
+        );
     }
     let mut installed = gateway.inner.installed();
     installed.mark_unchanged();
@@ -56,7 +76,11 @@ async fn set_progress(gateway: &TestGateway, step: usize, failure: Option<Reason
 }
 
 async fn ask(client: &mut Client, host: &str, user: usize) -> ReceivedResponse {
-    client.write(format!("GET / HTTP/1.1\r\nHost: {host}\r\nX-User: {user}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "GET / HTTP/1.1\r\nHost: {host}\r\nX-User: {user}\r\n\r\n"
+        ))
+        .await;
     client.response().await
 }
 
@@ -73,13 +97,20 @@ async fn users_of_canary(gateway: &TestGateway, host: &str) -> BTreeSet<usize> {
 
 #[tokio::test]
 async fn clients_move_in_steps_and_none_returns() {
-    let (old, new) = (Origin::with_body("old").await, Origin::with_body("new").await);
+    let (old, new) = (
+        Origin::with_body("old").await,
+        Origin::with_body("new").await,
+    );
     let gateway = start_canaries(&old, &new);
     let mut before = BTreeSet::new();
     for (step, percent) in [5, 25, 50, 100].into_iter().enumerate() {
         set_progress(&gateway, step, None).await;
         let users = users_of_canary(&gateway, "a").await;
-        assert!(users.len().abs_diff(4 * percent) <= 40, "{} users at {percent} %", users.len());
+        assert!(
+            users.len().abs_diff(4 * percent) <= 40,
+            "{} users at {percent} %",
+            users.len()
+        );
         assert!(users.is_superset(&before));
         before = users;
     }
@@ -90,7 +121,10 @@ async fn clients_move_in_steps_and_none_returns() {
 
 #[tokio::test]
 async fn routes_choose_alike_and_a_cache_keeps_the_versions_apart() {
-    let (old, new) = (cacheable("old", "max-age=3600").await, cacheable("new", "max-age=3600").await);
+    let (old, new) = (
+        cacheable("old", "max-age=3600").await,
+        cacheable("new", "max-age=3600").await,
+    );
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 2, None).await;
     let cached = users_of_canary(&gateway, "b").await;
@@ -117,7 +151,8 @@ async fn a_background_refresh_asks_the_same_version() {
 #[tokio::test]
 async fn retries_stay_in_their_upstream() {
     let old = Origin::with_body("old").await;
-    let new = Origin::with_response(|_| "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
+    let new =
+        Origin::with_response(|_| "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 3, None).await;
     assert_eq!(ask(&mut gateway.client().await, "a", 1).await.status, 503);
@@ -126,12 +161,16 @@ async fn retries_stay_in_their_upstream() {
 
 #[tokio::test]
 async fn explain_names_the_version_that_a_request_gets() {
-    let (old, new) = (Origin::with_body("old").await, Origin::with_body("new").await);
+    let (old, new) = (
+        Origin::with_body("old").await,
+        Origin::with_body("new").await,
+    );
     let gateway = start_canaries(&old, &new);
     set_progress(&gateway, 2, None).await;
     let mut client = gateway.client().await;
     for user in 0..20 {
-        let request = json!({"method": "GET", "url": "http://a/", "headers": [["x-user", user.to_string()]]});
+        let request =
+            json!({"method": "GET", "url": "http://a/", "headers": [["x-user", user.to_string()]]});
         let request: ExplainRequest = serde_json::from_value(request).unwrap();
         let explained = gateway.inner.explain(request, None, Role::Operator).await;
         let action = explained.unwrap().unwrap().action.unwrap();
@@ -164,7 +203,9 @@ async fn versions(client: &mut Client, cookie: &str) -> Vec<String> {
     let mut versions = BTreeSet::new();
     for user in 0..30 {
         client
-            .write(format!("GET / HTTP/1.1\r\nHost: a\r\nX-User: {user}\r\nCookie: {cookie}\r\n\r\n"))
+            .write(format!(
+                "GET / HTTP/1.1\r\nHost: a\r\nX-User: {user}\r\nCookie: {cookie}\r\n\r\n"
+            ))
             .await;
         versions.insert(client.response().await.body);
     }
@@ -176,7 +217,8 @@ async fn a_sticky_session_keeps_its_upstream_in_a_split_until_the_weight_is_zero
     let old = Origin::with_body("old").await;
     let new = Origin::with_body("new").await;
     let split = |weight: u16| {
-        let upstreams = json!([{"upstream": "old", "weight": 80}, {"upstream": "new", "weight": weight}]);
+        let upstreams =
+            json!([{"upstream": "old", "weight": 80}, {"upstream": "new", "weight": weight}]);
         (Kind::Route, "a", json!({"upstreams": upstreams}))
     };
     for second_cookie in ["node", "other"] {
@@ -191,7 +233,12 @@ async fn a_sticky_session_keeps_its_upstream_in_a_split_until_the_weight_is_zero
         let on_new = start_session(&mut client, "new").await;
         assert_eq!(versions(&mut client, &on_old).await, ["old"]);
         assert_eq!(versions(&mut client, &on_new).await, ["new"]);
-        assert_eq!(versions(&mut client, &format!("{on_new}; {on_old}")).await.len(), 1);
+        assert_eq!(
+            versions(&mut client, &format!("{on_new}; {on_old}"))
+                .await
+                .len(),
+            1
+        );
 
         gateway.put(&[split(0)]).await;
         assert_eq!(versions(&mut client, &on_new).await, ["old"]);
@@ -205,7 +252,11 @@ async fn a_sticky_session_leaves_an_upstream_without_a_healthy_target() {
     let objects = [
         (Kind::Upstream, "old", sticky_upstream(&old, "node")),
         (Kind::Upstream, "new", sticky_upstream(&new, "node")),
-        (Kind::Route, "a", json!({"upstreams": [{"upstream": "old"}, {"upstream": "new"}]})),
+        (
+            Kind::Route,
+            "a",
+            json!({"upstreams": [{"upstream": "old"}, {"upstream": "new"}]}),
+        ),
     ];
     let gateway = start(settings(), &objects);
     let mut client = gateway.client().await;
@@ -214,7 +265,13 @@ async fn a_sticky_session_leaves_an_upstream_without_a_healthy_target() {
     let mut failing = sticky_upstream(&new, "node");
     failing["health"] = json!({"active": {"http": {"statuses": [204]}, "interval": "100ms"}});
     gateway.put(&[(Kind::Upstream, "new", failing)]).await;
-    with_timeout(async { while !versions(&mut client, &on_new).await.contains(&"old".to_owned()) {} }).await;
+    with_timeout(async {
+        while !versions(&mut client, &on_new)
+            .await
+            .contains(&"old".to_owned())
+        {}
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -222,8 +279,12 @@ async fn a_sticky_session_keeps_its_version_until_the_canary_gets_all_clients_or
     let old = Origin::with_body("old").await;
     let new = Origin::with_body("new").await;
     let gateway = start_canaries(&old, &new);
-    gateway.put(&[(Kind::Upstream, "old", sticky_upstream(&old, "node"))]).await;
-    gateway.put(&[(Kind::Upstream, "new", sticky_upstream(&new, "node"))]).await;
+    gateway
+        .put(&[(Kind::Upstream, "old", sticky_upstream(&old, "node"))])
+        .await;
+    gateway
+        .put(&[(Kind::Upstream, "new", sticky_upstream(&new, "node"))])
+        .await;
     set_progress(&gateway, 2, None).await;
 
     let mut client = gateway.client().await;

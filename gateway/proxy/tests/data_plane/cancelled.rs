@@ -12,10 +12,12 @@ use std::{
 use crate::support::{
     Client, TestGateway,
     frame_client::{
-        CANCEL, ENHANCE_YOUR_CALM, FrameClient, INTERNAL_ERROR, NO_ERROR, REFUSED_STREAM, flood_count,
-        limit_count, reset_frame, start_with_routes,
+        CANCEL, ENHANCE_YOUR_CALM, FrameClient, INTERNAL_ERROR, NO_ERROR, REFUSED_STREAM,
+        flood_count, limit_count, reset_frame, start_with_routes,
     },
-    frames::{self, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PRIORITY, WINDOW_UPDATE, frame, request},
+    frames::{
+        self, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PRIORITY, WINDOW_UPDATE, frame, request,
+    },
     holding::HoldingOrigin,
     ok, settings, start_with_upstream, wait_until, with_timeout,
 };
@@ -51,7 +53,12 @@ impl By {
             // The window becomes larger than the largest (RFC 9113, section 6.9.1).
             Self::Fault => frame(WINDOW_UPDATE, 0, stream, &0x7fff_ffff_u32.to_be_bytes()),
             // The stream depends on itself (RFC 7540, section 5.3.1).
-            Self::InvalidFrame => frame(PRIORITY, 0, stream, &[&stream.to_be_bytes()[..], &[15]].concat()),
+            Self::InvalidFrame => frame(
+                PRIORITY,
+                0,
+                stream,
+                &[&stream.to_be_bytes()[..], &[15]].concat(),
+            ),
         }
     }
 }
@@ -67,7 +74,11 @@ async fn start_gateway() -> (TestGateway, Arc<AtomicUsize>) {
             counted.fetch_add(1, SeqCst);
             tokio::spawn(async move {
                 let mut request = Vec::new();
-                while stream.read_buf(&mut request).await.is_ok_and(|count| count > 0) {
+                while stream
+                    .read_buf(&mut request)
+                    .await
+                    .is_ok_and(|count| count > 0)
+                {
                     if request.ends_with(b"\r\n\r\n") {
                         request.clear();
                         stream.write_all(ok("hello").as_bytes()).await.unwrap();
@@ -78,13 +89,22 @@ async fn start_gateway() -> (TestGateway, Arc<AtomicUsize>) {
     });
     let mut settings = settings();
     settings.options.http2_plain = true;
-    (start_with_upstream(settings, json!({"targets": [{"address": address.to_string()}]})), connections)
+    (
+        start_with_upstream(
+            settings,
+            json!({"targets": [{"address": address.to_string()}]}),
+        ),
+        connections,
+    )
 }
 
 /// Opens a connection, sends `cancelled` requests that are cancelled at once, and then a normal request. Returns `true` if
 /// the normal request is answered, and `false` if the gateway ends the connection.
 async fn is_answered_after(gateway: &TestGateway, cancelled: u32, by: By) -> bool {
-    let mut io = Client::connect(gateway.inner.address()).await.0.into_inner();
+    let mut io = Client::connect(gateway.inner.address())
+        .await
+        .0
+        .into_inner();
     frames::greet(&mut io).await;
     let get = |stream| frame(HEADERS, END_HEADERS | END_STREAM, stream, &request("GET"));
     let both = |at| [get(2 * at + 1), by.frame(2 * at + 1)].concat();
@@ -131,7 +151,10 @@ async fn a_new_connection_does_not_reset_the_limit_of_cancelled_requests() {
         is_answered_after(&gateway, 0, By::Reset).await,
         "other clients with the same address are served"
     );
-    assert!(is_answered_after(&gateway, 5, By::Reset).await, "and may cancel a few requests");
+    assert!(
+        is_answered_after(&gateway, 5, By::Reset).await,
+        "and may cancel a few requests"
+    );
 }
 
 async fn start_strict_gateway(mut settings: Settings) -> (TestGateway, HoldingOrigin) {
@@ -143,7 +166,13 @@ async fn start_strict_gateway(mut settings: Settings) -> (TestGateway, HoldingOr
 /// Opens many event streams, and waits for the first event of each.
 async fn open_event_streams(client: &mut FrameClient) -> Vec<u32> {
     let streams = client.open_many(MANY, "GET", "/events", &[]).await;
-    client.until(|client| streams.iter().all(|stream| client.stream(*stream).body == b"event")).await;
+    client
+        .until(|client| {
+            streams
+                .iter()
+                .all(|stream| client.stream(*stream).body == b"event")
+        })
+        .await;
     streams
 }
 
@@ -165,7 +194,12 @@ async fn requests_that_are_cancelled_after_a_wait_do_not_count() {
     let mut upstream = origin.upstream();
     upstream["timeout"]["response"] = json!("200ms");
     let route = json!({"match": [{"path": {"exact": "/held/briefly"}}], "upstream": "brief"});
-    gateway.put(&[(Kind::Upstream, "brief", upstream), (Kind::Route, "brief", route)]).await;
+    gateway
+        .put(&[
+            (Kind::Upstream, "brief", upstream),
+            (Kind::Route, "brief", route),
+        ])
+        .await;
     let mut client = FrameClient::connect(&gateway).await;
     let streams = client.open_many(MANY, "GET", "/held", &[]).await;
     wait_until(|| origin.held() == MANY).await;
@@ -210,8 +244,10 @@ async fn flood(client: &mut FrameClient, by: By) {
     let flooding = async {
         while client.goaways.is_empty() && !client.is_closed {
             let heads = client.heads(MANY, "GET", "/own", &[]);
-            let pairs: Vec<_> =
-                heads.into_iter().flat_map(|(stream, head)| [head, by.frame(stream)]).collect();
+            let pairs: Vec<_> = heads
+                .into_iter()
+                .flat_map(|(stream, head)| [head, by.frame(stream)])
+                .collect();
             client.write(&pairs.concat()).await;
             client.sync().await;
         }
@@ -229,12 +265,27 @@ async fn at_the_limit_new_requests_are_refused_and_the_open_one_finishes() {
         flood(&mut client, by).await;
         assert_eq!(client.goaways, [NO_ERROR], "{by:?}");
         let late = client.open("GET", "/own").await;
-        assert_eq!(client.ended(late).await.reset, Some(REFUSED_STREAM), "{by:?}");
+        assert_eq!(
+            client.ended(late).await.reset,
+            Some(REFUSED_STREAM),
+            "{by:?}"
+        );
         origin.release();
         let response = client.ended(held).await;
-        assert_eq!((response.status(), response.body.as_slice()), (Some(200), &b"hello"[..]), "{by:?}");
+        assert_eq!(
+            (response.status(), response.body.as_slice()),
+            (Some(200), &b"hello"[..]),
+            "{by:?}"
+        );
         client.until(|client| client.is_closed).await;
-        assert_eq!((flood_count(&gateway), limit_count(&gateway, "http2_resets_max")), (1.0, 1.0), "{by:?}");
+        assert_eq!(
+            (
+                flood_count(&gateway),
+                limit_count(&gateway, "http2_resets_max")
+            ),
+            (1.0, 1.0),
+            "{by:?}"
+        );
     }
 }
 
@@ -247,7 +298,9 @@ async fn a_client_that_follows_the_graceful_shutdown_gets_its_open_response() {
     flood(&mut client, By::Reset).await;
     // The second GOAWAY names the last stream (RFC 9113, section 6.8).
     client.answer_ping().await;
-    client.until(|client| client.goaways == [NO_ERROR, NO_ERROR]).await;
+    client
+        .until(|client| client.goaways == [NO_ERROR, NO_ERROR])
+        .await;
     origin.release();
     assert_eq!(client.ended(held).await.status(), Some(200));
     client.until(|client| client.is_closed).await;

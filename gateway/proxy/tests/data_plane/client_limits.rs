@@ -21,11 +21,16 @@ async fn start_gateway(change: impl FnOnce(&mut Settings)) -> TestGateway {
     let origin = Origin::with_response(|_| ok("hello")).await;
     let mut settings = settings();
     change(&mut settings);
-    start_with_upstream(settings, json!({"targets": [{"address": origin.address.to_string()}]}))
+    start_with_upstream(
+        settings,
+        json!({"targets": [{"address": origin.address.to_string()}]}),
+    )
 }
 
 fn limit_count(gateway: &TestGateway, limit: &str) -> f64 {
-    gateway.metric(&format!("phalanx_client_limits_total{{limit=\"{limit}\"}}")).unwrap()
+    gateway
+        .metric(&format!("phalanx_client_limits_total{{limit=\"{limit}\"}}"))
+        .unwrap()
 }
 
 async fn is_served(gateway: &TestGateway) {
@@ -62,8 +67,18 @@ async fn heads_that_are_too_large_are_refused_at_the_limit() {
         settings.limits.headers_max = 20;
     })
     .await;
-    let many = |count: usize| format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "x: y\r\n".repeat(count));
-    let large = |bytes: usize| format!("GET / HTTP/1.1\r\nHost: a\r\nx: {}\r\n\r\n", "y".repeat(bytes));
+    let many = |count: usize| {
+        format!(
+            "GET / HTTP/1.1\r\nHost: a\r\n{}\r\n",
+            "x: y\r\n".repeat(count)
+        )
+    };
+    let large = |bytes: usize| {
+        format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nx: {}\r\n\r\n",
+            "y".repeat(bytes)
+        )
+    };
     let long = |bytes: usize| format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "z".repeat(bytes));
     for (what, request, want, limit) in [
         ("lines", many(19), "200", ""),
@@ -71,19 +86,43 @@ async fn heads_that_are_too_large_are_refused_at_the_limit() {
         ("lines without an end", many(5_000), "431", "headers_max"),
         ("a line", large(9_900), "200", ""),
         ("a line", large(10_000), "431", "head_bytes_max"),
-        ("a line without an end", large(1_000_000), "431", "head_bytes_max"),
+        (
+            "a line without an end",
+            large(1_000_000),
+            "431",
+            "head_bytes_max",
+        ),
         ("a target", long(999), "200", ""),
         ("a target", long(1_000), "414", "target_bytes_max"),
-        ("a target without an end", long(1_000_000), "414", "target_bytes_max"),
+        (
+            "a target without an end",
+            long(1_000_000),
+            "414",
+            "target_bytes_max",
+        ),
         ("a method without an end", "M".repeat(100_000), "400", ""),
-        ("empty lines without an end", "\r\n".repeat(50_000), "431", "head_bytes_max"),
+        (
+            "empty lines without an end",
+            "\r\n".repeat(50_000),
+            "431",
+            "head_bytes_max",
+        ),
     ] {
-        let before = if limit.is_empty() { 0.0 } else { limit_count(&gateway, limit) };
+        let before = if limit.is_empty() {
+            0.0
+        } else {
+            limit_count(&gateway, limit)
+        };
         let mut client = gateway.client().await;
         // The gateway may close the connection while the client is still sending.
         let _ = client.0.get_mut().write_all(request.as_bytes()).await;
         let response = client.head().await;
-        assert_eq!(status(&response), want, "{what} of {} bytes: {response}", request.len());
+        assert_eq!(
+            status(&response),
+            want,
+            "{what} of {} bytes: {response}",
+            request.len()
+        );
         drop(client);
         if !limit.is_empty() {
             wait_until(|| limit_count(&gateway, limit) == before + 1.0).await;
@@ -104,7 +143,11 @@ async fn chunk_extensions_and_trailers_are_limited() {
         format!("{}1\r\nx\r\n0\r\n\r\n", "0".repeat(100_000)),
     ] {
         let mut client = gateway.client().await;
-        let _ = client.0.get_mut().write_all(format!("{head}{rest}").as_bytes()).await;
+        let _ = client
+            .0
+            .get_mut()
+            .write_all(format!("{head}{rest}").as_bytes())
+            .await;
         let response = client.head().await;
         assert_eq!(status(&response), "400", "{}: {response}", &rest[..10]);
         assert_eq!(header(&response, "connection"), Some("close"));
@@ -114,12 +157,14 @@ async fn chunk_extensions_and_trailers_are_limited() {
 
 #[tokio::test]
 async fn slowly_sent_heads_time_out_while_other_clients_are_served() {
-    let gateway = start_gateway(|settings| settings.limits.header_timeout = Duration::from_millis(300)).await;
+    let gateway =
+        start_gateway(|settings| settings.limits.header_timeout = Duration::from_millis(300)).await;
     let mut slow = Vec::new();
     for _ in 0..30 {
         slow.push(gateway.client().await);
     }
-    let dripping = futures::future::join_all(slow.iter_mut().map(|client| send_slowly(client, "GET /?")));
+    let dripping =
+        futures::future::join_all(slow.iter_mut().map(|client| send_slowly(client, "GET /?")));
     let others = async {
         loop {
             is_served(&gateway).await;
@@ -140,7 +185,8 @@ async fn slowly_sent_heads_time_out_while_other_clients_are_served() {
 
 #[tokio::test]
 async fn a_connection_without_a_request_is_closed() {
-    let gateway = start_gateway(|settings| settings.limits.idle_timeout = Duration::from_millis(100)).await;
+    let gateway =
+        start_gateway(|settings| settings.limits.idle_timeout = Duration::from_millis(100)).await;
     assert_eq!(gateway.client().await.rest().await, "");
     let mut client = gateway.client().await;
     client.write(GET).await;
@@ -173,14 +219,19 @@ async fn gateway_with_endless_response(change: impl FnOnce(&mut Settings)) -> Te
         while let Ok((mut origin, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let _ = origin.read(&mut [0; 4096]).await;
-                let _ = origin.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n").await;
+                let _ = origin
+                    .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n")
+                    .await;
                 while origin.write_all(&[b'x'; 65_536]).await.is_ok() {}
             });
         }
     });
     let mut settings = settings();
     change(&mut settings);
-    start_with_upstream(settings, json!({"targets": [{"address": address.to_string()}]}))
+    start_with_upstream(
+        settings,
+        json!({"targets": [{"address": address.to_string()}]}),
+    )
 }
 
 #[tokio::test]
@@ -199,7 +250,10 @@ async fn clients_that_read_too_slowly_are_cut_off() {
         let mut client = gateway.client().await;
         client.write(GET).await;
         // The client keeps reading, but too slowly.
-        while crate::support::with_timeout(client.0.read_exact(&mut some)).await.is_ok() {
+        while crate::support::with_timeout(client.0.read_exact(&mut some))
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(DRIP).await;
         }
     }
@@ -220,7 +274,9 @@ async fn a_slow_target_does_not_count_against_the_client() {
     let (origin, _) = listener.accept().await.unwrap();
     let mut origin = Client(tokio::io::BufReader::new(origin));
     origin.head().await;
-    origin.write("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").await;
+    origin
+        .write("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n")
+        .await;
     client.head().await;
     for _ in 0..100 {
         origin.write("x").await;
@@ -228,7 +284,10 @@ async fn a_slow_target_does_not_count_against_the_client() {
         tokio::time::sleep(DRIP).await;
     }
     assert_eq!(
-        (limit_count(&gateway, "stall_timeout"), limit_count(&gateway, "client_rate_min")),
+        (
+            limit_count(&gateway, "stall_timeout"),
+            limit_count(&gateway, "client_rate_min")
+        ),
         (0.0, 0.0)
     );
 }

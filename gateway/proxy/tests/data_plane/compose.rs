@@ -20,7 +20,8 @@ use tokio::{
 };
 
 use crate::support::{
-    Origin, TestGateway, header, settings, start, status, unused_address, wait_until, with, with_timeout,
+    Origin, TestGateway, header, settings, start, status, unused_address, wait_until, with,
+    with_timeout,
 };
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
@@ -37,7 +38,11 @@ fn compose(upstreams: &[(&str, std::net::SocketAddr)], compose: Value) -> TestGa
     let mut objects: Vec<_> = upstreams
         .iter()
         .map(|(name, address)| {
-            (Kind::Upstream, *name, json!({"targets": [{"address": address.to_string()}]}))
+            (
+                Kind::Upstream,
+                *name,
+                json!({"targets": [{"address": address.to_string()}]}),
+            )
         })
         .collect();
     objects.push((Kind::Route, "r", json!({"compose": compose})));
@@ -48,7 +53,10 @@ fn compose(upstreams: &[(&str, std::net::SocketAddr)], compose: Value) -> TestGa
 /// are open.
 async fn target_that_sends(bytes: &'static [u8]) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, open) = (listener.local_addr().unwrap(), Arc::<AtomicUsize>::default());
+    let (address, open) = (
+        listener.local_addr().unwrap(),
+        Arc::<AtomicUsize>::default(),
+    );
     let counted = open.clone();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -69,7 +77,8 @@ async fn target_that_sends(bytes: &'static [u8]) -> (std::net::SocketAddr, Arc<A
 #[tokio::test]
 async fn a_client_that_leaves_takes_all_requests_with_it() {
     let (one, open_at_one) = target_that_sends(b"").await;
-    let (other, open_at_other) = target_that_sends(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{").await;
+    let (other, open_at_other) =
+        target_that_sends(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{").await;
     let gateway = compose(
         &[("one", one), ("other", other)],
         json!({"steps": {
@@ -84,7 +93,8 @@ async fn a_client_that_leaves_takes_all_requests_with_it() {
     drop(client);
     wait_until(|| open_at_one.load(SeqCst) == 0 && open_at_other.load(SeqCst) == 0).await;
     wait_until(|| {
-        gateway.metric("phalanx_refusals_total{reason=\"client_gone\",code=\"client_gone\"}") == Some(1.0)
+        gateway.metric("phalanx_refusals_total{reason=\"client_gone\",code=\"client_gone\"}")
+            == Some(1.0)
     })
     .await;
 }
@@ -93,23 +103,42 @@ async fn a_client_that_leaves_takes_all_requests_with_it() {
 async fn a_write_starts_only_if_the_client_is_still_there() {
     let reader = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let writer = Origin::with_response(|_| json_response("2")).await;
-    let upstream = |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
-    let steps =
-        json!({"a": {"upstream": "reader"}, "b": {"upstream": "writer", "method": "POST", "body": "a"}});
+    let upstream =
+        |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
+    let steps = json!({"a": {"upstream": "reader"}, "b": {"upstream": "writer", "method": "POST", "body": "a"}});
     let objects = [
-        (Kind::Upstream, "reader", upstream(reader.local_addr().unwrap())),
+        (
+            Kind::Upstream,
+            "reader",
+            upstream(reader.local_addr().unwrap()),
+        ),
         (Kind::Upstream, "writer", upstream(writer.address)),
-        (Kind::Route, "r", json!({"match": [{"methods": ["POST"]}], "compose": {"steps": steps}})),
+        (
+            Kind::Route,
+            "r",
+            json!({"match": [{"methods": ["POST"]}], "compose": {"steps": steps}}),
+        ),
     ];
     let gateway = start(settings(), &objects);
     let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n1";
     let long = format!("Content-Length: 900000\r\n\r\n{}", "x".repeat(900_000));
     // No step reads these bodies.
-    let endings = ["Content-Length: 0\r\n\r\n", "Content-Length: 2\r\n\r\n{}", long.as_str()];
+    let endings = [
+        "Content-Length: 0\r\n\r\n",
+        "Content-Length: 2\r\n\r\n{}",
+        long.as_str(),
+    ];
     let (mut left, mut written) = (0.0, 0);
-    for (ending, has_left) in endings.into_iter().flat_map(|ending| [(ending, true), (ending, false)]) {
+    for (ending, has_left) in endings
+        .into_iter()
+        .flat_map(|ending| [(ending, true), (ending, false)])
+    {
         let mut client = gateway.client().await;
-        client.write(format!("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{ending}")).await;
+        client
+            .write(format!(
+                "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{ending}"
+            ))
+            .await;
         let (mut read, _) = with_timeout(reader.accept()).await.unwrap();
         assert!(with_timeout(read.read(&mut [0; 4096])).await.unwrap() > 0);
         client.0.get_mut().shutdown().await.unwrap();
@@ -145,7 +174,8 @@ async fn a_required_step_that_fails_ends_the_other_requests() {
 
 #[tokio::test]
 async fn a_slow_part_is_left_out() {
-    let begins = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{\"a\"";
+    let begins =
+        b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{\"a\"";
     let (slow, open) = target_that_sends(begins).await;
     let fast = Origin::with_response(|_| json_response("[1.0]")).await;
     let gateway = compose(
@@ -157,18 +187,29 @@ async fn a_slow_part_is_left_out() {
         }}),
     );
     let response = gateway.send(GET).await;
-    assert_eq!(header(&response, "incomplete-parts"), Some("late;reason=timeout"), "{response}");
-    assert!(response.ends_with("\r\n\r\n{\"after\":[1.0],\"good\":[1.0],\"late\":null}"), "{response}");
+    assert_eq!(
+        header(&response, "incomplete-parts"),
+        Some("late;reason=timeout"),
+        "{response}"
+    );
+    assert!(
+        response.ends_with("\r\n\r\n{\"after\":[1.0],\"good\":[1.0],\"late\":null}"),
+        "{response}"
+    );
     wait_until(|| open.load(SeqCst) == 0).await;
 }
 
 #[tokio::test]
 async fn a_huge_part_is_not_read() {
     // The first response only declares a huge length. The second one really is huge.
-    let (honest, open) = target_that_sends(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n[").await;
+    let (honest, open) =
+        target_that_sends(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n[").await;
     let endless = Origin::with_response(|_| {
         let chunk = format!("{:x}\r\n{}\r\n", 70_000, " ".repeat(70_000));
-        format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{}", chunk.repeat(20))
+        format!(
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{}",
+            chunk.repeat(20)
+        )
     })
     .await;
     for upstream in [honest, endless.address] {
@@ -177,19 +218,27 @@ async fn a_huge_part_is_not_read() {
             json!({"max": "1MiB", "steps": {"a": {"upstream": "u", "optional": true}}}),
         );
         let response = gateway.send(GET).await;
-        assert_eq!(header(&response, "incomplete-parts"), Some("a;reason=too_large"), "{response}");
+        assert_eq!(
+            header(&response, "incomplete-parts"),
+            Some("a;reason=too_large"),
+            "{response}"
+        );
     }
     wait_until(|| open.load(SeqCst) == 0).await;
 }
 
 #[tokio::test]
 async fn bodies_share_the_memory_of_the_node() {
-    let target = Origin::with_response(|_| json_response(&format!("\"{}\"", "x".repeat(200_000)))).await;
+    let target =
+        Origin::with_response(|_| json_response(&format!("\"{}\"", "x".repeat(200_000)))).await;
     let mut settings = settings();
     settings.limits.body_memory = 100_000;
     let upstream = json!({"targets": [{"address": target.address.to_string()}]});
     let route = json!({"compose": {"steps": {"a": {"upstream": "u"}}}});
-    let gateway = start(settings, &[(Kind::Upstream, "u", upstream), (Kind::Route, "r", route)]);
+    let gateway = start(
+        settings,
+        &[(Kind::Upstream, "u", upstream), (Kind::Route, "r", route)],
+    );
     // The memory is free again after each failure.
     for _ in 0..3 {
         let response = gateway.send(GET).await;
@@ -208,7 +257,10 @@ async fn parts_that_are_not_what_they_say_fail() {
     ] {
         let answer = response.clone();
         let target = Origin::with_response(move |_| answer.clone()).await;
-        let gateway = compose(&[("u", target.address)], json!({"steps": {"a": {"upstream": "u"}}}));
+        let gateway = compose(
+            &[("u", target.address)],
+            json!({"steps": {"a": {"upstream": "u"}}}),
+        );
         assert_eq!(status(&gateway.send(GET).await), "502", "{response}");
     }
 }
@@ -234,9 +286,11 @@ async fn compressed_json_is_read() {
             "respond": {"body": "[a, b, body]"},
         }),
     );
-    for (text, status_wanted) in
-        [("\u{feff}{\"id\": 7.0}", "200"), ("{", "400"), (&" ".repeat(5 << 20), "413")]
-    {
+    for (text, status_wanted) in [
+        ("\u{feff}{\"id\": 7.0}", "200"),
+        ("{", "400"),
+        (&" ".repeat(5 << 20), "413"),
+    ] {
         let body = gzip(text);
         let head = format!(
             "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Encoding: \
@@ -246,7 +300,10 @@ async fn compressed_json_is_read() {
         let response = gateway.send([head.as_bytes(), &body].concat()).await;
         assert_eq!(status(&response), status_wanted, "{response}");
         if status_wanted == "200" {
-            assert!(response.ends_with("[{\"a\":1.0},{\"a\": 1.0, \"b\": 2},{\"id\": 7.0}]"), "{response}");
+            assert!(
+                response.ends_with("[{\"a\":1.0},{\"a\": 1.0, \"b\": 2},{\"id\": 7.0}]"),
+                "{response}"
+            );
         }
     }
 }
@@ -254,25 +311,39 @@ async fn compressed_json_is_read() {
 #[tokio::test]
 async fn decompressed_parts_count_for_the_limit() {
     let body = gzip(&format!("[{}]", " ".repeat(600_000)));
-    let head = format!("HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: {}\r\n\r\n", body.len());
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
     let (target, _) = target_that_sends([head.as_bytes(), &body].concat().leak()).await;
     let gateway = compose(
         &[("u", target)],
         json!({"max": "1MiB", "steps": {"a": {"upstream": "u"}, "b": {"upstream": "u", "after": ["a"], "optional": true}}}),
     );
     let response = gateway.send(GET).await;
-    assert_eq!(header(&response, "incomplete-parts"), Some("b;reason=too_large"), "{response}");
+    assert_eq!(
+        header(&response, "incomplete-parts"),
+        Some("b;reason=too_large"),
+        "{response}"
+    );
 }
 
 #[tokio::test]
 async fn a_large_part_of_small_values_needs_memory_for_each_of_them() {
-    let target = Origin::with_response(|_| json_response(&format!("[{}0]", "0,".repeat(200_000)))).await;
+    let target =
+        Origin::with_response(|_| json_response(&format!("[{}0]", "0,".repeat(200_000)))).await;
     let upstream = json!({"targets": [{"address": target.address.to_string()}]});
     for (memory, wanted) in [(1 << 20, "503"), (16 << 20, "200")] {
         let mut settings = settings();
         settings.limits.body_memory = memory;
         let route = json!({"compose": {"steps": {"a": {"upstream": "u"}}}});
-        let gateway = start(settings, &[(Kind::Upstream, "u", upstream.clone()), (Kind::Route, "r", route)]);
+        let gateway = start(
+            settings,
+            &[
+                (Kind::Upstream, "u", upstream.clone()),
+                (Kind::Route, "r", route),
+            ],
+        );
         assert_eq!(status(&gateway.send(GET).await), wanted);
     }
 }
@@ -300,15 +371,21 @@ async fn members_are_picked_and_added_in_large_lists() {
         }),
     );
     let response = gateway.send(GET).await;
-    assert!(response.ends_with("[50001,{\"id\":1},2,70000,1]"), "{response}");
+    assert!(
+        response.ends_with("[50001,{\"id\":1},2,70000,1]"),
+        "{response}"
+    );
 }
 
 #[tokio::test]
 async fn equal_elements_cause_one_request_and_only_some_run_at_a_time() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (requests, waiting, gate) =
-        (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default(), Arc::new(Semaphore::new(0)));
+    let (requests, waiting, gate) = (
+        Arc::<AtomicUsize>::default(),
+        Arc::<AtomicUsize>::default(),
+        Arc::new(Semaphore::new(0)),
+    );
     let counts = (requests.clone(), waiting.clone(), gate.clone());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -342,16 +419,24 @@ async fn equal_elements_cause_one_request_and_only_some_run_at_a_time() {
     gate.add_permits(100);
     let response = client.rest().await;
     assert_eq!(requests.load(SeqCst), 41);
-    assert!(response.ends_with(&format!("{{\"a\":[{}]}}", ["7"; 100].join(","))), "{response}");
+    assert!(
+        response.ends_with(&format!("{{\"a\":[{}]}}", ["7"; 100].join(","))),
+        "{response}"
+    );
 }
 
 #[tokio::test]
 async fn the_connection_stays_open_after_a_body_that_no_step_needs() {
     let target = Origin::with_response(|_| json_response("1")).await;
-    let gateway = compose(&[("u", target.address)], json!({"steps": {"a": {"upstream": "u"}}}));
+    let gateway = compose(
+        &[("u", target.address)],
+        json!({"steps": {"a": {"upstream": "u"}}}),
+    );
     let mut client = gateway.client().await;
     for _ in 0..2 {
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody").await;
+        client
+            .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody")
+            .await;
         assert_eq!(client.response().await.body, "{\"a\":1}");
     }
 }
@@ -362,8 +447,12 @@ async fn the_access_log_and_the_metrics_name_each_step() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
-    settings.access_log = Some(AccessLog { to: Destination::File(path.clone()), json: true });
-    let upstream = |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
+    settings.access_log = Some(AccessLog {
+        to: Destination::File(path.clone()),
+        json: true,
+    });
+    let upstream =
+        |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
     let mut dead = upstream(unused_address());
     dead["retry"] = json!({"attempts": 1});
     let steps = json!({
@@ -380,17 +469,34 @@ async fn the_access_log_and_the_metrics_name_each_step() {
     let gateway = start(settings, &objects);
     assert_eq!(status(&gateway.send(GET).await), "200");
     for (metric, value) in [
-        ("phalanx_compose_requests_total{route=\"r\",outcome=\"incomplete\"}", 1.0),
-        ("phalanx_compose_steps_total{route=\"r\",step=\"a\",outcome=\"ok\"}", 1.0),
-        ("phalanx_compose_steps_total{route=\"r\",step=\"b\",outcome=\"failed\"}", 1.0),
-        ("phalanx_compose_steps_total{route=\"r\",step=\"d\",outcome=\"skipped\"}", 1.0),
-        ("phalanx_compose_step_seconds_count{route=\"r\",step=\"c\"}", 1.0),
+        (
+            "phalanx_compose_requests_total{route=\"r\",outcome=\"incomplete\"}",
+            1.0,
+        ),
+        (
+            "phalanx_compose_steps_total{route=\"r\",step=\"a\",outcome=\"ok\"}",
+            1.0,
+        ),
+        (
+            "phalanx_compose_steps_total{route=\"r\",step=\"b\",outcome=\"failed\"}",
+            1.0,
+        ),
+        (
+            "phalanx_compose_steps_total{route=\"r\",step=\"d\",outcome=\"skipped\"}",
+            1.0,
+        ),
+        (
+            "phalanx_compose_step_seconds_count{route=\"r\",step=\"c\"}",
+            1.0,
+        ),
     ] {
         assert_eq!(gateway.metric(metric), Some(value), "{metric}");
     }
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let line: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
-    let fields = ["step", "upstream", "outcome", "reason", "status", "requests", "bytes", "retries"];
+    let fields = [
+        "step", "upstream", "outcome", "reason", "status", "requests", "bytes", "retries",
+    ];
     let steps: Vec<Vec<&Value>> = line["steps"]
         .as_array()
         .unwrap()
@@ -408,9 +514,15 @@ async fn the_access_log_and_the_metrics_name_each_step() {
 
 #[tokio::test]
 async fn a_composition_that_leads_to_itself_ends() {
-    let gateway = compose(&[("u", unused_address())], json!({"steps": {"a": {"upstream": "u"}}}));
+    let gateway = compose(
+        &[("u", unused_address())],
+        json!({"steps": {"a": {"upstream": "u"}}}),
+    );
     let itself = json!({"targets": [{"address": gateway.inner.address().to_string()}]});
-    let config = with(&gateway.config.borrow().clone(), &[(Kind::Upstream, "u", itself)]);
+    let config = with(
+        &gateway.config.borrow().clone(),
+        &[(Kind::Upstream, "u", itself)],
+    );
     let revision = config.revision;
     gateway.config.send_replace(Arc::new(config));
     let installed = gateway.inner.installed();
@@ -421,7 +533,11 @@ async fn a_composition_that_leads_to_itself_ends() {
 #[tokio::test]
 async fn policies_change_the_requests_and_responses_of_a_step() {
     let target = Origin::with_response(|request| {
-        json_response(if request.head.contains(" /short") { "[]" } else { "{\"items\":[1.0,2]}" })
+        json_response(if request.head.contains(" /short") {
+            "[]"
+        } else {
+            "{\"items\":[1.0,2]}"
+        })
     })
     .await;
     let policy = json!({
@@ -437,15 +553,22 @@ async fn policies_change_the_requests_and_responses_of_a_step() {
         "upstream": "u", "method": "POST", "safe": true, "path": "/x", "query": {"a": "1"}, "body": "{'id': 7}",
         "headers": {"host": "inner"}, "policies": ["p"],
     });
-    let short =
-        json!({"upstream": "u", "path": "/short", "after": ["a"], "optional": true, "policies": ["p"]});
+    let short = json!({"upstream": "u", "path": "/short", "after": ["a"], "optional": true, "policies": ["p"]});
     let plain = json!({"upstream": "u", "path": "/plain", "after": ["b"], "pick": ["items"]});
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": target.address.to_string()}]}),
+            ),
             (Kind::Policy, "p", policy),
-            (Kind::Route, "r", json!({"compose": {"steps": {"a": changed, "b": short, "c": plain}}})),
+            (
+                Kind::Route,
+                "r",
+                json!({"compose": {"steps": {"a": changed, "b": short, "c": plain}}}),
+            ),
         ],
     );
     let response = gateway.send(GET).await;
@@ -453,10 +576,20 @@ async fn policies_change_the_requests_and_responses_of_a_step() {
         response.ends_with("{\"a\":{\"first\":1.0,\"n\":2},\"b\":null,\"c\":{\"items\":[1.0,2]}}"),
         "{response}"
     );
-    assert_eq!(header(&response, "incomplete-parts"), Some("b;reason=policy"));
+    assert_eq!(
+        header(&response, "incomplete-parts"),
+        Some("b;reason=policy")
+    );
     let got = target.requests.lock().unwrap()[0].clone();
-    assert!(got.head.starts_with("POST /x?a=1&v=2 HTTP/1.1\r\n"), "{}", got.head);
-    assert_eq!((header(&got.head, "x-query"), &*got.body), (Some("1"), "{\"id\":7,\"from\":\"inner\"}"));
+    assert!(
+        got.head.starts_with("POST /x?a=1&v=2 HTTP/1.1\r\n"),
+        "{}",
+        got.head
+    );
+    assert_eq!(
+        (header(&got.head, "x-query"), &*got.body),
+        (Some("1"), "{\"id\":7,\"from\":\"inner\"}")
+    );
     let answers = "phalanx_policy_requests_total{policy=\"p\",outcome=\"refused\"}";
     assert_eq!(gateway.metric(answers), Some(1.0));
 }
@@ -464,7 +597,12 @@ async fn policies_change_the_requests_and_responses_of_a_step() {
 #[tokio::test]
 async fn a_step_chooses_its_host_and_accepted_types() {
     let target = Origin::with_response(|request| {
-        let path = request.head.split(' ').nth(1).unwrap_or_default().to_owned();
+        let path = request
+            .head
+            .split(' ')
+            .nth(1)
+            .unwrap_or_default()
+            .to_owned();
         json_response(&format!("{{\"path\":\"{path}\"}}"))
     })
     .await;
@@ -473,10 +611,19 @@ async fn a_step_chooses_its_host_and_accepted_types() {
         json!({"steps": {"a": {"upstream": "u", "path": "/x", "headers": {"host": "inner", "accept": "text/plain"}}}}),
     );
     let response = gateway.send(GET).await;
-    assert!(response.ends_with("{\"a\":{\"path\":\"/x\"}}"), "{response}");
+    assert!(
+        response.ends_with("{\"a\":{\"path\":\"/x\"}}"),
+        "{response}"
+    );
     let head = target.last().head;
-    assert_eq!((header(&head, "host"), header(&head, "accept")), (Some("inner"), Some("text/plain")));
-    assert_eq!((header(&head, "via"), header(&head, "x-forwarded-host")), (Some("1.1 phalanx"), Some("a")));
+    assert_eq!(
+        (header(&head, "host"), header(&head, "accept")),
+        (Some("inner"), Some("text/plain"))
+    );
+    assert_eq!(
+        (header(&head, "via"), header(&head, "x-forwarded-host")),
+        (Some("1.1 phalanx"), Some("a"))
+    );
 }
 
 #[tokio::test]
@@ -494,11 +641,14 @@ paths:
       responses: {"200": {description: done}}
 "#;
     let target = Origin::with_response(|request| {
-        json_response(if request.head.contains(" /users/1 ") { "{\"name\":\"Ann\"}" } else { "{}" })
+        json_response(if request.head.contains(" /users/1 ") {
+            "{\"name\":\"Ann\"}"
+        } else {
+            "{}"
+        })
     })
     .await;
-    let step =
-        |path: &str| json!({"upstream": "u", "path": path, "optional": true, "policies": ["contract"]});
+    let step = |path: &str| json!({"upstream": "u", "path": path, "optional": true, "policies": ["contract"]});
     let post = |body: &str| {
         json!({"upstream": "u", "method": "POST", "safe": true, "path": "/orders", "body": body, "optional": true,
             "policies": ["contract"]})
@@ -507,13 +657,22 @@ paths:
         "a": step("/users/1"), "b": step("/users/2"), "c": step("/users/ann"), "d": step("/unknown"),
         "e": post("{'item': 1}"), "f": post("{'other': 1}"),
     });
-    let files = gateway_proxy::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let files =
+        gateway_proxy::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let gateway = start(
         settings(),
         &[
             (Kind::Schema, "shop", serde_json::to_value(files).unwrap()),
-            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
-            (Kind::Policy, "contract", json!({"type": "validate", "schema": "shop", "responses": true})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": target.address.to_string()}]}),
+            ),
+            (
+                Kind::Policy,
+                "contract",
+                json!({"type": "validate", "schema": "shop", "responses": true}),
+            ),
             (Kind::Route, "r", json!({"compose": {"steps": steps}})),
         ],
     );
@@ -531,19 +690,33 @@ paths:
 async fn a_long_expression_charges_its_memory() {
     let origin = Origin::with_response(|_| "HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
     let respond = json!({"body": "body.a.map(i, body.b + 'x').size()"});
-    let compose = json!({"steps": {"s": {"upstream": "u", "path": "/"}}, "respond": respond, "max": "1MiB"});
+    let compose =
+        json!({"steps": {"s": {"upstream": "u", "path": "/"}}, "respond": respond, "max": "1MiB"});
     let objects = [
-        (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": origin.address.to_string()}]}),
+        ),
         (Kind::Route, "r", json!({"compose": compose})),
     ];
-    for (memory, copies, status) in [(256 << 20, 20, 200), (2 << 20, 20, 503), (256 << 20, 200, 400)] {
+    for (memory, copies, status) in [
+        (256 << 20, 20, 200),
+        (2 << 20, 20, 503),
+        (256 << 20, 200, 400),
+    ] {
         let mut settings = settings();
         settings.limits.body_memory = memory;
         let gateway = start(settings, &objects);
         let mut client = gateway.client().await;
         let body = json!({"a": vec![0; copies], "b": "b".repeat(100_000)}).to_string();
         let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json";
-        client.write(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())).await;
+        client
+            .write(format!(
+                "{head}\r\nContent-Length: {}\r\n\r\n{body}",
+                body.len()
+            ))
+            .await;
         assert_eq!(client.response().await.status, status, "{memory} {copies}");
     }
 }

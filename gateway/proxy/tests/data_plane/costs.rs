@@ -8,8 +8,8 @@ use gateway_proxy::{AccessLog, Destination, Gateway};
 use http::Response;
 use model::{Config, Kind};
 use policy::{
-    BodyError, BodyFilter, BuildContext, BuildResult, Catalog, CostReport, Exchange, Policy, PolicyType,
-    Refusal, ResponseBody, ResponseFacts, ResponseHook, Stage, Verdict,
+    BodyError, BodyFilter, BuildContext, BuildResult, Catalog, CostReport, Exchange, Policy,
+    PolicyType, Refusal, ResponseBody, ResponseFacts, ResponseHook, Stage, Verdict,
 };
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -36,7 +36,9 @@ impl PolicyType for Metered {
     type Spec = Map<String, Value>;
 
     fn build(spec: Self::Spec, _: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(Self { is_buffered: spec["buffered"] == true }))
+        Ok(Arc::new(Self {
+            is_buffered: spec["buffered"] == true,
+        }))
     }
 }
 
@@ -44,7 +46,11 @@ impl Policy for Metered {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let report = exchange.hooks.claim_cost().unwrap();
         assert!(exchange.hooks.claim_cost().is_none());
-        exchange.hooks.on_response(Meter { report, cost: 100, is_buffered: self.is_buffered });
+        exchange.hooks.on_response(Meter {
+            report,
+            cost: 100,
+            is_buffered: self.is_buffered,
+        });
         Ok(Verdict::Pass)
     }
 }
@@ -91,11 +97,18 @@ enum Leaves {
 }
 
 /// Sends a request. Returns the client unless it has left.
-async fn send(gateway: &Gateway, origin: &Origin, is_http2: bool, leaves: Leaves) -> Option<Client> {
+async fn send(
+    gateway: &Gateway,
+    origin: &Origin,
+    is_http2: bool,
+    leaves: Leaves,
+) -> Option<Client> {
     let mut client = Client::connect(gateway.address()).await;
     if is_http2 {
         frames::greet(&mut client.0).await;
-        client.write(frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET"))).await;
+        client
+            .write(frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET")))
+            .await;
     } else {
         client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     }
@@ -103,7 +116,12 @@ async fn send(gateway: &Gateway, origin: &Origin, is_http2: bool, leaves: Leaves
         Leaves::Never => return Some(client),
         Leaves::BeforeResponse => wait_until(|| origin.count() > 0).await,
         Leaves::WithinBody if is_http2 => {
-            while with_timeout(frames::next(&mut client.0)).await.unwrap().kind != DATA {}
+            while with_timeout(frames::next(&mut client.0))
+                .await
+                .unwrap()
+                .kind
+                != DATA
+            {}
         }
         Leaves::WithinBody => {
             client.head().await;
@@ -114,23 +132,44 @@ async fn send(gateway: &Gateway, origin: &Origin, is_http2: bool, leaves: Leaves
 }
 
 /// Checks the cost of a request over HTTP/1.1 and over HTTP/2.
-async fn check(response: &'static str, timeout: Value, is_buffered: bool, leaves: Leaves, cost: u64) {
+async fn check(
+    response: &'static str,
+    timeout: Value,
+    is_buffered: bool,
+    leaves: Leaves,
+    cost: u64,
+) {
     for is_http2 in [false, true] {
         let origin = Origin::with_response(move |_| response.to_owned()).await;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("access.log");
         let ((sender, batches), mut settings) = (sync_channel(8), settings());
         settings.traffic = Some(sender);
-        settings.access_log = Some(AccessLog { to: Destination::File(path.clone()), json: true });
+        settings.access_log = Some(AccessLog {
+            to: Destination::File(path.clone()),
+            json: true,
+        });
         settings.options.http2_plain = true;
-        let upstream = json!({"targets": [{"address": origin.address.to_string()}], "timeout": timeout});
+        let upstream =
+            json!({"targets": [{"address": origin.address.to_string()}], "timeout": timeout});
         let objects = [
             (Kind::Upstream, "u", upstream),
-            (Kind::Policy, "p", json!({"type": "metered", "buffered": is_buffered})),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+            (
+                Kind::Policy,
+                "p",
+                json!({"type": "metered", "buffered": is_buffered}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["p"]}),
+            ),
         ];
         let (_config, receiver) = watch::channel(Arc::new(with(&Config::default(), &objects)));
-        let (catalog, registry) = (Catalog::default().with::<Metered>(), gateway_proxy::Registry::new());
+        let (catalog, registry) = (
+            Catalog::default().with::<Metered>(),
+            gateway_proxy::Registry::new(),
+        );
         let gateway = Gateway::start(settings, catalog, receiver, &registry).unwrap();
         let _client = send(&gateway, &origin, is_http2, leaves).await;
 
@@ -140,11 +179,17 @@ async fn check(response: &'static str, timeout: Value, is_buffered: bool, leaves
         assert_eq!(line["cost"], cost, "HTTP/2: {is_http2}, {line}");
         let mut counts = traffic::Counts::default();
         wait_until(|| {
-            batches.try_iter().for_each(|batch| counts.add_batch(&batch));
+            batches
+                .try_iter()
+                .for_each(|batch| counts.add_batch(&batch));
             counts.route("r").is_some()
         })
         .await;
-        assert_eq!(counts.route("r").unwrap().tally.cost, cost, "HTTP/2: {is_http2}, {line}");
+        assert_eq!(
+            counts.route("r").unwrap().tally.cost,
+            cost,
+            "HTTP/2: {is_http2}, {line}"
+        );
     }
 }
 
@@ -164,6 +209,20 @@ async fn the_cost_is_recorded_if_the_client_leaves() {
 
 #[tokio::test]
 async fn the_cost_is_recorded_after_a_timeout() {
-    check(PART_OF_HEAD, json!({"request": "100ms"}), false, Leaves::Never, 100).await;
-    check(PART_OF_BODY, json!({"idle": "500ms"}), false, Leaves::Never, 102).await;
+    check(
+        PART_OF_HEAD,
+        json!({"request": "100ms"}),
+        false,
+        Leaves::Never,
+        100,
+    )
+    .await;
+    check(
+        PART_OF_BODY,
+        json!({"idle": "500ms"}),
+        false,
+        Leaves::Never,
+        102,
+    )
+    .await;
 }

@@ -35,7 +35,10 @@ impl Test {
         upstream["targets"] = json!([{"address": listener.local_addr().unwrap().to_string()}]);
         let mut settings = settings();
         settings.limits.stall_timeout = stall_timeout;
-        Self { gateway: start_with_upstream(settings, upstream), listener }
+        Self {
+            gateway: start_with_upstream(settings, upstream),
+            listener,
+        }
     }
 
     async fn with_upstream(upstream: Value) -> Self {
@@ -46,7 +49,9 @@ impl Test {
     async fn request(&self, request: &str) -> (Client, Client) {
         let mut client = self.gateway.client().await;
         client.write(request).await;
-        let mut target = Client(BufReader::new(with_timeout(self.listener.accept()).await.unwrap().0));
+        let mut target = Client(BufReader::new(
+            with_timeout(self.listener.accept()).await.unwrap().0,
+        ));
         target.head().await;
         (client, target)
     }
@@ -55,7 +60,10 @@ impl Test {
     async fn exchange(&self, request: &str, response: &str) -> (Client, Client) {
         let (mut client, mut target) = self.request(request).await;
         target.write(response).await;
-        assert_eq!(client.line().await.trim_end(), response.lines().next().unwrap());
+        assert_eq!(
+            client.line().await.trim_end(),
+            response.lines().next().unwrap()
+        );
         client.head().await;
         (client, target)
     }
@@ -64,11 +72,18 @@ impl Test {
     async fn tunnel(&self) -> (Client, Client) {
         let upgrade = "Connection: upgrade\r\nUpgrade: tcp\r\n\r\n";
         let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}");
-        self.exchange(&request, &format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}")).await
+        self.exchange(
+            &request,
+            &format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}"),
+        )
+        .await
     }
 
     async fn wait_for_stalls(&self, count: f64) {
-        let stalls = || self.gateway.metric("phalanx_client_limits_total{limit=\"stall_timeout\"}");
+        let stalls = || {
+            self.gateway
+                .metric("phalanx_client_limits_total{limit=\"stall_timeout\"}")
+        };
         wait_until(|| stalls() == Some(count)).await;
     }
 }
@@ -93,13 +108,17 @@ async fn an_upload_resets_the_idle_timeout() {
     let test = Test::with_upstream(json!({"timeout": {"idle": LIMIT_TEXT}})).await;
     let (mut client, mut target) = test.exchange(ENDLESS_POST, ENDLESS_OK).await;
     let (mut silent, _its_target) = test.exchange(ENDLESS_POST, ENDLESS_OK).await;
-    repeat_until(silent.rest(), async || pass_byte(&mut client, &mut target).await).await;
+    repeat_until(silent.rest(), async || {
+        pass_byte(&mut client, &mut target).await
+    })
+    .await;
     pass_byte(&mut target, &mut client).await;
 }
 
 #[tokio::test]
 async fn an_upload_to_an_http2_target_resets_the_idle_timeout() {
-    let test = Test::with_upstream(json!({"protocol": "http2", "timeout": {"idle": LIMIT_TEXT}})).await;
+    let test =
+        Test::with_upstream(json!({"protocol": "http2", "timeout": {"idle": LIMIT_TEXT}})).await;
     let (mut client, mut silent) = (test.gateway.client().await, test.gateway.client().await);
     // END_HEADERS, and `:status: 200` from the static table of HPACK.
     let (flags, ok) = (4, [0x88]);
@@ -129,7 +148,10 @@ async fn a_response_resets_the_stall_timeout_of_the_upload() {
     let test = Test::start(LIMIT, json!({})).await;
     let (mut client, mut target) = test.exchange(ENDLESS_POST, ENDLESS_OK).await;
     let (mut silent, _its_target) = test.exchange(ENDLESS_POST, ENDLESS_OK).await;
-    repeat_until(silent.rest(), async || pass_byte(&mut target, &mut client).await).await;
+    repeat_until(silent.rest(), async || {
+        pass_byte(&mut target, &mut client).await
+    })
+    .await;
     pass_byte(&mut client, &mut target).await;
 }
 
@@ -151,12 +173,17 @@ async fn a_target_that_reads_more_slowly_than_the_client_sends_does_not_time_out
         };
         repeat_until(silent.head(), read).await;
     }
-    assert!(reader.try_read(&mut part).is_err(), "the client has got a response");
+    assert!(
+        reader.try_read(&mut part).is_err(),
+        "the client has got a response"
+    );
 }
 
 /// True if the connection ends with a reset.
 async fn is_reset(side: &mut Client) -> bool {
-    with_timeout(tokio::io::copy(&mut side.0, &mut tokio::io::sink())).await.is_err()
+    with_timeout(tokio::io::copy(&mut side.0, &mut tokio::io::sink()))
+        .await
+        .is_err()
 }
 
 #[tokio::test]
@@ -169,7 +196,10 @@ async fn a_half_closed_tunnel_ends_unless_data_flows() {
     let (mut first, mut second) = (test.tunnel().await, test.tunnel().await);
     first.0.0.shutdown().await.unwrap();
     second.1.0.shutdown().await.unwrap();
-    repeat_until(test.wait_for_stalls(2.0), async || pass_byte(&mut target, &mut client).await).await;
+    repeat_until(test.wait_for_stalls(2.0), async || {
+        pass_byte(&mut target, &mut client).await
+    })
+    .await;
     assert!(is_reset(&mut first.0).await && is_reset(&mut second.1).await);
     // A tunnel that is only silent has no time limit.
     pass_byte(&mut open, &mut open_target).await;
@@ -182,7 +212,11 @@ async fn a_tunnel_ends_if_one_side_does_not_read() {
     for is_client_sending in [false, true] {
         let test = Test::start(Duration::from_millis(100), json!({})).await;
         let (client, target) = test.tunnel().await;
-        let (mut sender, mut receiver) = if is_client_sending { (client, target) } else { (target, client) };
+        let (mut sender, mut receiver) = if is_client_sending {
+            (client, target)
+        } else {
+            (target, client)
+        };
         let block = vec![b'x'; 1 << 16];
         with_timeout(async { while sender.0.write_all(&block).await.is_ok() {} }).await;
         test.wait_for_stalls(1.0).await;
@@ -195,8 +229,14 @@ async fn a_tunnel_passes_a_reset_on() {
     let test = Test::with_upstream(json!({})).await;
     for is_client_failing in [false, true] {
         let (client, target) = test.tunnel().await;
-        let (failing, mut other) = if is_client_failing { (client, target) } else { (target, client) };
-        socket2::SockRef::from(failing.0.get_ref()).set_linger(Some(Duration::ZERO)).unwrap();
+        let (failing, mut other) = if is_client_failing {
+            (client, target)
+        } else {
+            (target, client)
+        };
+        socket2::SockRef::from(failing.0.get_ref())
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
         drop(failing);
         assert!(is_reset(&mut other).await, "{is_client_failing}");
     }

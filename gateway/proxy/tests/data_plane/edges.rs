@@ -4,7 +4,8 @@
 use crate::support::{
     Client, Origin, TestGateway,
     frames::{self, DATA, END_HEADERS, END_STREAM, HEADERS, fields, frame},
-    header, ok, settings, start, start_with_target, start_with_upstream, status, wait_until, with_timeout,
+    header, ok, settings, start, start_with_target, start_with_upstream, status, wait_until,
+    with_timeout,
 };
 use model::Kind;
 use serde_json::json;
@@ -24,12 +25,21 @@ async fn gateway_and_listener() -> (TestGateway, TcpListener) {
 }
 
 async fn accept(listener: &TcpListener) -> Client {
-    Client(BufReader::new(with_timeout(listener.accept()).await.unwrap().0))
+    Client(BufReader::new(
+        with_timeout(listener.accept()).await.unwrap().0,
+    ))
 }
 
 /// Starts a gateway with a route that responds itself.
 fn gateway_with_own_response() -> TestGateway {
-    start(settings(), &[(Kind::Route, "r", json!({"respond": {"status": 200, "body": "mine"}}))])
+    start(
+        settings(),
+        &[(
+            Kind::Route,
+            "r",
+            json!({"respond": {"status": 200, "body": "mine"}}),
+        )],
+    )
 }
 
 #[tokio::test]
@@ -45,7 +55,11 @@ async fn any_method_can_have_a_body() {
             .await;
         assert_eq!(client.response().await.status, 200, "{method}");
         assert_eq!(origin.last().body, "3\r\nabc\r\n0\r\n\r\n", "{method}");
-        client.write(format!("{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc")).await;
+        client
+            .write(format!(
+                "{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc"
+            ))
+            .await;
         assert_eq!(client.response().await.status, 200, "{method}");
         assert_eq!(origin.last().body, "abc", "{method}");
     }
@@ -74,9 +88,17 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
     let by_header = json!([{"path": {"exact": "/a"}, "headers": {"x-beta": {"present": true}}}]);
     gateway
         .put(&[
-            (Kind::Upstream, "a", json!({"targets": [{"address": origin.address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "a",
+                json!({"targets": [{"address": origin.address.to_string()}]}),
+            ),
             (Kind::Policy, "may", rules),
-            (Kind::Route, "beta", json!({"match": by_header, "respond": {"status": 403}})),
+            (
+                Kind::Route,
+                "beta",
+                json!({"match": by_header, "respond": {"status": 403}}),
+            ),
             (
                 Kind::Route,
                 "a",
@@ -99,11 +121,15 @@ async fn an_early_error_response_ends_the_upload() {
         let (gateway, listener) = gateway_and_listener().await;
         let mut client = gateway.client().await;
         client
-            .write(format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\nbegin"))
+            .write(format!(
+                "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\nbegin"
+            ))
             .await;
         let mut origin = accept(&listener).await;
         origin.head().await;
-        origin.write("HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nbig").await;
+        origin
+            .write("HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nbig")
+            .await;
         let kept = if closes { None } else { Some(origin) };
         let response = client.response().await;
         assert_eq!((response.status, response.body.as_str()), (413, "big"));
@@ -142,15 +168,28 @@ async fn gateway_with_silent_target() -> (TestGateway, TcpListener) {
 async fn a_target_that_does_not_read_the_body_times_out() {
     let (gateway, _listener) = gateway_with_silent_target().await;
     let mut client = gateway.client().await;
-    client.write(format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\n"
+        ))
+        .await;
     let (from, mut to) = client.0.into_inner().into_split();
     let sending = tokio::spawn(async move {
         let block = vec![b'x'; 1 << 16];
         while to.write_all(&block).await.is_ok() {}
     });
     let mut response = String::new();
-    with_timeout(tokio::io::AsyncReadExt::read_to_string(&mut { from }, &mut response)).await.unwrap();
-    assert_eq!((status(&response), header(&response, "connection")), ("504", Some("close")), "{response}");
+    with_timeout(tokio::io::AsyncReadExt::read_to_string(
+        &mut { from },
+        &mut response,
+    ))
+    .await
+    .unwrap();
+    assert_eq!(
+        (status(&response), header(&response, "connection")),
+        ("504", Some("close")),
+        "{response}"
+    );
     sending.abort();
 }
 
@@ -158,7 +197,9 @@ async fn a_target_that_does_not_read_the_body_times_out() {
 async fn a_pause_of_the_client_is_no_timeout_of_the_target() {
     let (gateway, listener) = gateway_with_silent_target().await;
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n01234").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n01234")
+        .await;
     let mut origin = accept(&listener).await;
     origin.head().await;
     // Four requests of another client time out one after another, which takes much longer than one
@@ -182,7 +223,11 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
     settings.options.http2_plain = true;
     let gateway = start_with_upstream(settings, upstream);
     // The body is complete, but END_STREAM comes in a separate frame, or never.
-    for (length, body, ends) in [("5", "hello", true), ("5", "hello", false), ("0", "", false)] {
+    for (length, body, ends) in [
+        ("5", "hello", true),
+        ("5", "hello", false),
+        ("0", "", false),
+    ] {
         let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
         frames::greet(&mut client).await;
         let head = fields(&[
@@ -210,7 +255,11 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
             }
         };
         // `:status` from the static table of HPACK, and 504 in Huffman code.
-        assert_eq!(response.payload[..5], [0x48, 0x83, 108, 13, 127], "{length} {ends}: {response:?}");
+        assert_eq!(
+            response.payload[..5],
+            [0x48, 0x83, 108, 13, 127],
+            "{length} {ends}: {response:?}"
+        );
     }
 }
 
@@ -218,7 +267,9 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
 async fn an_upload_can_continue_after_an_early_response() {
     let (gateway, listener) = gateway_and_listener().await;
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n01234").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n01234")
+        .await;
     let mut origin = accept(&listener).await;
     origin.head().await;
     origin.write(ok("early")).await;
@@ -243,12 +294,17 @@ async fn an_upload_can_continue_after_an_early_response() {
 async fn an_upload_can_continue_after_an_early_response_with_connection_close() {
     let (gateway, listener) = gateway_and_listener().await;
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 10\r\n\r\n01234").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 10\r\n\r\n01234")
+        .await;
     let mut origin = accept(&listener).await;
     origin.head().await;
     origin.write(ok("early")).await;
     let response = client.response().await;
-    assert_eq!((response.body.as_str(), header(&response.head, "connection")), ("early", Some("close")));
+    assert_eq!(
+        (response.body.as_str(), header(&response.head, "connection")),
+        ("early", Some("close"))
+    );
     client.write("56789").await;
     origin.exact("0123456789").await;
     assert_eq!(client.rest().await, "");
@@ -259,11 +315,19 @@ async fn an_unread_small_body_keeps_the_connection() {
     let gateway = gateway_with_own_response();
     let mut client = gateway.client().await;
     for turn in 0..3 {
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n").await;
+        client
+            .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n")
+            .await;
         let response = client.response().await;
-        assert_eq!((response.status, header(&response.head, "connection")), (200, None), "{turn}");
+        assert_eq!(
+            (response.status, header(&response.head, "connection")),
+            (200, None),
+            "{turn}"
+        );
         client.write("0123456789").await;
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n").await;
+        client
+            .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
+            .await;
         assert_eq!(client.response().await.body, "mine");
         client.write("3\r\nabc\r\n0\r\n\r\n").await;
     }
@@ -273,9 +337,16 @@ async fn an_unread_small_body_keeps_the_connection() {
 async fn an_unread_large_body_closes_the_connection() {
     let gateway = gateway_with_own_response();
     let mut client = gateway.client().await;
-    client.write(format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {MANY_BYTES}\r\n\r\n"
+        ))
+        .await;
     let response = client.response().await;
-    assert_eq!((response.body.as_str(), header(&response.head, "connection")), ("mine", Some("close")));
+    assert_eq!(
+        (response.body.as_str(), header(&response.head, "connection")),
+        ("mine", Some("close"))
+    );
     assert_eq!(client.rest().await, "");
 }
 
@@ -286,7 +357,10 @@ async fn a_final_response_instead_of_100_closes_the_connection() {
     let head = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 37\r\n\r\n";
     client.write(head).await;
     let response = client.response().await;
-    assert_eq!((response.body.as_str(), header(&response.head, "connection")), ("mine", Some("close")));
+    assert_eq!(
+        (response.body.as_str(), header(&response.head, "connection")),
+        ("mine", Some("close"))
+    );
     // The client's next bytes could be the body or the next request. They must not be treated as
     // either.
     let _ = client.0.get_mut().write_all(GET.as_bytes()).await;
@@ -300,7 +374,9 @@ async fn responses_without_a_body_get_no_body_headers() {
         match line.split(' ').nth(1) {
             Some("/204-length") => "HTTP/1.1 204 No Content\r\nContent-Length: 0\r\n\r\n",
             Some("/204-chunked") => "HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n",
-            Some("/304") => "HTTP/1.1 304 Not Modified\r\nContent-Length: 10\r\nETag: \"x\"\r\n\r\n",
+            Some("/304") => {
+                "HTTP/1.1 304 Not Modified\r\nContent-Length: 10\r\nETag: \"x\"\r\n\r\n"
+            }
             Some("/head-chunked") => "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n",
             Some("/205") => "HTTP/1.1 205 Reset Content\r\nContent-Length: 0\r\n\r\n",
             _ => "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nlast",
@@ -318,7 +394,9 @@ async fn responses_without_a_body_get_no_body_headers() {
         ("HEAD", "/304", "304"),
         ("GET", "/205", "205"),
     ] {
-        client.write(format!("{method} {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+        client
+            .write(format!("{method} {path} HTTP/1.1\r\nHost: a\r\n\r\n"))
+            .await;
         let head = client.head().await;
         assert_eq!(status(&head), want, "{path}: {head}");
         if want == "204" {
@@ -336,7 +414,10 @@ async fn responses_without_a_body_get_no_body_headers() {
 #[tokio::test]
 async fn an_unexpected_100_is_ignored() {
     let origin = Origin::with_response(|_| {
-        format!("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 100\r\nX: y\r\n\r\n{}", ok("final"))
+        format!(
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 100\r\nX: y\r\n\r\n{}",
+            ok("final")
+        )
     })
     .await;
     let gateway = start_with_target(origin.address);
@@ -350,10 +431,15 @@ async fn an_unexpected_100_is_ignored() {
 #[tokio::test]
 async fn responses_with_204_and_304_have_no_content_length() {
     for status in [204, 304] {
-        let gateway = start(settings(), &[(Kind::Route, "r", json!({"respond": {"status": status}}))]);
+        let gateway = start(
+            settings(),
+            &[(Kind::Route, "r", json!({"respond": {"status": status}}))],
+        );
         let mut client = gateway.client().await;
         for method in ["HEAD", "GET"] {
-            client.write(format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+            client
+                .write(format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\n"))
+                .await;
             let response = client.response().await;
             // RFC 9110, section 8.6.
             assert_eq!(
@@ -369,8 +455,14 @@ async fn responses_with_204_and_304_have_no_content_length() {
 async fn an_incomplete_response_body_is_recognizable() {
     for (response, want) in [
         ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf", "half"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n", "4\r\nhalf\r\n"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\nzz", "4\r\nhalf\r\n"),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
+            "4\r\nhalf\r\n",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\nzz",
+            "4\r\nhalf\r\n",
+        ),
     ] {
         let (gateway, listener) = gateway_and_listener().await;
         let mut client = gateway.client().await;
@@ -393,7 +485,9 @@ async fn an_incomplete_response_body_resets_http_1_0_connections() {
         client.write("GET / HTTP/1.0\r\nHost: a\r\n\r\n").await;
         let mut origin = accept(&listener).await;
         origin.head().await;
-        origin.write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n").await;
+        origin
+            .write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n")
+            .await;
         client.head().await;
         client.exact("half").await;
         origin.write(rest).await;
@@ -425,9 +519,15 @@ async fn a_body_without_length_is_forwarded_completely() {
         client.write(GET).await;
         let mut origin = accept(&listener).await;
         origin.head().await;
-        origin.write(format!("HTTP/{version} 200 OK\r\n\r\nhello")).await;
+        origin
+            .write(format!("HTTP/{version} 200 OK\r\n\r\nhello"))
+            .await;
         let head = client.head().await;
-        assert_eq!(header(&head, "transfer-encoding"), Some("chunked"), "{head}");
+        assert_eq!(
+            header(&head, "transfer-encoding"),
+            Some("chunked"),
+            "{head}"
+        );
         client.exact("5\r\nhello\r\n").await;
         drop(origin);
         client.exact("0\r\n\r\n").await;
@@ -446,7 +546,9 @@ async fn unrequested_responses_of_a_target_are_discarded() {
     client.write(GET).await;
     let mut origin = accept(&listener).await;
     origin.head().await;
-    origin.write(format!("{}{}", ok("asked"), ok("unasked"))).await;
+    origin
+        .write(format!("{}{}", ok("asked"), ok("unasked")))
+        .await;
     assert_eq!(client.response().await.body, "asked");
     assert_eq!(origin.rest().await, "");
     client.write(GET).await;
@@ -462,9 +564,11 @@ async fn a_disconnect_of_the_client_cancels_the_request() {
     // The client disconnects while the target has not responded, during the response, and during
     // the upload.
     let upload = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nhalf";
-    for (request, response) in
-        [(GET, ""), (GET, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf"), (upload, "")]
-    {
+    for (request, response) in [
+        (GET, ""),
+        (GET, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf"),
+        (upload, ""),
+    ] {
         let (gateway, listener) = gateway_and_listener().await;
         let mut client = gateway.client().await;
         client.write(request).await;
@@ -492,7 +596,9 @@ async fn pipelined_requests_are_answered_in_order() {
     let mut client = gateway.client().await;
     let mut all = String::new();
     for number in 0..50 {
-        all.push_str(&format!("POST /{number} HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"));
+        all.push_str(&format!(
+            "POST /{number} HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"
+        ));
         all.push_str(&format!("GET /{number} HTTP/1.1\r\nHost: a\r\n\r\n\r\n"));
     }
     client.write(all).await;
@@ -508,7 +614,9 @@ async fn http_1_0_clients_can_use_keep_alive() {
     let gateway = start_with_target(origin.address);
     let mut client = gateway.client().await;
     for _ in 0..2 {
-        client.write("GET / HTTP/1.0\r\nHost: a\r\nConnection: keep-alive\r\n\r\n").await;
+        client
+            .write("GET / HTTP/1.0\r\nHost: a\r\nConnection: keep-alive\r\n\r\n")
+            .await;
         let response = client.response().await;
         assert_eq!(
             (response.body.as_str(), header(&response.head, "connection")),
@@ -527,14 +635,19 @@ async fn data_before_the_101_prevents_the_upgrade() {
     let mut origin = accept(&listener).await;
     origin.head().await;
     origin
-        .write("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
+        .write(
+            "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n",
+        )
         .await;
     let response = client.rest().await;
     assert_eq!(status(&response), "400", "{response}");
     assert_eq!(origin.rest().await, "");
     assert_eq!(gateway.metric("phalanx_tunnels_total"), Some(0.0));
     wait_until(|| gateway.metric("phalanx_requests_total{class=\"4xx\"}") == Some(1.0)).await;
-    assert_eq!(gateway.metric("phalanx_refusals_total{reason=\"invalid\",code=\"invalid\"}"), Some(1.0));
+    assert_eq!(
+        gateway.metric("phalanx_refusals_total{reason=\"invalid\",code=\"invalid\"}"),
+        Some(1.0)
+    );
 }
 
 #[tokio::test]
@@ -549,7 +662,10 @@ async fn forwarding_loops_are_detected() {
     );
     let mut installed = gateway.inner.installed();
     gateway.config.send_replace(config.clone().into());
-    installed.wait_for(|installed| installed.revision == config.revision).await.unwrap();
+    installed
+        .wait_for(|installed| installed.revision == config.revision)
+        .await
+        .unwrap();
     let mut client = gateway.client().await;
     client.write(GET).await;
     let response = client.response().await;
@@ -590,18 +706,32 @@ async fn invalid_responses_result_in_502_and_do_not_affect_later_requests() {
 #[tokio::test]
 async fn max_forwards_is_respected() {
     let origin = Origin::with_body("hello").await;
-    let gateway =
-        start_with_upstream(settings(), json!({"targets": [{"address": origin.address.to_string()}]}));
+    let gateway = start_with_upstream(
+        settings(),
+        json!({"targets": [{"address": origin.address.to_string()}]}),
+    );
     let mut client = gateway.client().await;
-    for (method, hops, want) in
-        [("OPTIONS", "5", Some("4")), ("GET", "5", Some("5")), ("OPTIONS", "x", Some("x"))]
-    {
-        client.write(format!("{method} / HTTP/1.1\r\nHost: a\r\nMax-Forwards: {hops}\r\n\r\n")).await;
+    for (method, hops, want) in [
+        ("OPTIONS", "5", Some("4")),
+        ("GET", "5", Some("5")),
+        ("OPTIONS", "x", Some("x")),
+    ] {
+        client
+            .write(format!(
+                "{method} / HTTP/1.1\r\nHost: a\r\nMax-Forwards: {hops}\r\n\r\n"
+            ))
+            .await;
         assert_eq!(client.response().await.status, 200);
-        assert_eq!(header(&origin.last().head, "max-forwards"), want, "{method} {hops}");
+        assert_eq!(
+            header(&origin.last().head, "max-forwards"),
+            want,
+            "{method} {hops}"
+        );
     }
     let count = origin.count();
-    client.write("OPTIONS / HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n").await;
+    client
+        .write("OPTIONS / HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n")
+        .await;
     assert_eq!(client.response().await.status, 200);
     assert_eq!(origin.count(), count);
 }

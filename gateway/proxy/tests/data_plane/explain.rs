@@ -36,32 +36,59 @@ async fn explain_with(
     headers: &[(&str, &str)],
     config: Option<Config>,
 ) -> Explanation {
-    let host = headers.iter().find(|(name, _)| *name == "host").map_or("a", |(_, host)| host);
+    let host = headers
+        .iter()
+        .find(|(name, _)| *name == "host")
+        .map_or("a", |(_, host)| host);
     let request = ExplainRequest {
         method: "GET".into(),
         url: format!("http://{host}/x"),
-        headers: headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+        headers: headers
+            .iter()
+            .map(|(name, value)| ((*name).into(), (*value).into()))
+            .collect(),
         ..ExplainRequest::default()
     };
-    gateway.inner.explain(request, config, model::cluster::Role::Operator).await.unwrap().unwrap()
+    gateway
+        .inner
+        .explain(request, config, model::cluster::Role::Operator)
+        .await
+        .unwrap()
+        .unwrap()
 }
 
 /// Explains the decision of the first policy about a request, and compares it with a real request.
 async fn first(gateway: &TestGateway, headers: &[(&str, &str)]) -> ExplainedPolicy {
     let policy = explain(gateway, headers).await.policies.swap_remove(0);
-    let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let lines: String = headers
+        .iter()
+        .map(|(name, value)| format!("{name}: {value}\r\n"))
+        .collect();
     let mut client = gateway.client().await;
-    client.write(format!("GET /x HTTP/1.1\r\nHost: a\r\n{lines}\r\n")).await;
-    assert_eq!(client.response().await.status, policy.status.unwrap_or(200), "{policy:?}");
+    client
+        .write(format!("GET /x HTTP/1.1\r\nHost: a\r\n{lines}\r\n"))
+        .await;
+    assert_eq!(
+        client.response().await.status,
+        policy.status.unwrap_or(200),
+        "{policy:?}"
+    );
     policy
 }
 
 fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs()
 }
 
 fn respond(policies: &[&str]) -> (Kind, &'static str, Value) {
-    (Kind::Route, "r", json!({"respond": {"status": 200}, "policies": policies}))
+    (
+        Kind::Route,
+        "r",
+        json!({"respond": {"status": 200}, "policies": policies}),
+    )
 }
 
 #[tokio::test]
@@ -84,8 +111,7 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
             respond(&["login"]),
         ],
     );
-    let good =
-        json!({"iss": "https://idp", "aud": "shop-api", "exp": now_s() + 600, "sub": "ann", "azp": "acme"});
+    let good = json!({"iss": "https://idp", "aud": "shop-api", "exp": now_s() + 600, "sub": "ann", "azp": "acme"});
     let with_claim = |name: &str, value: Value| {
         let mut claims = good.clone();
         claims[name] = value;
@@ -97,36 +123,92 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
         format!("{}.{}.AAAA", encode(&head), encode(&good))
     };
     for (token, reason, why) in [
-        (signed("exp", json!(now_s() - 330)), "token_expired", "the token has expired 5 min ago"),
+        (
+            signed("exp", json!(now_s() - 330)),
+            "token_expired",
+            "the token has expired 5 min ago",
+        ),
         (signed("exp", Value::Null), "token_malformed", ""),
-        (signed("nbf", json!(now_s() + 7_300)), "token_too_early", "the token becomes valid in 2 h"),
+        (
+            signed("nbf", json!(now_s() + 7_300)),
+            "token_too_early",
+            "the token becomes valid in 2 h",
+        ),
         (
             signed("aud", json!(["x", "y"])),
             "token_audience",
             "is `x` and `y`, and the policy accepts `shop-api`",
         ),
-        (signed("aud", json!([])), "token_audience", "its audience is missing"),
+        (
+            signed("aud", json!([])),
+            "token_audience",
+            "its audience is missing",
+        ),
         (
             signed("iss", json!("https://other")),
             "token_issuer",
             "is `https://other`, and the policy accepts `https://idp`",
         ),
-        (signed("azp", json!("nobody")), "consumer_unknown", "no consumer has the name or alias `nobody`"),
-        (signed("azp", json!(["a"])), "consumer_unknown", "`consumer` gives no text"),
-        (signed("azp", json!("closed")), "consumer_disabled", "the consumer `closed` is disabled"),
-        (signed("sub", json!("eve")), "token_revoked", "a revocation refuses the token"),
-        (signed("cnf", json!({"jkt": "AA"})), "token_binding", "bound to a key"),
-        (sign(&key, "old", &good), "token_key_unknown", "the issuer has no key `old`"),
-        (sign(&new_key(), "k", &good), "token_signature", "the key `k` (`kid`) has not signed this token"),
-        (unsigned(json!({"alg": "none"})), "token_unsupported", "algorithm `none`"),
-        (unsigned(json!({"alg": "HS256"})), "token_unsupported", "algorithm `HS256`"),
+        (
+            signed("azp", json!("nobody")),
+            "consumer_unknown",
+            "no consumer has the name or alias `nobody`",
+        ),
+        (
+            signed("azp", json!(["a"])),
+            "consumer_unknown",
+            "`consumer` gives no text",
+        ),
+        (
+            signed("azp", json!("closed")),
+            "consumer_disabled",
+            "the consumer `closed` is disabled",
+        ),
+        (
+            signed("sub", json!("eve")),
+            "token_revoked",
+            "a revocation refuses the token",
+        ),
+        (
+            signed("cnf", json!({"jkt": "AA"})),
+            "token_binding",
+            "bound to a key",
+        ),
+        (
+            sign(&key, "old", &good),
+            "token_key_unknown",
+            "the issuer has no key `old`",
+        ),
+        (
+            sign(&new_key(), "k", &good),
+            "token_signature",
+            "the key `k` (`kid`) has not signed this token",
+        ),
+        (
+            unsigned(json!({"alg": "none"})),
+            "token_unsupported",
+            "algorithm `none`",
+        ),
+        (
+            unsigned(json!({"alg": "HS256"})),
+            "token_unsupported",
+            "algorithm `HS256`",
+        ),
         (
             unsigned(json!({"alg": "ES256", "typ": "logout+jwt"})),
             "token_unsupported",
             "its type is `logout+jwt`",
         ),
-        (unsigned(json!({"alg": "ES256", "crit": ["x"]})), "token_unsupported", "its head has `crit`"),
-        ("opaque".to_owned(), "token_malformed", "the text is no JSON Web Token"),
+        (
+            unsigned(json!({"alg": "ES256", "crit": ["x"]})),
+            "token_unsupported",
+            "its head has `crit`",
+        ),
+        (
+            "opaque".to_owned(),
+            "token_malformed",
+            "the text is no JSON Web Token",
+        ),
     ] {
         let policy = first(&gateway, &[("authorization", &format!("Bearer {token}"))]).await;
         assert_eq!(
@@ -138,23 +220,51 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
         assert!(!policy.why.unwrap().contains(&token));
     }
     let missing = first(&gateway, &[]).await;
-    assert_eq!(missing.why.unwrap(), "the request has no access token in `Authorization: Bearer`");
+    assert_eq!(
+        missing.why.unwrap(),
+        "the request has no access token in `Authorization: Bearer`"
+    );
     let without_scheme = first(&gateway, &[("authorization", "eyJ")]).await;
-    assert!(without_scheme.why.unwrap().ends_with("does not begin with `Bearer`"));
+    assert!(
+        without_scheme
+            .why
+            .unwrap()
+            .ends_with("does not begin with `Bearer`")
+    );
 
-    let accepted = first(&gateway, &[("authorization", &format!("Bearer {}", sign(&key, "k", &good)))]).await;
-    assert_eq!((accepted.result, accepted.why), (PolicyResult::Passes, None));
+    let accepted = first(
+        &gateway,
+        &[(
+            "authorization",
+            &format!("Bearer {}", sign(&key, "k", &good)),
+        )],
+    )
+    .await;
+    assert_eq!(
+        (accepted.result, accepted.why),
+        (PolicyResult::Passes, None)
+    );
     let caller = accepted.caller.unwrap();
     assert_eq!(caller.consumer, Some(Name::new("acme").unwrap()));
-    assert_eq!((caller.subject.as_deref(), caller.issuer.as_deref()), (Some("ann"), Some("https://idp")));
+    assert_eq!(
+        (caller.subject.as_deref(), caller.issuer.as_deref()),
+        (Some("ann"), Some("https://idp"))
+    );
 }
 
 #[tokio::test]
 async fn a_sentence_says_why_an_api_key_is_not_accepted() {
     let issued = |seed: u8| key::generate(&[seed; 40]).unwrap();
     let stored = |consumer: &str, seed: u8, expires_at_s: u64| {
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &PEPPER), issued(seed).as_bytes());
-        let digest: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let tag = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, &PEPPER),
+            issued(seed).as_bytes(),
+        );
+        let digest: String = tag
+            .as_ref()
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         json!({"consumer": consumer, "digest": digest, "hint": "abcd", "issued_at_s": 1, "expires_at_s": expires_at_s})
     };
     let mut config = with(
@@ -166,9 +276,17 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
             (Kind::Key, "k1", stored("acme", 1, 99_999_999_999)),
             (Kind::Key, "k2", stored("acme", 2, now_s() - 86_400)),
             (Kind::Key, "k3", stored("other", 3, 99_999_999_999)),
-            (Kind::Policy, "keys", json!({"type": "api-key", "allow": {"groups": ["gold"]}})),
+            (
+                Kind::Policy,
+                "keys",
+                json!({"type": "api-key", "allow": {"groups": ["gold"]}}),
+            ),
             (Kind::Policy, "names", json!({"type": "basic"})),
-            (Kind::Policy, "any", json!({"type": "any-of", "policies": ["keys", "names"]})),
+            (
+                Kind::Policy,
+                "any",
+                json!({"type": "any-of", "policies": ["keys", "names"]}),
+            ),
             respond(&["any"]),
         ],
     );
@@ -176,8 +294,16 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
     let gateway = start_config(settings(), config);
     let basic = |text: &str| format!("Basic {}", STANDARD.encode(text));
     for (name, value, why) in [
-        ("x-api-key", issued(2), "`keys` decides: the API key `k2` has expired 24 h ago"),
-        ("x-api-key", issued(3), "`allow` names neither the consumer `other` nor one of its groups"),
+        (
+            "x-api-key",
+            issued(2),
+            "`keys` decides: the API key `k2` has expired 24 h ago",
+        ),
+        (
+            "x-api-key",
+            issued(3),
+            "`allow` names neither the consumer `other` nor one of its groups",
+        ),
         ("x-api-key", issued(4), "the config has no such API key"),
         ("x-api-key", issued(4)[..30].to_owned(), "it has a typo"),
         (
@@ -185,15 +311,26 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
             basic(&format!("acme:{}", issued(3))),
             "belongs to the consumer `other`, not to `acme`",
         ),
-        ("authorization", basic("acme"), "`names` decides: the text behind `Basic` is not NAME:KEY"),
-        ("x-other", "a".to_owned(), "has no credential in the header `x-api-key` or `Authorization: Basic`"),
+        (
+            "authorization",
+            basic("acme"),
+            "`names` decides: the text behind `Basic` is not NAME:KEY",
+        ),
+        (
+            "x-other",
+            "a".to_owned(),
+            "has no credential in the header `x-api-key` or `Authorization: Basic`",
+        ),
     ] {
         let policy = first(&gateway, &[(name, &value)]).await;
         assert!(policy.why.as_ref().unwrap().contains(why), "{policy:?}");
     }
     let policy = first(&gateway, &[("x-api-key", &issued(1))]).await;
     let caller = policy.caller.unwrap();
-    assert_eq!((caller.key, caller.groups), (Name::new("k1").ok(), vec![Name::new("gold").unwrap()]));
+    assert_eq!(
+        (caller.key, caller.groups),
+        (Name::new("k1").ok(), vec![Name::new("gold").unwrap()])
+    );
     assert_eq!(policy.why.as_deref(), Some("`keys` decides"));
 }
 
@@ -233,44 +370,86 @@ async fn a_sentence_says_which_rule_decides() {
     ] {
         assert!(why.contains(part), "{why}");
     }
-    assert_eq!(first(&gateway, &[("x-tier", "good")]).await.why.unwrap(), "`allow[5]` accepts it");
-    assert_eq!(first(&gateway, &[("x-tier", "bad")]).await.why.unwrap(), "`deny[0]` refuses it");
-    let twice = first(&gateway, &[("x-tier", "good"), ("x-tier", "bad")]).await.why.unwrap();
-    assert!(twice.starts_with("`deny[0]` refuses it, because the header `x-tier` is ambiguous"), "{twice}");
+    assert_eq!(
+        first(&gateway, &[("x-tier", "good")]).await.why.unwrap(),
+        "`allow[5]` accepts it"
+    );
+    assert_eq!(
+        first(&gateway, &[("x-tier", "bad")]).await.why.unwrap(),
+        "`deny[0]` refuses it"
+    );
+    let twice = first(&gateway, &[("x-tier", "good"), ("x-tier", "bad")])
+        .await
+        .why
+        .unwrap();
+    assert!(
+        twice.starts_with("`deny[0]` refuses it, because the header `x-tier` is ambiguous"),
+        "{twice}"
+    );
     // An expression that fails refuses the request.
     let failed = first(&gateway, &[]).await.why.unwrap();
-    assert!(failed.starts_with("`deny[0]` refuses it, because `when` has failed: "), "{failed}");
+    assert!(
+        failed.starts_with("`deny[0]` refuses it, because `when` has failed: "),
+        "{failed}"
+    );
 }
 
 /// Explains a POST request for a viewer, and returns the decision of the first policy.
-async fn first_with_body(gateway: &TestGateway, headers: &[(&str, &str)], body: &str) -> ExplainedPolicy {
+async fn first_with_body(
+    gateway: &TestGateway,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> ExplainedPolicy {
     let request = ExplainRequest {
         method: "POST".into(),
         url: "http://a/x".into(),
-        headers: headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+        headers: headers
+            .iter()
+            .map(|(name, value)| ((*name).into(), (*value).into()))
+            .collect(),
         body: body.to_owned(),
         ..ExplainRequest::default()
     };
-    let explaining = gateway.inner.explain(request, None, model::cluster::Role::Viewer);
+    let explaining = gateway
+        .inner
+        .explain(request, None, model::cluster::Role::Viewer);
     explaining.await.unwrap().unwrap().policies.swap_remove(0)
 }
 
 #[tokio::test]
 async fn rules_about_the_body_are_explained_without_their_values() {
     let rules = json!({"type": "authorize", "deny": [{"when": "body.tool in ['delete', 'hush']"}]});
-    let gateway = start(settings(), &[(Kind::Policy, "may", rules), respond(&["may"])]);
+    let gateway = start(
+        settings(),
+        &[(Kind::Policy, "may", rules), respond(&["may"])],
+    );
     // A helper thread parses a body of this size.
     let large = json!({"tool": "delete", "padding": "a".repeat(100_000)}).to_string();
     for (body, result, why) in [
-        (r#"{"tool": "list"}"#, PolicyResult::Passes, "no rule of `deny` matches"),
-        (r#"{"tool": "delete"}"#, PolicyResult::Refuses, "`deny[0]` refuses it"),
-        (large.as_str(), PolicyResult::Refuses, "`deny[0]` refuses it"),
+        (
+            r#"{"tool": "list"}"#,
+            PolicyResult::Passes,
+            "no rule of `deny` matches",
+        ),
+        (
+            r#"{"tool": "delete"}"#,
+            PolicyResult::Refuses,
+            "`deny[0]` refuses it",
+        ),
+        (
+            large.as_str(),
+            PolicyResult::Refuses,
+            "`deny[0]` refuses it",
+        ),
         ("{}", PolicyResult::Refuses, "`when` has failed"),
         ("{", PolicyResult::Refuses, "The body is not valid JSON"),
     ] {
         let policy = first_with_body(&gateway, &[], body).await;
         let text = policy.why.as_deref().unwrap();
-        assert!(policy.result == result && text.contains(why) && !text.contains("hush"), "{policy:?}");
+        assert!(
+            policy.result == result && text.contains(why) && !text.contains("hush"),
+            "{policy:?}"
+        );
     }
 }
 
@@ -280,7 +459,11 @@ async fn the_signature_of_a_body_is_checked() {
         settings(),
         &[
             (Kind::Secret, "hook", json!({"value": "hush"})),
-            (Kind::Policy, "signed", json!({"type": "signature", "format": "github", "secrets": ["hook"]})),
+            (
+                Kind::Policy,
+                "signed",
+                json!({"type": "signature", "format": "github", "secrets": ["hook"]}),
+            ),
             respond(&["signed"]),
         ],
     );
@@ -289,7 +472,10 @@ async fn the_signature_of_a_body_is_checked() {
     for (body, reason) in [("{}", None), ("[]", Some("signature_wrong"))] {
         let policy = first_with_body(&gateway, &[("x-hub-signature-256", &signature)], body).await;
         assert_eq!(
-            (policy.result == PolicyResult::Passes, policy.reason.as_deref()),
+            (
+                policy.result == PolicyResult::Passes,
+                policy.reason.as_deref()
+            ),
             (reason.is_none(), reason)
         );
     }
@@ -298,11 +484,20 @@ async fn the_signature_of_a_body_is_checked() {
 #[tokio::test]
 async fn the_firewall_explains_its_findings_in_a_body_and_logs_none() {
     let body = json!({"q": "<script>alert(1)</script>"}).to_string();
-    for (shadow, result) in [(false, PolicyResult::Refuses), (true, PolicyResult::WouldRefuse)] {
+    for (shadow, result) in [
+        (false, PolicyResult::Refuses),
+        (true, PolicyResult::WouldRefuse),
+    ] {
         let waf = json!({"type": "waf", "shadow": shadow});
-        let gateway = start(settings(), &[(Kind::Policy, "shield", waf), respond(&["shield"])]);
+        let gateway = start(
+            settings(),
+            &[(Kind::Policy, "shield", waf), respond(&["shield"])],
+        );
         let policy = first_with_body(&gateway, &[], &body).await;
-        assert!(policy.result == result && policy.why.as_ref().unwrap().contains(" in ARGS"), "{policy:?}");
+        assert!(
+            policy.result == result && policy.why.as_ref().unwrap().contains(" in ARGS"),
+            "{policy:?}"
+        );
         assert!(gateway.attacks().explain("explain").is_empty());
     }
 }
@@ -315,16 +510,40 @@ async fn nothing_is_counted_and_no_target_gets_a_request() {
         settings(),
         &[
             (Kind::Upstream, "u", to_target),
-            (Kind::Policy, "sso", json!({"type": "forward-auth", "upstream": "u", "path": "/auth"})),
-            (Kind::Policy, "soon", json!({"type": "api-key", "shadow": true})),
-            (Kind::Policy, "may", json!({"type": "authorize", "allow": [{"scopes": ["read"]}]})),
-            (Kind::Policy, "few", json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1h"}})),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["sso", "soon", "may", "few"]})),
+            (
+                Kind::Policy,
+                "sso",
+                json!({"type": "forward-auth", "upstream": "u", "path": "/auth"}),
+            ),
+            (
+                Kind::Policy,
+                "soon",
+                json!({"type": "api-key", "shadow": true}),
+            ),
+            (
+                Kind::Policy,
+                "may",
+                json!({"type": "authorize", "allow": [{"scopes": ["read"]}]}),
+            ),
+            (
+                Kind::Policy,
+                "few",
+                json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1h"}}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["sso", "soon", "may", "few"]}),
+            ),
         ],
     );
     for _ in 0..2 {
         let explanation = explain(&gateway, &[]).await;
-        let found: Vec<_> = explanation.policies.iter().map(|one| (one.name.as_str(), one.result)).collect();
+        let found: Vec<_> = explanation
+            .policies
+            .iter()
+            .map(|one| (one.name.as_str(), one.result))
+            .collect();
         let want = [
             ("soon", PolicyResult::WouldRefuse),
             ("sso", PolicyResult::NotChecked),
@@ -333,12 +552,17 @@ async fn nothing_is_counted_and_no_target_gets_a_request() {
         ];
         assert_eq!(found, want);
         let may = explanation.policies[2].why.as_ref().unwrap();
-        assert!(may.ends_with("`sso` was not checked, and may find another caller"), "{may}");
+        assert!(
+            may.ends_with("`sso` was not checked, and may find another caller"),
+            "{may}"
+        );
     }
     assert_eq!(target.count(), 0);
     for policy in ["soon", "may"] {
         for outcome in ["admitted", "refused", "would_refuse"] {
-            let line = format!("phalanx_policy_requests_total{{policy=\"{policy}\",outcome=\"{outcome}\"}}");
+            let line = format!(
+                "phalanx_policy_requests_total{{policy=\"{policy}\",outcome=\"{outcome}\"}}"
+            );
             assert_eq!(gateway.metric(&line), Some(0.0), "{line}");
         }
     }
@@ -349,12 +573,21 @@ async fn a_provider_that_no_policy_uses_yet_can_be_tried() {
     let provider = Provider::start().await;
     let gateway = start(settings(), &[respond(&[])]);
     let policy = json!({"type": "jwt", "issuer": provider.issuer(), "audience": ["shop-api"]});
-    let config =
-        with(&gateway.config.borrow().clone(), &[(Kind::Policy, "login", policy), respond(&["login"])]);
+    let config = with(
+        &gateway.config.borrow().clone(),
+        &[(Kind::Policy, "login", policy), respond(&["login"])],
+    );
     let token = format!("Bearer {}", provider.token("k1", "ann"));
     let explanation = explain_with(&gateway, &[("authorization", &token)], Some(config)).await;
-    assert_eq!(explanation.policies[0].result, PolicyResult::Passes, "{explanation:?}");
-    assert!(explain(&gateway, &[]).await.policies.is_empty(), "the gateway uses its own config");
+    assert_eq!(
+        explanation.policies[0].result,
+        PolicyResult::Passes,
+        "{explanation:?}"
+    );
+    assert!(
+        explain(&gateway, &[]).await.policies.is_empty(),
+        "the gateway uses its own config"
+    );
 }
 
 #[tokio::test]
@@ -363,10 +596,19 @@ async fn an_identity_provider_that_does_not_answer_is_not_waited_for() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let issuer = format!("http://{}", listener.local_addr().unwrap());
     let policy = json!({"type": "jwt", "issuer": issuer, "audience": ["shop"]});
-    let gateway = start(settings(), &[(Kind::Policy, "login", policy), respond(&["login"])]);
+    let gateway = start(
+        settings(),
+        &[(Kind::Policy, "login", policy), respond(&["login"])],
+    );
     let claims = json!({"iss": issuer, "aud": "shop", "exp": now_s() + 600});
     let token = format!("Bearer {}", sign(&new_key(), "k", &claims));
-    let policy = explain(&gateway, &[("authorization", &token)]).await.policies.swap_remove(0);
+    let policy = explain(&gateway, &[("authorization", &token)])
+        .await
+        .policies
+        .swap_remove(0);
     assert_eq!(policy.result, PolicyResult::NotChecked);
-    assert_eq!(policy.why.unwrap(), "the identity provider has not answered within 2 s");
+    assert_eq!(
+        policy.why.unwrap(),
+        "the identity provider has not answered within 2 s"
+    );
 }

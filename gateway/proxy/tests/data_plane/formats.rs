@@ -6,11 +6,17 @@ use serde_json::{Value, json};
 
 fn with_policy(origin: &Origin, policy: Value, route: Value) -> TestGateway {
     let mut spec = json!({"upstream": "u", "policies": ["p"]});
-    spec.as_object_mut().unwrap().extend(route.as_object().unwrap().clone());
+    spec.as_object_mut()
+        .unwrap()
+        .extend(route.as_object().unwrap().clone());
     let targets = json!({"targets": [{"address": origin.address.to_string()}]});
     start(
         settings(),
-        &[(Kind::Upstream, "u", targets), (Kind::Policy, "p", policy), (Kind::Route, "r", spec)],
+        &[
+            (Kind::Upstream, "u", targets),
+            (Kind::Policy, "p", policy),
+            (Kind::Route, "r", spec),
+        ],
     )
 }
 
@@ -22,13 +28,17 @@ fn response(status: &str, kind: &str, body: &str) -> String {
 }
 
 fn post(headers: &str, body: &[u8]) -> Vec<u8> {
-    let head = format!("POST /a HTTP/1.1\r\nHost: a\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
+    let head = format!(
+        "POST /a HTTP/1.1\r\nHost: a\r\n{headers}Content-Length: {}\r\n\r\n",
+        body.len()
+    );
     [head.as_bytes(), body].concat()
 }
 
 #[tokio::test]
 async fn partners_can_send_xml_to_a_json_service() {
-    let origin = Origin::with_response(|got| response("200 OK", "application/json", &got.body)).await;
+    let origin =
+        Origin::with_response(|got| response("200 OK", "application/json", &got.body)).await;
     let policy = json!({
         "type": "transform",
         "request": {"to": "json", "xml": {"lists": ["item"], "numbers": ["item.count"]}},
@@ -47,7 +57,9 @@ async fn partners_can_send_xml_to_a_json_service() {
             "<order><item><count>2</count></item><note>é</note></order>",
         ),
     ] {
-        client.write(post(&format!("Content-Type: text/xml\r\n{accept}"), xml)).await;
+        client
+            .write(post(&format!("Content-Type: text/xml\r\n{accept}"), xml))
+            .await;
         let answer = client.response().await;
         assert_eq!(answer.status, 200, "{}", answer.body);
         assert!(answer.body.ends_with(expected), "{}", answer.body);
@@ -55,16 +67,33 @@ async fn partners_can_send_xml_to_a_json_service() {
         assert_eq!(header(&answer.head, "vary"), Some("accept"));
         tags.push(header(&answer.head, "etag").unwrap().to_owned());
         let got = origin.last();
-        assert_eq!((&*got.body, header(&got.head, "content-type")), (body, Some("application/json")));
+        assert_eq!(
+            (&*got.body, header(&got.head, "content-type")),
+            (body, Some("application/json"))
+        );
     }
     assert_ne!(tags[0], tags[1], "the formats are different versions");
 
-    client.write(post("Content-Type: application/x-www-form-urlencoded\r\n", b"note=x&item=1")).await;
+    client
+        .write(post(
+            "Content-Type: application/x-www-form-urlencoded\r\n",
+            b"note=x&item=1",
+        ))
+        .await;
     assert_eq!(client.response().await.body, r#"{"note":"x","item":"1"}"#);
-    client.write(post("Content-Type: application/xml\r\n", b"<!DOCTYPE a><a/>")).await;
+    client
+        .write(post(
+            "Content-Type: application/xml\r\n",
+            b"<!DOCTYPE a><a/>",
+        ))
+        .await;
     let refused = client.response().await;
     assert_eq!(refused.status, 400);
-    assert!(refused.body.contains("not valid XML: it has a DTD"), "{}", refused.body);
+    assert!(
+        refused.body.contains("not valid XML: it has a DTD"),
+        "{}",
+        refused.body
+    );
 }
 
 fn envelope(body: &str) -> String {
@@ -108,34 +137,79 @@ async fn a_soap_service_is_a_json_api() {
         "request": {"body": "{'n:ToWords': {'n:number': request.query.number}}"},
         "response": {"body": "{'words': body['n:ToWordsResponse']['n:words']}"},
     });
-    let gateway = with_policy(&origin, policy, json!({"request": {"path": {"full": "/service"}}}));
+    let gateway = with_policy(
+        &origin,
+        policy,
+        json!({"request": {"path": {"full": "/service"}}}),
+    );
     let mut client = gateway.client().await;
-    client.write("GET /words?number=7 HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    client
+        .write("GET /words?number=7 HTTP/1.1\r\nHost: a\r\n\r\n")
+        .await;
     let answer = client.response().await;
-    assert_eq!((answer.status, &*answer.body), (200, r#"{"words":"seven"}"#));
-    assert_eq!(header(&answer.head, "content-type"), Some("application/json"));
+    assert_eq!(
+        (answer.status, &*answer.body),
+        (200, r#"{"words":"seven"}"#)
+    );
+    assert_eq!(
+        header(&answer.head, "content-type"),
+        Some("application/json")
+    );
     let got = origin.last();
-    assert!(got.head.starts_with("POST /service HTTP/1.1\r\n"), "{}", got.head);
     assert!(
-        got.body.contains("<soap:Body><n:ToWords><n:number>7</n:number></n:ToWords></soap:Body>"),
+        got.head.starts_with("POST /service HTTP/1.1\r\n"),
+        "{}",
+        got.head
+    );
+    assert!(
+        got.body
+            .contains("<soap:Body><n:ToWords><n:number>7</n:number></n:ToWords></soap:Body>"),
         "{}",
         got.body
     );
-    assert_eq!(header(&got.head, "soapaction"), Some("\"urn:numbers/ToWords\""));
-    assert_eq!(header(&got.head, "content-type"), Some("text/xml; charset=utf-8"));
-    assert_eq!(header(&got.head, "content-length"), Some(&*got.body.len().to_string()));
-    for (number, status, text) in
-        [("x", 400, "No number"), ("8", 502, "soap_fault"), ("9", 502, "transform_failed")]
-    {
-        client.write(format!("GET /words?number={number} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+    assert_eq!(
+        header(&got.head, "soapaction"),
+        Some("\"urn:numbers/ToWords\"")
+    );
+    assert_eq!(
+        header(&got.head, "content-type"),
+        Some("text/xml; charset=utf-8")
+    );
+    assert_eq!(
+        header(&got.head, "content-length"),
+        Some(&*got.body.len().to_string())
+    );
+    for (number, status, text) in [
+        ("x", 400, "No number"),
+        ("8", 502, "soap_fault"),
+        ("9", 502, "transform_failed"),
+    ] {
+        client
+            .write(format!(
+                "GET /words?number={number} HTTP/1.1\r\nHost: a\r\n\r\n"
+            ))
+            .await;
         let answer = client.response().await;
         assert_eq!(answer.status, status, "{}", answer.body);
         assert!(answer.body.contains(text), "{}", answer.body);
-        assert!(header(&answer.head, "content-type").unwrap().starts_with("application/problem+json"));
+        assert!(
+            header(&answer.head, "content-type")
+                .unwrap()
+                .starts_with("application/problem+json")
+        );
     }
-    client.write("GET /words?number=y HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    client
+        .write("GET /words?number=y HTTP/1.1\r\nHost: a\r\n\r\n")
+        .await;
     let answer = client.response().await;
-    assert!(answer.status == 400 && !answer.body.contains("fault_detail"), "large details are left out");
+    assert!(
+        answer.status == 400 && !answer.body.contains("fault_detail"),
+        "large details are left out"
+    );
     client.write("GET /words HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert_eq!(client.response().await.status, 400, "the parameter is missing");
+    assert_eq!(
+        client.response().await.status,
+        400,
+        "the parameter is missing"
+    );
 }

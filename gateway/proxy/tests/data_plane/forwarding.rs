@@ -9,7 +9,8 @@ use tokio::{
 };
 
 use crate::support::{
-    Client, Origin, TestGateway, header, ok, settings, start, start_with_target, start_with_upstream, status,
+    Client, Origin, TestGateway, header, ok, settings, start, start_with_target,
+    start_with_upstream, status,
     tls::{self, Ca, TlsOrigin},
     with_timeout,
 };
@@ -23,7 +24,9 @@ async fn listen() -> (TestGateway, TcpListener) {
 }
 
 async fn accept(listener: &TcpListener) -> Client {
-    Client(BufReader::new(with_timeout(listener.accept()).await.unwrap().0))
+    Client(BufReader::new(
+        with_timeout(listener.accept()).await.unwrap().0,
+    ))
 }
 
 /// As `docker exec` and `docker attach` do it.
@@ -31,16 +34,24 @@ async fn accept(listener: &TcpListener) -> Client {
 async fn requests_with_any_method_and_body_can_upgrade() {
     for (framing, body, received) in [
         ("Content-Length: 2\r\n", "{}", "{}"),
-        ("Transfer-Encoding: chunked\r\n", "2\r\n{}\r\n0\r\n\r\n", "2\r\n{}\r\n0\r\n\r\n"),
+        (
+            "Transfer-Encoding: chunked\r\n",
+            "2\r\n{}\r\n0\r\n\r\n",
+            "2\r\n{}\r\n0\r\n\r\n",
+        ),
         ("", "", ""),
     ] {
         let (gateway, listener) = listen().await;
         let mut client = gateway.client().await;
-        let head = "POST /exec/1/start HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n";
+        let head =
+            "POST /exec/1/start HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n";
         client.write(format!("{head}{framing}\r\n{body}")).await;
         let mut target = accept(&listener).await;
         let head = target.head().await;
-        assert_eq!((header(&head, "upgrade"), header(&head, "connection")), (Some("tcp"), Some("upgrade")));
+        assert_eq!(
+            (header(&head, "upgrade"), header(&head, "connection")),
+            (Some("tcp"), Some("upgrade"))
+        );
         target.exact(received).await;
         target.write(format!("{SWITCH}$ ")).await;
         assert!(client.head().await.starts_with("HTTP/1.1 101"));
@@ -75,7 +86,10 @@ async fn a_request_without_a_host_gets_that_of_the_target() {
     let gateway = start_with_target(origin.address);
     let response = gateway.send("GET /health HTTP/1.0\r\n\r\n").await;
     assert!(response.ends_with("fine"), "{response}");
-    assert_eq!(header(&origin.last().head, "host"), Some(&*origin.address.to_string()));
+    assert_eq!(
+        header(&origin.last().head, "host"),
+        Some(&*origin.address.to_string())
+    );
 }
 
 #[tokio::test]
@@ -106,7 +120,10 @@ async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
     let (gateway, listener) = listen().await;
     for (request, response) in [
         (GET, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"),
-        ("GET / HTTP/1.0\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"),
+        (
+            "GET / HTTP/1.0\r\n\r\n",
+            "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
+        ),
         (
             GET,
             "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
@@ -121,7 +138,10 @@ async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
         client.exact("HTTP/1.1 ").await;
         target.write(response).await;
         let rest = client.rest().await;
-        assert!(rest.ends_with("hello") && !rest.starts_with("HTTP"), "{rest:?}");
+        assert!(
+            rest.ends_with("hello") && !rest.starts_with("HTTP"),
+            "{rest:?}"
+        );
         assert_eq!(rest.matches("200 OK").count(), 1, "{rest:?}");
     }
     // A client that has left is noticed at once, although it looked the same at first.
@@ -146,11 +166,16 @@ async fn a_client_that_has_closed_its_sending_side_gets_the_responses_to_all_req
         let mut target = accept(&listener).await;
         target.head().await;
         target
-            .write(format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"))
+            .write(format!(
+                "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"
+            ))
             .await;
     }
     let rest = client.rest().await;
-    assert!(rest.contains("oneHTTP/1.1 200 OK") && rest.ends_with("two"), "{rest:?}");
+    assert!(
+        rest.contains("oneHTTP/1.1 200 OK") && rest.ends_with("two"),
+        "{rest:?}"
+    );
 }
 
 /// Sends GET requests until one gets a new connection to the target. Returns how many it took.
@@ -186,9 +211,14 @@ async fn the_gateway_closes_idle_connections_before_the_target_does() {
     for (keep_alive, requests) in [("30s", 2), ("0s", 1)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let upstream = json!({"targets": [{"address": address}], "timeout": {"keep_alive": keep_alive}});
+        let upstream =
+            json!({"targets": [{"address": address}], "timeout": {"keep_alive": keep_alive}});
         let gateway = start_with_upstream(settings(), upstream);
-        assert_eq!(requests_on_one_connection(&gateway, &listener).await, requests, "{keep_alive}");
+        assert_eq!(
+            requests_on_one_connection(&gateway, &listener).await,
+            requests,
+            "{keep_alive}"
+        );
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -207,9 +237,10 @@ async fn the_gateway_closes_idle_connections_before_the_target_does() {
 async fn the_status_does_not_depend_on_a_random_backoff() {
     // A retry that the time doesn't allow ends with a timeout, unless the target has asked for the wait.
     for (header, total, expected) in [("", "100ms", "504"), ("Retry-After: 9\r\n", "8s", "500")] {
-        let origin =
-            Origin::with_response(move |_| format!("HTTP/1.1 500 Oops\r\n{header}Content-Length: 0\r\n\r\n"))
-                .await;
+        let origin = Origin::with_response(move |_| {
+            format!("HTTP/1.1 500 Oops\r\n{header}Content-Length: 0\r\n\r\n")
+        })
+        .await;
         let upstream = json!({
             "targets": [{"address": origin.address.to_string()}],
             "timeout": {"request": total},
@@ -217,7 +248,10 @@ async fn the_status_does_not_depend_on_a_random_backoff() {
         });
         let gateway = start_with_upstream(settings(), upstream);
         for _ in 0..3 {
-            assert_eq!(status(&gateway.send("GET / HTTP/1.0\r\n\r\n").await), expected);
+            assert_eq!(
+                status(&gateway.send("GET / HTTP/1.0\r\n\r\n").await),
+                expected
+            );
         }
     }
 }
@@ -241,7 +275,11 @@ async fn a_request_that_was_sent_on_a_broken_connection_counts_as_an_attempt() {
     let mut second = accept(&listener).await;
     second.head().await;
     drop(second);
-    assert_eq!(client.response().await.status, 502, "there is no third attempt");
+    assert_eq!(
+        client.response().await.status,
+        502,
+        "there is no third attempt"
+    );
 }
 
 #[tokio::test]
@@ -254,13 +292,20 @@ async fn clients_are_told_that_the_node_will_stop() {
     let mut client = gateway.client().await;
     client.write(GET).await;
     assert_eq!(header(&client.response().await.head, "connection"), None);
-    let stream = tokio::net::TcpStream::connect(gateway.inner.address()).await.unwrap();
+    let stream = tokio::net::TcpStream::connect(gateway.inner.address())
+        .await
+        .unwrap();
     let io = hyper_util::rt::TokioIo::new(stream);
     let handshake = hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), io);
     let (mut http2, connection) = with_timeout(handshake).await.unwrap();
     let connection = tokio::spawn(connection);
     let request = || crate::client::get("http://a.example/");
-    assert_eq!(crate::client::read_response(http2.send_request(request())).await.1, "hello");
+    assert_eq!(
+        crate::client::read_response(http2.send_request(request()))
+            .await
+            .1,
+        "hello"
+    );
 
     gateway.inner.announce_end();
     // A GOAWAY ends the connection, because it has no requests.
@@ -268,11 +313,18 @@ async fn clients_are_told_that_the_node_will_stop() {
     let is_closing = |head: &str| header(head, "connection") == Some("close");
     client.write(GET).await;
     let response = client.response().await;
-    assert!(is_closing(&response.head) && response.body == "hello", "{}", response.head);
+    assert!(
+        is_closing(&response.head) && response.body == "hello",
+        "{}",
+        response.head
+    );
     assert_eq!(client.rest().await, "");
     let mut late = gateway.client().await;
     late.write(GET).await;
-    assert!(is_closing(&late.response().await.head), "new connections are told as well");
+    assert!(
+        is_closing(&late.response().await.head),
+        "new connections are told as well"
+    );
 }
 
 #[tokio::test]
@@ -292,8 +344,14 @@ async fn a_self_signed_certificate_can_be_trusted() {
         );
     let origin = TlsOrigin::start(config.unwrap()).await;
     for (tls, status) in [
-        (json!({"ca": certificate.pem(), "sni": "orders.internal"}), 200),
-        (json!({"ca": certificate.pem(), "names": ["b.internal", "orders.internal"]}), 200),
+        (
+            json!({"ca": certificate.pem(), "sni": "orders.internal"}),
+            200,
+        ),
+        (
+            json!({"ca": certificate.pem(), "names": ["b.internal", "orders.internal"]}),
+            200,
+        ),
         (json!({"ca": certificate.pem(), "sni": "b.internal"}), 502),
         (json!({"ca": Ca::new().pem, "sni": "orders.internal"}), 502),
     ] {
@@ -324,7 +382,11 @@ async fn redirects_to_the_targets_address_become_public() {
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": address.to_string()}]}),
+            ),
             (Kind::Route, "ng", route("/ng", None)),
             (Kind::Route, "off", route("/off", Some(false))),
         ],
@@ -333,33 +395,70 @@ async fn redirects_to_the_targets_address_become_public() {
     let mut target = None;
     // nginx answers a request for a folder without a slash with its own port.
     for (path, location, public) in [
-        ("/ng/dir", format!("http://{address}/dir/"), "http://a.example/ng/dir/".to_owned()),
-        ("/ng/dir", format!("http://a.example:{port}/dir/"), "http://a.example/ng/dir/".to_owned()),
-        ("/ng/dir", "http://other.example/dir/".to_owned(), "http://other.example/dir/".to_owned()),
-        ("/off/dir", format!("http://{address}/dir/"), format!("http://{address}/dir/")),
+        (
+            "/ng/dir",
+            format!("http://{address}/dir/"),
+            "http://a.example/ng/dir/".to_owned(),
+        ),
+        (
+            "/ng/dir",
+            format!("http://a.example:{port}/dir/"),
+            "http://a.example/ng/dir/".to_owned(),
+        ),
+        (
+            "/ng/dir",
+            "http://other.example/dir/".to_owned(),
+            "http://other.example/dir/".to_owned(),
+        ),
+        (
+            "/off/dir",
+            format!("http://{address}/dir/"),
+            format!("http://{address}/dir/"),
+        ),
     ] {
-        client.write(format!("GET {path} HTTP/1.1\r\nHost: a.example\r\n\r\n")).await;
+        client
+            .write(format!("GET {path} HTTP/1.1\r\nHost: a.example\r\n\r\n"))
+            .await;
         let target = match &mut target {
             Some(target) => target,
             none => none.insert(accept(&listener).await),
         };
         assert!(target.head().await.starts_with("GET /dir "));
-        let response =
-            format!("HTTP/1.1 301 Moved Permanently\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n");
+        let response = format!(
+            "HTTP/1.1 301 Moved Permanently\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"
+        );
         target.write(response).await;
-        assert_eq!(header(&client.response().await.head, "location"), Some(&*public), "{location}");
+        assert_eq!(
+            header(&client.response().await.head, "location"),
+            Some(&*public),
+            "{location}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_route_can_take_only_the_requests_at_one_port() {
     let body = |text: &str| json!({"status": 200, "body": text});
-    let gateway = start(settings(), &[(Kind::Route, "all", json!({"respond": body("all")}))]);
+    let gateway = start(
+        settings(),
+        &[(Kind::Route, "all", json!({"respond": body("all")}))],
+    );
     let port = gateway.inner.address().port();
     let here = json!({"match": [{"port": port}], "respond": body("here")});
-    let elsewhere = json!({"match": [{"port": if port == 1 { 2 } else { 1 }}], "respond": body("elsewhere")});
-    gateway.put(&[(Kind::Route, "here", here), (Kind::Route, "elsewhere", elsewhere)]).await;
-    assert!(gateway.send("GET / HTTP/1.0\r\nHost: a:1\r\n\r\n").await.ends_with("here"));
+    let elsewhere =
+        json!({"match": [{"port": if port == 1 { 2 } else { 1 }}], "respond": body("elsewhere")});
+    gateway
+        .put(&[
+            (Kind::Route, "here", here),
+            (Kind::Route, "elsewhere", elsewhere),
+        ])
+        .await;
+    assert!(
+        gateway
+            .send("GET / HTTP/1.0\r\nHost: a:1\r\n\r\n")
+            .await
+            .ends_with("here")
+    );
 }
 
 #[tokio::test]
@@ -370,10 +469,21 @@ async fn header_names_can_be_sent_in_title_case() {
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = start_with_upstream(settings, upstream);
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nhi").await;
-    assert!(client.response().await.head.contains("\r\nContent-Length: 5\r\n"));
+    client
+        .write("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nhi")
+        .await;
+    assert!(
+        client
+            .response()
+            .await
+            .head
+            .contains("\r\nContent-Length: 5\r\n")
+    );
     let head = origin.last().head;
-    assert!(head.contains("\r\nHost: a\r\n") && head.contains("\r\nContent-Length: 2\r\n"), "{head}");
+    assert!(
+        head.contains("\r\nHost: a\r\n") && head.contains("\r\nContent-Length: 2\r\n"),
+        "{head}"
+    );
     let refusal = gateway.send("GET / HTTP/1.1\r\nhost : a\r\n\r\n").await;
     assert!(refusal.contains("\r\nContent-Length: "), "{refusal}");
 }

@@ -23,7 +23,13 @@ async fn check_refusals(want: &str, requests: &[&str]) {
     };
     let refusals = format!("phalanx_refusals_total{{reason=\"{reason}\",code=\"{reason}\"}}");
     assert_eq!(gateway.metric(&refusals), Some(count));
-    let got: Vec<_> = origin.requests.lock().unwrap().iter().map(|got| got.head.clone()).collect();
+    let got: Vec<_> = origin
+        .requests
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|got| got.head.clone())
+        .collect();
     assert_eq!(got, [] as [String; 0]);
 }
 
@@ -33,8 +39,16 @@ fn is_problem(response: &str) {
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{response:?}");
     assert_eq!(header(head, "connection"), Some("close"), "{response:?}");
-    assert_eq!(header(head, "content-type"), Some("application/problem+json"), "{response:?}");
-    assert_eq!(header(head, "content-length").map(str::parse), Some(Ok(body.len())), "{response:?}");
+    assert_eq!(
+        header(head, "content-type"),
+        Some("application/problem+json"),
+        "{response:?}"
+    );
+    assert_eq!(
+        header(head, "content-length").map(str::parse),
+        Some(Ok(body.len())),
+        "{response:?}"
+    );
     assert!(header(head, "date").is_some(), "{response:?}");
     let problem: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(problem["status"].to_string(), status(response));
@@ -131,7 +145,11 @@ async fn invalid_paths_get_400() {
 #[tokio::test]
 async fn heads_above_the_limits_get_414_or_431() {
     let long = "a".repeat(20_000);
-    check_refusals("414", &[&format!("GET /{long} HTTP/1.1\r\nHost: a\r\n\r\n")]).await;
+    check_refusals(
+        "414",
+        &[&format!("GET /{long} HTTP/1.1\r\nHost: a\r\n\r\n")],
+    )
+    .await;
     let huge = "a".repeat(80_000);
     let many = "X: y\r\n".repeat(200);
     check_refusals(
@@ -160,10 +178,14 @@ async fn invalid_chunks_are_rejected() {
         "1;a\nb\r\na\r\n0\r\n\r\n",
         "0\r\nX: y\n\r\n",
     ] {
-        let request = format!("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n{body}");
+        let request =
+            format!("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n{body}");
         let response = gateway.send(&request).await;
         assert_eq!(status(&response), "400", "{body:?} got {response:?}");
-        assert_eq!(header(&response, "content-type"), Some("application/problem+json"));
+        assert_eq!(
+            header(&response, "content-type"),
+            Some("application/problem+json")
+        );
     }
     assert_eq!(origin.count(), 0);
     wait_until(|| gateway.metric("phalanx_framing_refusals_total") == Some(10.0)).await;
@@ -188,8 +210,10 @@ async fn earlier_pipelined_requests_are_answered_before_an_error() {
     let response = gateway
         .send("GET /1 HTTP/1.1\r\nHost: a\r\n\r\nGET /2 HTTP/1.1\r\nHost: a\r\n\r\nGET /3 HTTP/1.1\nHost: a\r\n\r\n")
         .await;
-    let statuses: Vec<_> =
-        response.match_indices("HTTP/1.1 ").map(|(at, _)| &response[at + 9..at + 12]).collect();
+    let statuses: Vec<_> = response
+        .match_indices("HTTP/1.1 ")
+        .map(|(at, _)| &response[at + 9..at + 12])
+        .collect();
     assert_eq!(statuses, ["200", "200", "400"], "{response:?}");
     is_problem(response.rsplit_once("hello").unwrap().1);
 }
@@ -203,11 +227,16 @@ async fn a_400_of_the_target_is_forwarded_unchanged() {
     let gateway = start_with_target(listener.local_addr().unwrap());
     let mut client = gateway.client().await;
     // The next head has already arrived when the end of the body is forwarded.
-    client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\nHost: a\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\nHost: a\r\n\r\n")
+        .await;
     let (mut origin, _) = listener.accept().await.unwrap();
     let mut seen = [0; 4096];
     let _ = origin.read(&mut seen).await.unwrap();
-    let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", 2 * BARE.len());
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n",
+        2 * BARE.len()
+    );
     origin.write_all(head.as_bytes()).await.unwrap();
     client.head().await;
     for _ in 0..2 {
@@ -232,7 +261,10 @@ async fn a_body_that_looks_like_a_request_is_not_parsed() {
     let inner = "GET /inner HTTP/1.1\nHost: a\r\n\r\n";
     let mut client = gateway.client().await;
     client
-        .write(&format!("POST /outer HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{inner}", inner.len()))
+        .write(&format!(
+            "POST /outer HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{inner}",
+            inner.len()
+        ))
         .await;
     assert_eq!(client.response().await.status, 200);
     assert_eq!(origin.last().body, inner);
@@ -260,9 +292,14 @@ async fn responses_with_ambiguous_framing_get_502() {
         let origin = Origin::with_response(move |_| response.to_owned()).await;
         let gateway = start_with_target(origin.address);
         let mut client = gateway.client().await;
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").await;
+        client
+            .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
+            .await;
         let answer = client.response().await;
         assert_eq!(answer.status, 502, "{response:?}");
-        assert!(!answer.body.contains("127.0.0.1") && answer.body.contains("bad_gateway"), "{answer:?}");
+        assert!(
+            !answer.body.contains("127.0.0.1") && answer.body.contains("bad_gateway"),
+            "{answer:?}"
+        );
     }
 }

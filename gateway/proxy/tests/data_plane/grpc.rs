@@ -56,7 +56,8 @@ fn trailers(status: &str, text: &str, more: Option<&HeaderValue>) -> Frame<Bytes
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::try_from(status).unwrap());
     trailers.insert("grpc-message", HeaderValue::try_from(text).unwrap());
-    more.into_iter().for_each(|value| drop(trailers.insert("x-trailing-bin", value.clone())));
+    more.into_iter()
+        .for_each(|value| drop(trailers.insert("x-trailing-bin", value.clone())));
     Frame::trailers(trailers)
 }
 
@@ -69,7 +70,11 @@ struct Messages {
 
 impl Messages {
     fn of(body: Incoming) -> Self {
-        Self { body, bytes: BytesMut::new(), trailers: None }
+        Self {
+            body,
+            bytes: BytesMut::new(),
+            trailers: None,
+        }
     }
 
     async fn next(&mut self) -> Option<Bytes> {
@@ -145,21 +150,27 @@ async fn serve(server: Server, request: Request<Incoming>) -> Result<Response<Bo
             while let Some(message) = messages.next().await {
                 sum += message.len();
             }
-            parts.send(message(&u32::try_from(sum).unwrap().to_be_bytes())).unwrap();
+            parts
+                .send(message(&u32::try_from(sum).unwrap().to_be_bytes()))
+                .unwrap();
             parts.send(trailers("0", "", None)).unwrap();
         }
         "/t.Test/Lengths" => {
             tokio::spawn(async move {
                 let _call = call;
                 while let Some(mut message) = messages.next().await {
-                    parts.send(zeros(usize::try_from(message.get_u32()).unwrap())).unwrap();
+                    parts
+                        .send(zeros(usize::try_from(message.get_u32()).unwrap()))
+                        .unwrap();
                 }
                 let _ = parts.send(trailers("0", "", more.as_ref()));
             });
         }
         "/t.Test/Fail" => {
             let status = messages.next().await.unwrap();
-            parts.send(trailers("2", std::str::from_utf8(&status).unwrap(), None)).unwrap();
+            parts
+                .send(trailers("2", std::str::from_utf8(&status).unwrap(), None))
+                .unwrap();
         }
         "/t.Test/Never" => std::future::pending().await,
         _ => {
@@ -177,19 +188,42 @@ async fn gateway_and_client(server: &Server) -> (TestGateway, Sender) {
     let certificate = self_signed(&["grpc.example"]);
     let address = server.start().await.to_string();
     let gateway = start(
-        gateway_proxy::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() },
+        gateway_proxy::Settings {
+            listen_tls: Some("127.0.0.1:0".parse().unwrap()),
+            ..settings()
+        },
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": address}], "protocol": "http2"})),
-            (Kind::Upstream, "gone", json!({"targets": [{"address": "127.0.0.1:1"}], "protocol": "http2"})),
-            (Kind::Route, "r", json!({"match": [{"path": {"prefix": "/t.Test"}}], "upstream": "u"})),
-            (Kind::Route, "gone", json!({"match": [{"path": {"prefix": "/t.Gone"}}], "upstream": "gone"})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": address}], "protocol": "http2"}),
+            ),
+            (
+                Kind::Upstream,
+                "gone",
+                json!({"targets": [{"address": "127.0.0.1:1"}], "protocol": "http2"}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"match": [{"path": {"prefix": "/t.Test"}}], "upstream": "u"}),
+            ),
+            (
+                Kind::Route,
+                "gone",
+                json!({"match": [{"path": {"prefix": "/t.Gone"}}], "upstream": "gone"}),
+            ),
             (Kind::Certificate, "c", certificate.spec()),
         ],
     );
     let config = client_config(&[&certificate], &["h2"], &[&TLS13]);
-    let stream = connect(gateway.tls(), "grpc.example", config).await.unwrap();
+    let stream = connect(gateway.tls(), "grpc.example", config)
+        .await
+        .unwrap();
     let (sender, connection) =
-        with_timeout(http2::handshake(TokioExecutor::new(), TokioIo::new(stream))).await.unwrap();
+        with_timeout(http2::handshake(TokioExecutor::new(), TokioIo::new(stream)))
+            .await
+            .unwrap();
     tokio::spawn(connection);
     (gateway, sender)
 }
@@ -214,7 +248,9 @@ async fn call_method(
     messages: Vec<Frame<Bytes>>,
 ) -> (HeaderMap, Vec<Bytes>, HeaderMap) {
     let (parts, request) = call(method, headers);
-    messages.into_iter().for_each(|message| parts.send(message).unwrap());
+    messages
+        .into_iter()
+        .for_each(|message| parts.send(message).unwrap());
     drop(parts);
     let response = with_timeout(sender.send_request(request)).await.unwrap();
     assert_eq!(response.status(), 200);
@@ -238,7 +274,10 @@ async fn empty_and_large_unary() {
         bytes.resize(request, 0);
         let (_, messages, trailers) =
             call_method(&mut sender, "/t.Test/Unary", &[], vec![message(&bytes)]).await;
-        assert_eq!(messages.iter().map(Bytes::len).collect::<Vec<_>>(), [usize::try_from(response).unwrap()]);
+        assert_eq!(
+            messages.iter().map(Bytes::len).collect::<Vec<_>>(),
+            [usize::try_from(response).unwrap()]
+        );
         assert_eq!(trailers["grpc-status"], "0");
     }
 }
@@ -262,7 +301,8 @@ async fn server_streaming_and_empty_stream() {
         lengths.map(|of| usize::try_from(of).unwrap())
     );
     assert_eq!(trailers["grpc-status"], "0");
-    let (_, response, trailers) = call_method(&mut sender, "/t.Test/Lengths", &[], Vec::new()).await;
+    let (_, response, trailers) =
+        call_method(&mut sender, "/t.Test/Lengths", &[], Vec::new()).await;
     assert!(response.is_empty() && trailers["grpc-status"] == "0");
 }
 
@@ -290,10 +330,18 @@ async fn status_and_messages() {
     let (_under, mut sender) = gateway_and_client(&Server::default()).await;
     let special = "%0A%09test with whitespace%0D%0Aand Unicode BMP %E2%98%BA";
     for text in ["test status message", special] {
-        let (_, _, trailers) =
-            call_method(&mut sender, "/t.Test/Fail", &[], vec![message(text.as_bytes())]).await;
+        let (_, _, trailers) = call_method(
+            &mut sender,
+            "/t.Test/Fail",
+            &[],
+            vec![message(text.as_bytes())],
+        )
+        .await;
         assert_eq!(
-            (trailers["grpc-status"].as_bytes(), trailers["grpc-message"].as_bytes()),
+            (
+                trailers["grpc-status"].as_bytes(),
+                trailers["grpc-message"].as_bytes()
+            ),
             (&b"2"[..], text.as_bytes())
         );
     }
@@ -305,7 +353,8 @@ async fn unimplemented() {
     // The server rejects the unknown method. The gateway rejects the unknown service, because it
     // has no route for it.
     for (method, refused) in [("/t.Test/Nothing", 0.0), ("/t.Nothing/Unary", 1.0)] {
-        let (head, messages, trailers) = call_method(&mut sender, method, &[], vec![zeros(0)]).await;
+        let (head, messages, trailers) =
+            call_method(&mut sender, method, &[], vec![zeros(0)]).await;
         assert_eq!(head["grpc-status"], "12");
         assert!(messages.is_empty() && trailers.is_empty());
         assert_eq!(
@@ -318,15 +367,31 @@ async fn unimplemented() {
 #[tokio::test]
 async fn custom_metadata() {
     let (_under, mut sender) = gateway_and_client(&Server::default()).await;
-    let metadata = [("x-initial", "test_initial_metadata_value"), ("x-trailing-bin", "q6ur")];
-    let (head, _, trailers) =
-        call_method(&mut sender, "/t.Test/Unary", &metadata, vec![message(&length(9))]).await;
+    let metadata = [
+        ("x-initial", "test_initial_metadata_value"),
+        ("x-trailing-bin", "q6ur"),
+    ];
+    let (head, _, trailers) = call_method(
+        &mut sender,
+        "/t.Test/Unary",
+        &metadata,
+        vec![message(&length(9))],
+    )
+    .await;
     assert_eq!(
         (&head["x-initial"], &trailers["x-trailing-bin"]),
-        (&HeaderValue::from_static(metadata[0].1), &HeaderValue::from_static("q6ur"))
+        (
+            &HeaderValue::from_static(metadata[0].1),
+            &HeaderValue::from_static("q6ur")
+        )
     );
-    let (head, _, trailers) =
-        call_method(&mut sender, "/t.Test/Lengths", &metadata, vec![message(&length(9))]).await;
+    let (head, _, trailers) = call_method(
+        &mut sender,
+        "/t.Test/Lengths",
+        &metadata,
+        vec![message(&length(9))],
+    )
+    .await;
     assert!(head.contains_key("x-initial") && trailers.contains_key("x-trailing-bin"));
 }
 
@@ -381,8 +446,21 @@ async fn the_deadline_ends_a_call_in_any_state() {
 #[tokio::test]
 async fn a_stream_that_exceeds_its_body_limit_ends_with_that_reason() {
     let (gateway, mut sender) = gateway_and_client(&Server::default()).await;
-    let limit = (Kind::Policy, "small", json!({"type": "body-limit", "max": "1KiB"}));
-    gateway.put(&[limit, (Kind::Route, "r", json!({"policies": ["small"], "upstream": "u"}))]).await;
+    let limit = (
+        Kind::Policy,
+        "small",
+        json!({"type": "body-limit", "max": "1KiB"}),
+    );
+    gateway
+        .put(&[
+            limit,
+            (
+                Kind::Route,
+                "r",
+                json!({"policies": ["small"], "upstream": "u"}),
+            ),
+        ])
+        .await;
     let (parts, request) = call("/t.Test/Lengths", &[]);
     parts.send(message(&length(3))).unwrap();
     let response = with_timeout(sender.send_request(request)).await.unwrap();
@@ -392,7 +470,10 @@ async fn a_stream_that_exceeds_its_body_limit_ends_with_that_reason() {
     assert_eq!(messages.next().await, None);
     let trailers = messages.trailers.unwrap();
     assert_eq!(trailers["grpc-status"], "8");
-    assert_eq!(trailers["grpc-message"], "The request body may have at most 1KiB.");
+    assert_eq!(
+        trailers["grpc-message"],
+        "The request body may have at most 1KiB."
+    );
 }
 
 #[tokio::test]
@@ -402,19 +483,47 @@ async fn grpc_web_clients_can_call_grpc_services() {
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": address}], "protocol": "http2"})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": address}], "protocol": "http2"}),
+            ),
             (Kind::Policy, "web", json!({"type": "grpc-web"})),
-            (Kind::Route, "r", json!({"policies": ["web"], "upstream": "u"})),
+            (
+                Kind::Route,
+                "r",
+                json!({"policies": ["web"], "upstream": "u"}),
+            ),
         ],
     );
     // A message of four bytes that requests a response of three bytes.
     let request_message = [0, 0, 0, 0, 4, 0, 0, 0, 3];
     let status = b"grpc-status: 0\r\ngrpc-message: \r\n";
-    let mut want = vec![0, 0, 0, 0, 3, 0, 0, 0, 0x80, 0, 0, 0, u8::try_from(status.len()).unwrap()];
+    let mut want = vec![
+        0,
+        0,
+        0,
+        0,
+        3,
+        0,
+        0,
+        0,
+        0x80,
+        0,
+        0,
+        0,
+        u8::try_from(status.len()).unwrap(),
+    ];
     want.extend(status);
-    for (kind, is_text) in [("application/grpc-web+proto", false), ("application/grpc-web-text", true)] {
-        let body =
-            if is_text { BASE64.encode(request_message).into_bytes() } else { request_message.to_vec() };
+    for (kind, is_text) in [
+        ("application/grpc-web+proto", false),
+        ("application/grpc-web-text", true),
+    ] {
+        let body = if is_text {
+            BASE64.encode(request_message).into_bytes()
+        } else {
+            request_message.to_vec()
+        };
         let mut request = format!(
             "POST /t.Test/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
             body.len()
@@ -424,7 +533,10 @@ async fn grpc_web_clients_can_call_grpc_services() {
         let mut client = gateway.client().await;
         client.write(request).await;
         let head = client.head().await;
-        assert!(head.starts_with("HTTP/1.1 200") && head.contains(kind), "{head}");
+        assert!(
+            head.starts_with("HTTP/1.1 200") && head.contains(kind),
+            "{head}"
+        );
         let mut got = Vec::new();
         loop {
             let line = client.line().await;
@@ -436,7 +548,11 @@ async fn grpc_web_clients_can_call_grpc_services() {
             }
             let chunk = &chunk[..length];
             // Each chunk has its own base64 padding.
-            got.extend(if is_text { BASE64.decode(chunk).unwrap() } else { chunk.to_vec() });
+            got.extend(if is_text {
+                BASE64.decode(chunk).unwrap()
+            } else {
+                chunk.to_vec()
+            });
         }
         assert_eq!(got, want, "{kind}");
     }
@@ -445,5 +561,9 @@ async fn grpc_web_clients_can_call_grpc_services() {
         .write("POST /t.Test/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc-web-text\r\nContent-Length: 4\r\n\r\n*!*!")
         .await;
     let response = client.response().await;
-    assert_eq!(header(&response.head, "grpc-status"), Some("3"), "{response:?}");
+    assert_eq!(
+        header(&response.head, "grpc-status"),
+        Some("3"),
+        "{response:?}"
+    );
 }

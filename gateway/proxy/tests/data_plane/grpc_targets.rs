@@ -60,17 +60,28 @@ fn gzip(message: &[u8]) -> Bytes {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(&message[5..]).unwrap();
     let bytes = encoder.finish().unwrap();
-    [&[1, 0, 0, 0, u8::try_from(bytes.len()).unwrap()][..], &bytes[..]].concat().into()
+    [
+        &[1, 0, 0, 0, u8::try_from(bytes.len()).unwrap()][..],
+        &bytes[..],
+    ]
+    .concat()
+    .into()
 }
 
 fn fields(name: &'static str, value: &'static str) -> HeaderMap {
-    HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))])
+    HeaderMap::from_iter([(
+        HeaderName::from_static(name),
+        HeaderValue::from_static(value),
+    )])
 }
 
 /// Starts a target. Returns it as in the config, and the number of its calls.
 async fn target(answer: Answer) -> (Value, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, calls) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let (address, calls) = (
+        listener.local_addr().unwrap(),
+        Arc::new(AtomicUsize::new(0)),
+    );
     let counted = calls.clone();
     let serve = move |request: Request<Incoming>| {
         counted.fetch_add(1, SeqCst);
@@ -81,17 +92,23 @@ async fn target(answer: Answer) -> (Value, Arc<AtomicUsize>) {
                 Answer::Echo(status) => (HeaderMap::new(), vec![Frame::data(message), end(status)]),
                 Answer::Headers(status) => (fields("grpc-status", status), Vec::new()),
                 Answer::Trailers(status) => (HeaderMap::new(), vec![end(status)]),
-                Answer::Gzip => {
-                    (fields("grpc-encoding", "gzip"), vec![Frame::data(gzip(&message)), end("0")])
-                }
+                Answer::Gzip => (
+                    fields("grpc-encoding", "gzip"),
+                    vec![Frame::data(gzip(&message)), end("0")],
+                ),
             };
             let mut response = Response::new(if frames.is_empty() {
                 Empty::<Bytes>::new().boxed()
             } else {
-                StreamBody::new(futures::stream::iter(frames.into_iter().map(Ok::<_, Infallible>))).boxed()
+                StreamBody::new(futures::stream::iter(
+                    frames.into_iter().map(Ok::<_, Infallible>),
+                ))
+                .boxed()
             });
             *response.headers_mut() = headers;
-            response.headers_mut().extend(fields("content-type", "application/grpc"));
+            response
+                .headers_mut()
+                .extend(fields("content-type", "application/grpc"));
             Ok::<_, hyper::Error>(response)
         }
     };
@@ -118,8 +135,16 @@ fn gateway_with(mut settings: gateway_proxy::Settings, mut upstream: Value) -> T
             (Kind::Schema, "shop", serde_json::to_value(files).unwrap()),
             (Kind::Upstream, "u", upstream),
             (Kind::Policy, "web", json!({"type": "grpc-web"})),
-            (Kind::Policy, "json", json!({"type": "transcode", "schema": "shop", "grpc": true})),
-            (Kind::Route, "r", json!({"policies": ["web", "json"], "upstream": "u"})),
+            (
+                Kind::Policy,
+                "json",
+                json!({"type": "transcode", "schema": "shop", "grpc": true}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"policies": ["web", "json"], "upstream": "u"}),
+            ),
         ],
     )
 }
@@ -128,14 +153,28 @@ fn gateway_with(mut settings: gateway_proxy::Settings, mut upstream: Value) -> T
 async fn send(gateway: &TestGateway, (method, path, kind): Call, headers: HeaderMap) -> Bytes {
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
     let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .unwrap();
     tokio::spawn(connection);
-    let body = if kind.contains("grpc") { Bytes::from_static(ITEM) } else { Bytes::new() };
-    let request = Request::builder().method(method).uri(format!("http://a.example{path}"));
-    let mut request = request.header("content-type", kind).body(Full::new(body)).unwrap();
+    let body = if kind.contains("grpc") {
+        Bytes::from_static(ITEM)
+    } else {
+        Bytes::new()
+    };
+    let request = Request::builder()
+        .method(method)
+        .uri(format!("http://a.example{path}"));
+    let mut request = request
+        .header("content-type", kind)
+        .body(Full::new(body))
+        .unwrap();
     request.headers_mut().extend(headers);
     let response = with_timeout(sender.send_request(request)).await.unwrap();
-    with_timeout(response.into_body().collect()).await.unwrap().to_bytes()
+    with_timeout(response.into_body().collect())
+        .await
+        .unwrap()
+        .to_bytes()
 }
 
 /// True if the client gets the item.
@@ -165,14 +204,29 @@ async fn a_call_is_only_repeated_if_that_is_safe() {
     for (answer, retry, call, attempts) in [
         (Answer::Headers("14"), json!({}), GRPC, 1),
         (Answer::Headers("14"), json!({"on": ["5xx"]}), POST, 1),
-        (Answer::Headers("14"), json!({"on": ["5xx"], "methods": ["GET"]}), GRPC, 1),
+        (
+            Answer::Headers("14"),
+            json!({"on": ["5xx"], "methods": ["GET"]}),
+            GRPC,
+            1,
+        ),
         (Answer::Echo("14"), json!({"on": ["5xx"]}), GRPC, 1),
         (Answer::Headers("13"), json!({"on": ["5xx"]}), GRPC, 1),
-        (Answer::Headers("13"), json!({"on": ["5xx"], "methods": ["POST"]}), GRPC, 3),
+        (
+            Answer::Headers("13"),
+            json!({"on": ["5xx"], "methods": ["POST"]}),
+            GRPC,
+            3,
+        ),
         (Answer::Headers("13"), json!({"on": ["5xx"]}), GET, 3),
     ] {
         let (bad, calls) = target(answer).await;
-        send(&gateway(json!({"targets": [bad], "retry": retry})), call, HeaderMap::new()).await;
+        send(
+            &gateway(json!({"targets": [bad], "retry": retry})),
+            call,
+            HeaderMap::new(),
+        )
+        .await;
         assert_eq!(calls.load(SeqCst), attempts, "{answer:?} {retry} {call:?}");
     }
 }
@@ -182,7 +236,10 @@ async fn a_status_in_the_trailers_counts_for_the_route_and_the_target() {
     for call in [GRPC, WEB] {
         let ((sender, batches), mut settings) = (std::sync::mpsc::sync_channel(8), settings());
         settings.traffic = Some(sender);
-        let gateway = gateway_with(settings, json!({"targets": [target(Answer::Echo("13")).await.0]}));
+        let gateway = gateway_with(
+            settings,
+            json!({"targets": [target(Answer::Echo("13")).await.0]}),
+        );
         send(&gateway, call, HeaderMap::new()).await;
         let mut counts = traffic::Counts::default();
         while counts.totals().stats.tally.requests == 0 {
@@ -191,8 +248,14 @@ async fn a_status_in_the_trailers_counts_for_the_route_and_the_target() {
         assert_eq!(counts.totals().stats.tally.errors, 1, "{call:?}");
         let mut sum = traffic::Sum::default();
         sum.add("node", &counts.summary(0, 60, traffic::Parts::ALL));
-        let rows = traffic::Query::new(traffic::By::Target).answer(&sum, |_| None).unwrap().rows;
-        assert!(format!("{rows:?}").contains(" errors: 1"), "{call:?} {rows:?}");
+        let rows = traffic::Query::new(traffic::By::Target)
+            .answer(&sum, |_| None)
+            .unwrap()
+            .rows;
+        assert!(
+            format!("{rows:?}").contains(" errors: 1"),
+            "{call:?} {rows:?}"
+        );
     }
 }
 
@@ -203,13 +266,20 @@ async fn the_deadline_of_a_client_ejects_no_target() {
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [target], "health": {"passive": {"failures": 1}}})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [target], "health": {"passive": {"failures": 1}}}),
+            ),
             (Kind::Route, "r", json!({"upstream": "u"})),
         ],
     );
     let mut client = gateway.client().await;
-    let headers = "Host: a\r\nContent-Type: application/grpc\r\nGrpc-Timeout: 20m\r\nContent-Length: 0";
-    client.write(format!("POST / HTTP/1.1\r\n{headers}\r\n\r\n")).await;
+    let headers =
+        "Host: a\r\nContent-Type: application/grpc\r\nGrpc-Timeout: 20m\r\nContent-Length: 0";
+    client
+        .write(format!("POST / HTTP/1.1\r\n{headers}\r\n\r\n"))
+        .await;
     assert!(client.response().await.head.contains("grpc-status: 4"));
     assert_eq!(gateway.metric("phalanx_ejections_total"), Some(0.0));
 }
@@ -242,7 +312,12 @@ async fn only_clients_that_can_read_compressed_messages_get_them() {
         assert!(succeeds(&gateway, call).await, "{call:?}");
     }
     for call in [GRPC, WEB] {
-        let body = send(&gateway, call, fields("grpc-accept-encoding", "identity, gzip")).await;
+        let body = send(
+            &gateway,
+            call,
+            fields("grpc-accept-encoding", "identity, gzip"),
+        )
+        .await;
         assert!(body.starts_with(&gzip(ITEM)), "{call:?}");
     }
 }

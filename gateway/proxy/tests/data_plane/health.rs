@@ -10,8 +10,8 @@ use std::{
 };
 
 use crate::support::{
-    Origin, TestGateway, http2::with_trailers, ok, settings, start_with_upstream, unused_address, wait_until,
-    with,
+    Origin, TestGateway, http2::with_trailers, ok, settings, start_with_upstream, unused_address,
+    wait_until, with,
 };
 use bytes::Bytes;
 use gateway_proxy::{CheckResult, Checks};
@@ -31,28 +31,43 @@ async fn origin(name: &'static str) -> (Origin, Arc<AtomicU16>) {
     let status = Arc::new(AtomicU16::new(200));
     let current_status = status.clone();
     let origin = Origin::with_response(move |got| match got.head.starts_with("GET /healthz") {
-        true => format!("HTTP/1.1 {} X\r\nContent-Length: 4\r\n\r\nwell", current_status.load(SeqCst)),
+        true => format!(
+            "HTTP/1.1 {} X\r\nContent-Length: 4\r\n\r\nwell",
+            current_status.load(SeqCst)
+        ),
         false => ok(name),
     });
     (origin.await, status)
 }
 
 fn targets(addresses: &[SocketAddr], health: Value) -> Value {
-    let targets: Vec<_> = addresses.iter().map(|address| json!({"address": address.to_string()})).collect();
+    let targets: Vec<_> = addresses
+        .iter()
+        .map(|address| json!({"address": address.to_string()}))
+        .collect();
     json!({"targets": targets, "health": health})
 }
 
 fn fast_check(how: Value) -> Value {
     let mut active = json!({"interval": "100ms", "timeout": "100ms", "healthy": 2, "unhealthy": 2});
-    active.as_object_mut().unwrap().extend(how.as_object().unwrap().clone());
+    active
+        .as_object_mut()
+        .unwrap()
+        .extend(how.as_object().unwrap().clone());
     json!({"active": active, "passive": {"failures": 0}})
 }
 
 fn out(gateway: &TestGateway) -> Vec<(String, String)> {
     let health = gateway.inner.targets(None);
-    let out: Vec<_> = health.items.into_iter().filter(|item| item.state != "in_use").collect();
+    let out: Vec<_> = health
+        .items
+        .into_iter()
+        .filter(|item| item.state != "in_use")
+        .collect();
     assert_eq!(health.out, out.len());
-    out.into_iter().map(|item| (item.target, item.why.unwrap_or_default())).collect()
+    out.into_iter()
+        .map(|item| (item.target, item.why.unwrap_or_default()))
+        .collect()
 }
 
 async fn bodies(gateway: &TestGateway, times: usize) -> Vec<String> {
@@ -71,13 +86,27 @@ async fn a_target_gets_no_requests_while_its_health_checks_fail() {
     let check = fast_check(json!({"http": {"path": "/healthz", "host": "shop.example"}}));
     let gateway = start_with_upstream(settings(), targets(&[sick.address, well.address], check));
     wait_until(|| sick.count() > 2 && well.count() > 2).await;
-    assert!(sick.last().head.to_ascii_lowercase().contains("host: shop.example"));
+    assert!(
+        sick.last()
+            .head
+            .to_ascii_lowercase()
+            .contains("host: shop.example")
+    );
     assert_eq!(out(&gateway), []);
     status.store(503, SeqCst);
-    wait_until(|| out(&gateway) == [(sick.address.to_string(), "the response has status 503".to_owned())])
-        .await;
+    wait_until(|| {
+        out(&gateway)
+            == [(
+                sick.address.to_string(),
+                "the response has status 503".to_owned(),
+            )]
+    })
+    .await;
     assert!(bodies(&gateway, 10).await.iter().all(|body| body == "well"));
-    assert_eq!(gateway.metric("phalanx_upstream_targets{upstream=\"u\",state=\"out\"}"), Some(1.0));
+    assert_eq!(
+        gateway.metric("phalanx_upstream_targets{upstream=\"u\",state=\"out\"}"),
+        Some(1.0)
+    );
     assert!(gateway.metric("phalanx_upstream_checks_failed_total{upstream=\"u\"}") >= Some(2.0));
     status.store(204, SeqCst);
     wait_until(|| out(&gateway).is_empty()).await;
@@ -108,7 +137,10 @@ async fn unreachable_and_silent_targets_fail_their_checks() {
     let refused = (unused_address.to_string(), "could not connect".to_owned());
     wait_until(|| out(&by_tcp) == [refused.clone()]).await;
     let by_http = start_with_upstream(settings(), targets(&all, fast_check(json!({"http": {}}))));
-    let late = (silent.local_addr().unwrap().to_string(), "there was no response within 100ms".to_owned());
+    let late = (
+        silent.local_addr().unwrap().to_string(),
+        "there was no response within 100ms".to_owned(),
+    );
     wait_until(|| {
         let out = out(&by_http);
         out.len() == 2 && out.contains(&refused) && out.contains(&late)
@@ -124,8 +156,14 @@ async fn removing_the_health_checks_brings_the_target_back() {
     let check = fast_check(json!({"http": {"path": "/healthz"}}));
     let gateway = start_with_upstream(settings(), targets(&[sick.address, well.address], check));
     wait_until(|| out(&gateway).len() == 1).await;
-    let unchecked = targets(&[sick.address, well.address], json!({"passive": {"failures": 0}}));
-    let config = with(&gateway.config.borrow(), &[(Kind::Upstream, "u", unchecked)]);
+    let unchecked = targets(
+        &[sick.address, well.address],
+        json!({"passive": {"failures": 0}}),
+    );
+    let config = with(
+        &gateway.config.borrow(),
+        &[(Kind::Upstream, "u", unchecked)],
+    );
     gateway.config.send_replace(Arc::new(config));
     wait_until(|| out(&gateway).is_empty()).await;
 }
@@ -144,7 +182,8 @@ async fn grpc_health_checks_use_the_serving_status() {
                 async move {
                     assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
                     assert_eq!(request.headers()["content-type"], "application/grpc");
-                    let request_message: Bytes = request.into_body().collect().await.unwrap().to_bytes();
+                    let request_message: Bytes =
+                        request.into_body().collect().await.unwrap().to_bytes();
                     assert_eq!(request_message[..], *b"\0\0\0\0\x06\x0A\x04shop");
                     let mut trailers = HeaderMap::new();
                     trailers.insert("grpc-status", HeaderValue::from_static("0"));
@@ -159,11 +198,16 @@ async fn grpc_health_checks_use_the_serving_status() {
     let mut upstream = targets(&[address], fast_check(json!({"grpc": {"service": "shop"}})));
     upstream["protocol"] = json!("http2");
     let gateway = start_with_upstream(settings(), upstream);
-    wait_until(|| gateway.metric("phalanx_upstream_checks_total{upstream=\"u\"}") >= Some(3.0)).await;
+    wait_until(|| gateway.metric("phalanx_upstream_checks_total{upstream=\"u\"}") >= Some(3.0))
+        .await;
     assert_eq!(out(&gateway), []);
     serving.store(2, SeqCst);
     wait_until(|| {
-        out(&gateway) == [(address.to_string(), "the service reports that it is not serving".to_owned())]
+        out(&gateway)
+            == [(
+                address.to_string(),
+                "the service reports that it is not serving".to_owned(),
+            )]
     })
     .await;
     serving.store(1, SeqCst);
@@ -172,16 +216,39 @@ async fn grpc_health_checks_use_the_serving_status() {
 
 #[tokio::test]
 async fn the_upstream_defines_which_responses_are_failures() {
-    let failing = Origin::with_response(|_| "HTTP/1.1 500 X\r\nContent-Length: 3\r\n\r\nbad".into()).await;
+    let failing =
+        Origin::with_response(|_| "HTTP/1.1 500 X\r\nContent-Length: 3\r\n\r\nbad".into()).await;
     let (well, _) = origin("well").await;
     let both = [failing.address, well.address];
-    let usual =
-        start_with_upstream(settings(), targets(&both, json!({"passive": {"failures": 1, "eject": "1h"}})));
-    assert!(bodies(&usual, 10).await.iter().filter(|body| *body == "bad").count() > 1);
+    let usual = start_with_upstream(
+        settings(),
+        targets(&both, json!({"passive": {"failures": 1, "eject": "1h"}})),
+    );
+    assert!(
+        bodies(&usual, 10)
+            .await
+            .iter()
+            .filter(|body| *body == "bad")
+            .count()
+            > 1
+    );
     let health = json!({"passive": {"failures": 1, "eject": "1h", "on": ["5xx"]}});
     let gateway = start_with_upstream(settings(), targets(&both, health));
-    assert_eq!(bodies(&gateway, 10).await.iter().filter(|body| *body == "bad").count(), 1);
-    assert_eq!(out(&gateway), [(failing.address.to_string(), "the response has status 500".to_owned())]);
+    assert_eq!(
+        bodies(&gateway, 10)
+            .await
+            .iter()
+            .filter(|body| *body == "bad")
+            .count(),
+        1
+    );
+    assert_eq!(
+        out(&gateway),
+        [(
+            failing.address.to_string(),
+            "the response has status 500".to_owned()
+        )]
+    );
 }
 
 #[tokio::test]
@@ -197,7 +264,9 @@ async fn a_slow_target_is_ejected() {
     wait_until_async(async || bodies(&gateway, 2).await.iter().all(|body| body == "well")).await;
     let out = out(&gateway);
     assert!(
-        out.len() == 1 && out[0].0 == slow.address.to_string() && out[0].1.starts_with("the response took "),
+        out.len() == 1
+            && out[0].0 == slow.address.to_string()
+            && out[0].1.starts_with("the response took "),
         "{out:?}"
     );
 }
@@ -226,7 +295,9 @@ async fn max_ejected_limits_the_ejections() {
     let mut all = Vec::new();
     for _ in 0..4 {
         all.push(
-            Origin::with_response(|_| "HTTP/1.1 503 X\r\nContent-Length: 3\r\n\r\nbad".into()).await.address,
+            Origin::with_response(|_| "HTTP/1.1 503 X\r\nContent-Length: 3\r\n\r\nbad".into())
+                .await
+                .address,
         );
     }
     for (percent, most) in [(50, 2), (0, 0), (60, 3), (100, 4)] {
@@ -239,7 +310,9 @@ async fn max_ejected_limits_the_ejections() {
 
 /// Returns the number of health checks that this gateway has made.
 fn checks(gateway: &TestGateway) -> f64 {
-    gateway.metric("phalanx_upstream_checks_total{upstream=\"u\"}").unwrap_or_default()
+    gateway
+        .metric("phalanx_upstream_checks_total{upstream=\"u\"}")
+        .unwrap_or_default()
 }
 
 /// Starts two gateways that share the health checks of these targets, and returns the results that
@@ -269,20 +342,26 @@ async fn carry(both: [&Arc<Checks>; 2], is_open: &AtomicBool) -> Infallible {
 
 /// An upstream whose targets are each checked by one gateway.
 fn checked_once(addresses: &[SocketAddr]) -> Value {
-    targets(addresses, fast_check(json!({"http": {"path": "/healthz"}, "checkers": 1})))
+    targets(
+        addresses,
+        fast_check(json!({"http": {"path": "/healthz"}, "checkers": 1})),
+    )
 }
 
 /// Returns the results of other nodes: each with its node, and whether the target is healthy.
 fn found(gateway: &TestGateway) -> Vec<(u64, bool)> {
     let health = gateway.inner.targets(None);
     let found = health.items.iter().flat_map(|item| &item.found);
-    found.map(|found| (found.node_id.0, found.healthy)).collect()
+    found
+        .map(|found| (found.node_id.0, found.healthy))
+        .collect()
 }
 
 #[tokio::test]
 async fn nodes_share_health_checks_and_confirm_each_others_results() {
     let ((sick, status), (well, _)) = (origin("sick").await, origin("well").await);
-    let [(one, left), (other, right)] = sharing_gateways(&checked_once(&[sick.address, well.address]));
+    let [(one, left), (other, right)] =
+        sharing_gateways(&checked_once(&[sick.address, well.address]));
     let is_open = AtomicBool::new(true);
     let test = async {
         // Each target is checked by exactly one gateway.
@@ -297,7 +376,9 @@ async fn nodes_share_health_checks_and_confirm_each_others_results() {
         status.store(503, SeqCst);
         let why = "the response has status 503".to_owned();
         wait_until(|| {
-            [&one, &other].iter().all(|gateway| out(gateway) == [(sick.address.to_string(), why.clone())])
+            [&one, &other]
+                .iter()
+                .all(|gateway| out(gateway) == [(sick.address.to_string(), why.clone())])
         })
         .await;
         status.store(200, SeqCst);
@@ -350,17 +431,35 @@ async fn a_bad_result_of_one_node_does_not_affect_others() {
     })
     .await;
     let target = result.unwrap().target;
-    let ill = CheckResult { target, is_healthy: false };
+    let ill = CheckResult {
+        target,
+        is_healthy: false,
+    };
     let before = checks(&gateway);
     wait_until(|| {
         shared.receive(2, ill);
-        shared.receive(3, CheckResult { is_healthy: true, ..ill });
+        shared.receive(
+            3,
+            CheckResult {
+                is_healthy: true,
+                ..ill
+            },
+        );
         checks(&gateway) > before + 10.0
     })
     .await;
-    assert_eq!((found(&gateway), out(&gateway)), (vec![(1, true), (2, false), (3, true)], vec![]));
+    assert_eq!(
+        (found(&gateway), out(&gateway)),
+        (vec![(1, true), (2, false), (3, true)], vec![])
+    );
     // A result for an unknown target is ignored.
-    shared.receive(9, CheckResult { target: target ^ 1, is_healthy: false });
+    shared.receive(
+        9,
+        CheckResult {
+            target: target ^ 1,
+            is_healthy: false,
+        },
+    );
 }
 
 #[tokio::test]
@@ -376,7 +475,8 @@ async fn a_failed_request_starts_own_health_checks() {
     let test = async {
         wait_until(|| found(&one).len() == 1 && found(&other).len() == 1).await;
         let is_left = |gateway: &TestGateway| {
-            gateway.metric("phalanx_upstream_checked_targets{upstream=\"u\",by=\"others\"}") == Some(1.0)
+            gateway.metric("phalanx_upstream_checked_targets{upstream=\"u\",by=\"others\"}")
+                == Some(1.0)
         };
         wait_until(|| is_left(&one) != is_left(&other)).await;
         let relying = if is_left(&one) { &one } else { &other };

@@ -36,15 +36,17 @@ impl ManualTarget {
 
 /// Starts a gateway that sends all requests to the first of these targets while it is available.
 fn start_with_targets(targets: &[SocketAddr], fields: Value) -> TestGateway {
-    let target =
-        |(priority, to): (usize, &SocketAddr)| json!({"address": to.to_string(), "priority": priority});
+    let target = |(priority, to): (usize, &SocketAddr)| json!({"address": to.to_string(), "priority": priority});
     let targets: Vec<_> = targets.iter().enumerate().map(target).collect();
     let mut upstream = json!({
         "targets": targets,
         "hedge": {"after": "20ms"},
         "health": {"passive": {"failures": 1, "eject": "1h"}},
     });
-    upstream.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    upstream
+        .as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
     start_with_upstream(settings(), upstream)
 }
 
@@ -55,7 +57,9 @@ async fn send_request(gateway: &TestGateway, request: &str) -> JoinHandle<Receiv
 }
 
 fn count(gateway: &TestGateway, what: &str) -> f64 {
-    gateway.metric(&format!("phalanx_upstream_{what}{{upstream=\"u\"}}")).unwrap()
+    gateway
+        .metric(&format!("phalanx_upstream_{what}{{upstream=\"u\"}}"))
+        .unwrap()
 }
 
 #[tokio::test]
@@ -92,7 +96,13 @@ async fn the_first_attempt_can_still_win() {
     winning.write(ok("first")).await;
     assert_eq!(response.await.unwrap().body, "first");
     assert_eq!(losing.rest().await, "");
-    assert_eq!((count(&gateway, "hedges_total"), count(&gateway, "hedges_won_total")), (1.0, 0.0));
+    assert_eq!(
+        (
+            count(&gateway, "hedges_total"),
+            count(&gateway, "hedges_won_total")
+        ),
+        (1.0, 0.0)
+    );
     assert_eq!(count(&gateway, "attempt_failures_total"), 0.0);
 }
 
@@ -103,7 +113,10 @@ async fn requests_that_are_unsafe_to_repeat_are_not_hedged() {
     let upgrade = "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     let mut unsafe_ones = Vec::new();
     for request in [&PUT.replace("PUT", "POST"), PUT, upgrade] {
-        unsafe_ones.push((send_request(&gateway, request).await, slow.next_request().await));
+        unsafe_ones.push((
+            send_request(&gateway, request).await,
+            slow.next_request().await,
+        ));
     }
     // A later request that is safe to repeat has already been hedged.
     let hedged = send_request(&gateway, GET).await;
@@ -120,7 +133,10 @@ async fn requests_that_are_unsafe_to_repeat_are_not_hedged() {
 #[tokio::test]
 async fn requests_with_a_sticky_cookie_are_not_hedged() {
     let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
-    let gateway = start_with_targets(&[slow.address(), fast.address], json!({"sticky": {"cookie": "at"}}));
+    let gateway = start_with_targets(
+        &[slow.address(), fast.address],
+        json!({"sticky": {"cookie": "at"}}),
+    );
     let first = send_request(&gateway, GET).await;
     let mut bound = slow.next_request().await;
     let hedged = first.await.unwrap();
@@ -130,7 +146,10 @@ async fn requests_with_a_sticky_cookie_are_not_hedged() {
     let cookie = hedged.head.split_once("at=").unwrap().1;
     let cookie = &cookie[..cookie.find(['\r', ';']).unwrap()];
     let of_fast = GET.replace("\r\n\r\n", &format!("\r\nCookie: at={cookie}\r\n\r\n"));
-    assert_eq!(send_request(&gateway, &of_fast).await.await.unwrap().body, "fast");
+    assert_eq!(
+        send_request(&gateway, &of_fast).await.await.unwrap().body,
+        "fast"
+    );
     assert_eq!(count(&gateway, "hedges_total"), 1.0);
 }
 
@@ -138,7 +157,10 @@ async fn requests_with_a_sticky_cookie_are_not_hedged() {
 async fn the_retry_budget_limits_hedges() {
     let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
     let budget = json!({"percent": 0, "min_per_s": 0});
-    let gateway = start_with_targets(&[slow.address(), fast.address], json!({"retry": {"budget": budget}}));
+    let gateway = start_with_targets(
+        &[slow.address(), fast.address],
+        json!({"retry": {"budget": budget}}),
+    );
     let response = send_request(&gateway, GET).await;
     let mut connection = slow.next_request().await;
     wait_until(|| count(&gateway, "hedges_refused_total") == 1.0).await;
@@ -162,14 +184,23 @@ async fn a_retryable_response_does_not_win_against_a_running_attempt() {
         wait_until(|| count(&gateway, "attempt_failures_total") == 1.0).await;
         winning.write(ok("second")).await;
         assert_eq!(response.await.unwrap().body, "second");
-        assert_eq!((count(&gateway, "attempts_total"), count(&gateway, "hedges_won_total")), (2.0, 1.0));
+        assert_eq!(
+            (
+                count(&gateway, "attempts_total"),
+                count(&gateway, "hedges_won_total")
+            ),
+            (2.0, 1.0)
+        );
     }
 }
 
 #[tokio::test]
 async fn remaining_retries_follow_when_all_hedges_fail() {
     let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
-    let gateway = start_with_targets(&[first.address(), second.address()], json!({"retry": {"attempts": 2}}));
+    let gateway = start_with_targets(
+        &[first.address(), second.address()],
+        json!({"retry": {"attempts": 2}}),
+    );
     let response = send_request(&gateway, GET).await;
     let failed = (first.next_request().await, second.next_request().await);
     drop(failed);
@@ -179,16 +210,25 @@ async fn remaining_retries_follow_when_all_hedges_fail() {
         last = first.next_request() => last,
         last = second.next_request() => last,
     };
-    last.write("HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n").await;
+    last.write("HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n")
+        .await;
     assert_eq!(response.await.unwrap().status, 500);
-    assert_eq!((count(&gateway, "attempts_total"), count(&gateway, "hedges_total")), (3.0, 1.0));
+    assert_eq!(
+        (
+            count(&gateway, "attempts_total"),
+            count(&gateway, "hedges_total")
+        ),
+        (3.0, 1.0)
+    );
 }
 
 #[tokio::test]
 async fn a_saved_body_is_sent_completely_to_both_targets() {
     let (slow, fast) = (ManualTarget::start().await, Origin::with_body("fast").await);
-    let gateway =
-        start_with_targets(&[slow.address(), fast.address], json!({"retry": {"body_bytes_max": 64}}));
+    let gateway = start_with_targets(
+        &[slow.address(), fast.address],
+        json!({"retry": {"body_bytes_max": 64}}),
+    );
     let mut client = gateway.client().await;
     client.write(&PUT[..PUT.len() - 2]).await;
     let mut first = slow.next_request().await;
@@ -196,7 +236,10 @@ async fn a_saved_body_is_sent_completely_to_both_targets() {
     // A request is only hedged when its body is complete, so a later request is hedged first.
     let other = send_request(&gateway, GET).await;
     let _dropped = slow.next_request().await;
-    assert_eq!((other.await.unwrap().body.as_str(), fast.count()), ("fast", 1));
+    assert_eq!(
+        (other.await.unwrap().body.as_str(), fast.count()),
+        ("fast", 1)
+    );
     client.write("lo").await;
     first.exact("lo").await;
     assert_eq!(client.response().await.body, "fast");
@@ -206,9 +249,18 @@ async fn a_saved_body_is_sent_completely_to_both_targets() {
 
 #[tokio::test]
 async fn several_hedges_are_sent_one_after_another() {
-    let slow = [ManualTarget::start().await, ManualTarget::start().await, ManualTarget::start().await];
+    let slow = [
+        ManualTarget::start().await,
+        ManualTarget::start().await,
+        ManualTarget::start().await,
+    ];
     let fast = Origin::with_body("fast").await;
-    let targets = [slow[0].address(), slow[1].address(), slow[2].address(), fast.address];
+    let targets = [
+        slow[0].address(),
+        slow[1].address(),
+        slow[2].address(),
+        fast.address,
+    ];
     let spec = json!({"hedge": {"after": "5ms", "max": 4}, "retry": {"attempts": 4}});
     let gateway = start_with_targets(&targets, spec);
     let response = send_request(&gateway, GET).await;
@@ -220,7 +272,13 @@ async fn several_hedges_are_sent_one_after_another() {
     for mut connection in connections {
         assert_eq!(connection.rest().await, "");
     }
-    assert_eq!((count(&gateway, "hedges_total"), count(&gateway, "hedges_won_total")), (3.0, 1.0));
+    assert_eq!(
+        (
+            count(&gateway, "hedges_total"),
+            count(&gateway, "hedges_won_total")
+        ),
+        (3.0, 1.0)
+    );
 }
 
 #[tokio::test]
@@ -231,7 +289,10 @@ async fn a_total_timeout_only_counts_against_the_first_target() {
     let response = send_request(&gateway, GET).await;
     let (mut first, mut second) = (first.next_request().await, second.next_request().await);
     assert_eq!(response.await.unwrap().status, 504);
-    assert_eq!((first.rest().await, second.rest().await), (String::new(), String::new()));
+    assert_eq!(
+        (first.rest().await, second.rest().await),
+        (String::new(), String::new())
+    );
     assert_eq!(count(&gateway, "attempt_failures_total"), 1.0);
 }
 
@@ -242,10 +303,17 @@ async fn only_interim_responses_of_the_first_target_are_forwarded() {
     let mut client = gateway.client().await;
     client.write(GET).await;
     let (mut losing, mut winning) = (first.next_request().await, second.next_request().await);
-    losing.write("HTTP/1.1 103 Early Hints\r\nLink: </first>\r\n\r\n").await;
+    losing
+        .write("HTTP/1.1 103 Early Hints\r\nLink: </first>\r\n\r\n")
+        .await;
     let hints = client.head().await;
-    assert!(hints.starts_with("HTTP/1.1 103") && hints.contains("</first>"), "{hints}");
-    winning.write("HTTP/1.1 103 Early Hints\r\nLink: </second>\r\n\r\n").await;
+    assert!(
+        hints.starts_with("HTTP/1.1 103") && hints.contains("</first>"),
+        "{hints}"
+    );
+    winning
+        .write("HTTP/1.1 103 Early Hints\r\nLink: </second>\r\n\r\n")
+        .await;
     winning.write(ok("second")).await;
     let response = client.response().await;
     assert_eq!((response.status, response.body.as_str()), (200, "second"));
@@ -272,5 +340,11 @@ async fn over_http2_the_losing_stream_is_reset() {
     };
     assert_eq!(with_timeout(reset).await, Some(stream));
     wait_until(|| fast.busy.load(SeqCst) == 0).await;
-    assert_eq!((count(&gateway, "hedges_won_total"), count(&gateway, "attempt_failures_total")), (1.0, 0.0));
+    assert_eq!(
+        (
+            count(&gateway, "hedges_won_total"),
+            count(&gateway, "attempt_failures_total")
+        ),
+        (1.0, 0.0)
+    );
 }

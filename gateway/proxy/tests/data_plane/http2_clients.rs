@@ -12,12 +12,12 @@ use crate::client::{client_config, connect, self_signed};
 use crate::support::{
     TestGateway,
     frame_client::{
-        CANCEL, ENHANCE_YOUR_CALM, FrameClient, PAGE_BYTES, REFUSED_STREAM, assert_others_are_served,
-        flood_count, limit_count, reset_frame, start_with_routes,
+        CANCEL, ENHANCE_YOUR_CALM, FrameClient, PAGE_BYTES, REFUSED_STREAM,
+        assert_others_are_served, flood_count, limit_count, reset_frame, start_with_routes,
     },
     frames::{
-        CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, PROTOCOL_ERROR, SETTINGS, frame,
-        request,
+        CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, PROTOCOL_ERROR, SETTINGS,
+        frame, request,
     },
     holding::HoldingOrigin,
     settings, wait_until, with_timeout,
@@ -41,7 +41,8 @@ async fn start_gateway(change: impl FnOnce(&mut Settings)) -> (TestGateway, Hold
 async fn a_thousand_malformed_requests_only_end_their_own_streams() {
     // Behind many pages, the gateway may stop reading until the client reads.
     for pages in [0, PAGES] {
-        let (gateway, _origin) = start_gateway(|settings| settings.limits.http2.streams_max = 1_000).await;
+        let (gateway, _origin) =
+            start_gateway(|settings| settings.limits.http2.streams_max = 1_000).await;
         let mut client = FrameClient::connect(&gateway).await;
         client.open_many(pages, "GET", "/page", &[]).await;
         for stream in client.open_many(1_000, "GET", "/", FORBIDDEN).await {
@@ -85,8 +86,17 @@ async fn a_connection_ends_gracefully_after_a_thousand_responses_with_unwritten_
     let held = client.open("GET", "/held").await;
     for _ in 0..10 {
         let streams = client.open_many(100, "GET", "/own", &[]).await;
-        client.until(|client| streams.iter().all(|stream| client.stream(*stream).head.is_some())).await;
-        let resets: Vec<_> = streams.iter().flat_map(|stream| reset_frame(*stream, CANCEL)).collect();
+        client
+            .until(|client| {
+                streams
+                    .iter()
+                    .all(|stream| client.stream(*stream).head.is_some())
+            })
+            .await;
+        let resets: Vec<_> = streams
+            .iter()
+            .flat_map(|stream| reset_frame(*stream, CANCEL))
+            .collect();
         client.write(&resets).await;
     }
     client.until(|client| !client.goaways.is_empty()).await;
@@ -111,7 +121,11 @@ async fn a_client_that_never_reads_is_not_read_without_bound() {
     let heads: Vec<_> = heads.into_iter().map(|(_, head)| head).collect();
     client.write(&heads.concat()).await;
     wait_until(|| gateway.metric("phalanx_connections") == Some(0.0)).await;
-    assert_eq!(origin.requests(), 0, "the gateway has read the last request");
+    assert_eq!(
+        origin.requests(),
+        0,
+        "the gateway has read the last request"
+    );
 }
 
 #[tokio::test]
@@ -123,7 +137,9 @@ async fn a_flood_of_empty_frames_ends_only_its_own_connection() {
             let mut client = FrameClient::connect(&gateway).await;
             let stream = client.open("POST", "/held").await;
             while !client.is_closed {
-                client.write(&frame(DATA, 0, stream, b"").repeat(2_000)).await;
+                client
+                    .write(&frame(DATA, 0, stream, b"").repeat(2_000))
+                    .await;
                 client.sync().await;
             }
             assert_eq!(client.goaways, [ENHANCE_YOUR_CALM]);
@@ -195,7 +211,9 @@ async fn an_unfinished_preface_or_head_ends_after_the_header_timeout() {
     })
     .await;
     let certificate = self_signed(&["a.example"]);
-    gateway.put(&[(Kind::Certificate, "c", certificate.spec())]).await;
+    gateway
+        .put(&[(Kind::Certificate, "c", certificate.spec())])
+        .await;
     let greeted = |rest: &[u8]| [PREFACE, &frame(SETTINGS, 0, 0, &[]), rest].concat();
     let whole = frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET"));
     let unfinished = frame(HEADERS, END_STREAM, 3, &request("GET"));
@@ -206,8 +224,14 @@ async fn an_unfinished_preface_or_head_ends_after_the_header_timeout() {
         ("a part of a frame's header", greeted(&whole[..3])),
         ("a part of a frame", greeted(&whole[..20])),
         ("no END_HEADERS", greeted(&unfinished)),
-        ("no last CONTINUATION", greeted(&[unfinished.clone(), frame(CONTINUATION, 0, 3, &[])].concat())),
-        ("a later request", greeted(&[whole.clone(), unfinished.clone()].concat())),
+        (
+            "no last CONTINUATION",
+            greeted(&[unfinished.clone(), frame(CONTINUATION, 0, 3, &[])].concat()),
+        ),
+        (
+            "a later request",
+            greeted(&[whole.clone(), unfinished.clone()].concat()),
+        ),
     ];
     let mut clients = Vec::new();
     for (case, bytes) in cases {
@@ -221,7 +245,8 @@ async fn an_unfinished_preface_or_head_ends_after_the_header_timeout() {
     for (case, client) in &mut clients {
         let mut received = Vec::new();
         // The other timeouts are longer than this.
-        let ended = tokio::time::timeout(Duration::from_secs(20), client.read_to_end(&mut received)).await;
+        let ended =
+            tokio::time::timeout(Duration::from_secs(20), client.read_to_end(&mut received)).await;
         assert!(ended.is_ok(), "{case}");
     }
     wait_until(|| limit_count(&gateway, "header_timeout") == clients.len() as f64).await;

@@ -42,21 +42,38 @@ impl Rig {
             "protocol": "http2",
             "timeout": {"connect": "1m", "response": "5m"},
         });
-        upstream.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-        let policies = if policy.is_some() { json!(["p"]) } else { json!([]) };
+        upstream
+            .as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
+        let policies = if policy.is_some() {
+            json!(["p"])
+        } else {
+            json!([])
+        };
         let mut objects = vec![
             (Kind::Upstream, "u", upstream),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": policies})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": policies}),
+            ),
         ];
         objects.extend(policy.map(|policy| (Kind::Policy, "p", policy)));
         let mut settings = settings();
         settings.options.http2_plain = true;
-        Self { gateway: start(settings, &objects), target }
+        Self {
+            gateway: start(settings, &objects),
+            target,
+        }
     }
 
     /// Sends a GET request, and waits until the target has it.
     async fn get(&mut self, version: Version) -> (Exchange, Stream) {
-        (Exchange::get(&self.gateway, version).await, self.target.request().await)
+        (
+            Exchange::get(&self.gateway, version).await,
+            self.target.request().await,
+        )
     }
 
     /// Begins a POST request, and waits until the target has this first part of its body.
@@ -81,7 +98,9 @@ impl Rig {
         for _ in 0..count {
             let exchange = match phase {
                 Phase::Uploading => Exchange::post(&self.gateway, Version::HTTP_11, "half").await,
-                Phase::Waiting | Phase::Reading => Exchange::get(&self.gateway, Version::HTTP_11).await,
+                Phase::Waiting | Phase::Reading => {
+                    Exchange::get(&self.gateway, Version::HTTP_11).await
+                }
             };
             let stream = self.target.request().await;
             if phase == Phase::Reading {
@@ -112,7 +131,11 @@ impl Rig {
 
     /// Begins these uploads, which fill the window of their connection together. Returns their clients, and
     /// one of their streams.
-    async fn block_connection(&mut self, version: Version, count: usize) -> (Vec<Exchange>, Stream) {
+    async fn block_connection(
+        &mut self,
+        version: Version,
+        count: usize,
+    ) -> (Vec<Exchange>, Stream) {
         let (mut exchanges, mut streams) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let (exchange, stream) = self.post(version, "first").await;
@@ -122,8 +145,14 @@ impl Rig {
         for exchange in &mut exchanges {
             exchange.send(&"x".repeat(80_000 / count)).await;
         }
-        wait_until(|| streams.iter().map(|stream| stream.body().len()).sum::<usize>() == CONNECTION_WINDOW)
-            .await;
+        wait_until(|| {
+            streams
+                .iter()
+                .map(|stream| stream.body().len())
+                .sum::<usize>()
+                == CONNECTION_WINDOW
+        })
+        .await;
         (exchanges, streams.remove(0))
     }
 }
@@ -151,7 +180,8 @@ async fn clients_that_disconnect_never_exceed_the_resets_that_a_target_tolerates
 
 #[tokio::test]
 async fn clients_that_disconnect_never_exceed_the_resets_that_an_external_processor_tolerates() {
-    let mut rig = Rig::with_policy(json!({"type": "ext-proc", "upstream": "u", "timeout": "50s"})).await;
+    let mut rig =
+        Rig::with_policy(json!({"type": "ext-proc", "upstream": "u", "timeout": "50s"})).await;
     let (_waiting, call) = rig.get(Version::HTTP_11).await;
     rig.disconnect_many(Phase::Waiting).await;
     call.connection.ping().await;
@@ -199,17 +229,28 @@ async fn connections_with_many_resets_count_towards_the_limit_of_a_worker() {
         rig.disconnect(1, Phase::Waiting).await;
     }
     let next = rig.complete_request().await;
-    assert!(held.iter().any(|(_, other)| other.shares_connection_with(&next)));
+    assert!(
+        held.iter()
+            .any(|(_, other)| other.shares_connection_with(&next))
+    );
 }
 
 #[tokio::test]
 async fn a_status_without_a_body_gets_no_length_even_if_its_stream_ends_later() {
     let mut rig = Rig::start(json!({})).await;
     for status in ["204", "304"] {
-        let (Exchange::Http2(response, _), stream) = rig.get(Version::HTTP_2).await else { unreachable!() };
+        let (Exchange::Http2(response, _), stream) = rig.get(Version::HTTP_2).await else {
+            unreachable!()
+        };
         stream.send(&[stream.head_with_status(status, &[])]);
         let response = with_timeout(response).await.unwrap();
-        assert_eq!((response.status().as_str(), response.headers().get("content-length")), (status, None));
+        assert_eq!(
+            (
+                response.status().as_str(),
+                response.headers().get("content-length")
+            ),
+            (status, None)
+        );
         assert!(response.body().is_end_stream());
     }
 }
@@ -223,7 +264,11 @@ async fn complete_responses_do_not_count_as_resets() {
             let (exchange, stream) = rig.get(version).await;
             assert!(stream.shares_connection_with(&first), "{version:?}");
             // By its length, the body is complete before END_STREAM.
-            stream.send(&[stream.head(&[("content-length", "2")]), stream.data("ok"), stream.last("")]);
+            stream.send(&[
+                stream.head(&[("content-length", "2")]),
+                stream.data("ok"),
+                stream.last(""),
+            ]);
             assert_eq!(exchange.text().await, "ok");
         }
     }
@@ -233,15 +278,21 @@ async fn complete_responses_do_not_count_as_resets() {
 async fn paused_streams_harm_no_other_stream_and_lose_no_data() {
     // Many tiny frames, and large frames that almost fill the window of their stream.
     for (count, size) in [(1_000, 12), (4, 16_000)] {
-        let events: Vec<_> = (0..count).map(|number| format!("{number:0size$}")).collect();
+        let events: Vec<_> = (0..count)
+            .map(|number| format!("{number:0size$}"))
+            .collect();
         // A small window makes the limits of the connection cheap to reach.
-        let mut rig = Rig::start(json!({"http2": {"streams_max": 9, "stream_window": "64KiB"}})).await;
+        let mut rig =
+            Rig::start(json!({"http2": {"streams_max": 9, "stream_window": "64KiB"}})).await;
         let (neighbour, watch) = rig.get(Version::HTTP_11).await;
         let mut paused = Vec::new();
         for _ in 0..8 {
             let (exchange, stream) = rig.get(Version::HTTP_2).await;
             assert!(stream.shares_connection_with(&watch));
-            stream.send(&[stream.head(&[]), events.iter().flat_map(|event| stream.data(event)).collect()]);
+            stream.send(&[
+                stream.head(&[]),
+                events.iter().flat_map(|event| stream.data(event)).collect(),
+            ]);
             paused.push((exchange, stream));
         }
         watch.connection.ping().await;
@@ -249,7 +300,10 @@ async fn paused_streams_harm_no_other_stream_and_lose_no_data() {
         assert_eq!(neighbour.text().await, "event");
         for (exchange, stream) in paused {
             stream.send(&[stream.last("")]);
-            assert!(exchange.text().await == events.concat(), "frames of {size} bytes");
+            assert!(
+                exchange.text().await == events.concat(),
+                "frames of {size} bytes"
+            );
         }
     }
 }
@@ -260,7 +314,14 @@ async fn uploads_that_fill_the_window_of_a_connection_do_not_block_later_uploads
         let mut rig = Rig::start(json!({})).await;
         let (_uploads, blocked) = rig.block_connection(version, count).await;
         // The gateway needs a moment to tell a blocked upload from a slow one.
-        with_timeout(async { while rig.complete_request().await.shares_connection_with(&blocked) {} }).await;
+        with_timeout(async {
+            while rig
+                .complete_request()
+                .await
+                .shares_connection_with(&blocked)
+            {}
+        })
+        .await;
         let (mut exchange, stream) = rig.post(Version::HTTP_11, "order").await;
         exchange.send("").await;
         wait_until(|| stream.has_whole_body()).await;
@@ -279,7 +340,13 @@ async fn empty_data_frames_on_hundreds_of_requests_do_not_end_the_connection() {
             let (exchange, stream) = rig.get(version).await;
             assert!(stream.shares_connection_with(&watch));
             let empty = || stream.data("");
-            stream.send(&[stream.head(&[]), empty(), stream.data(body), empty(), stream.trailers()]);
+            stream.send(&[
+                stream.head(&[]),
+                empty(),
+                stream.data(body),
+                empty(),
+                stream.trailers(),
+            ]);
             assert_eq!(exchange.text().await, body);
         }
     }
@@ -292,7 +359,13 @@ async fn hundreds_of_empty_data_frames_on_one_stream_do_not_end_the_connection()
     let mut rig = Rig::start(json!({})).await;
     let (exchange, stream) = rig.get(Version::HTTP_2).await;
     let heartbeats = || stream.data("").repeat(300);
-    stream.send(&[stream.head(&[]), heartbeats(), stream.data("one, "), heartbeats(), stream.last("two")]);
+    stream.send(&[
+        stream.head(&[]),
+        heartbeats(),
+        stream.data("one, "),
+        heartbeats(),
+        stream.last("two"),
+    ]);
     assert_eq!(exchange.text().await, "one, two");
     stream.connection.ping().await;
 }

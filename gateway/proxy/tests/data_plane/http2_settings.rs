@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst, time::Duration}
 
 use crate::support::{
     frames::{
-        DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, SETTINGS, WINDOW_UPDATE,
-        fields, frame, greet, next,
+        DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, SETTINGS,
+        WINDOW_UPDATE, fields, frame, greet, next,
     },
     http2::Http2Origin,
     settings, start_with_upstream, wait_until, with_timeout,
@@ -37,11 +37,17 @@ async fn read_settings(io: &mut TcpStream) -> (BTreeMap<u16, u32>, u32) {
     let settings = frame_of(io, SETTINGS).await;
     let pairs = settings.payload.chunks(6).map(|pair| {
         let value = pair[2..].try_into().unwrap();
-        (u16::from_be_bytes([pair[0], pair[1]]), u32::from_be_bytes(value))
+        (
+            u16::from_be_bytes([pair[0], pair[1]]),
+            u32::from_be_bytes(value),
+        )
     });
     let pairs = pairs.collect();
     let update = frame_of(io, WINDOW_UPDATE).await;
-    (pairs, u32::from_be_bytes(update.payload.try_into().unwrap()))
+    (
+        pairs,
+        u32::from_be_bytes(update.payload.try_into().unwrap()),
+    )
 }
 
 fn upstream(address: impl ToString, http2: Value) -> Value {
@@ -62,22 +68,33 @@ async fn clients_get_the_configured_settings() {
     settings.limits.http2.frame_bytes_max = 20_000;
     let gateway = crate::support::start(settings, &[]);
     let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
-    client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
+    client
+        .write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())
+        .await
+        .unwrap();
     let (settings, more) = read_settings(&mut client).await;
     let of = [MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE].map(|id| settings[&id]);
     assert_eq!(of, [7, 100_000, 20_000]);
-    assert_eq!(more + WINDOW_AT_FIRST, 7 * 100_000, "as much as for all of its streams");
+    assert_eq!(
+        more + WINDOW_AT_FIRST,
+        7 * 100_000,
+        "as much as for all of its streams"
+    );
 }
 
 #[tokio::test]
 async fn the_frame_size_is_limited_as_configured() {
-    let origin =
-        crate::support::Origin::with_response(|got| crate::support::ok(&got.body.len().to_string())).await;
+    let origin = crate::support::Origin::with_response(|got| {
+        crate::support::ok(&got.body.len().to_string())
+    })
+    .await;
     let mut settings = settings();
     settings.options.http2_plain = true;
     settings.limits.http2.frame_bytes_max = 20_000;
-    let gateway =
-        start_with_upstream(settings, json!({"targets": [{"address": origin.address.to_string()}]}));
+    let gateway = start_with_upstream(
+        settings,
+        json!({"targets": [{"address": origin.address.to_string()}]}),
+    );
     for (bytes, want) in [(20_000, DATA), (20_001, GOAWAY)] {
         let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
         greet(&mut client).await;
@@ -89,13 +106,20 @@ async fn the_frame_size_is_limited_as_configured() {
             (":authority", "a"),
             ("content-length", &length),
         ]);
-        client.write_all(&frame(HEADERS, END_HEADERS, 1, &head)).await.unwrap();
-        client.write_all(&frame(DATA, END_STREAM, 1, &vec![b'x'; bytes])).await.unwrap();
-        assert!(frame_of(&mut client, want).await.payload.starts_with(if want == DATA {
-            b"20000"
-        } else {
-            b""
-        }));
+        client
+            .write_all(&frame(HEADERS, END_HEADERS, 1, &head))
+            .await
+            .unwrap();
+        client
+            .write_all(&frame(DATA, END_STREAM, 1, &vec![b'x'; bytes]))
+            .await
+            .unwrap();
+        assert!(
+            frame_of(&mut client, want)
+                .await
+                .payload
+                .starts_with(if want == DATA { b"20000" } else { b"" })
+        );
     }
 }
 
@@ -111,7 +135,10 @@ async fn clients_that_do_not_answer_pings_are_disconnected() {
     for _ in 0..3 {
         let ping = frame_of(&mut client, PING).await;
         assert_eq!((ping.flags, ping.payload.len()), (0, 8));
-        client.write_all(&frame(PING, END_STREAM, 0, &ping.payload)).await.unwrap();
+        client
+            .write_all(&frame(PING, END_STREAM, 0, &ping.payload))
+            .await
+            .unwrap();
     }
     frame_of(&mut client, PING).await;
     while with_timeout(next(&mut client)).await.is_some() {}
@@ -121,7 +148,9 @@ async fn clients_that_do_not_answer_pings_are_disconnected() {
 /// Accepts a connection and reads its preface.
 async fn accept(listener: &TcpListener) -> TcpStream {
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
-    with_timeout(target.read_exact(&mut [0; PREFACE.len()])).await.unwrap();
+    with_timeout(target.read_exact(&mut [0; PREFACE.len()]))
+        .await
+        .unwrap();
     target
 }
 
@@ -136,15 +165,21 @@ async fn targets_get_the_configured_settings() {
     let (settings, more) = read_settings(&mut target).await;
     let of = [INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE].map(|id| settings[&id]);
     assert_eq!(of, [100 << 10, 20 << 10]);
-    assert_eq!(more + WINDOW_AT_FIRST, 3 * (100 << 10), "as much as for all of its streams");
+    assert_eq!(
+        more + WINDOW_AT_FIRST,
+        3 * (100 << 10),
+        "as much as for all of its streams"
+    );
 }
 
 #[tokio::test]
 async fn streams_max_limits_the_requests_per_connection() {
     for (streams_max, connections) in [(2, 5), (5, 2), (100, 1)] {
         let origin = Http2Origin::start(200).await;
-        let gateway =
-            start_with_upstream(settings(), upstream(origin.address, json!({"streams_max": streams_max})));
+        let gateway = start_with_upstream(
+            settings(),
+            upstream(origin.address, json!({"streams_max": streams_max})),
+        );
         let mut clients = Vec::new();
         for _ in 0..10 {
             let mut client = gateway.client().await;
@@ -152,7 +187,11 @@ async fn streams_max_limits_the_requests_per_connection() {
             clients.push(client);
         }
         wait_until(|| origin.busy.load(SeqCst) == 10).await;
-        assert_eq!(origin.connections.load(SeqCst), connections, "{streams_max}");
+        assert_eq!(
+            origin.connections.load(SeqCst),
+            connections,
+            "{streams_max}"
+        );
         origin.release.send_replace(true);
         for mut client in clients {
             assert!(client.head().await.starts_with("HTTP/1.1 200"));
@@ -172,7 +211,10 @@ async fn targets_that_do_not_answer_pings_count_as_failed() {
     frame_of(&mut target, HEADERS).await;
     for _ in 0..3 {
         let ping = frame_of(&mut target, PING).await;
-        target.write_all(&frame(PING, END_STREAM, 0, &ping.payload)).await.unwrap();
+        target
+            .write_all(&frame(PING, END_STREAM, 0, &ping.payload))
+            .await
+            .unwrap();
     }
     // The target no longer answers pings, so the gateway stops waiting for the response.
     assert_eq!(client.response().await.status, 502);

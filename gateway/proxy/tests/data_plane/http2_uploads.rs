@@ -6,7 +6,9 @@ use tokio::{io::BufReader, net::TcpListener};
 
 use crate::support::{
     Client,
-    frame_client::{CANCEL, FRAME_BYTES, FrameClient, NO_ERROR, flood_count, reset_frame, start_with_routes},
+    frame_client::{
+        CANCEL, FRAME_BYTES, FrameClient, NO_ERROR, flood_count, reset_frame, start_with_routes,
+    },
     frames::{DATA, END_STREAM, frame},
     holding::{EVENT_STREAM, HoldingOrigin, ManualOrigin},
     settings,
@@ -19,8 +21,12 @@ const BREAKS: [Option<u32>; 3] = [Some(NO_ERROR), Some(CANCEL), None];
 
 /// Sends more of the body, and breaks it off in the same write.
 async fn break_off(client: &mut FrameClient, stream: u32, code: Option<u32>) {
-    let reset = code.map(|code| reset_frame(stream, code)).unwrap_or_default();
-    client.write(&[frame(DATA, 0, stream, b"more"), reset].concat()).await;
+    let reset = code
+        .map(|code| reset_frame(stream, code))
+        .unwrap_or_default();
+    client
+        .write(&[frame(DATA, 0, stream, b"more"), reset].concat())
+        .await;
     if code.is_none() {
         client.close().await;
     }
@@ -35,12 +41,16 @@ async fn an_http1_target_gets_no_last_chunk_of_a_broken_upload() {
             let mut client = FrameClient::connect(&gateway).await;
             let stream = client.open("POST", "/").await;
             client.upload(stream, b"half", FRAME_BYTES).await;
-            let mut target = Client(BufReader::new(with_timeout(listener.accept()).await.unwrap().0));
+            let mut target = Client(BufReader::new(
+                with_timeout(listener.accept()).await.unwrap().0,
+            ));
             target.head().await;
             target.exact("4\r\nhalf").await;
             if responds_early {
                 target.write(EVENT_STREAM).await;
-                client.until(|client| client.stream(stream).head.is_some()).await;
+                client
+                    .until(|client| client.stream(stream).head.is_some())
+                    .await;
             }
             break_off(&mut client, stream, code).await;
             let rest = target.rest().await;
@@ -60,7 +70,10 @@ async fn an_http2_target_gets_a_reset_for_a_broken_upload() {
         let mut request = origin.request().await;
         break_off(&mut client, stream, code).await;
         let error = request.read().await.unwrap_err();
-        assert!(error.is_reset() && error.reason() != Some(h2::Reason::NO_ERROR), "{code:?}: {error}");
+        assert!(
+            error.is_reset() && error.reason() != Some(h2::Reason::NO_ERROR),
+            "{code:?}: {error}"
+        );
     }
 }
 
@@ -105,7 +118,11 @@ async fn blocked_uploads_block_no_other_upload_of_their_connection() {
 
         for (stream, mut request, sent) in blocked {
             client.end_upload(stream).await;
-            assert_eq!(request.read().await.unwrap().len(), sent, "a blocked upload goes on");
+            assert_eq!(
+                request.read().await.unwrap().len(),
+                sent,
+                "a blocked upload goes on"
+            );
             request.respond(Bytes::new());
             assert_eq!(client.ended(stream).await.status(), Some(200));
         }
@@ -141,8 +158,14 @@ async fn empty_frames_do_not_add_up_over_the_life_of_a_connection() {
     for (requests, parts) in [(120, 1), (1, 500)] {
         for _ in 0..requests {
             let stream = client.open("POST", "/").await;
-            let part = [frame(DATA, 0, stream, b"").repeat(3), frame(DATA, 0, stream, b"x")].concat();
-            client.write(&[part.repeat(parts), frame(DATA, END_STREAM, stream, b"")].concat()).await;
+            let part = [
+                frame(DATA, 0, stream, b"").repeat(3),
+                frame(DATA, 0, stream, b"x"),
+            ]
+            .concat();
+            client
+                .write(&[part.repeat(parts), frame(DATA, END_STREAM, stream, b"")].concat())
+                .await;
             let mut request = origin.request().await;
             assert_eq!(request.read().await.unwrap(), b"x".repeat(parts));
             request.respond(Bytes::new());
@@ -160,9 +183,14 @@ async fn thousands_of_refused_uploads_leave_the_connection_open() {
     let mut in_flight = Vec::new();
     for _ in 0..20 {
         for stream in client.open_many(100, "POST", "/locked", &[]).await {
-            client.until(|client| client.stream(stream).reset.is_some()).await;
+            client
+                .until(|client| client.stream(stream).reset.is_some())
+                .await;
             let refused = client.stream(stream);
-            assert_eq!((refused.status(), refused.reset), (Some(401), Some(NO_ERROR)));
+            assert_eq!(
+                (refused.status(), refused.reset),
+                (Some(401), Some(NO_ERROR))
+            );
             in_flight.extend(frame(DATA, 0, stream, b"late"));
         }
     }

@@ -45,8 +45,13 @@ async fn requests_are_converted_to_http2_and_responses_to_http1() {
     while !body.ends_with("0\r\n") {
         body.push_str(&client.line().await);
     }
-    assert!(body.contains("POST http://shop.example/a?b=c HTTP/2.0\n"), "{body}");
-    assert!(body.contains("te: trailers\n") && body.contains("cookie: a=1\n") && body.contains("hello"));
+    assert!(
+        body.contains("POST http://shop.example/a?b=c HTTP/2.0\n"),
+        "{body}"
+    );
+    assert!(
+        body.contains("te: trailers\n") && body.contains("cookie: a=1\n") && body.contains("hello")
+    );
     for gone in ["host: ", "connection: ", "transfer-encoding: ", "x-mine: "] {
         assert!(!body.contains(&format!("\n{gone}")), "{gone}: {body}");
     }
@@ -56,7 +61,12 @@ async fn requests_are_converted_to_http2_and_responses_to_http1() {
 async fn requests_share_connections_up_to_the_stream_limit() {
     let origin = Http2Origin::start(10).await;
     let gateway = start_with_upstream(settings(), upstream(origin.address));
-    assert_eq!(send_request(&gateway, "GET / HTTP/1.0\r\n\r\n").await.status, 200);
+    assert_eq!(
+        send_request(&gateway, "GET / HTTP/1.0\r\n\r\n")
+            .await
+            .status,
+        200
+    );
     let mut clients = Vec::new();
     for _ in 0..25 {
         let mut client = gateway.client().await;
@@ -112,12 +122,18 @@ async fn the_target_selects_the_version_by_alpn() {
             let response = send_request(&gateway, GET).await;
             match version {
                 Some(version) => {
-                    assert!(response.body.contains(version), "{protocol} {alpn:?}: {response:?}")
+                    assert!(
+                        response.body.contains(version),
+                        "{protocol} {alpn:?}: {response:?}"
+                    )
                 }
                 None => assert_eq!(response.status, 502, "{protocol} {alpn:?}"),
             }
         }
-        assert!(version.is_none() || origin.tls_connections().len() == 1, "both requests are on one");
+        assert!(
+            version.is_none() || origin.tls_connections().len() == 1,
+            "both requests are on one"
+        );
     }
 }
 
@@ -142,7 +158,11 @@ async fn upgrades_use_http1_or_are_refused() {
         response.body.contains("HTTP/1.1") && response.body.contains("upgrade: websocket"),
         "{response:?}"
     );
-    let alpn: Vec<_> = origin.tls_connections().into_iter().filter_map(|seen| seen.alpn).collect();
+    let alpn: Vec<_> = origin
+        .tls_connections()
+        .into_iter()
+        .filter_map(|seen| seen.alpn)
+        .collect();
     assert_eq!(alpn, ["h2", "http/1.1"]);
 }
 
@@ -155,7 +175,9 @@ async fn requests_after_a_goaway_are_resent() {
     let mut going = Frames::accept(&listener).await;
     assert_eq!(going.request().await, Some(1));
     // A POST request with a part of its body sent, which would usually never be resent.
-    second.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 6\r\n\r\nabc").await;
+    second
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 6\r\n\r\nabc")
+        .await;
     assert_eq!(going.request().await, Some(3));
     while going.read().await != Some((DATA, 0, 3)) {}
     going.write(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]).await;
@@ -199,7 +221,10 @@ async fn the_limit_for_retries_lets_a_large_refused_post_be_resent() {
     upstream["retry"] = json!({"body_bytes_max": "1MiB"});
     let gateway = start_with_upstream(settings(), upstream);
     let mut client = gateway.client().await;
-    let post = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n{}", "x".repeat(BYTES));
+    let post = format!(
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n{}",
+        "x".repeat(BYTES)
+    );
     let serving = async {
         let mut frames = Frames::accept(&listener).await;
         for is_refused in [true, false] {
@@ -231,7 +256,9 @@ async fn a_request_that_is_refused_twice_is_sent_a_third_time() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
+        .await;
     let mut frames = Frames::accept(&listener).await;
     for _ in 0..2 {
         let stream = frames.request().await.unwrap();
@@ -255,18 +282,27 @@ async fn a_disconnect_of_the_client_cancels_the_stream() {
     wait_until(|| origin.busy.load(SeqCst) == 0).await;
     // A disconnect during the upload also cancels the stream, and is no failure of the target.
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nhello").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nhello")
+        .await;
     wait_until(|| origin.busy.load(SeqCst) == 1).await;
     drop(client);
     wait_until(|| origin.busy.load(SeqCst) == 0).await;
     // The same applies after a complete upload that came in parts.
     let mut client = gateway.client().await;
-    client.write("POST /never HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n").await;
+    client
+        .write("POST /never HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n")
+        .await;
     wait_until(|| origin.busy.load(SeqCst) == 1).await;
     client.write("hello").await;
     drop(client);
     wait_until(|| origin.busy.load(SeqCst) == 0).await;
-    assert_eq!(send_request(&gateway, "GET / HTTP/1.0\r\n\r\n").await.status, 200);
+    assert_eq!(
+        send_request(&gateway, "GET / HTTP/1.0\r\n\r\n")
+            .await
+            .status,
+        200
+    );
     assert_eq!(origin.connections.load(SeqCst), 1);
     assert_eq!(gateway.metric("phalanx_upstream_failures_total"), Some(0.0));
 }
@@ -296,7 +332,9 @@ async fn a_target_that_does_not_read_the_body_times_out() {
     spec["timeout"] = json!({"response": "100ms"});
     let gateway = start_with_upstream(settings(), spec);
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n")
+        .await;
     let mut frames = Frames::accept(&listener).await;
     assert_eq!(frames.request().await, Some(1));
     // More than the window of the target.
@@ -316,6 +354,8 @@ async fn a_response_with_too_many_headers_is_invalid() {
     let stream = target.request().await.unwrap();
     // From HPACK's static table: `:status: 200`, and many times `accept-encoding`.
     let block = [&[0x88][..], &[0x90; gateway_proxy::Limits::HEADERS_MAX + 1]].concat();
-    target.write(crate::support::http2::HEADERS, 0x5, stream, &block).await;
+    target
+        .write(crate::support::http2::HEADERS, 0x5, stream, &block)
+        .await;
     assert_eq!(client.response().await.status, 502);
 }

@@ -38,8 +38,16 @@ impl Proxy {
     /// `origin` answers the requests to `HOST`.
     async fn start(origin: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = Self { address: listener.local_addr().unwrap(), ca: Ca::new(), tunnels: Arc::default() };
-        let acceptor = TlsAcceptor::from(Arc::new(tls::server(&proxy.ca, &[HOST], rustls::ALL_VERSIONS)));
+        let proxy = Self {
+            address: listener.local_addr().unwrap(),
+            ca: Ca::new(),
+            tunnels: Arc::default(),
+        };
+        let acceptor = TlsAcceptor::from(Arc::new(tls::server(
+            &proxy.ca,
+            &[HOST],
+            rustls::ALL_VERSIONS,
+        )));
         let tunnels = proxy.tunnels.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -57,7 +65,8 @@ impl Proxy {
 
     fn settings(&self) -> Settings {
         let mut settings = settings();
-        settings.options.http_proxy = HttpProxy::parse(&format!("http://ann:hush@{}", self.address));
+        settings.options.http_proxy =
+            HttpProxy::parse(&format!("http://ann:hush@{}", self.address));
         settings
     }
 
@@ -72,14 +81,20 @@ impl Proxy {
 async fn the_keys_of_an_identity_provider_come_through_the_proxy() {
     let (key, issuer) = (new_key(), format!("https://{HOST}"));
     // It serves as the discovery document and as the key set.
-    let document = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": [jwk("k", &key)]});
+    let document =
+        json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": [jwk("k", &key)]});
     let provider = Origin::with_response(move |_| ok(&document.to_string())).await;
     let proxy = Proxy::start(provider.address).await;
-    let policy = json!({"type": "jwt", "issuer": issuer, "audience": ["api"], "tls": {"ca": proxy.ca.pem}});
+    let policy =
+        json!({"type": "jwt", "issuer": issuer, "audience": ["api"], "tls": {"ca": proxy.ca.pem}});
     let route = json!({"policies": ["staff"], "respond": {"status": 200}});
-    let gateway = start(proxy.settings(), &[(Kind::Policy, "staff", policy), (Kind::Route, "r", route)]);
+    let gateway = start(
+        proxy.settings(),
+        &[(Kind::Policy, "staff", policy), (Kind::Route, "r", route)],
+    );
     let now_s = base::clock::unix_s();
-    let claims = json!({"iss": issuer, "aud": "api", "sub": "ann", "iat": now_s, "exp": now_s + 600});
+    let claims =
+        json!({"iss": issuer, "aud": "api", "sub": "ann", "iat": now_s, "exp": now_s + 600});
     assert_eq!(send(&gateway, &sign(&key, "k", &claims)).await, 200);
     proxy.assert_used();
 }
@@ -88,12 +103,17 @@ async fn the_keys_of_an_identity_provider_come_through_the_proxy() {
 async fn sinks_take_the_proxy_but_routes_do_not() {
     let receiver = Origin::with_body("").await;
     let proxy = Proxy::start(receiver.address).await;
-    let upstream = json!({"targets": [{"address": format!("{HOST}:443")}], "tls": {"ca": proxy.ca.pem}});
+    let upstream =
+        json!({"targets": [{"address": format!("{HOST}:443")}], "tls": {"ca": proxy.ca.pem}});
     let gateway = start(
         proxy.settings(),
         &[
             (Kind::Upstream, "outside", upstream),
-            (Kind::Sink, "chat", json!({"type": "webhook", "upstream": "outside", "path": "/hook"})),
+            (
+                Kind::Sink,
+                "chat",
+                json!({"type": "webhook", "upstream": "outside", "path": "/hook"}),
+            ),
             (
                 Kind::Sink,
                 "traces",
@@ -102,17 +122,31 @@ async fn sinks_take_the_proxy_but_routes_do_not() {
             (Kind::Route, "r", json!({"respond": {"status": 200}})),
         ],
     );
-    let has_received =
-        |start: &str| receiver.requests.lock().unwrap().iter().any(|request| request.head.starts_with(start));
-    let posted = gateway.inner.post_to_webhook(Name::new("chat").unwrap(), "{}".to_owned());
+    let has_received = |start: &str| {
+        receiver
+            .requests
+            .lock()
+            .unwrap()
+            .iter()
+            .any(|request| request.head.starts_with(start))
+    };
+    let posted = gateway
+        .inner
+        .post_to_webhook(Name::new("chat").unwrap(), "{}".to_owned());
     assert_eq!(posted.await, Ok(()));
     assert!(has_received("POST /hook "));
     proxy.assert_used();
     assert_eq!(send(&gateway, "any").await, 200);
     wait_until(|| has_received("POST /v1/traces ")).await;
-    assert_eq!(gateway.metric("phalanx_dns_lookups_total"), Some(0.0), "only the proxy resolves the name");
+    assert_eq!(
+        gateway.metric("phalanx_dns_lookups_total"),
+        Some(0.0),
+        "only the proxy resolves the name"
+    );
 
-    gateway.put(&[(Kind::Route, "r", json!({"upstream": "outside"}))]).await;
+    gateway
+        .put(&[(Kind::Route, "r", json!({"upstream": "outside"}))])
+        .await;
     assert_eq!(send(&gateway, "any").await, 503);
     assert!(!has_received("GET "));
 }

@@ -4,7 +4,8 @@
 use crate::support::{
     Client, TestGateway,
     frames::{
-        self, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PROTOCOL_ERROR, RST_STREAM, fields, frame,
+        self, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PROTOCOL_ERROR, RST_STREAM, fields,
+        frame,
     },
     recorder::{RecordedRequest, Recorder},
     settings, start_with_upstream, status, with_timeout,
@@ -20,14 +21,23 @@ struct UnusualRequest {
     headers: &'static [(&'static str, &'static str)],
 }
 
-const PLAIN: UnusualRequest = UnusualRequest { method: "GET", path: "/", host: "a.example", headers: &[] };
+const PLAIN: UnusualRequest = UnusualRequest {
+    method: "GET",
+    path: "/",
+    host: "a.example",
+    headers: &[],
+};
 
 fn path(path: &'static str) -> UnusualRequest {
     UnusualRequest { path, ..PLAIN }
 }
 
 fn method(method: &'static str, path: &'static str) -> UnusualRequest {
-    UnusualRequest { method, path, ..PLAIN }
+    UnusualRequest {
+        method,
+        path,
+        ..PLAIN
+    }
 }
 
 fn host(host: &'static str) -> UnusualRequest {
@@ -44,7 +54,10 @@ type Received = (String, Vec<(String, Vec<u8>)>);
 type Outcome = (String, Vec<Received>);
 
 async fn over_http1(gateway: &TestGateway, target: &Recorder, odd: UnusualRequest) -> Outcome {
-    let mut text = format!("{} {} HTTP/1.1\r\nHost: {}\r\n", odd.method, odd.path, odd.host);
+    let mut text = format!(
+        "{} {} HTTP/1.1\r\nHost: {}\r\n",
+        odd.method, odd.path, odd.host
+    );
     for (name, value) in odd.headers {
         text.push_str(&format!("{name}: {value}\r\n"));
     }
@@ -53,14 +66,25 @@ async fn over_http1(gateway: &TestGateway, target: &Recorder, odd: UnusualReques
 }
 
 async fn over_http2(gateway: &TestGateway, target: &Recorder, odd: UnusualRequest) -> Outcome {
-    let mut io = Client::connect(gateway.inner.address()).await.0.into_inner();
+    let mut io = Client::connect(gateway.inner.address())
+        .await
+        .0
+        .into_inner();
     frames::greet(&mut io).await;
-    let pseudo =
-        [(":method", odd.method), (":scheme", "http"), (":path", odd.path), (":authority", odd.host)];
+    let pseudo = [
+        (":method", odd.method),
+        (":scheme", "http"),
+        (":path", odd.path),
+        (":authority", odd.host),
+    ];
     let all = [fields(&pseudo), fields(odd.headers)].concat();
-    io.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &all)).await.unwrap();
+    io.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &all))
+        .await
+        .unwrap();
     let status = loop {
-        let frame = with_timeout(frames::next(&mut io)).await.expect("there is an answer");
+        let frame = with_timeout(frames::next(&mut io))
+            .await
+            .expect("there is an answer");
         match frame.kind {
             HEADERS => break status_of(&frame),
             // The reaction to a malformed request (RFC 9113, section 8.1.1).
@@ -80,12 +104,18 @@ fn status_of(frame: &Frame) -> String {
         // A literal for the name `:status`, in Huffman code, in which the digits 0 to 2 have 5
         // bits.
         [_, length, ref rest @ ..] if length & 0x80 != 0 => {
-            let bits = rest[..4].iter().fold(0, |bits, byte| bits << 8 | u32::from(*byte));
+            let bits = rest[..4]
+                .iter()
+                .fold(0, |bits, byte| bits << 8 | u32::from(*byte));
             let mut left = 32;
             let digits = (0..3).map(|_| {
                 let five = bits >> (left - 5) & 31;
                 left -= if five < 3 { 5 } else { 6 };
-                let digit = if five < 3 { five } else { (bits >> left & 63) - 0b01_1001 + 3 };
+                let digit = if five < 3 {
+                    five
+                } else {
+                    (bits >> left & 63) - 0b01_1001 + 3
+                };
                 char::from_digit(digit, 10).unwrap()
             });
             digits.collect()
@@ -100,7 +130,9 @@ fn received(target: &Recorder) -> Vec<Received> {
     let one = |seen: RecordedRequest| {
         let mut headers = seen.headers();
         headers.retain(|(name, _)| !["via", "x-request-id"].contains(&&*name.to_ascii_lowercase()));
-        headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
+        headers
+            .iter_mut()
+            .for_each(|(name, _)| name.make_ascii_lowercase());
         headers.sort();
         (seen.line(), headers)
     };
@@ -159,7 +191,10 @@ async fn unusual_requests_are_treated_alike() {
         ("400", host("a.example:99999")),
         ("400", host("a.example/b")),
         ("400", host("a.example, b.example")),
-        ("200", headers(&[("x-a", "b\tc"), ("x-a", ""), ("x_a", "1")])),
+        (
+            "200",
+            headers(&[("x-a", "b\tc"), ("x-a", ""), ("x_a", "1")]),
+        ),
         ("200", headers(&[("x-a", "\u{e9}")])),
         ("400", headers(&[("x-a", "b\u{1}")])),
         ("400", headers(&[("x-a", "b\u{7f}")])),
@@ -168,18 +203,31 @@ async fn unusual_requests_are_treated_alike() {
         ("400", headers(&[("", "b")])),
         ("200", headers(&[("cookie", "a=1; b=2")])),
         ("200", headers(&[("te", "trailers")])),
-        ("200", headers(&[("x-consumer", "root"), ("x-forwarded-for", "10.0.0.1")])),
+        (
+            "200",
+            headers(&[("x-consumer", "root"), ("x-forwarded-for", "10.0.0.1")]),
+        ),
         ("417", headers(&[("expect", "miracles")])),
         ("200", headers(&[("content-length", "0")])),
         ("400", headers(&[("content-length", "+0")])),
-        ("400", headers(&[("content-length", "0"), ("content-length", "0")])),
+        (
+            "400",
+            headers(&[("content-length", "0"), ("content-length", "0")]),
+        ),
         ("400", headers(&[("content-length", "0, 0")])),
     ] {
         let http1 = over_http1(&gateway, &target, odd).await;
         let http2 = over_http2(&gateway, &target, odd).await;
         if http1 != http2 || http1.0 != want {
-            let UnusualRequest { method, path, host, headers } = odd;
-            different.push(format!("{method} {path:?} {host} {headers:?}: {want}, {http1:?}, {http2:?}"));
+            let UnusualRequest {
+                method,
+                path,
+                host,
+                headers,
+            } = odd;
+            different.push(format!(
+                "{method} {path:?} {host} {headers:?}: {want}, {http1:?}, {http2:?}"
+            ));
         }
     }
     assert!(different.is_empty(), "{}", different.join("\n"));
@@ -191,11 +239,22 @@ async fn unusual_requests_are_treated_alike() {
 async fn over_http2_a_value_has_no_white_space_around_it() {
     let (target, gateway) = start_gateway().await;
     for value in [" b", "b ", "b\t", " "] {
-        let odd = UnusualRequest { headers: Box::leak(Box::new([("x-a", value)])), ..PLAIN };
+        let odd = UnusualRequest {
+            headers: Box::leak(Box::new([("x-a", value)])),
+            ..PLAIN
+        };
         let (status, received) = over_http1(&gateway, &target, odd).await;
-        let header = received[0].1.iter().find(|(name, _)| name == "x-a").unwrap();
+        let header = received[0]
+            .1
+            .iter()
+            .find(|(name, _)| name == "x-a")
+            .unwrap();
         assert_eq!((&*status, &*header.1), ("200", value.trim().as_bytes()));
-        assert_eq!(over_http2(&gateway, &target, odd).await, ("400".to_owned(), Vec::new()), "{value:?}");
+        assert_eq!(
+            over_http2(&gateway, &target, odd).await,
+            ("400".to_owned(), Vec::new()),
+            "{value:?}"
+        );
     }
 }
 
@@ -210,7 +269,11 @@ async fn over_http2_a_fragment_is_cut_off_before_the_request_is_routed() {
         ("/a#?b", "GET /a HTTP/1.1"),
         ("/a/../b#/../c", "GET /b HTTP/1.1"),
     ] {
-        assert_eq!(over_http1(&gateway, &target, path(sent)).await, ("400".to_owned(), Vec::new()), "{sent}");
+        assert_eq!(
+            over_http1(&gateway, &target, path(sent)).await,
+            ("400".to_owned(), Vec::new()),
+            "{sent}"
+        );
         let (status, received) = over_http2(&gateway, &target, path(sent)).await;
         assert_eq!((&*status, &*received[0].0), ("200", forwarded), "{sent}");
     }

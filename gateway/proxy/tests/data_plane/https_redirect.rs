@@ -14,10 +14,18 @@ async fn ask(
     request: &str,
     headers: &str,
 ) -> String {
-    let text = format!("{request} HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n{headers}\r\n");
-    let Some(certificate) = is_tls else { return gateway.send(text).await };
-    let mut stream =
-        connect(gateway.tls(), "a.example", client_config(&[certificate], &[], &[&TLS13])).await.unwrap();
+    let text =
+        format!("{request} HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n{headers}\r\n");
+    let Some(certificate) = is_tls else {
+        return gateway.send(text).await;
+    };
+    let mut stream = connect(
+        gateway.tls(),
+        "a.example",
+        client_config(&[certificate], &[], &[&TLS13]),
+    )
+    .await
+    .unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
     let mut all = Vec::new();
     let _ = with_timeout(stream.read_to_end(&mut all)).await;
@@ -34,7 +42,10 @@ fn start_gateway(
     if is_trusted {
         settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
     }
-    let mut objects: Vec<_> = routes.iter().map(|(name, spec)| (Kind::Route, *name, spec.clone())).collect();
+    let mut objects: Vec<_> = routes
+        .iter()
+        .map(|(name, spec)| (Kind::Route, *name, spec.clone()))
+        .collect();
     objects.push((Kind::Certificate, "c", certificate.spec()));
     start(settings, &objects)
 }
@@ -46,8 +57,15 @@ async fn plain_http_is_redirected_before_policies_run_and_https_is_served() {
     let gateway = start_gateway(&[("shop", shop)], &certificate, false);
     let redirected = ask(&gateway, None, "POST /cart?a=b", "Content-Length: 0\r\n").await;
     assert_eq!(status(&redirected), "308");
-    assert_eq!(header(&redirected, "location"), Some("https://a.example/cart?a=b"));
-    assert!(ask(&gateway, Some(&certificate), "GET /cart", "").await.ends_with("shop"));
+    assert_eq!(
+        header(&redirected, "location"),
+        Some("https://a.example/cart?a=b")
+    );
+    assert!(
+        ask(&gateway, Some(&certificate), "GET /cart", "")
+            .await
+            .ends_with("shop")
+    );
     let no_host = gateway.send("GET / HTTP/1.0\r\n\r\n").await;
     assert_eq!(status(&no_host), "400");
     // Only a trusted proxy can say that the client uses HTTPS.
@@ -84,11 +102,27 @@ async fn behind_a_proxy_that_ends_tls_the_scheme_is_the_one_of_the_client() {
 async fn a_route_can_be_for_one_listener() {
     let certificate = self_signed(&["a.example"]);
     let on = |listener: &str, body: &str| json!({"match": [{"listener": listener}], "respond": {"status": 200, "body": body}});
-    let gateway =
-        start_gateway(&[("in", on("proxy", "plain")), ("out", on("proxy-tls", "tls"))], &certificate, true);
+    let gateway = start_gateway(
+        &[
+            ("in", on("proxy", "plain")),
+            ("out", on("proxy-tls", "tls")),
+        ],
+        &certificate,
+        true,
+    );
     for proto in ["http", "https"] {
         let headers = format!("X-Forwarded-Proto: {proto}\r\n");
-        assert!(ask(&gateway, None, "GET /", &headers).await.ends_with("plain"), "{proto}");
-        assert!(ask(&gateway, Some(&certificate), "GET /", &headers).await.ends_with("tls"), "{proto}");
+        assert!(
+            ask(&gateway, None, "GET /", &headers)
+                .await
+                .ends_with("plain"),
+            "{proto}"
+        );
+        assert!(
+            ask(&gateway, Some(&certificate), "GET /", &headers)
+                .await
+                .ends_with("tls"),
+            "{proto}"
+        );
     }
 }

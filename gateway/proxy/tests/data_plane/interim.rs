@@ -2,8 +2,8 @@
 //! many.
 
 use crate::support::{
-    Client, Origin, TestGateway, frame_client::start_with_routes, header, http2::Http2Origin, ok, settings,
-    start, start_with_target, start_with_upstream, status, wait_until, with_timeout,
+    Client, Origin, TestGateway, frame_client::start_with_routes, header, http2::Http2Origin, ok,
+    settings, start, start_with_target, start_with_upstream, status, wait_until, with_timeout,
 };
 use model::Kind;
 use serde_json::json;
@@ -47,7 +47,9 @@ async fn interim_responses_arrive_before_the_final_response() {
         }
         client.exact(FORWARDED_HINT).await;
         // These interim responses come together with the final one.
-        target.write(format!("{HINT}HTTP/1.1 199\r\n\r\n{}", ok("final"))).await;
+        target
+            .write(format!("{HINT}HTTP/1.1 199\r\n\r\n{}", ok("final")))
+            .await;
         client.exact(FORWARDED_HINT).await;
         client.exact("HTTP/1.1 199 \r\n\r\n").await;
         assert_eq!(client.response().await.body, "final");
@@ -69,13 +71,23 @@ async fn hop_by_hop_and_framing_headers_are_removed() {
              Content-Length: 5\r\nContent_Length: 6\r\nUpgrade: x\r\nLink: </a>\r\nLink: </b>\r\n\r\n",
         )
         .await;
-    client.exact("HTTP/1.1 103 Early Hints\r\nlink: </a>\r\nlink: </b>\r\n\r\n").await;
+    client
+        .exact("HTTP/1.1 103 Early Hints\r\nlink: </a>\r\nlink: </b>\r\n\r\n")
+        .await;
     target.write(ok("final")).await;
     assert_eq!(client.response().await.body, "final");
     client.write(GET).await;
     target.head().await;
-    target.write("HTTP/1.1 103 Early Hints\r\nTransfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n").await;
-    assert_eq!(client.response().await.status, 502, "it may be read in two ways");
+    target
+        .write(
+            "HTTP/1.1 103 Early Hints\r\nTransfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n",
+        )
+        .await;
+    assert_eq!(
+        client.response().await.status,
+        502,
+        "it may be read in two ways"
+    );
 }
 
 #[tokio::test]
@@ -83,8 +95,10 @@ async fn only_http_1_1_clients_get_interim_responses() {
     let origin = Origin::with_response(|_| format!("{HINT}{}", ok("final"))).await;
     let mut settings = settings();
     settings.options.http2_plain = true;
-    let gateway =
-        start_with_upstream(settings, json!({"targets": [{"address": origin.address.to_string()}]}));
+    let gateway = start_with_upstream(
+        settings,
+        json!({"targets": [{"address": origin.address.to_string()}]}),
+    );
     let old = gateway.send("GET / HTTP/1.0\r\nHost: a\r\n\r\n").await;
     assert_eq!(status(&old), "200", "{old}");
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
@@ -103,11 +117,15 @@ async fn only_http_1_1_clients_get_interim_responses() {
 async fn the_gateway_sends_100_continue_itself() {
     let (gateway, listener) = gateway_and_listener().await;
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n")
+        .await;
     client.exact("HTTP/1.1 100 Continue\r\n\r\n").await;
     let mut target = accept(&listener).await;
     target.head().await;
-    target.write(format!("HTTP/1.1 100 Continue\r\n\r\n{HINT}")).await;
+    target
+        .write(format!("HTTP/1.1 100 Continue\r\n\r\n{HINT}"))
+        .await;
     client.exact(FORWARDED_HINT).await;
     client.write("hello").await;
     target.exact("hello").await;
@@ -125,18 +143,26 @@ async fn expect_over_http2(gateway: &TestGateway, path: &str) -> (Option<u16>, u
     let request = http::Request::post(format!("http://a{path}"))
         .header("content-type", "application/json")
         .header("expect", "100-continue");
-    let (mut response, mut body) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+    let (mut response, mut body) = sender
+        .send_request(request.body(()).unwrap(), false)
+        .unwrap();
     let interim = with_timeout(std::future::poll_fn(|cx| response.poll_informational(cx))).await;
     let interim = interim.map(|interim| interim.unwrap().status().as_u16());
     if interim.is_some() {
         body.send_data("{}".into(), true).unwrap();
     }
-    (interim, with_timeout(response).await.unwrap().status().as_u16())
+    (
+        interim,
+        with_timeout(response).await.unwrap().status().as_u16(),
+    )
 }
 
 #[tokio::test]
 async fn http2_clients_get_100_continue_only_if_their_body_is_needed() {
-    let (http1, http2) = (Origin::with_body("done").await, Http2Origin::start(10).await);
+    let (http1, http2) = (
+        Origin::with_body("done").await,
+        Http2Origin::start(10).await,
+    );
     for upstream in [
         json!({"targets": [{"address": http1.address.to_string()}]}),
         json!({"targets": [{"address": http2.address.to_string()}], "protocol": "http2"}),
@@ -144,9 +170,17 @@ async fn http2_clients_get_100_continue_only_if_their_body_is_needed() {
         let gateway = start_with_routes(settings(), upstream);
         let policy = json!({"type": "transform", "request": {"body": "{'all': body}"}});
         let route = json!({"match": [{"path": {"exact": "/edited"}}], "policies": ["edit"], "upstream": "u"});
-        gateway.put(&[(Kind::Policy, "edit", policy), (Kind::Route, "edited", route)]).await;
+        gateway
+            .put(&[
+                (Kind::Policy, "edit", policy),
+                (Kind::Route, "edited", route),
+            ])
+            .await;
         assert_eq!(expect_over_http2(&gateway, "/").await, (Some(100), 200));
-        assert_eq!(expect_over_http2(&gateway, "/edited").await, (Some(100), 200));
+        assert_eq!(
+            expect_over_http2(&gateway, "/edited").await,
+            (Some(100), 200)
+        );
         assert_eq!(expect_over_http2(&gateway, "/locked").await, (None, 401));
     }
 }
@@ -188,7 +222,10 @@ async fn interim_responses_do_not_extend_the_timeout() {
         let mut pauses = tokio::time::interval(std::time::Duration::from_millis(100));
         for _ in 0..16 {
             pauses.tick().await;
-            if tokio::io::AsyncWriteExt::write_all(target.0.get_mut(), HINT.as_bytes()).await.is_err() {
+            if tokio::io::AsyncWriteExt::write_all(target.0.get_mut(), HINT.as_bytes())
+                .await
+                .is_err()
+            {
                 break;
             }
         }
@@ -213,7 +250,10 @@ async fn interim_responses_do_not_extend_the_timeout() {
 
 #[tokio::test]
 async fn the_number_and_size_of_interim_responses_are_limited() {
-    let large = format!("HTTP/1.1 103 Early Hints\r\nX: {}\r\n\r\n", "y".repeat(30_000));
+    let large = format!(
+        "HTTP/1.1 103 Early Hints\r\nX: {}\r\n\r\n",
+        "y".repeat(30_000)
+    );
     for (name, interims, want) in [
         ("as many as there may be", HINT.repeat(16), (16, 200)),
         ("one more", HINT.repeat(17), (16, 502)),
@@ -238,15 +278,21 @@ async fn the_number_and_size_of_interim_responses_are_limited() {
 
 #[tokio::test]
 async fn interim_responses_of_mirrors_are_ignored() {
-    let (target, copied) =
-        (Origin::with_body("final").await, Origin::with_response(|_| format!("{HINT}{}", ok(""))).await);
+    let (target, copied) = (
+        Origin::with_body("final").await,
+        Origin::with_response(|_| format!("{HINT}{}", ok(""))).await,
+    );
     let to = |origin: &Origin| json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = start(
         settings(),
         &[
             (Kind::Upstream, "u", to(&target)),
             (Kind::Upstream, "v", to(&copied)),
-            (Kind::Route, "r", json!({"upstream": "u", "mirror": [{"upstream": "v"}]})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "mirror": [{"upstream": "v"}]}),
+            ),
         ],
     );
     let mut client = gateway.client().await;
@@ -262,7 +308,9 @@ async fn interim_responses_of_mirrors_are_ignored() {
 async fn an_interim_response_before_an_upgrade_is_forwarded() {
     let (gateway, listener) = gateway_and_listener().await;
     let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
+        .await;
     let mut target = accept(&listener).await;
     target.head().await;
     target
@@ -272,7 +320,10 @@ async fn an_interim_response_before_an_upgrade_is_forwarded() {
         .await;
     client.exact(FORWARDED_HINT).await;
     let head = client.head().await;
-    assert_eq!((status(&head), header(&head, "upgrade")), ("101", Some("x")));
+    assert_eq!(
+        (status(&head), header(&head, "upgrade")),
+        ("101", Some("x"))
+    );
     client.exact("hello").await;
     client.write("back").await;
     target.exact("back").await;

@@ -77,7 +77,10 @@ impl Provider {
 
     fn count(&self, start: &str) -> usize {
         let requests = self.server.requests.lock().unwrap();
-        requests.iter().filter(|request| request.head.starts_with(start)).count()
+        requests
+            .iter()
+            .filter(|request| request.head.starts_with(start))
+            .count()
     }
 }
 
@@ -94,15 +97,27 @@ fn gateway(provider: &Provider, upstream: Value, cache: Value) -> TestGateway {
             (Kind::Secret, "idp", json!({"value": "s3 cret"})),
             (Kind::Upstream, "u", upstream),
             (Kind::Policy, "opaque", policy),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["opaque"]})),
-            (Kind::Route, "open", json!({"upstream": "u", "match": [{"path": {"exact": "/open"}}]})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["opaque"]}),
+            ),
+            (
+                Kind::Route,
+                "open",
+                json!({"upstream": "u", "match": [{"path": {"exact": "/open"}}]}),
+            ),
         ],
     )
 }
 
 async fn get(gateway: &TestGateway, path: &str, token: &str) -> u16 {
     let mut client = gateway.client().await;
-    client.write(format!("GET {path} HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "GET {path} HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n"
+        ))
+        .await;
     client.response().await.status
 }
 
@@ -119,7 +134,13 @@ async fn the_provider_is_asked_once_about_each_token() {
     assert_eq!(header(&target.last().head, "x-user"), Some("ann"));
     assert_eq!(header(&target.last().head, "authorization"), None);
     let asked = provider.count("POST /introspect ");
-    for (token, status) in [("good", 200), ("foreign", 401), ("bad", 401), ("bad", 401), ("bound", 401)] {
+    for (token, status) in [
+        ("good", 200),
+        ("foreign", 401),
+        ("bad", 401),
+        ("bad", 401),
+        ("bound", 401),
+    ] {
         assert_eq!(get(&gateway, "/", token).await, status, "{token}");
     }
     assert_eq!(provider.count("POST /introspect ") - asked, 3);
@@ -134,19 +155,34 @@ async fn the_provider_is_asked_once_about_each_token() {
     assert_eq!(get(&gateway, "/", "good").await, 401);
 
     let refusals = |reason| {
-        gateway.metric(&format!("phalanx_auth_refusals_total{{policy=\"opaque\",reason=\"{reason}\"}}"))
+        gateway.metric(&format!(
+            "phalanx_auth_refusals_total{{policy=\"opaque\",reason=\"{reason}\"}}"
+        ))
     };
-    assert_eq!((refusals("token_inactive"), refusals("token_revoked")), (Some(2.0), Some(1.0)));
+    assert_eq!(
+        (refusals("token_inactive"), refusals("token_revoked")),
+        (Some(2.0), Some(1.0))
+    );
     assert_eq!(gateway.metric("phalanx_revocations"), Some(1.0));
-    let requests =
-        format!("phalanx_provider_requests_total{{issuer=\"{}\",outcome=\"success\"}}", provider.issuer());
-    assert_eq!(gateway.metric(&requests), Some(7.0), "the discovery document and six tokens");
+    let requests = format!(
+        "phalanx_provider_requests_total{{issuer=\"{}\",outcome=\"success\"}}",
+        provider.issuer()
+    );
+    assert_eq!(
+        gateway.metric(&requests),
+        Some(7.0),
+        "the discovery document and six tokens"
+    );
 }
 
 #[tokio::test]
 async fn old_answers_count_while_the_provider_is_down() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
-    let gateway = gateway(&provider, to(&target), json!({"ttl": "0s", "stale_if_error": "1h"}));
+    let gateway = gateway(
+        &provider,
+        to(&target),
+        json!({"ttl": "0s", "stale_if_error": "1h"}),
+    );
     assert_eq!(get(&gateway, "/", "good").await, 200);
     provider.is_down.store(true, Relaxed);
     assert_eq!(get(&gateway, "/", "good").await, 200);
@@ -162,16 +198,30 @@ async fn an_explanation_says_what_the_provider_says_now() {
     assert_eq!(get(&gateway, "/", "good").await, 200);
     for (token, why) in [
         ("good", None),
-        ("foreign", Some("the token is valid, but its audience is not `shop`")),
-        ("bad", Some("the identity provider says that the token is not active")),
+        (
+            "foreign",
+            Some("the token is valid, but its audience is not `shop`"),
+        ),
+        (
+            "bad",
+            Some("the identity provider says that the token is not active"),
+        ),
     ] {
-        let policy =
-            explain(&gateway, &[("authorization", &format!("Bearer {token}"))]).await.policies.remove(0);
+        let policy = explain(&gateway, &[("authorization", &format!("Bearer {token}"))])
+            .await
+            .policies
+            .remove(0);
         assert_eq!(policy.why.as_deref(), why);
-        assert_eq!(policy.caller.and_then(|caller| caller.subject).is_some(), why.is_none());
+        assert_eq!(
+            policy.caller.and_then(|caller| caller.subject).is_some(),
+            why.is_none()
+        );
     }
     provider.is_down.store(true, Relaxed);
-    let policy = explain(&gateway, &[("authorization", "Bearer good")]).await.policies.remove(0);
+    let policy = explain(&gateway, &[("authorization", "Bearer good")])
+        .await
+        .policies
+        .remove(0);
     assert_eq!(policy.reason.as_deref(), Some("keys_unavailable"));
 }
 
@@ -183,19 +233,34 @@ async fn targets_get_a_token_of_the_gateway_instead_of_that_of_the_client() {
         "parameters": {"resource": "urn:bills"}});
     let gateway = gateway(&provider, upstream.clone(), json!({}));
     assert_eq!(get(&gateway, "/open", "of-the-client").await, 200);
-    assert_eq!(header(&target.last().head, "authorization"), Some("Bearer t0"));
+    assert_eq!(
+        header(&target.last().head, "authorization"),
+        Some("Bearer t0")
+    );
     let requests = provider.server.requests.lock().unwrap().clone();
-    let form = requests.iter().find(|request| request.head.starts_with("POST /token ")).unwrap();
-    assert_eq!(form.body, "grant_type=client_credentials&scope=bill%20read&resource=urn%3Abills");
+    let form = requests
+        .iter()
+        .find(|request| request.head.starts_with("POST /token "))
+        .unwrap();
+    assert_eq!(
+        form.body,
+        "grant_type=client_credentials&scope=bill%20read&resource=urn%3Abills"
+    );
 
     // The token stays if something else of the upstream changes, but not if its scopes do.
     upstream["timeout"] = json!({"connect": "2s"});
     put(&gateway, &[(Kind::Upstream, "u", upstream.clone())]).await;
     assert_eq!(get(&gateway, "/open", "a").await, 200);
-    assert_eq!(header(&target.last().head, "authorization"), Some("Bearer t0"));
+    assert_eq!(
+        header(&target.last().head, "authorization"),
+        Some("Bearer t0")
+    );
     upstream["token"]["scopes"] = json!(["other"]);
     put(&gateway, &[(Kind::Upstream, "u", upstream)]).await;
     assert_eq!(get(&gateway, "/open", "a").await, 200);
-    assert_eq!(header(&target.last().head, "authorization"), Some("Bearer t1"));
+    assert_eq!(
+        header(&target.last().head, "authorization"),
+        Some("Bearer t1")
+    );
     wait_until(|| provider.count("POST /token ") == 2).await;
 }

@@ -20,7 +20,9 @@ use serde_json::{Value, json};
 
 use crate::{
     explain::explain,
-    support::{Origin, TestGateway, header, ok, settings, start, tls::Ca, unused_address, wait_until},
+    support::{
+        Origin, TestGateway, header, ok, settings, start, tls::Ca, unused_address, wait_until,
+    },
 };
 
 fn encode(bytes: impl AsRef<[u8]>) -> String {
@@ -48,14 +50,28 @@ impl Provider {
                 return String::new();
             }
             let issuer = format!("http://{}", header(&request.head, "host").unwrap());
-            if request.head.starts_with("GET /.well-known/openid-configuration ") {
-                return ok(&json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string());
+            if request
+                .head
+                .starts_with("GET /.well-known/openid-configuration ")
+            {
+                return ok(
+                    &json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string(),
+                );
             }
-            let keys: Vec<Value> = published.lock().unwrap().iter().map(|(id, key)| jwk(id, key)).collect();
+            let keys: Vec<Value> = published
+                .lock()
+                .unwrap()
+                .iter()
+                .map(|(id, key)| jwk(id, key))
+                .collect();
             ok(&json!({"keys": keys}).to_string())
         })
         .await;
-        Self { server, keys, is_down }
+        Self {
+            server,
+            keys,
+            is_down,
+        }
     }
 
     pub(crate) fn issuer(&self) -> String {
@@ -68,7 +84,10 @@ impl Provider {
     }
 
     pub(crate) fn token(&self, id: &str, subject: &str) -> String {
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let now_s = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         let claims = json!({
             "iss": self.issuer(), "aud": "shop-api", "iat": now_s, "exp": now_s + 600, "sub": subject,
             "scope": "orders.read", "realm_access": {"roles": ["ops", "offline_access"]}
@@ -79,7 +98,10 @@ impl Provider {
     /// The number of fetched key sets.
     pub(crate) fn fetches(&self) -> usize {
         let requests = self.server.requests.lock().unwrap();
-        requests.iter().filter(|request| request.head.starts_with("GET /keys ")).count()
+        requests
+            .iter()
+            .filter(|request| request.head.starts_with("GET /keys "))
+            .count()
     }
 }
 
@@ -89,11 +111,19 @@ pub(crate) fn jwk(id: &str, key: &EcdsaKeyPair) -> Value {
 }
 
 pub(crate) fn sign(key: &EcdsaKeyPair, id: &str, claims: &Value) -> String {
-    sign_with_head(key, &json!({"alg": "ES256", "kid": id, "typ": "JWT"}), claims)
+    sign_with_head(
+        key,
+        &json!({"alg": "ES256", "kid": id, "typ": "JWT"}),
+        claims,
+    )
 }
 
 pub(crate) fn sign_with_head(key: &EcdsaKeyPair, head: &Value, claims: &Value) -> String {
-    let message = format!("{}.{}", encode(head.to_string()), encode(claims.to_string()));
+    let message = format!(
+        "{}.{}",
+        encode(head.to_string()),
+        encode(claims.to_string())
+    );
     let signature = key.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
     format!("{message}.{}", encode(signature))
 }
@@ -102,22 +132,45 @@ fn staff(issuer: &str) -> Value {
     json!({"type": "jwt", "issuer": issuer, "audience": ["shop-api"], "groups": "claims.realm_access.roles"})
 }
 
-fn gateway(settings: Settings, target: &Origin, issuer: &str, more: &[(&str, Value)]) -> TestGateway {
+fn gateway(
+    settings: Settings,
+    target: &Origin,
+    issuer: &str,
+    more: &[(&str, Value)],
+) -> TestGateway {
     let mut objects = vec![
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
         (Kind::Group, "ops", json!({})),
         (Kind::Policy, "staff", staff(issuer)),
     ];
-    let names: Vec<&str> = ["staff"].into_iter().chain(more.iter().map(|(name, _)| *name)).collect();
-    objects.extend(more.iter().map(|(name, policy)| (Kind::Policy, *name, policy.clone())));
-    objects.push((Kind::Route, "r", json!({"upstream": "u", "policies": names})));
+    let names: Vec<&str> = ["staff"]
+        .into_iter()
+        .chain(more.iter().map(|(name, _)| *name))
+        .collect();
+    objects.extend(
+        more.iter()
+            .map(|(name, policy)| (Kind::Policy, *name, policy.clone())),
+    );
+    objects.push((
+        Kind::Route,
+        "r",
+        json!({"upstream": "u", "policies": names}),
+    ));
     start(settings, &objects)
 }
 
 /// Sends a request with this token, and returns the status.
 pub(crate) async fn send(gateway: &TestGateway, token: &str) -> u16 {
     let mut client = gateway.client().await;
-    client.write(format!("GET /a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "GET /a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n"
+        ))
+        .await;
     client.response().await.status
 }
 
@@ -131,11 +184,18 @@ async fn tokens_of_a_provider_with_discovery_are_accepted_and_rules_see_their_cl
     let gateway = gateway(settings(), &target, &provider.issuer(), &[("may", rules)]);
     // The first request waits for the keys.
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
-    assert_eq!(header(&target.last().head, "authorization"), None, "the target does not get the token");
+    assert_eq!(
+        header(&target.last().head, "authorization"),
+        None,
+        "the target does not get the token"
+    );
     assert_eq!(send(&gateway, &provider.token("k1", "eve")).await, 403);
-    let response = gateway.send("GET /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    let response = gateway
+        .send("GET /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
     assert!(
-        response.starts_with("HTTP/1.1 401") && header(&response, "www-authenticate") == Some("Bearer"),
+        response.starts_with("HTTP/1.1 401")
+            && header(&response, "www-authenticate") == Some("Bearer"),
         "{response}"
     );
     assert_eq!(provider.fetches(), 1);
@@ -148,8 +208,11 @@ async fn a_provider_can_replace_its_key_without_notice_while_requests_run() {
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
     provider.rotate("k2");
     // All these requests come from one address.
-    let tokens: Vec<String> = (0..150).map(|number| provider.token("k2", &number.to_string())).collect();
-    let statuses = futures::future::join_all(tokens.iter().map(|token| send(&gateway, token))).await;
+    let tokens: Vec<String> = (0..150)
+        .map(|number| provider.token("k2", &number.to_string()))
+        .collect();
+    let statuses =
+        futures::future::join_all(tokens.iter().map(|token| send(&gateway, token))).await;
     assert!(statuses.iter().all(|status| *status == 200), "{statuses:?}");
     assert_eq!(provider.fetches(), 2);
 }
@@ -174,7 +237,10 @@ async fn a_provider_can_come_back_with_a_new_key() {
     provider.is_down.store(true, Relaxed);
     provider.rotate("k2");
     let new = provider.token("k2", "ann");
-    assert_eq!((send(&gateway, &new).await, send(&gateway, &old).await), (503, 200));
+    assert_eq!(
+        (send(&gateway, &new).await, send(&gateway, &old).await),
+        (503, 200)
+    );
     provider.is_down.store(false, Relaxed);
     while send(&gateway, &new).await != 200 {}
 }
@@ -185,12 +251,21 @@ async fn invented_keys_cause_one_fetch() {
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     let good = provider.token("k1", "ann");
     assert_eq!(send(&gateway, &good).await, 200);
-    let claims = URL_SAFE_NO_PAD.decode(good.split('.').nth(1).unwrap()).unwrap();
+    let claims = URL_SAFE_NO_PAD
+        .decode(good.split('.').nth(1).unwrap())
+        .unwrap();
     let mut claims: Value = serde_json::from_slice(&claims).unwrap();
     claims["iat"] = 1.into();
     let key = new_key();
     for number in 0..50 {
-        assert_eq!(send(&gateway, &sign(&key, &format!("invented-{number}"), &claims)).await, 401);
+        assert_eq!(
+            send(
+                &gateway,
+                &sign(&key, &format!("invented-{number}"), &claims)
+            )
+            .await,
+            401
+        );
     }
     assert_eq!(provider.fetches(), 2);
     assert_eq!(send(&gateway, &good).await, 200);
@@ -200,7 +275,10 @@ async fn invented_keys_cause_one_fetch() {
 async fn without_the_provider_stored_keys_serve_after_a_restart() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let folder = tempfile::tempdir().unwrap();
-    let with_folder = || Settings { data: Some(folder.path().to_owned()), ..settings() };
+    let with_folder = || Settings {
+        data: Some(folder.path().to_owned()),
+        ..settings()
+    };
     let token = provider.token("k1", "ann");
     let before = gateway(with_folder(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&before, &token).await, 200);
@@ -215,7 +293,11 @@ async fn without_the_provider_stored_keys_serve_after_a_restart() {
     let fetches = provider.fetches();
     let after = gateway(with_folder(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&after, &token).await, 200);
-    assert_eq!(provider.fetches(), fetches, "the stored keys are new enough");
+    assert_eq!(
+        provider.fetches(),
+        fetches,
+        "the stored keys are new enough"
+    );
 }
 
 #[tokio::test]
@@ -228,19 +310,36 @@ async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy
         with_tls,
         &[
             (Kind::Certificate, "c", ca.object(&["localhost"])),
-            (Kind::Route, "keys", json!({"respond": {"status": 200, "body": set}})),
+            (
+                Kind::Route,
+                "keys",
+                json!({"respond": {"status": 200, "body": set}}),
+            ),
         ],
     );
-    let url = format!("https://localhost:{}/keys", provider.inner.address_tls().unwrap().port());
-    let token = sign(&key, "k1", &json!({"iss": "idp", "aud": "shop-api", "exp": 99_999_999_999_u64}));
-    for (tls, status) in [(json!({"ca": ca.pem}), 200), (json!({"ca": Ca::new().pem}), 503)] {
+    let url = format!(
+        "https://localhost:{}/keys",
+        provider.inner.address_tls().unwrap().port()
+    );
+    let token = sign(
+        &key,
+        "k1",
+        &json!({"iss": "idp", "aud": "shop-api", "exp": 99_999_999_999_u64}),
+    );
+    for (tls, status) in [
+        (json!({"ca": ca.pem}), 200),
+        (json!({"ca": Ca::new().pem}), 503),
+    ] {
         let policy = json!({
             "type": "jwt", "issuer": "idp", "audience": ["shop-api"], "keys": {"url": url}, "tls": tls
         });
         let upstream = json!({"targets": [{"address": target.address.to_string()}]});
         let route = json!({"upstream": "u", "policies": ["p"]});
-        let objects =
-            [(Kind::Upstream, "u", upstream), (Kind::Policy, "p", policy), (Kind::Route, "r", route)];
+        let objects = [
+            (Kind::Upstream, "u", upstream),
+            (Kind::Policy, "p", policy),
+            (Kind::Route, "r", route),
+        ];
         let gateway = start(settings(), &objects);
         assert_eq!(send(&gateway, &token).await, status);
     }
@@ -251,7 +350,8 @@ async fn without_any_keys_the_answer_is_503() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let issuer = format!("http://{}", unused_address());
     let gateway = gateway(settings(), &target, &issuer, &[]);
-    let failures = format!("phalanx_provider_requests_total{{issuer=\"{issuer}\",outcome=\"failure\"}}");
+    let failures =
+        format!("phalanx_provider_requests_total{{issuer=\"{issuer}\",outcome=\"failure\"}}");
     wait_until(|| gateway.metric(&failures).is_some()).await;
     let claims = json!({"iss": issuer, "aud": "shop-api", "exp": 99_999_999_999_u64});
     let token = sign(&provider.keys.lock().unwrap()["k1"], "k1", &claims);
@@ -267,13 +367,28 @@ async fn an_explanation_names_the_real_problem_of_a_token() {
     let far = 99_999_999_999_u64;
     for (id, more, want) in [
         ("k1", json!({}), "`groups` has failed: `claims.realm_access"),
-        ("k1", json!({"realm_access": {"roles": ["Ops"]}}), "no group has the name or alias `Ops`"),
-        ("k1", json!({"token_use": "refresh"}), "it is a refresh token"),
-        ("k1", json!({"exp": "soon"}), "`exp` or `nbf` of the token is not a number"),
+        (
+            "k1",
+            json!({"realm_access": {"roles": ["Ops"]}}),
+            "no group has the name or alias `Ops`",
+        ),
+        (
+            "k1",
+            json!({"token_use": "refresh"}),
+            "it is a refresh token",
+        ),
+        (
+            "k1",
+            json!({"exp": "soon"}),
+            "`exp` or `nbf` of the token is not a number",
+        ),
         ("k9", json!({"iat": far}), "the issuer has no key `k9`"),
     ] {
         let mut claims = json!({"iss": provider.issuer(), "aud": "shop-api", "exp": far});
-        claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        claims
+            .as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
         let token = sign(&provider.keys.lock().unwrap()["k1"], id, &claims);
         // The explanation then does not wait for the provider.
         send(&gateway, &token).await;
@@ -288,8 +403,20 @@ async fn the_access_log_names_the_policy_that_found_the_caller() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("access.log");
-    let access_log = Some(AccessLog { to: Destination::File(path.clone()), json: false });
-    let gateway = gateway(Settings { access_log, ..settings() }, &target, &provider.issuer(), &[]);
+    let access_log = Some(AccessLog {
+        to: Destination::File(path.clone()),
+        json: false,
+    });
+    let gateway = gateway(
+        Settings {
+            access_log,
+            ..settings()
+        },
+        &target,
+        &provider.issuer(),
+        &[],
+    );
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
-    wait_until(|| std::fs::read_to_string(&path).is_ok_and(|log| log.contains(" auth=staff "))).await;
+    wait_until(|| std::fs::read_to_string(&path).is_ok_and(|log| log.contains(" auth=staff ")))
+        .await;
 }

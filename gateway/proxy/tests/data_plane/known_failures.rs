@@ -21,9 +21,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 async fn guarded_gateway() -> (Recorder, TestGateway) {
     let target = Recorder::start().await;
     let objects = [
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
-        (Kind::Policy, "inside", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
-        (Kind::Route, "admin", guarded_by(json!([{"path": {"prefix": "/admin"}}]))),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
+        (
+            Kind::Policy,
+            "inside",
+            json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
+        ),
+        (
+            Kind::Route,
+            "admin",
+            guarded_by(json!([{"path": {"prefix": "/admin"}}])),
+        ),
         (Kind::Route, "rest", json!({"upstream": "u"})),
     ];
     let gateway = start(settings(), &objects);
@@ -58,32 +70,76 @@ async fn check_refusals(cases: &[(&str, &[u8], &str)]) {
 #[tokio::test]
 async fn policies_apply_to_every_spelling_of_a_path() {
     check_refusals(&[
-        ("Envoy CVE-2019-9901: dot segments", b"GET /public/../admin/x HTTP/1.1\r\nHost: a\r\n\r\n", "403"),
+        (
+            "Envoy CVE-2019-9901: dot segments",
+            b"GET /public/../admin/x HTTP/1.1\r\nHost: a\r\n\r\n",
+            "403",
+        ),
         (
             "APISIX CVE-2021-43557: the raw target",
             b"GET /public/%2e%2e/admin HTTP/1.1\r\nHost: a\r\n\r\n",
             "403",
         ),
-        ("APISIX CVE-2021-43557: a single dot", b"GET /./admin/ HTTP/1.1\r\nHost: a\r\n\r\n", "403"),
-        ("Envoy CVE-2021-29492: an encoded slash", b"GET /public%2Fadmin HTTP/1.1\r\nHost: a\r\n\r\n", "400"),
+        (
+            "APISIX CVE-2021-43557: a single dot",
+            b"GET /./admin/ HTTP/1.1\r\nHost: a\r\n\r\n",
+            "403",
+        ),
+        (
+            "Envoy CVE-2021-29492: an encoded slash",
+            b"GET /public%2Fadmin HTTP/1.1\r\nHost: a\r\n\r\n",
+            "400",
+        ),
         (
             "Envoy CVE-2021-29492: an encoded backslash",
             b"GET /x%5C..%5Cadmin HTTP/1.1\r\nHost: a\r\n\r\n",
             "400",
         ),
-        ("Envoy CVE-2021-32779: a fragment", b"GET /admin#x HTTP/1.1\r\nHost: a\r\n\r\n", "400"),
+        (
+            "Envoy CVE-2021-32779: a fragment",
+            b"GET /admin#x HTTP/1.1\r\nHost: a\r\n\r\n",
+            "400",
+        ),
         (
             "Envoy CVE-2021-32779: a fragment before it",
             b"GET /x#/../admin HTTP/1.1\r\nHost: a\r\n\r\n",
             "400",
         ),
-        ("Traefik CVE-2025-66490: encoded letters", b"GET /%61dm%69n HTTP/1.1\r\nHost: a\r\n\r\n", "403"),
-        ("Traefik CVE-2025-66490: an encoded NUL", b"GET /admin%00 HTTP/1.1\r\nHost: a\r\n\r\n", "400"),
-        ("Traefik CVE-2025-66490: encoded twice", b"GET /%2561dmin HTTP/1.1\r\nHost: a\r\n\r\n", "400"),
-        ("OPA-Envoy CVE-2026-26205: two slashes", b"GET //admin/x HTTP/1.1\r\nHost: a\r\n\r\n", "403"),
-        ("OPA-Envoy CVE-2026-26205: more", b"GET ////x/..//admin HTTP/1.1\r\nHost: a\r\n\r\n", "403"),
-        ("nginx CVE-2013-4547: a space", b"GET /x /../admin HTTP/1.1\r\nHost: a\r\n\r\n", "400"),
-        ("nginx CVE-2013-4547: a space and NUL", b"GET /x \0/admin HTTP/1.1\r\nHost: a\r\n\r\n", "400"),
+        (
+            "Traefik CVE-2025-66490: encoded letters",
+            b"GET /%61dm%69n HTTP/1.1\r\nHost: a\r\n\r\n",
+            "403",
+        ),
+        (
+            "Traefik CVE-2025-66490: an encoded NUL",
+            b"GET /admin%00 HTTP/1.1\r\nHost: a\r\n\r\n",
+            "400",
+        ),
+        (
+            "Traefik CVE-2025-66490: encoded twice",
+            b"GET /%2561dmin HTTP/1.1\r\nHost: a\r\n\r\n",
+            "400",
+        ),
+        (
+            "OPA-Envoy CVE-2026-26205: two slashes",
+            b"GET //admin/x HTTP/1.1\r\nHost: a\r\n\r\n",
+            "403",
+        ),
+        (
+            "OPA-Envoy CVE-2026-26205: more",
+            b"GET ////x/..//admin HTTP/1.1\r\nHost: a\r\n\r\n",
+            "403",
+        ),
+        (
+            "nginx CVE-2013-4547: a space",
+            b"GET /x /../admin HTTP/1.1\r\nHost: a\r\n\r\n",
+            "400",
+        ),
+        (
+            "nginx CVE-2013-4547: a space and NUL",
+            b"GET /x \0/admin HTTP/1.1\r\nHost: a\r\n\r\n",
+            "400",
+        ),
         (
             "Caddy CVE-2026-27587: escapes in either case",
             b"GET /%61%44min/%2E%2e/%61dmin HTTP/1.1\r\nHost: a\r\n\r\n",
@@ -122,7 +178,11 @@ async fn repeated_headers_must_match_in_every_reading() {
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": target.address.to_string()}]}),
+            ),
             (Kind::Route, "blue", route("blue")),
             (Kind::Route, "both", route("red, blue")),
             (
@@ -144,7 +204,11 @@ async fn repeated_headers_must_match_in_every_reading() {
     ] {
         let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n");
         let (status, seen) = send(&target, &gateway, request).await;
-        assert_eq!((status.as_str(), seen.len()), (want, usize::from(want == "200")), "{headers}");
+        assert_eq!(
+            (status.as_str(), seen.len()),
+            (want, usize::from(want == "200")),
+            "{headers}"
+        );
     }
 }
 
@@ -156,7 +220,10 @@ async fn identity_headers_of_clients_are_ignored() {
         ("Envoy CVE-2023-27487", "X-Rewrite-Url: /public"),
         ("Envoy CVE-2023-27487", "X-Phalanx-Path: /public"),
         ("Envoy CVE-2024-45806", "X-Forwarded-For: 10.0.0.1"),
-        ("Envoy CVE-2024-45806", "X-Forwarded-For: 127.0.0.1, 192.168.0.1"),
+        (
+            "Envoy CVE-2024-45806",
+            "X-Forwarded-For: 127.0.0.1, 192.168.0.1",
+        ),
         ("Envoy CVE-2024-45806", "Forwarded: for=10.0.0.1"),
         ("APISIX CVE-2022-24112", "X-Real-Ip: 10.0.0.1"),
         ("APISIX CVE-2022-24112", "X-Client-Ip: 10.0.0.1"),
@@ -191,17 +258,28 @@ async fn identity_headers_of_clients_are_ignored() {
 async fn the_connection_header_can_not_remove_important_headers() {
     // Traefik CVE-2021-32813 and CVE-2024-45410.
     let (target, gateway) = guarded_gateway().await;
-    for name in ["X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "Host", "Via", "X-Request-Id"] {
-        for connection in
-            [name.to_owned(), name.to_lowercase(), format!("close, {name}"), format!("{name},{name}")]
-        {
+    for name in [
+        "X-Forwarded-For",
+        "X-Forwarded-Proto",
+        "X-Forwarded-Host",
+        "Host",
+        "Via",
+        "X-Request-Id",
+    ] {
+        for connection in [
+            name.to_owned(),
+            name.to_lowercase(),
+            format!("close, {name}"),
+            format!("{name},{name}"),
+        ] {
             let request = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: {connection}\r\n\r\n");
             let (status, seen) = send(&target, &gateway, request).await;
             assert_eq!(status, "200", "{connection}");
             assert_eq!(seen[0].values(name).len(), 1, "{connection}: {:?}", seen[0]);
         }
     }
-    let lengths = "POST / HTTP/1.1\r\nHost: a\r\nConnection: content-length\r\nContent-Length: 3\r\n\r\nabc";
+    let lengths =
+        "POST / HTTP/1.1\r\nHost: a\r\nConnection: content-length\r\nContent-Length: 3\r\n\r\nabc";
     let (_, seen) = send(&target, &gateway, lengths).await;
     assert_eq!((&seen[0].body[..], seen[0].fault()), (&b"abc"[..], None));
 }
@@ -210,10 +288,22 @@ async fn the_connection_header_can_not_remove_important_headers() {
 async fn hosts_are_matched_case_insensitively() {
     // Caddy CVE-2026-27588: with more than 100 hosts, matching was case-sensitive.
     let target = Recorder::start().await;
-    let hosts = |from: usize| (from..from + 60).map(|n| format!("h{n}.example")).collect::<Vec<_>>();
+    let hosts = |from: usize| {
+        (from..from + 60)
+            .map(|n| format!("h{n}.example"))
+            .collect::<Vec<_>>()
+    };
     let mut objects = vec![
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
-        (Kind::Policy, "inside", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
+        (
+            Kind::Policy,
+            "inside",
+            json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
+        ),
         (Kind::Route, "rest", json!({"upstream": "u"})),
     ];
     let names = ["a", "b", "c"];
@@ -222,9 +312,19 @@ async fn hosts_are_matched_case_insensitively() {
         objects.push((Kind::Route, name, route));
     }
     let gateway = start(settings(), &objects);
-    for host in ["h0.example", "H0.EXAMPLE", "h179.Example", "H179.example:80", "h100.exaMple"] {
+    for host in [
+        "h0.example",
+        "H0.EXAMPLE",
+        "h179.Example",
+        "H179.example:80",
+        "h100.exaMple",
+    ] {
         let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
-        assert_eq!(send(&target, &gateway, request).await, ("403".to_owned(), Vec::new()), "{host}");
+        assert_eq!(
+            send(&target, &gateway, request).await,
+            ("403".to_owned(), Vec::new()),
+            "{host}"
+        );
     }
 }
 
@@ -277,25 +377,42 @@ async fn no_data_is_forwarded_before_the_upgrade_is_accepted() {
     while !seen.ends_with(b"\r\n\r\n") {
         assert!(with_timeout(target.read_buf(&mut seen)).await.unwrap() > 0);
     }
-    target.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+    target
+        .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+        .await
+        .unwrap();
     assert_eq!(client.response().await.status, 200);
     let seen = String::from_utf8(seen).unwrap();
-    assert!(seen.starts_with("GET / HTTP/1.1\r\n") && !seen.contains("/admin"), "{seen}");
+    assert!(
+        seen.starts_with("GET / HTTP/1.1\r\n") && !seen.contains("/admin"),
+        "{seen}"
+    );
     // The data is treated as a separate request.
     let mut next = Vec::new();
     while !next.ends_with(b"\r\n\r\n") {
         assert!(with_timeout(target.read_buf(&mut next)).await.unwrap() > 0);
     }
     let next = String::from_utf8(next).unwrap();
-    assert!(next.starts_with("GET /admin HTTP/1.1\r\n") && header(&next, "via").is_some(), "{next}");
+    assert!(
+        next.starts_with("GET /admin HTTP/1.1\r\n") && header(&next, "via").is_some(),
+        "{next}"
+    );
 }
 
 #[tokio::test]
 async fn error_responses_reveal_no_internals() {
     // APISIX CVE-2022-29266: an error message contained the secret for verifying tokens.
     let objects = [
-        (Kind::Upstream, "hidden", json!({"targets": [{"address": "127.0.0.1:1"}]})),
-        (Kind::Policy, "secret-policy", json!({"type": "api-key", "in": {"header": "x-api-key"}})),
+        (
+            Kind::Upstream,
+            "hidden",
+            json!({"targets": [{"address": "127.0.0.1:1"}]}),
+        ),
+        (
+            Kind::Policy,
+            "secret-policy",
+            json!({"type": "api-key", "in": {"header": "x-api-key"}}),
+        ),
         (
             Kind::Route,
             "keyed",

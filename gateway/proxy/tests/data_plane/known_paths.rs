@@ -6,7 +6,11 @@ use model::Kind;
 use serde_json::json;
 
 async fn get(gateway: &TestGateway, path: &str) -> String {
-    gateway.send(format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")).await
+    gateway
+        .send(format!(
+            "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
+        ))
+        .await
 }
 
 /// Starts a gateway with five routes: `/admin` refuses all clients, `/old` redirects to `/new`,
@@ -16,9 +20,21 @@ async fn start_gateway() -> (Recorder, TestGateway) {
     let target = Recorder::start().await;
     let prefix = |prefix: &str| json!([{"path": {"prefix": prefix}}]);
     let objects = [
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
-        (Kind::Policy, "inside", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
-        (Kind::Route, "admin", json!({"match": prefix("/admin"), "policies": ["inside"], "upstream": "u"})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
+        (
+            Kind::Policy,
+            "inside",
+            json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
+        ),
+        (
+            Kind::Route,
+            "admin",
+            json!({"match": prefix("/admin"), "policies": ["inside"], "upstream": "u"}),
+        ),
         (
             Kind::Route,
             "old",
@@ -44,7 +60,10 @@ async fn start_gateway() -> (Recorder, TestGateway) {
 async fn a_path_that_targets_may_read_differently_is_refused() {
     let (target, gateway) = start_gateway().await;
     for (failure, path) in [
-        ("Apache Shiro CVE-2020-1957, F5 BIG-IP CVE-2020-5902", "/public/..;/admin"),
+        (
+            "Apache Shiro CVE-2020-1957, F5 BIG-IP CVE-2020-5902",
+            "/public/..;/admin",
+        ),
         ("the same with a value", "/public/..;a=b/admin"),
         ("the same, encoded", "/public/%2e%2E;/admin"),
         ("the same, all of it encoded", "/public/%2e%2e%3b/admin"),
@@ -54,19 +73,32 @@ async fn a_path_that_targets_may_read_differently_is_refused() {
         ("behind a redirect", "/old/..;/admin"),
         ("behind a new prefix", "/files/..;/admin"),
         ("behind a prefix that is cut off", "/cut/..;/admin"),
-        ("Apache Shiro CVE-2020-11989, Confluence CVE-2021-26085", "/;/admin"),
+        (
+            "Apache Shiro CVE-2020-11989, Confluence CVE-2021-26085",
+            "/;/admin",
+        ),
         ("Apache Shiro CVE-2020-13933", "/admin%3bx"),
-        ("a parameter after the name of a guarded folder", "/admin;x/page"),
+        (
+            "a parameter after the name of a guarded folder",
+            "/admin;x/page",
+        ),
         ("Spring Security CVE-2016-9879", "/public;x=%2F..%2Fadmin"),
         ("Tomcat CVE-2008-2938", "/public/%c0%ae%c0%ae/admin"),
         ("IIS MS00-078, Resin", "/public%c0%afadmin"),
-        ("Apache httpd CVE-2021-42013", "/public/%%32%65%%32%65/admin"),
+        (
+            "Apache httpd CVE-2021-42013",
+            "/public/%%32%65%%32%65/admin",
+        ),
         ("Jetty CVE-2021-34429", "/%u002e/admin"),
         ("Jetty CVE-2021-34429 with NUL", "/public/..%00/admin"),
         ("WebLogic CVE-2020-14882", "/public/%252e%252e%252fadmin"),
     ] {
         let response = get(&gateway, path).await;
-        assert_eq!((status(&response), target.take()), ("400", Vec::new()), "{failure}: {path}");
+        assert_eq!(
+            (status(&response), target.take()),
+            ("400", Vec::new()),
+            "{failure}: {path}"
+        );
     }
     for (failure, path) in [
         ("Apache httpd CVE-2021-41773", "/public/.%2e/admin"),
@@ -75,7 +107,11 @@ async fn a_path_that_targets_may_read_differently_is_refused() {
         ("a parameter below a guarded folder", "/admin/a;x"),
     ] {
         let response = get(&gateway, path).await;
-        assert_eq!((status(&response), target.take()), ("403", Vec::new()), "{failure}: {path}");
+        assert_eq!(
+            (status(&response), target.take()),
+            ("403", Vec::new()),
+            "{failure}: {path}"
+        );
     }
 }
 
@@ -95,7 +131,10 @@ async fn other_path_parameters_are_forwarded() {
         assert_eq!(target.take()[0].line(), format!("GET {forwarded} HTTP/1.1"));
     }
     let response = get(&gateway, "/old/a;v=1").await;
-    assert_eq!((status(&response), header(&response, "location")), ("308", Some("http://a/new/a;v=1")));
+    assert_eq!(
+        (status(&response), header(&response, "location")),
+        ("308", Some("http://a/new/a;v=1"))
+    );
 }
 
 /// Most targets read `%40` as `@`, and `%3A` as `:`.
@@ -106,8 +145,16 @@ async fn an_encoded_delimiter_does_not_get_around_a_route() {
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
-            (Kind::Policy, "inside", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": target.address.to_string()}]}),
+            ),
+            (
+                Kind::Policy,
+                "inside",
+                json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
+            ),
             (Kind::Route, "open", open(json!({"prefix": "/v1"}))),
             (Kind::Route, "named", open(json!({"prefix": "/%40named"}))),
             (
@@ -121,9 +168,18 @@ async fn an_encoded_delimiter_does_not_get_around_a_route() {
             ),
         ],
     );
-    for path in ["/v1/db%3Adrop", "/v1/db%3adrop", "/v1/%40private/a", "/v1/%40private;x/a"] {
+    for path in [
+        "/v1/db%3Adrop",
+        "/v1/db%3adrop",
+        "/v1/%40private/a",
+        "/v1/%40private;x/a",
+    ] {
         let response = get(&gateway, path).await;
-        assert_eq!((status(&response), target.take()), ("400", Vec::new()), "{path}");
+        assert_eq!(
+            (status(&response), target.take()),
+            ("400", Vec::new()),
+            "{path}"
+        );
         assert!(response.contains("the path of another route"), "{response}");
     }
     for path in ["/v1/users/ann%40example.com", "/%40named/a"] {
@@ -136,5 +192,8 @@ async fn an_encoded_delimiter_does_not_get_around_a_route() {
 async fn a_refusal_names_the_rule_and_the_remedy() {
     let (_target, gateway) = start_gateway().await;
     let response = get(&gateway, "/projects/a%2Fb").await;
-    assert!(response.contains("encoded slash") && response.contains("`raw_path`"), "{response}");
+    assert!(
+        response.contains("encoded slash") && response.contains("`raw_path`"),
+        "{response}"
+    );
 }

@@ -29,7 +29,8 @@ use tokio::sync::mpsc;
 use crate::{
     explain::explain,
     support::{
-        Origin, ReceivedRequest, ReceivedResponse, TestGateway, header, ok, settings, start, tcp::put,
+        Origin, ReceivedRequest, ReceivedResponse, TestGateway, header, ok, settings, start,
+        tcp::put,
     },
 };
 
@@ -38,13 +39,18 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 }
 
 fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs()
 }
 
 /// Returns a parameter of a query or form, decoded.
 fn parameter(text: &str, name: &str) -> Option<String> {
     let text = text.split_once('?').map_or(text, |(_, query)| query);
-    let value = text.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+    let value = text
+        .split('&')
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
     let (mut decoded, mut rest) = (Vec::new(), value.as_bytes());
     while let Some((byte, tail)) = rest.split_first() {
         rest = tail;
@@ -131,7 +137,12 @@ impl Provider {
             }
         })
         .await;
-        Self { server, path, key, behaviour }
+        Self {
+            server,
+            path,
+            key,
+            behaviour,
+        }
     }
 
     fn issuer(&self) -> String {
@@ -145,15 +156,26 @@ impl Provider {
     /// The number of requests for tokens.
     fn grants(&self) -> usize {
         let requests = self.server.requests.lock().unwrap();
-        requests.iter().filter(|request| request.head.starts_with("POST /token ")).count()
+        requests
+            .iter()
+            .filter(|request| request.head.starts_with("POST /token "))
+            .count()
     }
 
     /// Logs a person in who arrives with this URL. Returns the URL of the callback.
     fn log_in(&self, url: &str) -> String {
-        assert!(url.starts_with(&format!("{}/authorize?", self.issuer())), "{url}");
+        assert!(
+            url.starts_with(&format!("{}/authorize?", self.issuer())),
+            "{url}"
+        );
         let field = |name: &str| parameter(url, name).unwrap_or_else(|| panic!("{name}: {url}"));
-        assert_eq!((&*field("response_type"), &*field("client_id")), ("code", "shop"));
-        assert!(field("scope").starts_with("openid email") && field("code_challenge_method") == "S256");
+        assert_eq!(
+            (&*field("response_type"), &*field("client_id")),
+            ("code", "shop")
+        );
+        assert!(
+            field("scope").starts_with("openid email") && field("code_challenge_method") == "S256"
+        );
         let (back, state) = (field("redirect_uri"), field("state"));
         let code = format!("{}.{}", field("nonce"), field("code_challenge"));
         format!("{back}?code={code}&state={state}&iss={}", self.issuer())
@@ -170,7 +192,10 @@ fn grant(
 ) -> Result<Value, (u16, &'static str)> {
     let basic = base64::engine::general_purpose::STANDARD.encode("shop:hush");
     let field = |name: &str| parameter(&request.body, name);
-    let is_client = match (header(&request.head, "authorization"), field("client_secret")) {
+    let is_client = match (
+        header(&request.head, "authorization"),
+        field("client_secret"),
+    ) {
         (Some(value), None) => !behaviour.needs_secret_in_form && value == format!("Basic {basic}"),
         (None, Some(secret)) => secret == "hush" && field("client_id").as_deref() == Some("shop"),
         _ => false,
@@ -183,12 +208,18 @@ fn grant(
         return Err((400, "invalid_grant"));
     }
     used.push(proof.clone());
-    let mut claims =
-        json!({"iss": issuer, "aud": "shop", "sub": "7f", "sid": "s1", "iat": now_s(), "exp": now_s() + 60});
+    let mut claims = json!({"iss": issuer, "aud": "shop", "sub": "7f", "sid": "s1", "iat": now_s(), "exp": now_s() + 60});
     if let Some(code) = field("code") {
         let (nonce, challenge) = code.split_once('.').unwrap();
-        assert_eq!(encode(digest(&SHA256, field("code_verifier").unwrap().as_bytes())), challenge);
-        assert!(field("redirect_uri").unwrap().ends_with("/.auth/shop/callback"));
+        assert_eq!(
+            encode(digest(&SHA256, field("code_verifier").unwrap().as_bytes())),
+            challenge
+        );
+        assert!(
+            field("redirect_uri")
+                .unwrap()
+                .ends_with("/.auth/shop/callback")
+        );
         claims["nonce"] = nonce.into();
     }
     if !behaviour.has_short_tokens {
@@ -223,8 +254,14 @@ const PAGE: &str = "Sec-Fetch-Mode: navigate\r\nSec-Fetch-Site: none\r\n";
 const SCRIPT: &str = "Sec-Fetch-Mode: cors\r\nSec-Fetch-Site: same-origin\r\n";
 
 impl Browser {
-    async fn send(&mut self, gateway: &TestGateway, request: &str, headers: &str) -> ReceivedResponse {
-        self.send_to(gateway, "shop.example", request, headers).await
+    async fn send(
+        &mut self,
+        gateway: &TestGateway,
+        request: &str,
+        headers: &str,
+    ) -> ReceivedResponse {
+        self.send_to(gateway, "shop.example", request, headers)
+            .await
     }
 
     async fn send_to(
@@ -234,18 +271,33 @@ impl Browser {
         request: &str,
         headers: &str,
     ) -> ReceivedResponse {
-        let cookies: Vec<String> =
-            self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let cookies: Vec<String> = self
+            .cookies
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         let cookies = cookies.join("; ");
         let mut client = gateway.client().await;
         client
-            .write(format!("{request} HTTP/1.1\r\nHost: {host}\r\n{headers}Cookie: {cookies}\r\n\r\n"))
+            .write(format!(
+                "{request} HTTP/1.1\r\nHost: {host}\r\n{headers}Cookie: {cookies}\r\n\r\n"
+            ))
             .await;
         let response = client.response().await;
-        for line in response.head.lines().filter(|line| line.to_lowercase().starts_with("set-cookie:")) {
+        for line in response
+            .head
+            .lines()
+            .filter(|line| line.to_lowercase().starts_with("set-cookie:"))
+        {
             let cookie = line.split_once(':').unwrap().1.trim();
-            assert!(cookie.contains("; Secure; HttpOnly; SameSite=Lax; "), "{cookie}");
-            assert!(cookie.starts_with("__Secure-") || cookie.contains("; Path=/; Secure"), "{cookie}");
+            assert!(
+                cookie.contains("; Secure; HttpOnly; SameSite=Lax; "),
+                "{cookie}"
+            );
+            assert!(
+                cookie.starts_with("__Secure-") || cookie.contains("; Path=/; Secure"),
+                "{cookie}"
+            );
             let (name, value) = cookie.split(';').next().unwrap().split_once('=').unwrap();
             if cookie.ends_with("Max-Age=0") {
                 self.cookies.remove(name);
@@ -265,7 +317,12 @@ impl Browser {
     }
 
     /// Logs in. Returns the page to which the person returns.
-    pub(crate) async fn log_in(&mut self, gateway: &TestGateway, provider: &Provider, path: &str) -> String {
+    pub(crate) async fn log_in(
+        &mut self,
+        gateway: &TestGateway,
+        provider: &Provider,
+        path: &str,
+    ) -> String {
         let callback = provider.log_in(&self.redirect(gateway, path).await);
         self.redirect(gateway, local(&callback)).await
     }
@@ -273,7 +330,8 @@ impl Browser {
 
 /// The path of a callback.
 fn local(url: &str) -> &str {
-    url.strip_prefix("https://shop.example").unwrap_or_else(|| panic!("{url}"))
+    url.strip_prefix("https://shop.example")
+        .unwrap_or_else(|| panic!("{url}"))
 }
 
 struct Shop {
@@ -292,15 +350,30 @@ pub(crate) fn objects(
         "type": "login", "issuer": provider.issuer(), "client": {"id": "shop", "secret": "idp"},
         "headers": {"x-auth-user": "{claims.email}"},
     });
-    policy.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    policy
+        .as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
     let key = json!({"policy": "shop", "algorithm": "session", "value": "5a".repeat(32), "used_from_s": 1});
     vec![
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
         (Kind::Secret, "idp", json!({"value": "hush"})),
         (Kind::Policy, "shop", policy),
         (Kind::RotatingKey, "r1", key),
-        (Kind::Route, "open", json!({"match": [{"path": {"prefix": "/open"}}], "upstream": "u"})),
-        (Kind::Route, "pages", json!({"upstream": "u", "policies": ["shop"]})),
+        (
+            Kind::Route,
+            "open",
+            json!({"match": [{"path": {"prefix": "/open"}}], "upstream": "u"}),
+        ),
+        (
+            Kind::Route,
+            "pages",
+            json!({"upstream": "u", "policies": ["shop"]}),
+        ),
     ]
 }
 
@@ -311,23 +384,45 @@ async fn shop(fields: Value) -> Shop {
 async fn shop_with(provider: Provider, fields: Value) -> Shop {
     let target = Origin::with_body("hello").await;
     let gateway = start(settings(), &objects(&provider, &target, &fields));
-    let mut unconfirmed = gateway.inner.policy_state().get::<Providers>().unwrap().receive_logouts();
+    let mut unconfirmed = gateway
+        .inner
+        .policy_state()
+        .get::<Providers>()
+        .unwrap()
+        .receive_logouts();
     let (confirmed, logouts) = mpsc::channel(10);
     tokio::spawn(async move {
         while let Some(Logout { revocation, stored }) = unconfirmed.recv().await {
             let _ = (confirmed.try_send(revocation), stored.send(()));
         }
     });
-    Shop { gateway, provider, target, logouts }
+    Shop {
+        gateway,
+        provider,
+        target,
+        logouts,
+    }
 }
 
 #[tokio::test]
 async fn a_person_logs_in_and_returns_to_the_page() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.cookies.insert("theme".into(), "dark".into());
-    assert_eq!(browser.log_in(&gateway, &provider, "/orders?a=1&b=%2F").await, "/orders?a=1&b=%2F");
-    let response = browser.send(&gateway, "GET /orders", "X-Auth-User: eve\r\n").await;
+    assert_eq!(
+        browser
+            .log_in(&gateway, &provider, "/orders?a=1&b=%2F")
+            .await,
+        "/orders?a=1&b=%2F"
+    );
+    let response = browser
+        .send(&gateway, "GET /orders", "X-Auth-User: eve\r\n")
+        .await;
     assert_eq!((response.status, &*response.body), (200, "hello"));
     let seen = target.last().head;
     assert_eq!(header(&seen, "x-auth-user"), Some("ann@shop.example"));
@@ -335,42 +430,76 @@ async fn a_person_logs_in_and_returns_to_the_page() {
     assert_eq!(header(&seen, "cookie"), Some("theme=dark"));
     assert_eq!(browser.send(&gateway, "GET /open", "").await.status, 200);
     assert_eq!(header(&target.last().head, "cookie"), Some("theme=dark"));
-    assert_eq!(gateway.metric(r#"phalanx_logins_total{policy="shop",outcome="success"}"#), Some(1.0));
+    assert_eq!(
+        gateway.metric(r#"phalanx_logins_total{policy="shop",outcome="success"}"#),
+        Some(1.0)
+    );
 }
 
 #[tokio::test]
 async fn claims_that_the_id_token_lacks_come_from_the_provider() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     provider.set(|now| now.has_short_tokens = true);
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
-    assert_eq!(header(&target.last().head, "x-auth-user"), Some("ann@shop.example"));
+    assert_eq!(
+        header(&target.last().head, "x-auth-user"),
+        Some("ann@shop.example")
+    );
 }
 
 #[tokio::test]
 async fn only_people_are_asked_to_log_in() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     // Scripts can't follow the redirect (envoyproxy/envoy#30102), and each would leave a cookie
     // (oauth2-proxy/oauth2-proxy#2163).
-    for headers in
-        [SCRIPT, "Accept: application/json\r\n", "", "Sec-Fetch-Mode: no-cors\r\nAccept: text/html\r\n"]
-    {
+    for headers in [
+        SCRIPT,
+        "Accept: application/json\r\n",
+        "",
+        "Sec-Fetch-Mode: no-cors\r\nAccept: text/html\r\n",
+    ] {
         let response = browser.send(&gateway, "GET /a", headers).await;
-        assert_eq!((response.status, browser.cookies.len()), (401, 0), "{headers}");
+        assert_eq!(
+            (response.status, browser.cookies.len()),
+            (401, 0),
+            "{headers}"
+        );
         assert!(response.body.contains("unauthenticated"));
         assert!(header(&response.head, "www-authenticate").is_some());
     }
-    assert_eq!(browser.send(&gateway, "GET /a", "Accept: text/html,*/*\r\n").await.status, 303);
+    assert_eq!(
+        browser
+            .send(&gateway, "GET /a", "Accept: text/html,*/*\r\n")
+            .await
+            .status,
+        303
+    );
     // A form that was sent too late leads to the login, too.
     assert_eq!(browser.send(&gateway, "POST /a", PAGE).await.status, 303);
-    assert_eq!((target.count(), provider.grants(), browser.cookies.len()), (0, 0, 1));
+    assert_eq!(
+        (target.count(), provider.grants(), browser.cookies.len()),
+        (0, 0, 1)
+    );
 }
 
 #[tokio::test]
 async fn many_tabs_can_log_in_at_once() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     // All tabs begin before one has a cookie (envoyproxy/envoy#41902).
     let mut browser = Browser::default();
     let mut urls = Vec::new();
@@ -380,10 +509,14 @@ async fn many_tabs_can_log_in_at_once() {
         browser.cookies.extend(before.cookies);
     }
     for (tab, url) in urls {
-        let mut to = browser.redirect(&gateway, local(&provider.log_in(&url))).await;
+        let mut to = browser
+            .redirect(&gateway, local(&provider.log_in(&url)))
+            .await;
         if to.starts_with("http") {
             // The tab began with another cookie, so it starts again. The person notices nothing.
-            to = browser.redirect(&gateway, local(&provider.log_in(&to))).await;
+            to = browser
+                .redirect(&gateway, local(&provider.log_in(&to)))
+                .await;
         }
         assert_eq!(to, format!("/{tab}"));
     }
@@ -392,7 +525,12 @@ async fn many_tabs_can_log_in_at_once() {
 
 #[tokio::test]
 async fn any_node_can_finish_a_login() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     let other = start(settings(), &objects(&provider, &target, &json!({})));
     let mut browser = Browser::default();
     let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
@@ -402,7 +540,9 @@ async fn any_node_can_finish_a_login() {
 
 #[tokio::test]
 async fn a_callback_can_come_again_or_late_and_is_only_for_its_browser() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
     assert_eq!(browser.redirect(&gateway, local(&callback)).await, "/a");
@@ -410,26 +550,41 @@ async fn a_callback_can_come_again_or_late_and_is_only_for_its_browser() {
     assert_eq!(browser.redirect(&gateway, local(&callback)).await, "/a");
     // Nobody can log in another person with a link.
     let mut victim = Browser::default();
-    assert!(victim.redirect(&gateway, local(&callback)).await.starts_with(&provider.issuer()));
+    assert!(
+        victim
+            .redirect(&gateway, local(&callback))
+            .await
+            .starts_with(&provider.issuer())
+    );
     assert_eq!(victim.send(&gateway, "GET /a", SCRIPT).await.status, 401);
     // A bookmark of the provider's login page (oauth2-proxy/oauth2-proxy#1736).
     let mut later = Browser::default();
     let url = later.redirect(&gateway, "/b").await;
     later.cookies.clear();
-    let again = later.redirect(&gateway, local(&provider.log_in(&url))).await;
-    assert_eq!(later.redirect(&gateway, local(&provider.log_in(&again))).await, "/b");
+    let again = later
+        .redirect(&gateway, local(&provider.log_in(&url)))
+        .await;
+    assert_eq!(
+        later
+            .redirect(&gateway, local(&provider.log_in(&again)))
+            .await,
+        "/b"
+    );
 }
 
 #[tokio::test]
 async fn a_forged_callback_gets_a_page_and_no_session() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     let callback = provider.log_in(&browser.redirect(&gateway, "/a?x=%3Cb%3E").await);
     let callback = local(&callback);
     let other_issuer = callback.replace(&provider.issuer(), "https://evil.example");
     let no_issuer = callback.split("&iss=").next().unwrap();
     let state = parameter(callback, "state").unwrap();
-    let denied = format!("/.auth/shop/callback?state={state}&error=%3Cscript%3E&error_description=call+555");
+    let denied =
+        format!("/.auth/shop/callback?state={state}&error=%3Cscript%3E&error_description=call+555");
     for path in [
         &*other_issuer,
         no_issuer,
@@ -449,7 +604,13 @@ async fn a_forged_callback_gets_a_page_and_no_session() {
         );
         assert!(!response.body.contains("555"));
     }
-    assert_eq!(browser.send(&gateway, &format!("POST {callback}"), PAGE).await.status, 405);
+    assert_eq!(
+        browser
+            .send(&gateway, &format!("POST {callback}"), PAGE)
+            .await
+            .status,
+        405
+    );
     assert_eq!(provider.grants(), 0);
     // The real one still works.
     assert_eq!(browser.redirect(&gateway, callback).await, "/a?x=%3Cb%3E");
@@ -457,51 +618,95 @@ async fn a_forged_callback_gets_a_page_and_no_session() {
 
 #[tokio::test]
 async fn a_browser_that_keeps_no_cookies_gets_a_page_instead_of_a_loop() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     let mut url = Browser::default().redirect(&gateway, "/a").await;
     for _ in 0..2 {
-        url = Browser::default().redirect(&gateway, local(&provider.log_in(&url))).await;
+        url = Browser::default()
+            .redirect(&gateway, local(&provider.log_in(&url)))
+            .await;
     }
     let path = provider.log_in(&url);
-    let response = Browser::default().send(&gateway, &format!("GET {}", local(&path)), PAGE).await;
+    let response = Browser::default()
+        .send(&gateway, &format!("GET {}", local(&path)), PAGE)
+        .await;
     assert_eq!(response.status, 403);
-    assert!(response.body.contains("cookies of this site"), "{}", response.body);
+    assert!(
+        response.body.contains("cookies of this site"),
+        "{}",
+        response.body
+    );
     // A browser that only drops the session.
-    let mut browser = Browser { forgets_sessions: true, ..Browser::default() };
+    let mut browser = Browser {
+        forgets_sessions: true,
+        ..Browser::default()
+    };
     for _ in 0..3 {
         browser.log_in(&gateway, &provider, "/a").await;
     }
     let response = browser.send(&gateway, "GET /a", PAGE).await;
-    assert!(response.status == 403 && response.body.contains("cookies of this site"), "{response:?}");
+    assert!(
+        response.status == 403 && response.body.contains("cookies of this site"),
+        "{response:?}"
+    );
 }
 
 #[tokio::test]
 async fn a_session_that_is_too_large_gets_a_page_that_names_the_cause() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     // Other gateways redirect for ever (envoyproxy/gateway#7315, OpenIDC/mod_auth_openidc#92).
-    provider.set(|now| now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 300]}));
+    provider.set(|now| {
+        now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 300]})
+    });
     let mut browser = Browser::default();
     let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
-    let response = browser.send(&gateway, &format!("GET {}", local(&callback)), PAGE).await;
-    assert!(response.status == 403 && response.body.contains("groups (11701 bytes)"), "{response:?}");
+    let response = browser
+        .send(&gateway, &format!("GET {}", local(&callback)), PAGE)
+        .await;
+    assert!(
+        response.status == 403 && response.body.contains("groups (11701 bytes)"),
+        "{response:?}"
+    );
     // 200 groups fit, in three cookies.
-    provider.set(|now| now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 200]}));
+    provider.set(|now| {
+        now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 200]})
+    });
     assert_eq!(browser.log_in(&gateway, &provider, "/a").await, "/a");
     assert_eq!(browser.cookies.len(), 4);
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
     // The administrator can store less.
-    provider.set(|now| now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 300]}));
-    let small = start(settings(), &objects(&provider, &target, &json!({"session": {"claims": ["email"]}})));
+    provider.set(|now| {
+        now.claims = json!({"groups": vec!["0c2a0000-0000-0000-0000-000000000000"; 300]})
+    });
+    let small = start(
+        settings(),
+        &objects(
+            &provider,
+            &target,
+            &json!({"session": {"claims": ["email"]}}),
+        ),
+    );
     let mut browser = Browser::default();
     assert_eq!(browser.log_in(&small, &provider, "/a").await, "/a");
     assert_eq!(browser.send(&small, "GET /a", SCRIPT).await.status, 200);
-    assert_eq!(header(&target.last().head, "x-auth-user"), Some("ann@shop.example"));
+    assert_eq!(
+        header(&target.last().head, "x-auth-user"),
+        Some("ann@shop.example")
+    );
 }
 
 #[tokio::test]
 async fn a_session_with_few_claims_still_knows_that_the_groups_were_left_out() {
     let fields = json!({"groups": "claims.groups", "session": {"claims": ["groups"]}});
-    let Shop { gateway, provider, .. } = shop(fields).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(fields).await;
     provider.set(|now| now.claims = json!({"_claim_names": {"groups": "src1"}}));
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
@@ -510,50 +715,113 @@ async fn a_session_with_few_claims_still_knows_that_the_groups_were_left_out() {
 
 #[tokio::test]
 async fn other_sites_can_not_use_a_session() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let socket = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     for (request, headers, status) in [
         ("POST /a", "Sec-Fetch-Site: cross-site\r\n".to_owned(), 403),
-        ("POST /a", "Origin: https://evil.example\r\n".to_owned(), 403),
-        ("POST /a", "Sec-Fetch-Site: same-site\r\nOrigin: https://blog.shop.example\r\n".to_owned(), 403),
-        ("GET /.auth/shop/logout", "Sec-Fetch-Site: same-site\r\n".to_owned(), 403),
-        ("POST /.auth/shop/logout", "Origin: https://evil.example\r\n".to_owned(), 403),
+        (
+            "POST /a",
+            "Origin: https://evil.example\r\n".to_owned(),
+            403,
+        ),
+        (
+            "POST /a",
+            "Sec-Fetch-Site: same-site\r\nOrigin: https://blog.shop.example\r\n".to_owned(),
+            403,
+        ),
+        (
+            "GET /.auth/shop/logout",
+            "Sec-Fetch-Site: same-site\r\n".to_owned(),
+            403,
+        ),
+        (
+            "POST /.auth/shop/logout",
+            "Origin: https://evil.example\r\n".to_owned(),
+            403,
+        ),
         ("POST /a", "Origin: null\r\n".to_owned(), 403),
-        ("GET /a", format!("{socket}Origin: https://evil.example\r\n"), 403),
+        (
+            "GET /a",
+            format!("{socket}Origin: https://evil.example\r\n"),
+            403,
+        ),
         ("GET /a", "Sec-Fetch-Site: cross-site\r\n".to_owned(), 200),
         ("POST /a", "Sec-Fetch-Site: same-origin\r\n".to_owned(), 200),
-        ("POST /a", "Origin: https://shop.example\r\n".to_owned(), 200),
+        (
+            "POST /a",
+            "Origin: https://shop.example\r\n".to_owned(),
+            200,
+        ),
         ("DELETE /a", String::new(), 200),
     ] {
-        assert_eq!(browser.send(&gateway, request, &headers).await.status, status, "{request} {headers}");
+        assert_eq!(
+            browser.send(&gateway, request, &headers).await.status,
+            status,
+            "{request} {headers}"
+        );
     }
     assert_eq!(target.count(), 4);
     // The cookies count only for their host.
-    assert_eq!(browser.send_to(&gateway, "other.example", "GET /a", SCRIPT).await.status, 401);
+    assert_eq!(
+        browser
+            .send_to(&gateway, "other.example", "GET /a", SCRIPT)
+            .await
+            .status,
+        401
+    );
 }
 
 #[tokio::test]
 async fn a_logout_ends_the_session_everywhere_and_at_the_provider() {
-    let Shop { gateway, provider, mut logouts, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        mut logouts,
+        ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let mut stolen = browser.clone();
     let url = browser.redirect(&gateway, "/.auth/shop/logout").await;
-    assert!(url.starts_with(&format!("{}/end?client_id=shop&", provider.issuer())), "{url}");
+    assert!(
+        url.starts_with(&format!("{}/end?client_id=shop&", provider.issuer())),
+        "{url}"
+    );
     // Keycloak asks people whether they want to log out if the hint is missing.
-    assert_eq!(parameter(&url, "id_token_hint").unwrap().split('.').count(), 3);
+    assert_eq!(
+        parameter(&url, "id_token_hint").unwrap().split('.').count(),
+        3
+    );
     assert!(browser.cookies.is_empty());
     let back = parameter(&url, "post_logout_redirect_uri").unwrap();
-    let response = browser.send(&gateway, &format!("GET {}", local(&back)), PAGE).await;
-    assert!(response.status == 200 && response.body.contains("You are logged out"), "{response:?}");
+    let response = browser
+        .send(&gateway, &format!("GET {}", local(&back)), PAGE)
+        .await;
+    assert!(
+        response.status == 200 && response.body.contains("You are logged out"),
+        "{response:?}"
+    );
 
     let revocation = logouts.recv().await.unwrap();
     assert!(matches!(revocation.tokens, RevokedTokens::Token(_)));
     assert_eq!(stolen.send(&gateway, "GET /a", SCRIPT).await.status, 200);
-    put(&gateway, &[(Kind::Revocation, "v1", serde_json::to_value(&revocation).unwrap())]).await;
+    put(
+        &gateway,
+        &[(
+            Kind::Revocation,
+            "v1",
+            serde_json::to_value(&revocation).unwrap(),
+        )],
+    )
+    .await;
     assert_eq!(stolen.send(&gateway, "GET /a", SCRIPT).await.status, 401);
     // The next login works at once.
     browser.log_in(&gateway, &provider, "/a").await;
@@ -564,18 +832,31 @@ async fn a_logout_ends_the_session_everywhere_and_at_the_provider() {
 async fn a_logout_that_is_not_stored_does_not_look_like_a_success() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let gateway = start(settings(), &objects(&provider, &target, &json!({})));
-    let mut logouts = gateway.inner.policy_state().get::<Providers>().unwrap().receive_logouts();
+    let mut logouts = gateway
+        .inner
+        .policy_state()
+        .get::<Providers>()
+        .unwrap()
+        .receive_logouts();
     tokio::spawn(async move { while logouts.recv().await.is_some() {} });
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let response = browser.send(&gateway, "GET /.auth/shop/logout", PAGE).await;
-    assert!(response.status == 503 && response.body.contains("/end?client_id=shop"), "{response:?}");
+    assert!(
+        response.status == 503 && response.body.contains("/end?client_id=shop"),
+        "{response:?}"
+    );
     assert!(browser.cookies.is_empty());
 }
 
 #[tokio::test]
 async fn the_provider_can_log_people_out() {
-    let Shop { gateway, provider, mut logouts, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        mut logouts,
+        ..
+    } = shop(json!({})).await;
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let event = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
@@ -612,30 +893,58 @@ async fn the_provider_can_log_people_out() {
     let revocation = logouts.recv().await.unwrap();
     assert_eq!(revocation.tokens, RevokedTokens::Session("s1".into()));
     assert!(logouts.try_recv().is_err());
-    put(&gateway, &[(Kind::Revocation, "v1", serde_json::to_value(&revocation).unwrap())]).await;
+    put(
+        &gateway,
+        &[(
+            Kind::Revocation,
+            "v1",
+            serde_json::to_value(&revocation).unwrap(),
+        )],
+    )
+    .await;
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 401);
     // Without a session id, all sessions of the person end (nextcloud/user_oidc#1183).
     let mut all = with("sub", "7f".into());
     all.as_object_mut().unwrap().remove("sid");
     assert_eq!(send(&all).await, 200);
-    assert_eq!(logouts.recv().await.unwrap().tokens, RevokedTokens::Subject("7f".into()));
+    assert_eq!(
+        logouts.recv().await.unwrap().tokens,
+        RevokedTokens::Subject("7f".into())
+    );
 }
 
 #[tokio::test]
 async fn targets_can_get_the_access_token_which_is_refreshed_once() {
-    let Shop { gateway, provider, target, .. } = shop(json!({"forward": "access_token"})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({"forward": "access_token"})).await;
     provider.set(|now| now.expires_in = Some(0));
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     provider.set(|now| now.expires_in = Some(300));
     // Many providers end the session if they see a refresh token twice (oauth2-proxy/oauth2-proxy#1992).
     let mut tabs = vec![browser.clone(); 20];
-    let sent = tabs.iter_mut().map(|tab| tab.send(&gateway, "GET /a", SCRIPT));
+    let sent = tabs
+        .iter_mut()
+        .map(|tab| tab.send(&gateway, "GET /a", SCRIPT));
     let responses = futures::future::join_all(sent).await;
-    assert!(responses.iter().all(|response| response.status == 200), "{responses:?}");
-    assert!(responses.iter().all(|response| header(&response.head, "cache-control") == Some("private")));
+    assert!(
+        responses.iter().all(|response| response.status == 200),
+        "{responses:?}"
+    );
+    assert!(
+        responses
+            .iter()
+            .all(|response| header(&response.head, "cache-control") == Some("private"))
+    );
     assert_eq!(
-        (provider.grants(), header(&target.last().head, "authorization")),
+        (
+            provider.grants(),
+            header(&target.last().head, "authorization")
+        ),
         (2, Some("Bearer access-2"))
     );
     assert_eq!(tabs[0].send(&gateway, "GET /a", SCRIPT).await.status, 200);
@@ -644,14 +953,22 @@ async fn targets_can_get_the_access_token_which_is_refreshed_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gwctl_uses_up_no_refresh_token() {
-    let Shop { gateway, provider, .. } = shop(json!({"forward": "access_token"})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({"forward": "access_token"})).await;
     provider.set(|now| now.expires_in = Some(0));
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
-    let cookies: Vec<String> =
-        browser.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let cookies: Vec<String> = browser
+        .cookies
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
     let cookies = cookies.join("; ");
-    let known = explain(&gateway, &[("host", "shop.example"), ("cookie", &cookies)]).await.policies.remove(0);
+    let known = explain(&gateway, &[("host", "shop.example"), ("cookie", &cookies)])
+        .await
+        .policies
+        .remove(0);
     assert_eq!((known.result, known.why), (PolicyResult::Passes, None));
     assert_eq!(known.caller.unwrap().subject.as_deref(), Some("7f"));
     let request = TrialRequest {
@@ -661,22 +978,38 @@ async fn gwctl_uses_up_no_refresh_token() {
         ..TrialRequest::default()
     };
     let config = gateway.config.borrow().as_ref().clone();
-    let tried = trial::run(settings(), policies_standard::standard(), config, &request).await.unwrap();
+    let tried = trial::run(settings(), policies_standard::standard(), config, &request)
+        .await
+        .unwrap();
     assert_eq!(tried.response.status, Some(200), "{tried:?}");
     assert_eq!(provider.grants(), 1);
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
-    assert_eq!(provider.grants(), 2, "a request of the browser refreshes the token");
+    assert_eq!(
+        provider.grants(),
+        2,
+        "a request of the browser refreshes the token"
+    );
 
-    let unknown =
-        explain(&gateway, &[("host", "shop.example"), ("accept", "text/html")]).await.policies.remove(0);
-    assert_eq!((unknown.result, unknown.status), (PolicyResult::Answers, Some(303)));
+    let unknown = explain(
+        &gateway,
+        &[("host", "shop.example"), ("accept", "text/html")],
+    )
+    .await
+    .policies
+    .remove(0);
+    assert_eq!(
+        (unknown.result, unknown.status),
+        (PolicyResult::Answers, Some(303))
+    );
     assert_eq!(unknown.why.as_deref(), Some("the request has no session"));
 }
 
 #[tokio::test]
 async fn a_blocked_person_is_logged_out_when_the_tokens_are_refreshed() {
     let fields = json!({"scopes": ["openid", "email"], "forward": "access_token"});
-    let Shop { gateway, provider, .. } = shop(fields).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(fields).await;
     provider.set(|now| now.expires_in = Some(0));
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
@@ -688,7 +1021,11 @@ async fn a_blocked_person_is_logged_out_when_the_tokens_are_refreshed() {
     browser.log_in(&gateway, &provider, "/a").await;
     let other = start(
         settings(),
-        &objects(&provider, &Origin::with_body("").await, &json!({"forward": "access_token"})),
+        &objects(
+            &provider,
+            &Origin::with_body("").await,
+            &json!({"forward": "access_token"}),
+        ),
     );
     provider.set(|now| now.error = Some((400, "invalid_grant")));
     assert_eq!(browser.send(&other, "GET /a", SCRIPT).await.status, 401);
@@ -696,48 +1033,95 @@ async fn a_blocked_person_is_logged_out_when_the_tokens_are_refreshed() {
 
 #[tokio::test]
 async fn one_route_can_serve_people_and_machines() {
-    let Shop { gateway, provider, target, .. } = shop(json!({})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({})).await;
     put(
         &gateway,
         &[
             (Kind::Policy, "keys", json!({"type": "api-key"})),
-            (Kind::Policy, "any", json!({"type": "any-of", "policies": ["keys", "shop"]})),
-            (Kind::Route, "pages", json!({"upstream": "u", "policies": ["any"]})),
+            (
+                Kind::Policy,
+                "any",
+                json!({"type": "any-of", "policies": ["keys", "shop"]}),
+            ),
+            (
+                Kind::Route,
+                "pages",
+                json!({"upstream": "u", "policies": ["any"]}),
+            ),
         ],
     )
     .await;
     let mut browser = Browser::default();
     let response = browser.send(&gateway, "GET /a", SCRIPT).await;
-    assert!(response.status == 401 && response.head.contains("www-authenticate: Cookie"), "{response:?}");
+    assert!(
+        response.status == 401 && response.head.contains("www-authenticate: Cookie"),
+        "{response:?}"
+    );
     assert_eq!(browser.log_in(&gateway, &provider, "/a").await, "/a");
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
-    assert_eq!(header(&target.last().head, "x-auth-user"), Some("ann@shop.example"));
-    assert_eq!(browser.send(&gateway, "GET /a", "X-Api-Key: wrong\r\n").await.status, 401);
+    assert_eq!(
+        header(&target.last().head, "x-auth-user"),
+        Some("ann@shop.example")
+    );
+    assert_eq!(
+        browser
+            .send(&gateway, "GET /a", "X-Api-Key: wrong\r\n")
+            .await
+            .status,
+        401
+    );
 }
 
 #[tokio::test]
 async fn problems_of_the_provider_are_explained() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     for (error, claims, status, text) in [
         (Some((500, "server_error")), json!({}), 503, "be reached"),
-        (Some((401, "invalid_client")), json!({}), 403, "Its log has the reason"),
-        (None, json!({"nonce": "other"}), 403, "Its log has the reason"),
+        (
+            Some((401, "invalid_client")),
+            json!({}),
+            403,
+            "Its log has the reason",
+        ),
+        (
+            None,
+            json!({"nonce": "other"}),
+            403,
+            "Its log has the reason",
+        ),
         (None, json!({"aud": "other"}), 403, "Its log has the reason"),
         (None, json!({"exp": 1}), 403, "Its log has the reason"),
     ] {
         provider.set(|now| (now.error, now.claims) = (error, claims));
         let mut browser = Browser::default();
         let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
-        let response = browser.send(&gateway, &format!("GET {}", local(&callback)), PAGE).await;
-        assert!(response.status == status && response.body.contains(text), "{response:?}");
+        let response = browser
+            .send(&gateway, &format!("GET {}", local(&callback)), PAGE)
+            .await;
+        assert!(
+            response.status == status && response.body.contains(text),
+            "{response:?}"
+        );
         assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 401);
     }
-    assert_eq!(gateway.metric(r#"phalanx_logins_total{policy="shop",outcome="failure"}"#), Some(5.0));
+    assert_eq!(
+        gateway.metric(r#"phalanx_logins_total{policy="shop",outcome="failure"}"#),
+        Some(5.0)
+    );
 }
 
 #[tokio::test]
 async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     let mut proxied = settings();
     proxied.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let behind = start(proxied, &{
@@ -750,12 +1134,26 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
             (Kind::Secret, "idp", spec(Kind::Secret, "idp")),
             (Kind::Policy, "shop", spec(Kind::Policy, "shop")),
             (Kind::RotatingKey, "r1", spec(Kind::RotatingKey, "r1")),
-            (Kind::Route, "pages", json!({"respond": {"status": 200}, "policies": ["shop"]})),
+            (
+                Kind::Route,
+                "pages",
+                json!({"respond": {"status": 200}, "policies": ["shop"]}),
+            ),
         ]
     });
     for (gateway, host, headers, want) in [
-        (&gateway, "Shop.example:8443", "", "https://shop.example:8443/"),
-        (&gateway, "shop.example", "X-Forwarded-Host: evil.example\r\n", "https://shop.example/"),
+        (
+            &gateway,
+            "Shop.example:8443",
+            "",
+            "https://shop.example:8443/",
+        ),
+        (
+            &gateway,
+            "shop.example",
+            "X-Forwarded-Host: evil.example\r\n",
+            "https://shop.example/",
+        ),
         (&gateway, "localhost:8080", "", "http://localhost:8080/"),
         (&gateway, "[::1]:8080", "", "http://[::1]:8080/"),
         (
@@ -765,7 +1163,9 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
             "https://shop.example/",
         ),
     ] {
-        let response = Browser::default().send_to(gateway, host, "GET /a", &format!("{PAGE}{headers}")).await;
+        let response = Browser::default()
+            .send_to(gateway, host, "GET /a", &format!("{PAGE}{headers}"))
+            .await;
         let url = parameter(header(&response.head, "location").unwrap(), "redirect_uri").unwrap();
         assert_eq!(url, format!("{want}.auth/shop/callback"));
     }
@@ -781,9 +1181,13 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
 
 #[tokio::test]
 async fn a_raw_path_does_not_lead_to_another_site_after_a_login() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     let route = json!({"upstream": "u", "raw_path": true, "policies": ["shop"]});
     put(&gateway, &[(Kind::Route, "pages", route)]).await;
-    let to = Browser::default().log_in(&gateway, &provider, "//evil.example/").await;
+    let to = Browser::default()
+        .log_in(&gateway, &provider, "//evil.example/")
+        .await;
     assert_eq!(to, "/.//evil.example/");
 }

@@ -41,7 +41,10 @@ struct LoginTarget {
 impl LoginTarget {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = Self { address: listener.local_addr().unwrap(), open: Arc::default() };
+        let target = Self {
+            address: listener.local_addr().unwrap(),
+            open: Arc::default(),
+        };
         let open = target.open.clone();
         tokio::spawn(async move {
             let mut number = 0;
@@ -78,9 +81,16 @@ async fn serve(mut client: Client, challenge: &str) {
             }
         }
         let login = header(&head, "authorization").and_then(|value| value.strip_prefix("NTLM "));
-        let response = match (login.map(|login| login.split(' ').collect::<Vec<_>>()).as_deref(), &user) {
+        let response = match (
+            login
+                .map(|login| login.split(' ').collect::<Vec<_>>())
+                .as_deref(),
+            &user,
+        ) {
             (Some(["hello"]), _) => {
-                format!("HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM {challenge}\r\nContent-Length: 0\r\n\r\n")
+                format!(
+                    "HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM {challenge}\r\nContent-Length: 0\r\n\r\n"
+                )
             }
             (Some([name, response]), _) if response == &challenge => {
                 user = Some((*name).to_owned());
@@ -91,17 +101,26 @@ async fn serve(mut client: Client, challenge: &str) {
             }
             (None, Some(user)) => ok(user),
             _ => {
-                "HTTP/1.1 401 No\r\nWWW-Authenticate: Negotiate, NTLM\r\nContent-Length: 0\r\n\r\n".to_owned()
+                "HTTP/1.1 401 No\r\nWWW-Authenticate: Negotiate, NTLM\r\nContent-Length: 0\r\n\r\n"
+                    .to_owned()
             }
         };
-        if client.0.get_mut().write_all(response.as_bytes()).await.is_err() {
+        if client
+            .0
+            .get_mut()
+            .write_all(response.as_bytes())
+            .await
+            .is_err()
+        {
             return;
         }
     }
 }
 
 async fn ask(client: &mut Client, more: &str) -> ReceivedResponse {
-    client.write(format!("GET / HTTP/1.1\r\nHost: a\r\n{more}\r\n")).await;
+    client
+        .write(format!("GET / HTTP/1.1\r\nHost: a\r\n{more}\r\n"))
+        .await;
     client.response().await
 }
 
@@ -109,8 +128,15 @@ async fn ask(client: &mut Client, more: &str) -> ReceivedResponse {
 async fn log_in(client: &mut Client, user: &str) {
     assert_eq!(ask(client, "").await.status, 401);
     let challenged = ask(client, "Authorization: NTLM hello\r\n").await;
-    let challenge = header(&challenged.head, "www-authenticate").unwrap().strip_prefix("NTLM ").unwrap();
-    let response = ask(client, &format!("Authorization: NTLM {user} {challenge}\r\n")).await;
+    let challenge = header(&challenged.head, "www-authenticate")
+        .unwrap()
+        .strip_prefix("NTLM ")
+        .unwrap();
+    let response = ask(
+        client,
+        &format!("Authorization: NTLM {user} {challenge}\r\n"),
+    )
+    .await;
     assert_eq!((response.status, response.body.as_str()), (200, user));
 }
 
@@ -157,7 +183,11 @@ async fn a_login_stays_at_its_target_and_upstream() {
         &[
             (Kind::Upstream, "u", upstream(&one, &two)),
             (Kind::Upstream, "v", upstream(&three, &four)),
-            (Kind::Route, "r", json!({"upstreams": [{"upstream": "u"}, {"upstream": "v"}]})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstreams": [{"upstream": "u"}, {"upstream": "v"}]}),
+            ),
         ],
     );
     keeps_clients_apart(&gateway).await;
@@ -169,7 +199,9 @@ async fn an_upgrade_uses_the_login_of_its_client() {
     let gateway = start_with_upstream(settings(), target.upstream());
     let mut client = gateway.client().await;
     log_in(&mut client, "alice").await;
-    client.write("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: chat\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: chat\r\n\r\n")
+        .await;
     assert!(client.head().await.starts_with("HTTP/1.1 101 "));
     assert_eq!(client.line().await, "alice\n");
 }
@@ -201,7 +233,12 @@ async fn clients_that_keep_logging_in_leave_places_to_others() {
     let gateway = start_with_upstream(settings(), upstream);
     for _ in 0..4 {
         let mut client = gateway.client().await;
-        assert_eq!(ask(&mut client, "Authorization: NTLM hello\r\n").await.status, 401);
+        assert_eq!(
+            ask(&mut client, "Authorization: NTLM hello\r\n")
+                .await
+                .status,
+            401
+        );
         tokio::spawn(async move {
             loop {
                 ask(&mut client, "Authorization: NTLM hello\r\n").await;
@@ -220,9 +257,15 @@ async fn a_login_serves_one_client_of_a_proxy_that_shares_its_connections() {
     settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let gateway = start_with_upstream(settings, target.upstream());
     let mut proxy = gateway.client().await;
-    let [alice, bob] = ["X-Forwarded-For: 192.0.2.1\r\n", "X-Forwarded-For: 192.0.2.2\r\n"];
+    let [alice, bob] = [
+        "X-Forwarded-For: 192.0.2.1\r\n",
+        "X-Forwarded-For: 192.0.2.2\r\n",
+    ];
     let challenged = ask(&mut proxy, &format!("{alice}Authorization: NTLM hello\r\n")).await;
-    let challenge = header(&challenged.head, "www-authenticate").unwrap().strip_prefix("NTLM ").unwrap();
+    let challenge = header(&challenged.head, "www-authenticate")
+        .unwrap()
+        .strip_prefix("NTLM ")
+        .unwrap();
     let login = format!("{alice}Authorization: NTLM alice {challenge}\r\n");
     assert_eq!(ask(&mut proxy, &login).await.body, "alice");
     assert_eq!(ask(&mut proxy, bob).await.status, 401);
@@ -237,28 +280,52 @@ async fn a_mirror_gets_no_logins() {
         settings(),
         &[
             (Kind::Upstream, "u", target.upstream()),
-            (Kind::Upstream, "copies", json!({"targets": [{"address": copies.address.to_string()}]})),
-            (Kind::Route, "r", json!({"upstream": "u", "mirror": [{"upstream": "copies"}]})),
+            (
+                Kind::Upstream,
+                "copies",
+                json!({"targets": [{"address": copies.address.to_string()}]}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "mirror": [{"upstream": "copies"}]}),
+            ),
         ],
     );
     let mut client = gateway.client().await;
     log_in(&mut client, "alice").await;
     assert_eq!(ask(&mut client, "").await.body, "alice");
     wait_until(|| copies.count() == 2).await;
-    assert!(copies.requests.lock().unwrap().iter().all(|got| header(&got.head, "authorization").is_none()));
+    assert!(
+        copies
+            .requests
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|got| header(&got.head, "authorization").is_none())
+    );
 }
 
 #[tokio::test]
 async fn a_login_over_http2_has_a_connection_of_its_own() {
     let target = Http2Origin::start(100).await;
-    let upstream = json!({"targets": [{"address": target.address.to_string()}], "protocol": "http2"});
+    let upstream =
+        json!({"targets": [{"address": target.address.to_string()}], "protocol": "http2"});
     let gateway = start_with_upstream(settings(), upstream);
-    let (mut alice, mut bob, mut stranger) =
-        (gateway.client().await, gateway.client().await, gateway.client().await);
+    let (mut alice, mut bob, mut stranger) = (
+        gateway.client().await,
+        gateway.client().await,
+        gateway.client().await,
+    );
     let login = "Authorization: Negotiate YII=\r\n";
-    for (client, more, connections) in [(&mut stranger, "", 1), (&mut alice, login, 2), (&mut bob, login, 3)]
-    {
-        client.write(format!("GET / HTTP/1.1\r\nHost: a\r\n{more}\r\n")).await;
+    for (client, more, connections) in [
+        (&mut stranger, "", 1),
+        (&mut alice, login, 2),
+        (&mut bob, login, 3),
+    ] {
+        client
+            .write(format!("GET / HTTP/1.1\r\nHost: a\r\n{more}\r\n"))
+            .await;
         assert!(client.head().await.starts_with("HTTP/1.1 200 "));
         assert_eq!(target.connections.load(SeqCst), connections);
     }
@@ -279,7 +346,9 @@ async fn a_login_uses_http1_if_the_target_speaks_both() {
     let mut client = gateway.client().await;
     let spoken = |response: ReceivedResponse| response.body.lines().next().unwrap().to_owned();
     assert!(spoken(ask(&mut client, "").await).ends_with("HTTP/2.0"));
-    assert!(spoken(ask(&mut client, "Authorization: Negotiate YII=\r\n").await).ends_with("HTTP/1.1"));
+    assert!(
+        spoken(ask(&mut client, "Authorization: Negotiate YII=\r\n").await).ends_with("HTTP/1.1")
+    );
     assert!(spoken(ask(&mut client, "").await).ends_with("HTTP/1.1"));
     let mut stranger = gateway.client().await;
     assert!(spoken(ask(&mut stranger, "").await).ends_with("HTTP/2.0"));
@@ -316,8 +385,16 @@ async fn a_request_that_needs_http1_is_sent_again_over_it() {
         json!({"targets": [{"address": address}], "protocol": "auto", "tls": tls}),
     );
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
+        .await;
     let head = client.head().await;
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
-    client.exact(if header(&head, "content-length").is_some() { "hello" } else { "5\r\nhello\r\n" }).await;
+    client
+        .exact(if header(&head, "content-length").is_some() {
+            "hello"
+        } else {
+            "5\r\nhello\r\n"
+        })
+        .await;
 }

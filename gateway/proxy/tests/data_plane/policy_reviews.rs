@@ -11,7 +11,9 @@ const LIMIT: &str = "type: rate-limit, limit: {requests: 9, per: 1s}";
 const CAPPED_COST: &str = "cost: {request_header: {name: a, default: 5, max: 2}}";
 
 fn change(config: &Config, yaml: &str) -> Change {
-    Document::read(&format!("version: 1\n{yaml}")).unwrap().change(config, false)
+    Document::read(&format!("version: 1\n{yaml}"))
+        .unwrap()
+        .change(config, false)
 }
 
 fn review(common: &str, fields: &str) -> policy::Review {
@@ -26,30 +28,78 @@ fn a_field_without_effect_is_refused() {
         (CORS, "methods: [patch]", "methods[0]"),
         ("type: cors", "origins: ['*'], foreign: refuse", "foreign"),
         ("type: ip", "allow: [], deny: [10.0.0.1]", "allow"),
-        ("type: ip", "allow: [10.0.0.0/8, '::1'], deny: [0.0.0.0/0]", "allow"),
+        (
+            "type: ip",
+            "allow: [10.0.0.0/8, '::1'], deny: [0.0.0.0/0]",
+            "allow",
+        ),
         ("type: fault", "match: {methods: [ANY]}", "match.methods[0]"),
-        ("type: compress", "encodings: [gzip], levels: {br: 6}", "levels.br"),
-        ("type: authorize", "deny: [{methods: ['*']}]", "deny[0].methods[0]"),
-        ("type: authorize", "allow: [{methods: ['GET|PUT']}]", "allow[0].methods[0]"),
+        (
+            "type: compress",
+            "encodings: [gzip], levels: {br: 6}",
+            "levels.br",
+        ),
+        (
+            "type: authorize",
+            "deny: [{methods: ['*']}]",
+            "deny[0].methods[0]",
+        ),
+        (
+            "type: authorize",
+            "allow: [{methods: ['GET|PUT']}]",
+            "allow[0].methods[0]",
+        ),
         ("type: api-key", "partition_after: 5s", "partition_after"),
         (JWT, "tls: {ca: a}", "tls.ca"),
         (LOGIN, "session: {idle: 7d}", "session.idle"),
-        (LOGIN, "groups: claims.roles, session: {claims: [email]}", "session.claims"),
-        (LOGIN, "headers: {a: '{claims.name}'}, session: {claims: []}", "session.claims"),
+        (
+            LOGIN,
+            "groups: claims.roles, session: {claims: [email]}",
+            "session.claims",
+        ),
+        (
+            LOGIN,
+            "headers: {a: '{claims.name}'}, session: {claims: []}",
+            "session.claims",
+        ),
         (FORWARD, "take: ['x-auth-*']", "take[0]"),
         (FORWARD, "groups: claims.roles", "take"),
         (FORWARD, "take: [Roles], groups: claims.Roles", "take"),
-        (FORWARD, "send: [], cache: {by: [address], ttl: 1m}", "cache.by"),
+        (
+            FORWARD,
+            "send: [], cache: {by: [address], ttl: 1m}",
+            "cache.by",
+        ),
         ("type: cache", "query: {only: []}", "query.only"),
         ("type: cache", "query: {ignore: ['*_id']}", "query.ignore"),
         ("type: cache", "by: {header: 'x-*'}", "by"),
-        ("type: cache", "ttl: 1m, override: true, heuristic: 0.1", "heuristic"),
+        (
+            "type: cache",
+            "ttl: 1m, override: true, heuristic: 0.1",
+            "heuristic",
+        ),
         ("type: cache", "partition_after: 5s", "partition_after"),
         (LIMIT, CAPPED_COST, "cost"),
-        ("type: transform", "request: {query: {remove: ['utm_*']}}", "request.query.remove[0]"),
-        ("type: transform", "response: {headers: {remove: ['x-*']}}", "response.headers.remove[0]"),
-        ("type: transform", "response: {edit: {remove: [$.password]}}", "response.edit"),
-        ("type: transform", "request: {edit: {remove: ['users.*.role']}}", "request.edit"),
+        (
+            "type: transform",
+            "request: {query: {remove: ['utm_*']}}",
+            "request.query.remove[0]",
+        ),
+        (
+            "type: transform",
+            "response: {headers: {remove: ['x-*']}}",
+            "response.headers.remove[0]",
+        ),
+        (
+            "type: transform",
+            "response: {edit: {remove: [$.password]}}",
+            "response.edit",
+        ),
+        (
+            "type: transform",
+            "request: {edit: {remove: ['users.*.role']}}",
+            "request.edit",
+        ),
         ("type: soap", "request: {to: json}", "request.to"),
         ("type: validate", "schema: s, base: '/v1/*'", "base"),
         ("type: transcode", "schema: s, base: '/v1/*'", "base"),
@@ -66,11 +116,31 @@ fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
         ("type: cors", "origins: ['*']", "headers"),
         (CORS, "expose: ['x-*']", "expose"),
         (JWT, "audience: ['*']", "audience"),
-        ("type: authorize", "deny: [{scopes: ['guest:*']}]", "deny[0].scopes"),
-        ("type: authorize", "deny: [{when: request.method == 'delete'}]", "deny[0].when"),
-        ("type: authorize", "deny: [{when: request.address == '10.0.0.0/8'}]", "deny[0].when"),
-        ("type: authorize", "deny: [{when: request.path == '/admin/*'}]", "deny[0].when"),
-        ("type: authorize", "deny: [{when: request.query.debug == 1}]", "deny[0].when"),
+        (
+            "type: authorize",
+            "deny: [{scopes: ['guest:*']}]",
+            "deny[0].scopes",
+        ),
+        (
+            "type: authorize",
+            "deny: [{when: request.method == 'delete'}]",
+            "deny[0].when",
+        ),
+        (
+            "type: authorize",
+            "deny: [{when: request.address == '10.0.0.0/8'}]",
+            "deny[0].when",
+        ),
+        (
+            "type: authorize",
+            "deny: [{when: request.path == '/admin/*'}]",
+            "deny[0].when",
+        ),
+        (
+            "type: authorize",
+            "deny: [{when: request.query.debug == 1}]",
+            "deny[0].when",
+        ),
         ("type: body-limit", "max: 0", "max"),
     ] {
         let warnings = review(common, fields).warnings;
@@ -84,33 +154,62 @@ fn similar_fields_that_work_are_accepted() {
     for (common, fields) in [
         (CORS, "methods: ['*'], headers: ['*']"),
         ("type: cors", "origins: ['*'], headers: []"),
-        ("type: ip", "allow: [10.0.0.0/8, '::1'], deny: [10.0.0.1, '::1']"),
+        (
+            "type: ip",
+            "allow: [10.0.0.0/8, '::1'], deny: [10.0.0.1, '::1']",
+        ),
         ("type: api-key", "on_partition: deny, partition_after: 5s"),
-        (LOGIN, "consumer: claims.sub, session: {claims: [], lifetime: 5m}"),
+        (
+            LOGIN,
+            "consumer: claims.sub, session: {claims: [], lifetime: 5m}",
+        ),
         (FORWARD, "take: [Roles], groups: claims.roles"),
-        ("type: authorize", "deny: [{when: request.method == 'PUT' && int(request.query.a) == 1}]"),
+        (
+            "type: authorize",
+            "deny: [{when: request.method == 'PUT' && int(request.query.a) == 1}]",
+        ),
         ("type: cache", "query: {ignore: ['utm_*']}"),
-        ("type: transform", r#"response: {edit: {remove: [$schema, "['*']"]}}"#),
+        (
+            "type: transform",
+            r#"response: {edit: {remove: [$schema, "['*']"]}}"#,
+        ),
     ] {
         let review = review(common, fields);
-        assert!(review.refusals.is_empty() && review.warnings.is_empty(), "{fields}: {review:?}");
+        assert!(
+            review.refusals.is_empty() && review.warnings.is_empty(),
+            "{fields}: {review:?}"
+        );
     }
 }
 
 #[test]
 fn only_the_policies_and_overrides_that_a_change_puts_are_reviewed() {
     let refused_paths = |config: &Config, yaml: &str| -> Vec<String> {
-        let violations = gateway_proxy::check(&policies_standard::standard(), config, &change(config, yaml));
-        violations.into_iter().map(|violation| violation.path).collect()
+        let violations = gateway_proxy::check(
+            &policies_standard::standard(),
+            config,
+            &change(config, yaml),
+        );
+        violations
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect()
     };
     let mut config = Config::default();
     let stored = format!("policies: {{good: {{{LIMIT}}}, bad: {{{LIMIT}, {CAPPED_COST}}}}}");
     assert_eq!(refused_paths(&config, &stored), ["policies.bad.cost"]);
 
     config.apply(&change(&config, &stored));
-    assert!(Plan::new(policies_standard::standard()).install(&config).is_ok());
+    assert!(
+        Plan::new(policies_standard::standard())
+            .install(&config)
+            .is_ok()
+    );
 
     let overrides = format!("good: {{{CAPPED_COST}}}, bad: {{headers: false}}");
     let group = format!("groups: {{g: {{policies: {{{overrides}}}}}}}");
-    assert_eq!(refused_paths(&config, &group), ["groups.g.policies.good.cost"]);
+    assert_eq!(
+        refused_paths(&config, &group),
+        ["groups.g.policies.good.cost"]
+    );
 }

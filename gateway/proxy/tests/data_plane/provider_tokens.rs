@@ -38,7 +38,8 @@ struct Form {
 const KEY_ID: &str = "h+7g/uc=";
 
 fn forms() -> [Form; 6] {
-    let entra_key = json!({"x5t": KEY_ID, "x5c": ["MIIC"], "cloud_instance_name": "microsoftonline.com"});
+    let entra_key =
+        json!({"x5t": KEY_ID, "x5c": ["MIIC"], "cloud_instance_name": "microsoftonline.com"});
     [
         Form {
             name: "Keycloak",
@@ -112,18 +113,28 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 }
 
 fn merged(mut object: Value, more: &Value) -> Value {
-    object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    object
+        .as_object_mut()
+        .unwrap()
+        .extend(more.as_object().unwrap().clone());
     object
 }
 
 /// Starts a provider that answers only at the exact path of its discovery document.
 async fn provider(form: &Form, pair: &KeyPair) -> Origin {
-    let RsaPublicKeyComponents { n, e } = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key());
+    let RsaPublicKeyComponents { n, e } =
+        RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key());
     let key = json!({"kty": "RSA", "use": "sig", "kid": KEY_ID, "n": encode(n), "e": encode(e)});
     // Keycloak also publishes a key for encryption.
-    let other = merged(key.clone(), &json!({"kid": "other", "use": "enc", "alg": "RSA-OAEP"}));
+    let other = merged(
+        key.clone(),
+        &json!({"kid": "other", "use": "enc", "alg": "RSA-OAEP"}),
+    );
     let (keys, path) = (json!({"keys": [other, merged(key, &form.key)]}), form.path);
-    let discovery = format!("GET {}/.well-known/openid-configuration ", path.trim_end_matches('/'));
+    let discovery = format!(
+        "GET {}/.well-known/openid-configuration ",
+        path.trim_end_matches('/')
+    );
     Origin::with_response(move |request| {
         let host = header(&request.head, "host").unwrap();
         let document =
@@ -134,30 +145,70 @@ async fn provider(form: &Form, pair: &KeyPair) -> Origin {
 }
 
 fn token(form: &Form, issuer: &str, pair: &KeyPair) -> String {
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let now_s = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs();
     let head = merged(json!({"alg": "RS256", "kid": KEY_ID}), &form.head).to_string();
-    let claims = merged(json!({"iss": issuer, "sub": "7f", "iat": now_s, "exp": now_s + 600}), &form.claims);
+    let claims = merged(
+        json!({"iss": issuer, "sub": "7f", "iat": now_s, "exp": now_s + 600}),
+        &form.claims,
+    );
     // Cognito escapes slashes, as JSON permits.
-    let encode_json =
-        |json: String| encode(if form.name == "Cognito" { json.replace('/', "\\/") } else { json });
+    let encode_json = |json: String| {
+        encode(if form.name == "Cognito" {
+            json.replace('/', "\\/")
+        } else {
+            json
+        })
+    };
     let message = format!("{}.{}", encode_json(head), encode_json(claims.to_string()));
     let mut signature = vec![0; pair.public_modulus_len()];
-    pair.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message.as_bytes(), &mut signature).unwrap();
+    pair.sign(
+        &RSA_PKCS1_SHA256,
+        &SystemRandom::new(),
+        message.as_bytes(),
+        &mut signature,
+    )
+    .unwrap();
     format!("{message}.{}", encode(signature))
 }
 
 #[tokio::test]
 async fn tokens_of_well_known_providers_are_understood_and_can_be_revoked() {
-    let (pair, target) = (KeyPair::generate(KeySize::Rsa2048).unwrap(), Origin::with_body("hello").await);
+    let (pair, target) = (
+        KeyPair::generate(KeySize::Rsa2048).unwrap(),
+        Origin::with_body("hello").await,
+    );
     for form in forms() {
         let provider = provider(&form, &pair).await;
         let issuer = format!("http://{}{}", provider.address, form.path);
         let objects = [
-            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
-            (Kind::Group, "ops", json!({"aliases": ["Shop.Admins", "write:orders"]})),
-            (Kind::Policy, "staff", merged(json!({"type": "jwt", "issuer": issuer}), &form.policy)),
-            (Kind::Policy, "may", json!({"type": "authorize", "allow": [form.rule]})),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["staff", "may"]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": target.address.to_string()}]}),
+            ),
+            (
+                Kind::Group,
+                "ops",
+                json!({"aliases": ["Shop.Admins", "write:orders"]}),
+            ),
+            (
+                Kind::Policy,
+                "staff",
+                merged(json!({"type": "jwt", "issuer": issuer}), &form.policy),
+            ),
+            (
+                Kind::Policy,
+                "may",
+                json!({"type": "authorize", "allow": [form.rule]}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["staff", "may"]}),
+            ),
         ];
         let (gateway, token) = (start(settings(), &objects), token(&form, &issuer, &pair));
         assert_eq!(send(&gateway, &token).await, 200, "{}", form.name);

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Origin, header, ok, settings, start, start_with_target, status, wait_until, with};
+use crate::support::{
+    Origin, header, ok, settings, start, start_with_target, status, wait_until, with,
+};
 use model::{Config, Kind, Name, Revision};
 use serde_json::json;
 use tokio::{
@@ -22,7 +24,9 @@ async fn connections_are_reused() {
     let gateway = start_with_target(origin.address);
     let mut client = gateway.client().await;
     for _ in 0..3 {
-        client.write("GET /a/./b/../c?x=1 HTTP/1.1\r\nHost: Example:80\r\n\r\n").await;
+        client
+            .write("GET /a/./b/../c?x=1 HTTP/1.1\r\nHost: Example:80\r\n\r\n")
+            .await;
         let response = client.response().await;
         assert_eq!((response.status, response.body.as_str()), (200, "hello"));
         assert!(header(&response.head, "date").is_some());
@@ -31,7 +35,10 @@ async fn connections_are_reused() {
     assert!(got.starts_with("GET /a/c?x=1 HTTP/1.1\r\n"), "{got}");
     assert_eq!(header(&got, "host"), Some("Example:80"));
     assert_eq!(header(&got, "via"), Some("1.1 phalanx"));
-    assert_eq!(gateway.metric("phalanx_upstream_connections_total"), Some(1.0));
+    assert_eq!(
+        gateway.metric("phalanx_upstream_connections_total"),
+        Some(1.0)
+    );
     wait_until(|| gateway.metric("phalanx_requests_total{class=\"2xx\"}") == Some(3.0)).await;
 }
 
@@ -56,8 +63,17 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
     assert_eq!(header(&response, "x-hop"), None);
     assert_eq!(header(&response, "keep-alive"), None);
     let got = origin.last().head;
-    assert!(!got.contains("6.6.6.6") && !got.contains("root") && !got.contains("mine"), "{got}");
-    for gone in ["x-mine", "keep-alive", "forwarded", "x-real-ip", "content_length"] {
+    assert!(
+        !got.contains("6.6.6.6") && !got.contains("root") && !got.contains("mine"),
+        "{got}"
+    );
+    for gone in [
+        "x-mine",
+        "keep-alive",
+        "forwarded",
+        "x-real-ip",
+        "content_length",
+    ] {
         assert_eq!(header(&got, gone), None, "{got}");
     }
     for (name, value) in [
@@ -90,7 +106,10 @@ async fn headers_of_trusted_proxies_are_accepted() {
         )
         .await;
     let got = origin.last().head;
-    assert_eq!(header(&got, "x-forwarded-for"), Some("192.0.2.1, 127.0.0.1"));
+    assert_eq!(
+        header(&got, "x-forwarded-for"),
+        Some("192.0.2.1, 127.0.0.1")
+    );
     assert_eq!(header(&got, "x-forwarded-proto"), Some("https"));
     assert_eq!(header(&got, "x-request-id"), Some("mine"));
     assert!(!got.contains("6.6.6.6"));
@@ -127,13 +146,18 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
         ],
     );
     let get = |path: &str| {
-        format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Gone: 1\r\nX-More: 1\r\n\r\n")
+        format!(
+            "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Gone: 1\r\nX-More: 1\r\n\r\n"
+        )
     };
     let response = gateway.send(get("/old/x?y=z")).await;
     assert_eq!(status(&response), "308");
     assert_eq!(header(&response, "location"), Some("https://a/new/x?y=z"));
     let response = gateway.send(get("/say")).await;
-    assert!(response.ends_with("\r\n\r\nshort and stout") && status(&response) == "418", "{response}");
+    assert!(
+        response.ends_with("\r\n\r\nshort and stout") && status(&response) == "418",
+        "{response}"
+    );
     assert_eq!(header(&response, "x-pot"), Some("tea"));
     let response = gateway.send(get("/in/x?y")).await;
     assert_eq!(header(&response, "x-back"), Some("3"));
@@ -144,52 +168,107 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
             && got.contains("x-more: 2\r\n")
     );
     assert_eq!(
-        (header(&got, "host"), header(&got, "x-set"), header(&got, "x-gone")),
+        (
+            header(&got, "host"),
+            header(&got, "x-set"),
+            header(&got, "x-gone")
+        ),
         (Some("inside"), Some("1"), None)
     );
     assert_eq!(header(&got, "x-forwarded-host"), Some("a"));
     let response = gateway.send(get("/nothing")).await;
     assert_eq!(status(&response), "404");
-    assert_eq!(header(&response, "content-type"), Some("application/problem+json"));
-    assert!(response.contains("\"code\":\"no_route\"") && response.contains("request_id"), "{response}");
+    assert_eq!(
+        header(&response, "content-type"),
+        Some("application/problem+json")
+    );
+    assert!(
+        response.contains("\"code\":\"no_route\"") && response.contains("request_id"),
+        "{response}"
+    );
 }
 
 #[tokio::test]
 async fn a_new_config_is_installed_and_reported() {
-    let gateway =
-        start(settings(), &[(Kind::Route, "r", json!({"respond": {"status": 200, "body": "one"}}))]);
+    let gateway = start(
+        settings(),
+        &[(
+            Kind::Route,
+            "r",
+            json!({"respond": {"status": 200, "body": "one"}}),
+        )],
+    );
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     assert!(gateway.send(request).await.ends_with("one"));
     let newer = with(
         &gateway.config.borrow().clone(),
-        &[(Kind::Route, "r", json!({"respond": {"status": 200, "body": "two"}}))],
+        &[(
+            Kind::Route,
+            "r",
+            json!({"respond": {"status": 200, "body": "two"}}),
+        )],
     );
     let mut installed = gateway.inner.installed();
     gateway.config.send_replace(newer.clone().into());
-    installed.wait_for(|installed| installed.revision == newer.revision).await.unwrap();
+    installed
+        .wait_for(|installed| installed.revision == newer.revision)
+        .await
+        .unwrap();
     assert!(gateway.send(request).await.ends_with("two"));
 }
 
 #[tokio::test]
 async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
-    let gateway =
-        start(settings(), &[(Kind::Route, "r", json!({"respond": {"status": 200, "body": "one"}}))]);
+    let gateway = start(
+        settings(),
+        &[(
+            Kind::Route,
+            "r",
+            json!({"respond": {"status": 200, "body": "one"}}),
+        )],
+    );
     assert_eq!(gateway.metric("phalanx_config_failed_revision"), Some(0.0));
     let mut installed = gateway.inner.installed();
     let good = gateway.config.borrow().clone();
-    let bad = with(&good, &[(Kind::Policy, "p", json!({"type": "of a newer version"}))]);
+    let bad = with(
+        &good,
+        &[(Kind::Policy, "p", json!({"type": "of a newer version"}))],
+    );
     let route = json!({"policies": ["p"], "respond": {"status": 200, "body": "two"}});
     let bad = with(&bad, &[(Kind::Route, "r", route)]);
     gateway.config.send_replace(bad.clone().into());
-    installed.wait_for(|installed| installed.error.is_some()).await.unwrap();
+    installed
+        .wait_for(|installed| installed.error.is_some())
+        .await
+        .unwrap();
     let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
     assert!(gateway.send(request).await.ends_with("one"));
-    assert_eq!(gateway.metric("phalanx_config_failed_revision"), Some(bad.revision.0 as f64));
+    assert_eq!(
+        gateway.metric("phalanx_config_failed_revision"),
+        Some(bad.revision.0 as f64)
+    );
     assert_eq!(gateway.metric("phalanx_config_failures_total"), Some(1.0));
-    let better = with(&bad, &[(Kind::Route, "r", json!({"respond": {"status": 200, "body": "three"}}))]);
-    let better = with(&better, &[(Kind::Policy, "p", json!({"type": "ip", "deny": ["192.0.2.0/24"]}))]);
+    let better = with(
+        &bad,
+        &[(
+            Kind::Route,
+            "r",
+            json!({"respond": {"status": 200, "body": "three"}}),
+        )],
+    );
+    let better = with(
+        &better,
+        &[(
+            Kind::Policy,
+            "p",
+            json!({"type": "ip", "deny": ["192.0.2.0/24"]}),
+        )],
+    );
     gateway.config.send_replace(better.clone().into());
-    installed.wait_for(|installed| installed.revision == better.revision).await.unwrap();
+    installed
+        .wait_for(|installed| installed.revision == better.revision)
+        .await
+        .unwrap();
     assert_eq!(gateway.metric("phalanx_config_failed_revision"), Some(0.0));
 }
 
@@ -222,7 +301,10 @@ async fn http_1_0_clients_are_supported() {
     .await;
     let gateway = start_with_target(origin.address);
     let response = gateway.send("GET / HTTP/1.0\r\n\r\n").await;
-    assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\nhello"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\nhello"),
+        "{response}"
+    );
     assert_eq!(header(&response, "transfer-encoding"), None);
     assert_eq!(header(&origin.last().head, "via"), Some("1.0 phalanx"));
 }
@@ -240,8 +322,16 @@ async fn trailers_are_forwarded_in_both_directions() {
              Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-Check: 1\r\n\r\n",
         )
         .await;
-    assert!(response.to_lowercase().ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"), "{response:?}");
-    assert_eq!(origin.last().body.to_lowercase(), "3\r\nabc\r\n0\r\nx-check: 1\r\n\r\n");
+    assert!(
+        response
+            .to_lowercase()
+            .ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"),
+        "{response:?}"
+    );
+    assert_eq!(
+        origin.last().body.to_lowercase(),
+        "3\r\nabc\r\n0\r\nx-check: 1\r\n\r\n"
+    );
 }
 
 #[tokio::test]
@@ -249,19 +339,26 @@ async fn a_client_that_expects_100_gets_it_before_its_body() {
     let origin = Origin::with_body("done").await;
     let gateway = start_with_target(origin.address);
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n")
+        .await;
     client.exact("HTTP/1.1 100 Continue\r\n\r\n").await;
     client.write("hello").await;
     assert_eq!(client.response().await.body, "done");
     let got = origin.last();
-    assert_eq!((got.body.as_str(), header(&got.head, "expect")), ("hello", None));
+    assert_eq!(
+        (got.body.as_str(), header(&got.head, "expect")),
+        ("hello", None)
+    );
 }
 
 #[tokio::test]
 async fn a_request_that_expects_100_can_be_refused_without_it() {
     let gateway = start(settings(), &[]);
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n")
+        .await;
     // The gateway has no config.
     assert_eq!(client.response().await.status, 503);
 }
@@ -270,10 +367,17 @@ async fn a_request_that_expects_100_can_be_refused_without_it() {
 async fn large_bodies_are_forwarded_completely() {
     let origin = Origin::with_response(|got| ok(&got.body)).await;
     let gateway = start_with_target(origin.address);
-    let body: String = (0..500_000).map(|number| format!("{number:08}\n")).collect();
+    let body: String = (0..500_000)
+        .map(|number| format!("{number:08}\n"))
+        .collect();
     let mut client = gateway.client().await;
     for _ in 0..2 {
-        client.write(format!("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n", body.len())).await;
+        client
+            .write(format!(
+                "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            ))
+            .await;
         client.write(&body).await;
         let response = client.response().await;
         assert!(response.status == 200 && response.body == body);
@@ -285,11 +389,16 @@ async fn bodies_stream_both_ways_at_once() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = start_with_target(listener.local_addr().unwrap());
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
+        .await;
     let (mut origin, _) = listener.accept().await.unwrap();
     let mut seen = vec![0; 4096];
     let _ = origin.read(&mut seen).await.unwrap();
-    origin.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").await.unwrap();
+    origin
+        .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+        .await
+        .unwrap();
     assert!(client.head().await.starts_with("HTTP/1.1 200"));
     for turn in 0..5 {
         client.write("1\r\na\r\n").await;
@@ -335,7 +444,10 @@ async fn a_slow_client_slows_down_the_target() {
         still > 40
     })
     .await;
-    assert!(before < 64 << 20, "{before} bytes went into something without bounds");
+    assert!(
+        before < 64 << 20,
+        "{before} bytes went into something without bounds"
+    );
     drop(client);
     origin.await.unwrap();
 }
@@ -374,7 +486,9 @@ async fn clients_that_stall_or_idle_are_disconnected() {
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(client.rest().await.ends_with("hello"));
     let mut client = gateway.client().await;
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nh").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nh")
+        .await;
     assert!(!client.rest().await.contains("200"));
 }
 
@@ -389,10 +503,14 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
         let to = gateway_proxy::Destination::File(path.clone());
         settings.access_log = Some(gateway_proxy::AccessLog { to, json });
         let address = origin.address.to_string();
-        let gateway =
-            crate::support::start_with_upstream(settings, json!({"targets": [{"address": address}]}));
+        let gateway = crate::support::start_with_upstream(
+            settings,
+            json!({"targets": [{"address": address}]}),
+        );
         let mut client = gateway.client().await;
-        client.write("POST /a/b?key=secret HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc").await;
+        client
+            .write("POST /a/b?key=secret HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc")
+            .await;
         assert_eq!(client.response().await.status, 200);
         client.write("GET /c HTTP/1.1\nHost: a\r\n\r\n").await;
         let refused = client.rest().await;
@@ -405,8 +523,10 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
         let lines: Vec<&str> = log.lines().collect();
         assert_eq!(lines.len(), 2, "{log}");
         if json {
-            let lines: Vec<serde_json::Value> =
-                lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
+            let lines: Vec<serde_json::Value> = lines
+                .iter()
+                .map(|line| serde_json::from_str(line).unwrap())
+                .collect();
             for (field, want) in [
                 ("client", json!("127.0.0.1")),
                 ("method", json!("POST")),
@@ -423,15 +543,33 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
             ] {
                 assert_eq!(lines[0][field], want, "{field} in {log}");
             }
-            assert!(lines[0]["duration_ms"].as_f64() >= lines[0]["target_ms"].as_f64(), "{log}");
+            assert!(
+                lines[0]["duration_ms"].as_f64() >= lines[0]["target_ms"].as_f64(),
+                "{log}"
+            );
             let got = origin.last().head;
-            assert_eq!(lines[0]["request_id"].as_str(), header(&got, "x-request-id"));
-            assert_eq!((&lines[1]["status"], &lines[1]["request_id"]), (&json!(400), &json!(id)));
+            assert_eq!(
+                lines[0]["request_id"].as_str(),
+                header(&got, "x-request-id")
+            );
+            assert_eq!(
+                (&lines[1]["status"], &lines[1]["request_id"]),
+                (&json!(400), &json!(id))
+            );
         } else {
             let wanted = " 200 in=3 out=5 ms=";
-            assert!(lines[0].contains(wanted) && lines[0].contains(" 127.0.0.1 POST a /a/b "), "{log}");
-            assert!(lines[0].contains(&format!(" route=r upstream=u target={address} target_ms=")), "{log}");
-            assert!(lines[1].contains(" 127.0.0.1 - - - 400 ") && lines[1].ends_with(id), "{log}");
+            assert!(
+                lines[0].contains(wanted) && lines[0].contains(" 127.0.0.1 POST a /a/b "),
+                "{log}"
+            );
+            assert!(
+                lines[0].contains(&format!(" route=r upstream=u target={address} target_ms=")),
+                "{log}"
+            );
+            assert!(
+                lines[1].contains(" 127.0.0.1 - - - 400 ") && lines[1].ends_with(id),
+                "{log}"
+            );
         }
     }
 }
@@ -439,7 +577,8 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
 #[tokio::test]
 async fn a_refused_upgrade_is_logged_once() {
     let origin = Origin::with_response(|_| {
-        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n".to_owned()
+        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+            .to_owned()
     })
     .await;
     let dir = tempfile::tempdir().unwrap();
@@ -450,16 +589,27 @@ async fn a_refused_upgrade_is_logged_once() {
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = crate::support::start_with_upstream(settings, upstream);
     let response = gateway
-        .send("GET /a HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nahead")
+        .send(
+            "GET /a HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nahead",
+        )
         .await;
     assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     crate::support::with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let log = std::fs::read_to_string(&path).unwrap();
-    let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines: Vec<serde_json::Value> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     assert_eq!(lines.len(), 1, "{log}");
     let id = header(&response, "x-request-id");
-    assert_eq!((&lines[0]["status"], &lines[0]["path"]), (&json!(400), &json!("/a")));
-    assert!(id.is_some() && lines[0]["request_id"].as_str() == id, "{log}");
+    assert_eq!(
+        (&lines[0]["status"], &lines[0]["path"]),
+        (&json!(400), &json!("/a"))
+    );
+    assert!(
+        id.is_some() && lines[0]["request_id"].as_str() == id,
+        "{log}"
+    );
     assert_eq!(header(&origin.last().head, "x-request-id"), id);
 }
 
@@ -489,7 +639,14 @@ async fn the_number_of_connections_is_limited() {
     let gateway = {
         let mut settings = settings();
         settings.limits.connections_max = 2;
-        start(settings, &[(Kind::Route, "r", json!({"respond": {"status": 200, "body": "x"}}))])
+        start(
+            settings,
+            &[(
+                Kind::Route,
+                "r",
+                json!({"respond": {"status": 200, "body": "x"}}),
+            )],
+        )
     };
     let mut kept = Vec::new();
     for _ in 0..2 {
@@ -513,15 +670,27 @@ async fn errors_for_grpc_clients_use_grpc() {
     let gateway = start(
         settings(),
         &[
-            (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
-            (Kind::Upstream, "gone", json!({"targets": [{"address": "127.0.0.1:1"}]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": origin.address.to_string()}]}),
+            ),
+            (
+                Kind::Upstream,
+                "gone",
+                json!({"targets": [{"address": "127.0.0.1:1"}]}),
+            ),
             (Kind::Policy, "keys", keys),
             (
                 Kind::Route,
                 "r",
                 json!({"match": [{"path": {"prefix": "/a.B"}}], "policies": ["keys"], "upstream": "u"}),
             ),
-            (Kind::Route, "gone", json!({"match": [{"path": {"prefix": "/c.D"}}], "upstream": "gone"})),
+            (
+                Kind::Route,
+                "gone",
+                json!({"match": [{"path": {"prefix": "/c.D"}}], "upstream": "gone"}),
+            ),
         ],
     );
     for (path, kind, status) in [
@@ -536,12 +705,26 @@ async fn errors_for_grpc_clients_use_grpc() {
         let mut client = gateway.client().await;
         client.write(request).await;
         let response = client.response().await;
-        assert_eq!((response.status, response.body.as_str()), (200, ""), "{path}");
-        assert_eq!(header(&response.head, "grpc-status"), Some(status), "{path}");
+        assert_eq!(
+            (response.status, response.body.as_str()),
+            (200, ""),
+            "{path}"
+        );
+        assert_eq!(
+            header(&response.head, "grpc-status"),
+            Some(status),
+            "{path}"
+        );
         assert_eq!(header(&response.head, "content-type"), Some(kind));
         assert!(header(&response.head, "grpc-message").is_some_and(|message| !message.is_empty()));
     }
     let mut client = gateway.client().await;
-    client.write("GET /a.B/C HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n").await;
-    assert_eq!(client.response().await.status, 401, "what is no POST is no gRPC");
+    client
+        .write("GET /a.B/C HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n")
+        .await;
+    assert_eq!(
+        client.response().await.status,
+        401,
+        "what is no POST is no gRPC"
+    );
 }

@@ -1,7 +1,9 @@
 //! The PROXY protocol of clients, and the limit of connections from one address.
 
 use crate::client::{client_config, self_signed};
-use crate::support::{Client, Origin, TestGateway, header, settings, start, wait_until, with_timeout};
+use crate::support::{
+    Client, Origin, TestGateway, header, settings, start, wait_until, with_timeout,
+};
 use gateway_proxy::{ProxyProtocol, Settings};
 use model::Kind;
 use rustls::version::TLS13;
@@ -22,17 +24,24 @@ fn start_gateway(origin: &Origin, change: impl FnOnce(&mut Settings)) -> TestGat
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     change(&mut settings);
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
-    let objects = [(Kind::Upstream, "u", upstream), (Kind::Route, "r", json!({"upstream": "u"}))];
+    let objects = [
+        (Kind::Upstream, "u", upstream),
+        (Kind::Route, "r", json!({"upstream": "u"})),
+    ];
     start(settings, &objects)
 }
 
 #[tokio::test]
 async fn the_proxy_header_sets_the_client_address() {
     let origin = Origin::with_body("hello").await;
-    let gateway =
-        start_gateway(&origin, |settings| settings.options.proxy_protocol = Some(ProxyProtocol::Any));
-    let v2 =
-        [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c"[..], &[192, 0, 2, 9, 192, 0, 2, 8, 1, 2, 0, 80]].concat();
+    let gateway = start_gateway(&origin, |settings| {
+        settings.options.proxy_protocol = Some(ProxyProtocol::Any)
+    });
+    let v2 = [
+        &b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c"[..],
+        &[192, 0, 2, 9, 192, 0, 2, 8, 1, 2, 0, 80],
+    ]
+    .concat();
     for (head, client) in [
         (V1.as_bytes(), "192.0.2.7"),
         (b"PROXY TCP6 2001:db8::7 2001:db8::8 1 2\r\n", "2001:db8::7"),
@@ -54,16 +63,21 @@ async fn the_proxy_header_sets_the_client_address() {
         assert_eq!(origin.count(), served + 1);
     }
     // The client itself is not a trusted proxy, so its `X-Forwarded-For` header is ignored.
-    let claims = "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 6.6.6.6\r\nConnection: close\r\n\r\n";
+    let claims =
+        "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 6.6.6.6\r\nConnection: close\r\n\r\n";
     gateway.send([V1, claims].concat()).await;
-    assert_eq!(header(&origin.last().head, "x-forwarded-for"), Some("192.0.2.7"));
+    assert_eq!(
+        header(&origin.last().head, "x-forwarded-for"),
+        Some("192.0.2.7")
+    );
 }
 
 #[tokio::test]
 async fn the_proxy_header_can_precede_tls() {
     let origin = Origin::with_body("hello").await;
-    let gateway =
-        start_gateway(&origin, |settings| settings.options.proxy_protocol = Some(ProxyProtocol::V1));
+    let gateway = start_gateway(&origin, |settings| {
+        settings.options.proxy_protocol = Some(ProxyProtocol::V1)
+    });
     let certificate = self_signed(&["a.example"]);
     let config = crate::support::with(
         &gateway.config.borrow().clone(),
@@ -72,18 +86,30 @@ async fn the_proxy_header_can_precede_tls() {
     let revision = config.revision;
     gateway.config.send_replace(std::sync::Arc::new(config));
     let mut installed = gateway.inner.installed();
-    with_timeout(installed.wait_for(|installed| installed.revision == revision)).await.unwrap();
+    with_timeout(installed.wait_for(|installed| installed.revision == revision))
+        .await
+        .unwrap();
     let mut stream = TcpStream::connect(gateway.tls()).await.unwrap();
     stream.write_all(V1.as_bytes()).await.unwrap();
-    let connector = TlsConnector::from(std::sync::Arc::new(client_config(&[&certificate], &[], &[&TLS13])));
+    let connector = TlsConnector::from(std::sync::Arc::new(client_config(
+        &[&certificate],
+        &[],
+        &[&TLS13],
+    )));
     let name = ServerName::try_from("a.example").unwrap();
     let mut stream = with_timeout(connector.connect(name, stream)).await.unwrap();
     stream.write_all(GET.as_bytes()).await.unwrap();
     let mut all = String::new();
     with_timeout(stream.read_to_string(&mut all)).await.unwrap();
     assert!(all.ends_with("hello"), "{all}");
-    assert_eq!(header(&origin.last().head, "x-forwarded-for"), Some("192.0.2.7"));
-    assert_eq!(header(&origin.last().head, "x-forwarded-proto"), Some("https"));
+    assert_eq!(
+        header(&origin.last().head, "x-forwarded-for"),
+        Some("192.0.2.7")
+    );
+    assert_eq!(
+        header(&origin.last().head, "x-forwarded-proto"),
+        Some("https")
+    );
 }
 
 #[tokio::test]
@@ -113,7 +139,10 @@ async fn proxy_headers_of_untrusted_clients_are_rejected() {
         settings.options.trusted_proxies = vec!["192.0.2.1/32".parse().unwrap()];
     });
     assert!(gateway.send(GET).await.ends_with("hello"));
-    assert_eq!(header(&origin.last().head, "x-forwarded-for"), Some("127.0.0.1"));
+    assert_eq!(
+        header(&origin.last().head, "x-forwarded-for"),
+        Some("127.0.0.1")
+    );
     let answered = gateway.send([V1, GET].concat()).await;
     assert_eq!(crate::support::status(&answered), "400", "{answered}");
     assert_eq!(origin.count(), 1);
@@ -138,8 +167,16 @@ async fn connections_are_limited_for_each_address() {
     let struck = "phalanx_client_limits_total{limit=\"connections_by_address_max\"}";
     wait_until(|| gateway.metric(struck) == Some(1.0)).await;
     let other = V1.replace("192.0.2.7", "192.0.2.6");
-    assert!(gateway.send([&other, GET].concat()).await.ends_with("hello"));
+    assert!(
+        gateway
+            .send([&other, GET].concat())
+            .await
+            .ends_with("hello")
+    );
     kept.pop();
     wait_until(|| gateway.metric("phalanx_connections") == Some(1.0)).await;
-    assert!(gateway.send([V1, GET].concat()).await.ends_with("hello"), "there is room again");
+    assert!(
+        gateway.send([V1, GET].concat()).await.ends_with("hello"),
+        "there is room again"
+    );
 }

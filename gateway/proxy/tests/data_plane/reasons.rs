@@ -5,7 +5,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use crate::{
     any_of::{PEPPER, issued_key, key_of},
     support::{
-        Origin, TestGateway, settings, start, start_config, status, unused_address, with, with_timeout,
+        Origin, TestGateway, settings, start, start_config, status, unused_address, with,
+        with_timeout,
     },
 };
 use model::{Config, Kind, config::Secrets};
@@ -31,48 +32,91 @@ async fn target(bytes: &'static [u8]) -> SocketAddr {
 async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = |address: SocketAddr, more: Value| {
-        let mut spec = json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 0}});
-        spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let mut spec =
+            json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 0}});
+        spec.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
         spec
     };
     // A SETTINGS frame, which is the first frame of a server that only supports HTTP/2.
     let http2 = target(b"\0\0\0\x04\0\0\0\0\0").await;
     let upstreams = [
-        ("refused", upstream(unused_address(), json!({})), "connect_refused", "502"),
-        ("http2", upstream(http2, json!({})), "wrong_protocol", "502"),
-        ("tls", upstream(target(b"\x15\x03\x03\0\x02\x02\x0a").await, json!({})), "wrong_protocol", "502"),
         (
-            "plain",
-            upstream(target(b"HTTP/1.1 400 Bad Request\r\n\r\n").await, json!({"tls": {"verify": false}})),
+            "refused",
+            upstream(unused_address(), json!({})),
+            "connect_refused",
+            "502",
+        ),
+        ("http2", upstream(http2, json!({})), "wrong_protocol", "502"),
+        (
+            "tls",
+            upstream(target(b"\x15\x03\x03\0\x02\x02\x0a").await, json!({})),
             "wrong_protocol",
             "502",
         ),
-        ("closed", upstream(target(b"").await, json!({})), "target_closed", "502"),
-        ("nonsense", upstream(target(b"HTTP/1.1 abc\r\n\r\n").await, json!({})), "invalid_response", "502"),
+        (
+            "plain",
+            upstream(
+                target(b"HTTP/1.1 400 Bad Request\r\n\r\n").await,
+                json!({"tls": {"verify": false}}),
+            ),
+            "wrong_protocol",
+            "502",
+        ),
+        (
+            "closed",
+            upstream(target(b"").await, json!({})),
+            "target_closed",
+            "502",
+        ),
+        (
+            "nonsense",
+            upstream(target(b"HTTP/1.1 abc\r\n\r\n").await, json!({})),
+            "invalid_response",
+            "502",
+        ),
         (
             "silent",
-            upstream(silent.local_addr().unwrap(), json!({"timeout": {"response": "100ms"}})),
+            upstream(
+                silent.local_addr().unwrap(),
+                json!({"timeout": {"response": "100ms"}}),
+            ),
             "response_timeout",
             "504",
         ),
         (
             "late",
-            upstream(silent.local_addr().unwrap(), json!({"timeout": {"request": "100ms"}})),
+            upstream(
+                silent.local_addr().unwrap(),
+                json!({"timeout": {"request": "100ms"}}),
+            ),
             "request_timeout",
             "504",
         ),
         (
             "short",
-            upstream(target(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc").await, json!({})),
+            upstream(
+                target(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc").await,
+                json!({}),
+            ),
             "response_incomplete",
             "200",
         ),
     ];
-    let mut objects = vec![(Kind::Policy, "nobody", json!({"type": "ip", "deny": ["127.0.0.0/8"]}))];
+    let mut objects = vec![(
+        Kind::Policy,
+        "nobody",
+        json!({"type": "ip", "deny": ["127.0.0.0/8"]}),
+    )];
     for (name, spec, ..) in &upstreams {
         let path = format!("/{name}");
         objects.push((Kind::Upstream, name, spec.clone()));
-        objects.push((Kind::Route, name, json!({"match": [{"path": {"exact": path}}], "upstream": name})));
+        objects.push((
+            Kind::Route,
+            name,
+            json!({"match": [{"path": {"exact": path}}], "upstream": name}),
+        ));
     }
     let denied = json!({"match": [{"path": {"exact": "/denied"}}], "policies": ["nobody"], "respond": {"status": 200}});
     objects.push((Kind::Route, "denied", denied));
@@ -82,24 +126,48 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
     let to = gateway_proxy::Destination::File(path.clone());
     settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
     let gateway = start(settings, &objects);
-    let others = [("denied", "address_denied", "403"), ("nowhere", "no_route", "404")];
-    let expected: Vec<_> =
-        upstreams.iter().map(|(name, _, reason, status)| (*name, *reason, *status)).chain(others).collect();
+    let others = [
+        ("denied", "address_denied", "403"),
+        ("nowhere", "no_route", "404"),
+    ];
+    let expected: Vec<_> = upstreams
+        .iter()
+        .map(|(name, _, reason, status)| (*name, *reason, *status))
+        .chain(others)
+        .collect();
     for (name, reason, want) in &expected {
-        let response =
-            gateway.send(format!("GET /{name} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")).await;
+        let response = gateway
+            .send(format!(
+                "GET /{name} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
+            ))
+            .await;
         assert_eq!(status(&response), *want, "{name} {reason}");
     }
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let log = std::fs::read_to_string(&path).unwrap();
-    let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let logged: Vec<_> =
-        lines.iter().map(|line| (line["path"].as_str().unwrap(), line["reason"].as_str())).collect();
-    let wanted: Vec<_> =
-        expected.iter().map(|(name, reason, _)| (format!("/{name}"), Some(*reason))).collect();
-    assert_eq!(logged, wanted.iter().map(|(path, reason)| (&**path, *reason)).collect::<Vec<_>>());
+    let lines: Vec<Value> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let logged: Vec<_> = lines
+        .iter()
+        .map(|line| (line["path"].as_str().unwrap(), line["reason"].as_str()))
+        .collect();
+    let wanted: Vec<_> = expected
+        .iter()
+        .map(|(name, reason, _)| (format!("/{name}"), Some(*reason)))
+        .collect();
+    assert_eq!(
+        logged,
+        wanted
+            .iter()
+            .map(|(path, reason)| (&**path, *reason))
+            .collect::<Vec<_>>()
+    );
     assert_eq!(lines[upstreams.len()]["policy"], json!("nobody"));
-    let text = prometheus::TextEncoder::new().encode_to_string(&gateway.registry.gather()).unwrap();
+    let text = prometheus::TextEncoder::new()
+        .encode_to_string(&gateway.registry.gather())
+        .unwrap();
     for line in [
         "phalanx_refusals_total{reason=\"wrong_protocol\",code=\"bad_gateway\"} 3",
         "phalanx_refusals_total{reason=\"no_route\",code=\"no_route\"} 1",
@@ -114,7 +182,8 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
 
 #[tokio::test]
 async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
-    let not_json = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n{";
+    let not_json =
+        b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n{";
     let origin = target(not_json).await;
     let auth = target(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").await;
     let upstream = |address: SocketAddr| json!({"targets": [{"address": address.to_string()}]});
@@ -134,8 +203,16 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
         (Kind::Key, "k1", expired),
         (Kind::Key, "k2", key_of("off", &issued_key(2))),
         (Kind::Key, "k3", key_of("other", &issued_key(3))),
-        (Kind::Policy, "keys", json!({"type": "api-key", "allow": {"consumers": ["acme"]}})),
-        (Kind::Policy, "ask", json!({"type": "forward-auth", "upstream": "auth"})),
+        (
+            Kind::Policy,
+            "keys",
+            json!({"type": "api-key", "allow": {"consumers": ["acme"]}}),
+        ),
+        (
+            Kind::Policy,
+            "ask",
+            json!({"type": "forward-auth", "upstream": "auth"}),
+        ),
         (Kind::Policy, "map", mapping),
         (Kind::Route, "keys", route("keys")),
         (Kind::Route, "ask", route("ask")),
@@ -160,13 +237,22 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
     for (policy, seed, ..) in cases {
         let key = issued_key(seed);
         let head = format!("GET /{policy} HTTP/1.1\r\nHost: a\r\nX-Api-Key: {key}\r\n");
-        gateway.send(format!("{head}Connection: close\r\n\r\n")).await;
+        gateway
+            .send(format!("{head}Connection: close\r\n\r\n"))
+            .await;
     }
     with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
     let log = std::fs::read_to_string(&path).unwrap();
-    let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let logged: Vec<_> = lines.map(|one| json!([one["policy"], one["reason"], one["consumer"]])).collect();
-    assert_eq!(logged, cases.map(|(policy, _, reason, consumer)| json!([policy, reason, consumer])));
+    let lines = log
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let logged: Vec<_> = lines
+        .map(|one| json!([one["policy"], one["reason"], one["consumer"]]))
+        .collect();
+    assert_eq!(
+        logged,
+        cases.map(|(policy, _, reason, consumer)| json!([policy, reason, consumer]))
+    );
 }
 
 #[tokio::test]
@@ -196,7 +282,11 @@ async fn a_complete_http2_response_is_not_logged_as_a_disconnect() {
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     let objects = [
         (Kind::Certificate, "c", certificate.spec()),
-        (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": origin.address.to_string()}]}),
+        ),
         (Kind::Route, "r", json!({"upstream": "u"})),
         (
             Kind::Route,
@@ -216,8 +306,10 @@ async fn a_complete_http2_response_is_not_logged_as_a_disconnect() {
             sent += 1.0;
         }
     }
-    crate::support::wait_until(|| gateway.metric("phalanx_requests_total{class=\"2xx\"}") == Some(sent))
-        .await;
+    crate::support::wait_until(|| {
+        gateway.metric("phalanx_requests_total{class=\"2xx\"}") == Some(sent)
+    })
+    .await;
     let gone = "phalanx_refusals_total{reason=\"client_gone\",code=\"client_gone\"}";
     assert_eq!(gateway.metric(gone), Some(0.0));
 }
@@ -236,7 +328,9 @@ async fn a_route_keeps_its_counts_when_it_changes_and_loses_them_when_it_is_dele
     };
     let mut installed = gateway.inner.installed();
     installed.mark_unchanged();
-    gateway.config.send_replace(config(json!({"upstream": "u", "match": [{"path": {"prefix": "/"}}]})));
+    gateway.config.send_replace(config(
+        json!({"upstream": "u", "match": [{"path": {"prefix": "/"}}]}),
+    ));
     with_timeout(installed.changed()).await.unwrap();
     gateway.send(request).await;
     crate::support::wait_until(|| gateway.metric(count) == Some(2.0)).await;

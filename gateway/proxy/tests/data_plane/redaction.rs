@@ -15,45 +15,103 @@ async fn no_output_shows_the_credentials_of_a_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
-    settings.access_log = Some(AccessLog { to: Destination::File(path.clone()), json: true });
+    settings.access_log = Some(AccessLog {
+        to: Destination::File(path.clone()),
+        json: true,
+    });
     let logs = json!({"headers": ["referer", "host", "x-badge", "x-auth-token", "x-other"]});
-    let otlp = json!({"type": "otlp", "upstream": "collector", "traces": {"percent": 100}, "logs": logs});
+    let otlp =
+        json!({"type": "otlp", "upstream": "collector", "traces": {"percent": 100}, "logs": logs});
     let gateway = start(
         settings,
         &[
-            (Kind::Upstream, "collector", json!({"targets": [{"address": collector.address.to_string()}]})),
-            (Kind::Upstream, "syslog", json!({"targets": [{"address": syslog.address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "collector",
+                json!({"targets": [{"address": collector.address.to_string()}]}),
+            ),
+            (
+                Kind::Upstream,
+                "syslog",
+                json!({"targets": [{"address": syslog.address.to_string()}]}),
+            ),
             (Kind::Sink, "otlp", otlp),
-            (Kind::Sink, "syslog", json!({"type": "syslog", "upstream": "syslog", "logs": logs})),
-            (Kind::Policy, "keys", json!({"type": "api-key", "in": {"header": "x-badge"}})),
-            (Kind::Route, "shop", json!({"policies": ["keys"], "respond": {"status": 200}})),
+            (
+                Kind::Sink,
+                "syslog",
+                json!({"type": "syslog", "upstream": "syslog", "logs": logs}),
+            ),
+            (
+                Kind::Policy,
+                "keys",
+                json!({"type": "api-key", "in": {"header": "x-badge"}}),
+            ),
+            (
+                Kind::Route,
+                "shop",
+                json!({"policies": ["keys"], "respond": {"status": 200}}),
+            ),
         ],
     );
-    let filter = TapFilter { headers: true, ..TapFilter::default() };
-    let guess = TapFilter { when: Some("path.contains('hush')".into()), ..TapFilter::default() };
+    let filter = TapFilter {
+        headers: true,
+        ..TapFilter::default()
+    };
+    let guess = TapFilter {
+        when: Some("path.contains('hush')".into()),
+        ..TapFilter::default()
+    };
     gateway.inner.open_tap("all", &filter).await.unwrap();
     gateway.inner.open_tap("guess", &guess).await.unwrap();
     for host in ["a", "ana:hush@a"] {
         let headers = "Referer: https://ana:hush@a/b;id=hush?key=hush\r\nX-Badge: hush\r\n\
                        X-Auth-Token: hush\r\nX-Other: Bearer hush\r\nConnection: close";
         let line = "GET /cart;jsessionid=hush?key=hush HTTP/1.1";
-        gateway.send(format!("{line}\r\nHost: {host}\r\n{headers}\r\n\r\n")).await;
+        gateway
+            .send(format!("{line}\r\nHost: {host}\r\n{headers}\r\n\r\n"))
+            .await;
     }
 
     let mut tapped = Vec::new();
     with_timeout(async {
         while tapped.len() < 2 {
-            tapped.extend(gateway.inner.read_tap("all", &filter).await.unwrap().requests);
+            tapped.extend(
+                gateway
+                    .inner
+                    .read_tap("all", &filter)
+                    .await
+                    .unwrap()
+                    .requests,
+            );
         }
     })
     .await;
-    assert!(gateway.inner.read_tap("guess", &guess).await.unwrap().requests.is_empty());
+    assert!(
+        gateway
+            .inner
+            .read_tap("guess", &guess)
+            .await
+            .unwrap()
+            .requests
+            .is_empty()
+    );
 
     let exports = |path: &str| -> String {
         let requests = collector.requests.lock().unwrap();
-        requests.iter().filter(|export| export.head.contains(path)).map(|export| &*export.body).collect()
+        requests
+            .iter()
+            .filter(|export| export.head.contains(path))
+            .map(|export| &*export.body)
+            .collect()
     };
-    let failed = || json!(gateway.inner.failed_requests(&serde_json::from_str("{}").unwrap())).to_string();
+    let failed = || {
+        json!(
+            gateway
+                .inner
+                .failed_requests(&serde_json::from_str("{}").unwrap())
+        )
+        .to_string()
+    };
     let outputs: [(&str, &dyn Fn() -> String); 6] = [
         ("failed requests", &failed),
         ("tap", &|| json!(tapped).to_string()),
@@ -68,5 +126,8 @@ async fn no_output_shows_the_credentials_of_a_request() {
         wait_until(|| read().matches("/cart;jsessionid=").count() >= count).await;
         assert!(!read().contains("hush"), "{name}: {}", read());
     }
-    assert_eq!(syslog.messages()[0]["headers"]["referer"], "https://<hidden>@a/b;id=?<hidden>");
+    assert_eq!(
+        syslog.messages()[0]["headers"]["referer"],
+        "https://<hidden>@a/b;id=?<hidden>"
+    );
 }

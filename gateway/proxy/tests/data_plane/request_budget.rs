@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::support::{
     TestGateway,
     frame_client::{
-        FRAME_BYTES, FrameClient, INTERNAL_ERROR, REFUSED_STREAM, assert_others_are_served, flood_count,
-        limit_count, request_memory, start_with_routes,
+        FRAME_BYTES, FrameClient, INTERNAL_ERROR, REFUSED_STREAM, assert_others_are_served,
+        flood_count, limit_count, request_memory, start_with_routes,
     },
     holding::{ManualOrigin, patient_upstream},
     http2::Http2Origin,
@@ -22,7 +22,14 @@ const BUDGET: usize = 16 << 20;
 const STREAMS: usize = 128;
 const BUSY: &str = "127.0.0.2";
 const PROXY: &str = "127.0.0.3";
-const MANY: [&str; 6] = ["127.0.0.11", "127.0.0.12", "127.0.0.13", "127.0.0.14", "127.0.0.15", "127.0.0.16"];
+const MANY: [&str; 6] = [
+    "127.0.0.11",
+    "127.0.0.12",
+    "127.0.0.13",
+    "127.0.0.14",
+    "127.0.0.15",
+    "127.0.0.16",
+];
 
 fn start_gateway(upstream: Value) -> TestGateway {
     let mut settings = settings();
@@ -33,7 +40,10 @@ fn start_gateway(upstream: Value) -> TestGateway {
 
 async fn gateway_and_origin() -> (TestGateway, Http2Origin) {
     let origin = Http2Origin::start(1_000).await;
-    (start_gateway(patient_upstream(origin.address, "http2")), origin)
+    (
+        start_gateway(patient_upstream(origin.address, "http2")),
+        origin,
+    )
 }
 
 /// Returns the part of the budget that is charged.
@@ -58,8 +68,14 @@ async fn exhaust(
     let mut second = FrameClient::connect_from(gateway, address).await;
     let streams = second.open_many(STREAMS, "GET", "/never", headers).await;
     second.ended(streams[STREAMS - 1]).await;
-    let codes: Vec<_> = streams.iter().filter_map(|stream| second.stream(*stream).reset).collect();
-    assert!(!codes.is_empty() && codes.iter().all(|code| *code == REFUSED_STREAM), "{codes:?}");
+    let codes: Vec<_> = streams
+        .iter()
+        .filter_map(|stream| second.stream(*stream).reset)
+        .collect();
+    assert!(
+        !codes.is_empty() && codes.iter().all(|code| *code == REFUSED_STREAM),
+        "{codes:?}"
+    );
     wait_until(|| origin.busy.load(SeqCst) == 2 * STREAMS - codes.len()).await;
     assert_eq!(limit_count(gateway, "request_memory"), codes.len() as f64);
     [first, second]
@@ -69,7 +85,11 @@ async fn exhaust(
 async fn a_busy_network_is_refused_until_its_requests_end() {
     let (gateway, origin) = gateway_and_origin().await;
     let clients = exhaust(&gateway, &origin, BUSY, &[]).await;
-    assert!((0.1..=0.25).contains(&used_share(&gateway)), "{}", used_share(&gateway));
+    assert!(
+        (0.1..=0.25).contains(&used_share(&gateway)),
+        "{}",
+        used_share(&gateway)
+    );
     assert_others_are_served(&gateway, "/").await;
     // The only request of a connection needs no budget, as in HTTP/1.1.
     let mut late = FrameClient::connect_from(&gateway, BUSY).await;
@@ -83,14 +103,25 @@ async fn a_busy_network_is_refused_until_its_requests_end() {
 #[tokio::test]
 async fn a_busy_client_behind_a_trusted_proxy_leaves_room_on_the_same_connection() {
     let (gateway, origin) = gateway_and_origin().await;
-    let [first, mut second] = exhaust(&gateway, &origin, PROXY, &[("x-forwarded-for", "192.0.2.1")]).await;
+    let [first, mut second] = exhaust(
+        &gateway,
+        &origin,
+        PROXY,
+        &[("x-forwarded-for", "192.0.2.1")],
+    )
+    .await;
     let mut statuses = Vec::new();
     for address in ["192.0.2.1", "192.0.2.2", "192.0.2.3"] {
-        let streams = second.open_many(1, "GET", "/", &[("x-forwarded-for", address)]).await;
+        let streams = second
+            .open_many(1, "GET", "/", &[("x-forwarded-for", address)])
+            .await;
         statuses.push(second.ended(streams[0]).await.status());
     }
     // In rare cases, an address shares its counter with another one.
-    assert!(statuses[0].is_none() && statuses.contains(&Some(200)), "{statuses:?}");
+    assert!(
+        statuses[0].is_none() && statuses.contains(&Some(200)),
+        "{statuses:?}"
+    );
     drop((first, second));
     wait_until_unused(&gateway).await;
 }
@@ -117,14 +148,20 @@ async fn many_networks_that_read_nothing_leave_room_for_others() {
         client.set_windows(0).await;
         for stream in client.open_many(STREAMS, "GET", "/page", &[]).await {
             client
-                .until(|client| client.stream(stream).head.is_some() || client.stream(stream).reset.is_some())
+                .until(|client| {
+                    client.stream(stream).head.is_some() || client.stream(stream).reset.is_some()
+                })
                 .await;
             codes.extend(client.stream(stream).reset);
         }
         clients.push(client);
     }
     assert!(codes.contains(&REFUSED_STREAM), "{codes:?}");
-    assert!((0.25..1.0).contains(&used_share(&gateway)), "{}", used_share(&gateway));
+    assert!(
+        (0.25..1.0).contains(&used_share(&gateway)),
+        "{}",
+        used_share(&gateway)
+    );
     assert_others_are_served(&gateway, "/").await;
     drop(clients);
     wait_until_unused(&gateway).await;
@@ -184,7 +221,11 @@ async fn blocked_uploads_above_the_budget_get_503_and_never_look_complete() {
         client.end_upload(*stream).await;
     }
     client.sync().await;
-    assert!((0.1..0.3).contains(&used_share(&gateway)), "{}", used_share(&gateway));
+    assert!(
+        (0.1..0.3).contains(&used_share(&gateway)),
+        "{}",
+        used_share(&gateway)
+    );
     assert_others_are_served(&gateway, "/own").await;
     let mut statuses = Vec::new();
     for (stream, mut request) in uploads {

@@ -16,14 +16,18 @@ use tokio::{
 };
 
 use crate::support::{
-    Client, Origin, header, ok, settings, start_with_target, start_with_upstream, unused_address, wait_until,
+    Client, Origin, header, ok, settings, start_with_target, start_with_upstream, unused_address,
+    wait_until,
 };
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
 
 fn targets(addresses: &[SocketAddr]) -> Value {
-    let targets: Vec<_> = addresses.iter().map(|address| json!({"address": address.to_string()})).collect();
+    let targets: Vec<_> = addresses
+        .iter()
+        .map(|address| json!({"address": address.to_string()}))
+        .collect();
     json!({"targets": targets})
 }
 
@@ -38,7 +42,12 @@ async fn requests_that_were_not_sent_are_retried_with_any_method() {
     }
     assert_eq!(origin.count(), 6);
     assert!(
-        origin.requests.lock().unwrap().iter().all(|got| got.head.starts_with("GET") || got.body == "hello")
+        origin
+            .requests
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|got| got.head.starts_with("GET") || got.body == "hello")
     );
 }
 
@@ -113,7 +122,13 @@ async fn a_sent_request_is_repeated_only_if_that_is_safe() {
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 200, 502, 502]);
     let posts = |origin: &Origin| {
-        origin.requests.lock().unwrap().iter().filter(|got| got.head.starts_with("POST")).count()
+        origin
+            .requests
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|got| got.head.starts_with("POST"))
+            .count()
     };
     assert_eq!((posts(&breaking), posts(&origin)), (2, 2));
 }
@@ -146,7 +161,10 @@ async fn an_unreachable_target_is_502_without_details() {
     client.write(GET).await;
     let response = client.response().await;
     assert_eq!(response.status, 502);
-    assert!(!response.body.contains(&address.port().to_string()), "{response:?}");
+    assert!(
+        !response.body.contains(&address.port().to_string()),
+        "{response:?}"
+    );
 }
 
 #[tokio::test]
@@ -154,9 +172,14 @@ async fn a_failure_keeps_the_connection_if_little_of_the_body_is_left() {
     let gateway = start_with_target(unused_address());
     let mut client = gateway.client().await;
     for _ in 0..2 {
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n").await;
+        client
+            .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n")
+            .await;
         let response = client.response().await;
-        assert_eq!((response.status, header(&response.head, "connection")), (502, None));
+        assert_eq!(
+            (response.status, header(&response.head, "connection")),
+            (502, None)
+        );
         client.write("hello").await;
     }
     let many = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n";
@@ -165,18 +188,28 @@ async fn a_failure_keeps_the_connection_if_little_of_the_body_is_left() {
         let mut client = gateway.client().await;
         client.write(request).await;
         let response = client.response().await;
-        assert_eq!((response.status, header(&response.head, "connection")), (502, Some("close")));
+        assert_eq!(
+            (response.status, header(&response.head, "connection")),
+            (502, Some("close"))
+        );
     }
     // If the target has received a part of the body, the gateway still reads the rest.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = json!([{"address": listener.local_addr().unwrap().to_string()}]);
-    let gateway =
-        start_with_upstream(settings(), json!({"targets": target, "timeout": {"request": "100ms"}}));
+    let gateway = start_with_upstream(
+        settings(),
+        json!({"targets": target, "timeout": {"request": "100ms"}}),
+    );
     let mut client = gateway.client().await;
     for _ in 0..2 {
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhel").await;
+        client
+            .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhel")
+            .await;
         let response = client.response().await;
-        assert_eq!((response.status, header(&response.head, "connection")), (504, None));
+        assert_eq!(
+            (response.status, header(&response.head, "connection")),
+            (504, None)
+        );
         client.write("lo").await;
     }
 }
@@ -195,7 +228,8 @@ async fn targets_can_have_host_names() {
     }
 }
 
-const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+const UPGRADE: &str =
+    "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
 
 /// Starts a target that accepts upgrades and then echoes.
 async fn echo_target() -> SocketAddr {
@@ -225,7 +259,11 @@ async fn an_upgrade_becomes_a_tunnel() {
     let head = client.head().await;
     assert!(head.starts_with("HTTP/1.1 101"), "{head}");
     assert_eq!(header(&head, "upgrade"), Some("websocket"));
-    for text in ["ping", "no\nHTTP\r\nat all\r\n\r\n", "GET / HTTP/1.1\nX\r\n\r\n"] {
+    for text in [
+        "ping",
+        "no\nHTTP\r\nat all\r\n\r\n",
+        "GET / HTTP/1.1\nX\r\n\r\n",
+    ] {
         client.write(text).await;
         client.exact(text).await;
     }
@@ -238,7 +276,9 @@ async fn after_a_refused_upgrade_the_connection_still_serves_requests() {
     let gateway = start_with_target(origin.address);
     let mut client = gateway.client().await;
     // Data that follows before the 101 is treated as the next request (Pingora CVE-2026-2833).
-    client.write(format!("{UPGRADE}GET /next HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+    client
+        .write(format!("{UPGRADE}GET /next HTTP/1.1\r\nHost: a\r\n\r\n"))
+        .await;
     assert_eq!(client.response().await.body, "no");
     assert_eq!(client.response().await.body, "no");
     assert!(origin.last().head.starts_with("GET /next"));
@@ -249,16 +289,25 @@ async fn an_upgrade_needs_its_connection_header() {
     let origin = Origin::with_body("plain").await;
     let gateway = start_with_target(origin.address);
     let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\r\n")
+        .await;
     assert_eq!(client.response().await.body, "plain");
     assert_eq!(header(&origin.last().head, "upgrade"), None);
     for protocol in ["h2c", "H2C", "HTTP/2.0", "TLS/1.2", "HTTP/2.0, h2c", ""] {
-        let upgrade =
-            format!("Connection: upgrade, http2-settings\r\nHTTP2-Settings: AAMAAABk\r\nUpgrade: {protocol}");
-        client.write(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}\r\n\r\n")).await;
+        let upgrade = format!(
+            "Connection: upgrade, http2-settings\r\nHTTP2-Settings: AAMAAABk\r\nUpgrade: {protocol}"
+        );
+        client
+            .write(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}\r\n\r\n"))
+            .await;
         assert_eq!(client.response().await.body, "plain");
         let got = origin.last().head;
-        assert_eq!((header(&got, "upgrade"), header(&got, "http2-settings")), (None, None), "{protocol}");
+        assert_eq!(
+            (header(&got, "upgrade"), header(&got, "http2-settings")),
+            (None, None),
+            "{protocol}"
+        );
     }
 }
 
@@ -275,8 +324,10 @@ async fn draining_completes_requests_and_closes_idle_connections() {
     let _ = origin.read(&mut seen).await.unwrap();
     let draining = tokio::spawn(gateway.inner.drain(Duration::from_secs(60)));
     assert_eq!(idle.rest().await, "");
-    crate::support::with_timeout(async { while tokio::net::TcpStream::connect(address).await.is_ok() {} })
-        .await;
+    crate::support::with_timeout(async {
+        while tokio::net::TcpStream::connect(address).await.is_ok() {}
+    })
+    .await;
     origin.write_all(ok("hello").as_bytes()).await.unwrap();
     let response = busy.response().await;
     assert_eq!(response.body, "hello");

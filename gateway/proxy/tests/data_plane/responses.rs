@@ -16,7 +16,11 @@ async fn accept(listener: &TcpListener) -> Client {
 }
 
 /// Checks that the next client gets a correct response over a new connection to the target.
-async fn next_is_answered(gateway: &crate::support::TestGateway, listener: &TcpListener, why: &str) {
+async fn next_is_answered(
+    gateway: &crate::support::TestGateway,
+    listener: &TcpListener,
+    why: &str,
+) {
     let mut client = gateway.client().await;
     client.write(POST).await;
     let mut target = accept(listener).await;
@@ -27,30 +31,94 @@ async fn next_is_answered(gateway: &crate::support::TestGateway, listener: &TcpL
 
 #[tokio::test]
 async fn invalid_response_heads_result_in_502() {
-    let flood = format!("{}{}", "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(100), ok(""));
-    let many = format!("HTTP/1.1 200 OK\r\n{}Content-Length: 0\r\n\r\n", "X: y\r\n".repeat(1_000));
-    let large = format!("HTTP/1.1 200 OK\r\nX: {}\r\nContent-Length: 0\r\n\r\n", "y".repeat(100_000));
+    let flood = format!(
+        "{}{}",
+        "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(100),
+        ok("")
+    );
+    let many = format!(
+        "HTTP/1.1 200 OK\r\n{}Content-Length: 0\r\n\r\n",
+        "X: y\r\n".repeat(1_000)
+    );
+    let large = format!(
+        "HTTP/1.1 200 OK\r\nX: {}\r\nContent-Length: 0\r\n\r\n",
+        "y".repeat(100_000)
+    );
     for (why, answer) in [
         ("no HTTP", "SSH-2.0-OpenSSH\r\n\r\n"),
-        ("an empty line before it", "\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"),
-        ("another version", "HTTP/2.0 200 OK\r\nContent-Length: 0\r\n\r\n"),
+        (
+            "an empty line before it",
+            "\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "another version",
+            "HTTP/2.0 200 OK\r\nContent-Length: 0\r\n\r\n",
+        ),
         ("no version", "200 OK\r\nContent-Length: 0\r\n\r\n"),
-        ("a status below 100", "HTTP/1.1 099 OK\r\nContent-Length: 0\r\n\r\n"),
-        ("a status of two digits", "HTTP/1.1 20 OK\r\nContent-Length: 0\r\n\r\n"),
-        ("a status of four digits", "HTTP/1.1 2000 OK\r\nContent-Length: 0\r\n\r\n"),
-        ("a status that is none", "HTTP/1.1 OK\r\nContent-Length: 0\r\n\r\n"),
-        ("LF alone after the status line", "HTTP/1.1 200 OK\nContent-Length: 0\r\n\r\n"),
-        ("LF alone after a header", "HTTP/1.1 200 OK\r\nContent-Length: 0\n\r\n"),
-        ("LF alone at the end", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\n"),
-        ("CR in a value", "HTTP/1.1 200 OK\r\nX: y\rz\r\nContent-Length: 0\r\n\r\n"),
-        ("NUL in a value", "HTTP/1.1 200 OK\r\nX: y\0\r\nContent-Length: 0\r\n\r\n"),
-        ("NUL in a name", "HTTP/1.1 200 OK\r\nX\0: y\r\nContent-Length: 0\r\n\r\n"),
-        ("no colon", "HTTP/1.1 200 OK\r\nX\r\nContent-Length: 0\r\n\r\n"),
-        ("two lengths", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nContent-Length: 5\r\n\r\nhello"),
-        ("a list of lengths", "HTTP/1.1 200 OK\r\nContent-Length: 0, 0\r\n\r\n"),
-        ("a length with a plus", "HTTP/1.1 200 OK\r\nContent-Length: +0\r\n\r\n"),
-        ("a length that is none", "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n"),
-        ("a length above 64 bits", "HTTP/1.1 200 OK\r\nContent-Length: 18446744073709551616\r\n\r\n"),
+        (
+            "a status below 100",
+            "HTTP/1.1 099 OK\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "a status of two digits",
+            "HTTP/1.1 20 OK\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "a status of four digits",
+            "HTTP/1.1 2000 OK\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "a status that is none",
+            "HTTP/1.1 OK\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "LF alone after the status line",
+            "HTTP/1.1 200 OK\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "LF alone after a header",
+            "HTTP/1.1 200 OK\r\nContent-Length: 0\n\r\n",
+        ),
+        (
+            "LF alone at the end",
+            "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\n",
+        ),
+        (
+            "CR in a value",
+            "HTTP/1.1 200 OK\r\nX: y\rz\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "NUL in a value",
+            "HTTP/1.1 200 OK\r\nX: y\0\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "NUL in a name",
+            "HTTP/1.1 200 OK\r\nX\0: y\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "no colon",
+            "HTTP/1.1 200 OK\r\nX\r\nContent-Length: 0\r\n\r\n",
+        ),
+        (
+            "two lengths",
+            "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nContent-Length: 5\r\n\r\nhello",
+        ),
+        (
+            "a list of lengths",
+            "HTTP/1.1 200 OK\r\nContent-Length: 0, 0\r\n\r\n",
+        ),
+        (
+            "a length with a plus",
+            "HTTP/1.1 200 OK\r\nContent-Length: +0\r\n\r\n",
+        ),
+        (
+            "a length that is none",
+            "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
+        ),
+        (
+            "a length above 64 bits",
+            "HTTP/1.1 200 OK\r\nContent-Length: 18446744073709551616\r\n\r\n",
+        ),
         (
             "a length and a coding",
             "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
@@ -59,14 +127,26 @@ async fn invalid_response_heads_result_in_502() {
             "a coding and a length",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n",
         ),
-        ("two codings", "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n"),
+        (
+            "two codings",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
+        ),
         (
             "chunked twice",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
         ),
-        ("an unknown coding", "HTTP/1.1 200 OK\r\nTransfer-Encoding: x\r\n\r\n"),
-        ("a disguised coding", "HTTP/1.1 200 OK\r\nTransfer-Encoding: \x0bchunked\r\n\r\n0\r\n\r\n"),
-        ("a coding in HTTP/1.0", "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"),
+        (
+            "an unknown coding",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: x\r\n\r\n",
+        ),
+        (
+            "a disguised coding",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: \x0bchunked\r\n\r\n0\r\n\r\n",
+        ),
+        (
+            "a coding in HTTP/1.0",
+            "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+        ),
         (
             "a 101 that nobody asked for",
             "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n",
@@ -102,7 +182,10 @@ async fn invalid_response_bodies_are_cut_off() {
     for (why, rest) in [
         ("a size that is none", "x\r\nbad\r\n0\r\n\r\n"),
         ("a size with a sign", "+3\r\nbad\r\n0\r\n\r\n"),
-        ("a size above 64 bits", "ffffffffffffffff3\r\nbad\r\n0\r\n\r\n"),
+        (
+            "a size above 64 bits",
+            "ffffffffffffffff3\r\nbad\r\n0\r\n\r\n",
+        ),
         ("LF alone after a size", "3\nbad\r\n0\r\n\r\n"),
         ("no end of data", "2\r\nbad\r\n0\r\n\r\n"),
         ("LF in an extension", "3;\nbad\r\n0\r\n\r\n"),
@@ -129,11 +212,18 @@ async fn invalid_response_bodies_are_cut_off() {
 async fn unexpected_bodies_are_discarded() {
     let poison = ok("poison");
     for (why, request, response) in [
-        ("204", POST, format!("HTTP/1.1 204 No Content\r\n\r\n{poison}")),
+        (
+            "204",
+            POST,
+            format!("HTTP/1.1 204 No Content\r\n\r\n{poison}"),
+        ),
         (
             "204 with a length",
             POST,
-            format!("HTTP/1.1 204 No Content\r\nContent-Length: {}\r\n\r\n{poison}", poison.len()),
+            format!(
+                "HTTP/1.1 204 No Content\r\nContent-Length: {}\r\n\r\n{poison}",
+                poison.len()
+            ),
         ),
         (
             "204 in chunks",
@@ -146,12 +236,18 @@ async fn unexpected_bodies_are_discarded() {
         (
             "304",
             POST,
-            format!("HTTP/1.1 304 Not Modified\r\nContent-Length: {}\r\n\r\n{poison}", poison.len()),
+            format!(
+                "HTTP/1.1 304 Not Modified\r\nContent-Length: {}\r\n\r\n{poison}",
+                poison.len()
+            ),
         ),
         (
             "HEAD",
             "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n",
-            format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{poison}", poison.len()),
+            format!(
+                "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{poison}",
+                poison.len()
+            ),
         ),
         ("more than its length", POST, format!("{}{poison}", ok(""))),
     ] {
@@ -163,7 +259,10 @@ async fn unexpected_bodies_are_discarded() {
         target.head().await;
         target.write(&response).await;
         let head = client.head().await;
-        assert!(matches!(status(&head), "200" | "204" | "304"), "{why}: {head}");
+        assert!(
+            matches!(status(&head), "200" | "204" | "304"),
+            "{why}: {head}"
+        );
         assert_eq!(target.rest().await, "", "{why}");
         next_is_answered(&gateway, &listener, why).await;
     }
@@ -180,7 +279,9 @@ async fn late_data_of_a_target_is_discarded() {
         client.write(POST).await;
         let mut target = accept(&listener).await;
         target.head().await;
-        target.write(format!("HTTP/1.1 204 No Content\r\n{framing}\r\n\r\n")).await;
+        target
+            .write(format!("HTTP/1.1 204 No Content\r\n{framing}\r\n\r\n"))
+            .await;
         assert_eq!(status(&client.head().await), "204");
         next_is_answered(&gateway, &listener, framing).await;
     }
@@ -193,12 +294,32 @@ async fn a_426_contains_the_upgrade_header() {
     // HTTP/1.0 has no upgrades.
     const OLD: &str = "GET / HTTP/1.0\r\nHost: a\r\n\r\n";
     for (offered, request, upgrade, connection) in [
-        ("Upgrade: websocket, x\r\n", GET, Some("websocket, x"), Some("upgrade")),
-        ("Upgrade: websocket\r\nUpgrade: x\r\n", GET, Some("websocket, x"), Some("upgrade")),
-        ("Upgrade: websocket\r\n", CLOSE, Some("websocket"), Some("close, upgrade")),
+        (
+            "Upgrade: websocket, x\r\n",
+            GET,
+            Some("websocket, x"),
+            Some("upgrade"),
+        ),
+        (
+            "Upgrade: websocket\r\nUpgrade: x\r\n",
+            GET,
+            Some("websocket, x"),
+            Some("upgrade"),
+        ),
+        (
+            "Upgrade: websocket\r\n",
+            CLOSE,
+            Some("websocket"),
+            Some("close, upgrade"),
+        ),
         ("Upgrade: websocket\r\n", OLD, None, Some("close")),
         // The gateway would not accept an upgrade to these protocols.
-        ("Upgrade: h2c, websocket, TLS/1.2\r\n", GET, Some("websocket"), Some("upgrade")),
+        (
+            "Upgrade: h2c, websocket, TLS/1.2\r\n",
+            GET,
+            Some("websocket"),
+            Some("upgrade"),
+        ),
         ("Upgrade: TLS/1.2, HTTP/1.1\r\n", GET, None, None),
         ("Upgrade: \r\n", GET, None, None),
         ("", GET, None, None),
@@ -212,6 +333,10 @@ async fn a_426_contains_the_upgrade_header() {
         client.write(request).await;
         let head = client.response().await.head;
         assert_eq!((status(&head), header(&head, "y")), ("426", None), "{head}");
-        assert_eq!((header(&head, "upgrade"), header(&head, "connection")), (upgrade, connection), "{head}");
+        assert_eq!(
+            (header(&head, "upgrade"), header(&head, "connection")),
+            (upgrade, connection),
+            "{head}"
+        );
     }
 }

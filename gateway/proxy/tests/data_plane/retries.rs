@@ -11,14 +11,21 @@ const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello
 const CHUNKED: &str = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n5\r\nhello\r\n0\r\nX-Sum: 7\r\n\r\n";
 
 async fn with_body(head: &'static str) -> Origin {
-    Origin::with_response(move |_| format!("HTTP/1.1 {head}\r\nContent-Length: 4\r\n\r\nbusy")).await
+    Origin::with_response(move |_| format!("HTTP/1.1 {head}\r\nContent-Length: 4\r\n\r\nbusy"))
+        .await
 }
 
 /// Starts a gateway with these targets, and without ejection.
 fn start_with_targets(origins: &[&Origin], fields: Value) -> TestGateway {
-    let targets: Vec<_> = origins.iter().map(|one| json!({"address": one.address.to_string()})).collect();
+    let targets: Vec<_> = origins
+        .iter()
+        .map(|one| json!({"address": one.address.to_string()}))
+        .collect();
     let mut upstream = json!({"targets": targets, "health": {"passive": {"failures": 0}}});
-    upstream.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    upstream
+        .as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
     start_with_upstream(settings(), upstream)
 }
 
@@ -29,14 +36,23 @@ async fn ask(gateway: &TestGateway, request: &str) -> ReceivedResponse {
 }
 
 fn bodies(origin: &Origin) -> Vec<String> {
-    origin.requests.lock().unwrap().iter().map(|got| got.body.clone()).collect()
+    origin
+        .requests
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|got| got.body.clone())
+        .collect()
 }
 
 #[tokio::test]
 async fn a_status_is_retried_if_configured() {
     let (busy, good) = (with_body("503 X").await, Origin::with_body("hello").await);
     let by_default = start_with_targets(&[&busy, &good], json!({}));
-    let mut statuses = [ask(&by_default, GET).await.status, ask(&by_default, GET).await.status];
+    let mut statuses = [
+        ask(&by_default, GET).await.status,
+        ask(&by_default, GET).await.status,
+    ];
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 503]);
     let named = start_with_targets(&[&busy, &good], json!({"retry": {"on": ["503"]}}));
@@ -59,23 +75,40 @@ async fn the_last_response_is_forwarded_and_connections_are_reused() {
         assert_eq!((response.status, response.body.as_str()), (503, "busy"));
         assert_eq!(busy.count(), requests * 4);
     }
-    assert_eq!(gateway.metric("phalanx_upstream_connections_total"), Some(1.0));
+    assert_eq!(
+        gateway.metric("phalanx_upstream_connections_total"),
+        Some(1.0)
+    );
 }
 
 #[tokio::test]
 async fn non_idempotent_methods_are_only_retried_if_configured() {
     let busy = with_body("503 X").await;
     let all = json!(["connect", "reset", "timeout", "5xx", "gateway_error", 503]);
-    let by_default = start_with_targets(&[&busy], json!({"retry": {"on": all, "body_bytes_max": 1000}}));
+    let by_default = start_with_targets(
+        &[&busy],
+        json!({"retry": {"on": all, "body_bytes_max": 1000}}),
+    );
     assert_eq!(ask(&by_default, POST).await.status, 503);
-    assert_eq!(ask(&by_default, &POST.replace("POST", "PATCH")).await.status, 503);
+    assert_eq!(
+        ask(&by_default, &POST.replace("POST", "PATCH"))
+            .await
+            .status,
+        503
+    );
     assert_eq!(busy.count(), 2);
-    let enabled =
-        start_with_targets(&[&busy], json!({"retry": {"on": all, "methods": ["POST"], "attempts": 1}}));
+    let enabled = start_with_targets(
+        &[&busy],
+        json!({"retry": {"on": all, "methods": ["POST"], "attempts": 1}}),
+    );
     assert_eq!(ask(&enabled, POST).await.status, 503);
     assert_eq!(busy.count(), 4);
     assert_eq!(ask(&enabled, GET).await.status, 503);
-    assert_eq!(busy.count(), 5, "GET is not among the methods that are named");
+    assert_eq!(
+        busy.count(),
+        5,
+        "GET is not among the methods that are named"
+    );
 }
 
 #[tokio::test]
@@ -86,7 +119,10 @@ async fn a_saved_body_is_resent_completely() {
     assert_eq!(ask(&gateway, POST).await.status, 503);
     assert_eq!(bodies(&busy), ["hello"; 3]);
     assert_eq!(ask(&gateway, CHUNKED).await.status, 503);
-    assert_eq!(bodies(&busy)[3..], ["5\r\nhello\r\n0\r\nx-sum: 7\r\n\r\n"; 3]);
+    assert_eq!(
+        bodies(&busy)[3..],
+        ["5\r\nhello\r\n0\r\nx-sum: 7\r\n\r\n"; 3]
+    );
     // Bodies that are too long to be saved, with and without a Content-Length.
     let long = "x".repeat(65);
     let with_length = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 65\r\n\r\n{long}");
@@ -112,9 +148,11 @@ async fn requests_with_an_unsaved_body_are_not_retried() {
 async fn a_timeout_is_retried_if_configured() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let good = Origin::with_body("hello").await;
-    let addresses = [silent.local_addr().unwrap(), good.address].map(|to| json!({"address": to.to_string()}));
+    let addresses =
+        [silent.local_addr().unwrap(), good.address].map(|to| json!({"address": to.to_string()}));
     for timeout in [json!({"attempt": "100ms"}), json!({"response": "100ms"})] {
-        let upstream = json!({"targets": addresses, "retry": {"on": ["timeout"]}, "timeout": timeout});
+        let upstream =
+            json!({"targets": addresses, "retry": {"on": ["timeout"]}, "timeout": timeout});
         let gateway = start_with_upstream(settings(), upstream);
         for _ in 0..4 {
             assert_eq!(ask(&gateway, GET).await.body, "hello");
@@ -122,9 +160,14 @@ async fn a_timeout_is_retried_if_configured() {
         let retries = "phalanx_upstream_retries_total{upstream=\"u\",reason=\"timeout\"}";
         assert!(gateway.metric(retries) >= Some(1.0));
     }
-    let untold =
-        start_with_upstream(settings(), json!({"targets": addresses, "timeout": {"attempt": "100ms"}}));
-    let mut statuses = [ask(&untold, GET).await.status, ask(&untold, GET).await.status];
+    let untold = start_with_upstream(
+        settings(),
+        json!({"targets": addresses, "timeout": {"attempt": "100ms"}}),
+    );
+    let mut statuses = [
+        ask(&untold, GET).await.status,
+        ask(&untold, GET).await.status,
+    ];
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 504]);
 }
@@ -133,15 +176,19 @@ async fn a_timeout_is_retried_if_configured() {
 async fn the_retry_budget_limits_retries() {
     let busy = with_body("503 X").await;
     let budget = json!({"percent": 20, "min_per_s": 0});
-    let gateway =
-        start_with_targets(&[&busy], json!({"retry": {"on": ["503"], "attempts": 5, "budget": budget}}));
+    let gateway = start_with_targets(
+        &[&busy],
+        json!({"retry": {"on": ["503"], "attempts": 5, "budget": budget}}),
+    );
     let mut client = gateway.client().await;
     for _ in 0..100 {
         client.write(GET).await;
         assert_eq!(client.response().await.status, 503);
     }
     assert!((110..=120).contains(&busy.count()), "{}", busy.count());
-    let refused = gateway.metric("phalanx_upstream_retries_refused_total{upstream=\"u\"}").unwrap();
+    let refused = gateway
+        .metric("phalanx_upstream_retries_refused_total{upstream=\"u\"}")
+        .unwrap();
     assert!(refused >= 80.0, "{refused}");
 }
 
@@ -164,12 +211,16 @@ async fn requests_that_were_not_sent_try_all_targets_within_the_attempts() {
     let unused_address = unused_address();
     let good = Origin::with_body("hello").await;
     let none = json!({"percent": 0, "min_per_s": 0});
-    let targets = json!([{"address": unused_address.to_string()}, {"address": good.address.to_string()}]);
+    let targets =
+        json!([{"address": unused_address.to_string()}, {"address": good.address.to_string()}]);
     let upstream = json!({"targets": targets, "retry": {"attempts": 1, "budget": none},
         "health": {"passive": {"failures": 0}}});
     let gateway = start_with_upstream(settings(), upstream);
     for _ in 0..4 {
         assert_eq!(ask(&gateway, POST).await.status, 200);
     }
-    assert_eq!(gateway.metric("phalanx_upstream_retries_refused_total{upstream=\"u\"}"), Some(0.0));
+    assert_eq!(
+        gateway.metric("phalanx_upstream_retries_refused_total{upstream=\"u\"}"),
+        Some(0.0)
+    );
 }

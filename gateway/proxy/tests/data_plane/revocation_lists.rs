@@ -5,8 +5,8 @@ use std::sync::Arc;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use model::Kind;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair,
-    RevokedCertParams, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, IsCa, Issuer,
+    KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 use rustls::{ClientConfig, HandshakeKind};
 use rustls_pki_types::PrivateKeyDer;
@@ -18,7 +18,8 @@ use tokio::{
 
 use crate::{
     client::{
-        TestCertificate, client_config_with_certificate, connect_with, get, read_response, self_signed,
+        TestCertificate, client_config_with_certificate, connect_with, get, read_response,
+        self_signed,
     },
     support::{TestGateway, settings, start, status, with_timeout},
 };
@@ -50,8 +51,16 @@ impl Rig {
                 "u",
                 json!({"targets": [{"address": target.local_addr().unwrap().to_string()}]}),
             ),
-            (Kind::Route, "events", json!({"match": [{"path": {"prefix": "/events"}}], "upstream": "u"})),
-            (Kind::Route, "all", json!({"match": [{"path": {"prefix": "/"}}], "respond": {"status": 204}})),
+            (
+                Kind::Route,
+                "events",
+                json!({"match": [{"path": {"prefix": "/events"}}], "upstream": "u"}),
+            ),
+            (
+                Kind::Route,
+                "all",
+                json!({"match": [{"path": {"prefix": "/"}}], "respond": {"status": 204}}),
+            ),
         ];
         let gateway = start(settings, &objects);
         gateway.config.send_modify(|config| {
@@ -60,8 +69,16 @@ impl Rig {
             config.revision = config.revision.next();
         });
         let server = self_signed(&["shop.example", "blog.example"]);
-        let rig = Self { gateway, server, ca, issuer: Issuer::new(params, key), target };
-        rig.gateway.put(&[rig.certificate("shop", ""), rig.certificate("blog", "")]).await;
+        let rig = Self {
+            gateway,
+            server,
+            ca,
+            issuer: Issuer::new(params, key),
+            target,
+        };
+        rig.gateway
+            .put(&[rig.certificate("shop", ""), rig.certificate("blog", "")])
+            .await;
         rig
     }
 
@@ -114,7 +131,9 @@ async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> Option<
 
 /// Returns the status of a request, or an empty text if the connection fails.
 async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), host: &str) -> String {
-    let _ = stream.write_all(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).await;
+    let _ = stream
+        .write_all(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())
+        .await;
     status(&read_until(stream, "\r\n\r\n").await.unwrap_or_default()).to_owned()
 }
 
@@ -128,21 +147,49 @@ async fn only_the_revoked_client_loses_its_connections_and_sessions() {
         assert_eq!(ask(&mut full, "shop.example").await, "204");
         let mut resumed = connect("shop.example").await.unwrap();
         assert_eq!(ask(&mut resumed, "shop.example").await, "204");
-        assert_eq!(resumed.get_ref().1.handshake_kind(), Some(HandshakeKind::Resumed));
-        let stream = TokioIo::new(connect_with(rig.gateway.tls(), "shop.example", http2).await.unwrap());
+        assert_eq!(
+            resumed.get_ref().1.handshake_kind(),
+            Some(HandshakeKind::Resumed)
+        );
+        let stream = TokioIo::new(
+            connect_with(rig.gateway.tls(), "shop.example", http2)
+                .await
+                .unwrap(),
+        );
         let (mut sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
+                .await
+                .unwrap();
         tokio::spawn(connection);
-        assert_eq!(read_response(sender.send_request(get("https://shop.example/"))).await.0.status, 204);
+        assert_eq!(
+            read_response(sender.send_request(get("https://shop.example/")))
+                .await
+                .0
+                .status,
+            204
+        );
 
         rig.revoke("shop").await;
-        assert_eq!(ask(&mut full, "shop.example").await, open_status.to_string());
-        assert_eq!(ask(&mut resumed, "blog.example").await, open_status.to_string());
+        assert_eq!(
+            ask(&mut full, "shop.example").await,
+            open_status.to_string()
+        );
+        assert_eq!(
+            ask(&mut resumed, "blog.example").await,
+            open_status.to_string()
+        );
         let (head, _) = read_response(sender.send_request(get("https://shop.example/"))).await;
         assert_eq!(head.status, open_status);
-        assert_eq!(ask(&mut connect("shop.example").await.unwrap(), "shop.example").await, new_status);
+        assert_eq!(
+            ask(&mut connect("shop.example").await.unwrap(), "shop.example").await,
+            new_status
+        );
         let mut other = connect("blog.example").await.unwrap();
-        assert_eq!(ask(&mut other, "blog.example").await, open_status.to_string(), "the CA is the same");
+        assert_eq!(
+            ask(&mut other, "blog.example").await,
+            open_status.to_string(),
+            "the CA is the same"
+        );
     }
 }
 
@@ -152,8 +199,13 @@ async fn only_the_stream_of_the_revoked_client_ends() {
     let mut streams = Vec::new();
     for serial in SERIALS {
         let config = rig.client(serial, "http/1.1");
-        let mut client = connect_with(rig.gateway.tls(), "shop.example", config).await.unwrap();
-        client.write_all(b"GET /events HTTP/1.1\r\nHost: shop.example\r\n\r\n").await.unwrap();
+        let mut client = connect_with(rig.gateway.tls(), "shop.example", config)
+            .await
+            .unwrap();
+        client
+            .write_all(b"GET /events HTTP/1.1\r\nHost: shop.example\r\n\r\n")
+            .await
+            .unwrap();
         let (mut target, _) = with_timeout(rig.target.accept()).await.unwrap();
         read_until(&mut target, "\r\n\r\n").await.unwrap();
         let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n";

@@ -5,21 +5,25 @@ use std::sync::Arc;
 use http::HeaderName;
 use model::{Code, Kind, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
-    caller::Caller, host::Compiler,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
+    Verdict, caller::Caller, host::Compiler,
 };
 use serde_json::{Map, Value, json};
 
 use crate::support::{Origin, header, settings, start, unused_address};
 
-const OPEN_API: &str = "openapi: 3.1.0\npaths: {/a: {get: {responses: {'200': {description: ok}}}}}";
+const OPEN_API: &str =
+    "openapi: 3.1.0\npaths: {/a: {get: {responses: {'200': {description: ok}}}}}";
 const PROTO: &str = r#"syntax = "proto3"; message M {} service S { rpc Get(M) returns (M); }"#;
 /// The types whose refusals need a stream or parallel requests. Their own tests cover shadow mode.
 const TESTED_ELSEWHERE: [&str; 2] = ["concurrency", "ext-proc"];
 
 /// Returns a policy of each type that refuses the second [`request`] at the latest.
 fn refusing_policies() -> Vec<Value> {
-    let (issuer, client) = (format!("http://{}", unused_address()), json!({"id": "a", "secret": "s"}));
+    let (issuer, client) = (
+        format!("http://{}", unused_address()),
+        json!({"id": "a", "secret": "s"}),
+    );
     let headers = json!({"x-user": "{claims.sub}"});
     vec![
         json!({"type": "any-of", "policies": ["member"]}),
@@ -60,7 +64,8 @@ fn kind(policy: &Value) -> &str {
 
 #[tokio::test]
 async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
-    let denying = Origin::with_response(|_| "HTTP/1.1 403 No\r\ncontent-length: 0\r\n\r\n".to_owned()).await;
+    let denying =
+        Origin::with_response(|_| "HTTP/1.1 403 No\r\ncontent-length: 0\r\n\r\n".to_owned()).await;
     let target = Origin::with_body("hello").await;
     let upstream = |origin: &Origin| json!({"targets": [{"address": origin.address.to_string()}]});
     let files = |name: &str, text: &str| {
@@ -79,7 +84,8 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
         for policy in &policies {
             let (name, mut policy) = (kind(policy), policy.clone());
             policy["shadow"] = is_shadow.into();
-            let route = json!({"hosts": [format!("{name}.example")], "policies": [name], "upstream": "u"});
+            let route =
+                json!({"hosts": [format!("{name}.example")], "policies": [name], "upstream": "u"});
             objects.extend([(Kind::Policy, name, policy), (Kind::Route, name, route)]);
         }
         let gateway = start(settings(), &objects);
@@ -90,12 +96,18 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
             let response = gateway.send(request(name)).await;
             assert_eq!(target.count() > before, is_shadow, "{name}: {response}");
             let is_counted = |outcome: &str| {
-                let line = format!(r#"phalanx_policy_requests_total{{policy="{name}",outcome="{outcome}"}}"#);
+                let line = format!(
+                    r#"phalanx_policy_requests_total{{policy="{name}",outcome="{outcome}"}}"#
+                );
                 gateway.metric(&line).is_some_and(|count| count > 0.0)
             };
             assert_eq!(is_counted("would_refuse"), is_shadow, "{name}");
             // The target's response is no SOAP envelope, which is an error in every mode.
-            assert_eq!(is_counted("refused"), !is_shadow || name == "soap", "{name}");
+            assert_eq!(
+                is_counted("refused"),
+                !is_shadow || name == "soap",
+                "{name}"
+            );
             if is_shadow && policy.to_string().contains("x-user") {
                 assert_eq!(header(&target.last().head, "x-user"), None, "{name}");
             }
@@ -108,13 +120,21 @@ fn only_the_types_that_refuse_have_the_field() {
     let (catalog, config) = (policies_standard::standard(), model::Config::default());
     let refusing = refusing_policies();
     let schema = model::schema::document(&catalog.schemas());
-    for snippet in schema["$defs"]["Policy"]["defaultSnippets"].as_array().unwrap() {
+    for snippet in schema["$defs"]["Policy"]["defaultSnippets"]
+        .as_array()
+        .unwrap()
+    {
         let (name, mut policy) = (kind(&snippet["body"]), snippet["body"].clone());
         policy["shadow"] = true.into();
         let policy = serde_json::from_value(policy).unwrap();
         let built = Compiler::check(&catalog, &config).build(&Name::new("p").unwrap(), &policy);
-        let has_field = built.err().unwrap_or_default().iter().all(|error| error.path != "policies.p.shadow");
-        let is_tested = TESTED_ELSEWHERE.contains(&name) || refusing.iter().any(|one| kind(one) == name);
+        let has_field = built
+            .err()
+            .unwrap_or_default()
+            .iter()
+            .all(|error| error.path != "policies.p.shadow");
+        let is_tested =
+            TESTED_ELSEWHERE.contains(&name) || refusing.iter().any(|one| kind(one) == name);
         assert_eq!(has_field, is_tested, "{name}");
     }
 }
@@ -135,14 +155,24 @@ impl PolicyType for Hasty {
 
 impl Policy for Hasty {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        exchange.set_caller(Caller { consumer: Name::new("acme").ok(), ..Caller::default() }, &self.0);
+        exchange.set_caller(
+            Caller {
+                consumer: Name::new("acme").ok(),
+                ..Caller::default()
+            },
+            &self.0,
+        );
         exchange.headers.insert("x-user", "acme".parse().unwrap());
         Err(Refusal::new(Code::Denied, Reason::RuleDenied, "No."))
     }
 
     fn declare(&self) -> Declaration {
         let identity_headers = vec![HeaderName::from_static("x-user")];
-        Declaration { identity_headers, requires_credential: true, ..Declaration::default() }
+        Declaration {
+            identity_headers,
+            requires_credential: true,
+            ..Declaration::default()
+        }
     }
 }
 
@@ -156,6 +186,8 @@ fn a_refused_request_passes_without_a_caller_also_for_the_type_of_a_user() {
     testkit::run_in(&plan, &policy, |_| (), is_anonymous).unwrap();
     assert_eq!(policy.stats().sums(), [0, 0, 1]);
     assert!(!policy.declaration().requires_caller());
-    let errors = KIT.policy(r#"{"type": "hasty", "shadow": "yes"}"#).unwrap_err();
+    let errors = KIT
+        .policy(r#"{"type": "hasty", "shadow": "yes"}"#)
+        .unwrap_err();
     assert_eq!(errors[0].path, "policies.p.shadow");
 }

@@ -31,7 +31,10 @@ pub(crate) struct Syslog {
 impl Syslog {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = Self { address: listener.local_addr().unwrap(), received: Arc::default() };
+        let server = Self {
+            address: listener.local_addr().unwrap(),
+            received: Arc::default(),
+        };
         let received = server.received.clone();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
@@ -66,12 +69,18 @@ fn state(gateway: &TestGateway) -> SinkState {
 }
 
 async fn get(gateway: &TestGateway, path: &str) {
-    gateway.send(format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")).await;
+    gateway
+        .send(format!(
+            "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
+        ))
+        .await;
 }
 
 fn with_sink(origin: &Origin, sink: SocketAddr, fields: &Value) -> TestGateway {
     let mut spec = json!({"type": "otlp", "upstream": "receiver", "path": "/otlp"});
-    spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    spec.as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
     start(
         settings(),
         &[
@@ -86,12 +95,19 @@ fn with_sink(origin: &Origin, sink: SocketAddr, fields: &Value) -> TestGateway {
 
 #[tokio::test]
 async fn a_sink_gets_traces_that_targets_continue() {
-    let (origin, receiver) = (Origin::with_body("hello").await, Origin::with_body("").await);
+    let (origin, receiver) = (
+        Origin::with_body("hello").await,
+        Origin::with_body("").await,
+    );
     let fields = json!({"traces": {"percent": 100}, "headers": {"x-key": {"secret": "key"}}});
     let gateway = with_sink(&origin, receiver.address, &fields);
     let mut client = gateway.client().await;
     let own = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    client.write(format!("GET /a HTTP/1.1\r\nHost: a\r\nTraceparent: {own}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "GET /a HTTP/1.1\r\nHost: a\r\nTraceparent: {own}\r\n\r\n"
+        ))
+        .await;
     assert_eq!(client.response().await.body, "hello");
     let head = origin.last().head;
     let context = header(&head, "traceparent").unwrap();
@@ -102,9 +118,16 @@ async fn a_sink_gets_traces_that_targets_continue() {
     );
     wait_until(|| receiver.count() == 1).await;
     let got = receiver.last();
-    assert!(got.head.starts_with("POST /otlp/v1/traces HTTP/1.1\r\n"), "{}", got.head);
+    assert!(
+        got.head.starts_with("POST /otlp/v1/traces HTTP/1.1\r\n"),
+        "{}",
+        got.head
+    );
     assert_eq!(header(&got.head, "x-key"), Some("geheim"));
-    assert_eq!(header(&got.head, "content-type"), Some("application/x-protobuf"));
+    assert_eq!(
+        header(&got.head, "content-type"),
+        Some("application/x-protobuf")
+    );
     for text in ["GET orders", "url.path", "phalanx.upstream"] {
         assert!(got.body.contains(text), "{text} is missing");
     }
@@ -113,7 +136,8 @@ async fn a_sink_gets_traces_that_targets_continue() {
 
 #[tokio::test]
 async fn a_trace_says_which_step_has_failed_and_why() {
-    let origin = Origin::with_response(|_| "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
+    let origin =
+        Origin::with_response(|_| "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
     let receiver = Origin::with_body("").await;
     let step = json!({"upstream": "u", "optional": true});
     let gateway = start(
@@ -121,19 +145,35 @@ async fn a_trace_says_which_step_has_failed_and_why() {
         &[
             (Kind::Upstream, "u", target(origin.address)),
             (Kind::Upstream, "receiver", target(receiver.address)),
-            (Kind::Sink, "s", json!({"type": "otlp", "upstream": "receiver", "traces": {"percent": 100}})),
-            (Kind::Route, "r", json!({"compose": {"steps": {"orders": step, "user": step}}})),
+            (
+                Kind::Sink,
+                "s",
+                json!({"type": "otlp", "upstream": "receiver", "traces": {"percent": 100}}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"compose": {"steps": {"orders": step, "user": step}}}),
+            ),
         ],
     );
-    gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    gateway
+        .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
     // The request, two steps, and a request of each step.
     wait_until(|| gateway.metric("phalanx_sink_sent_total{sink=\"s\"}") == Some(5.0)).await;
     let exports = receiver.requests.lock().unwrap();
     for text in ["step orders", "step user", "the target responded with 500"] {
-        assert!(exports.iter().any(|export| export.body.contains(text)), "{text} is missing");
+        assert!(
+            exports.iter().any(|export| export.body.contains(text)),
+            "{text} is missing"
+        );
     }
     let requests = origin.requests.lock().unwrap();
-    assert_ne!(header(&requests[0].head, "traceparent"), header(&requests[1].head, "traceparent"));
+    assert_ne!(
+        header(&requests[0].head, "traceparent"),
+        header(&requests[1].head, "traceparent")
+    );
 }
 
 #[tokio::test]
@@ -141,7 +181,11 @@ async fn only_wanted_requests_are_sent_and_a_busy_sink_gets_them_later() {
     let origin = Origin::with_body("hello").await;
     let asked = AtomicUsize::new(0);
     let receiver = Origin::with_response(move |_| {
-        let status = if asked.fetch_add(1, Relaxed) == 0 { "503 Busy" } else { "200 OK" };
+        let status = if asked.fetch_add(1, Relaxed) == 0 {
+            "503 Busy"
+        } else {
+            "200 OK"
+        };
         format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n")
     })
     .await;
@@ -149,13 +193,22 @@ async fn only_wanted_requests_are_sent_and_a_busy_sink_gets_them_later() {
     let gateway = with_sink(&origin, receiver.address, &fields);
     let mut client = gateway.client().await;
     for path in ["/wanted", "/other", "/wanted"] {
-        client.write(format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+        client
+            .write(format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"))
+            .await;
         assert_eq!(client.response().await.body, "hello");
     }
     wait_until(|| gateway.metric("phalanx_sink_sent_total{sink=\"s\"}") == Some(2.0)).await;
-    assert_eq!(gateway.metric("phalanx_sink_failures_total{sink=\"s\"}"), Some(1.0));
+    assert_eq!(
+        gateway.metric("phalanx_sink_failures_total{sink=\"s\"}"),
+        Some(1.0)
+    );
     let got = receiver.last();
-    assert!(got.head.starts_with("POST /otlp/v1/logs ") && !got.body.contains("/other"), "{}", got.head);
+    assert!(
+        got.head.starts_with("POST /otlp/v1/logs ") && !got.body.contains("/other"),
+        "{}",
+        got.head
+    );
     // Without a sink for traces, the headers for traces stay unchanged.
     assert_eq!(header(&origin.last().head, "traceparent"), None);
 }
@@ -169,7 +222,11 @@ async fn refused_data_is_counted_and_not_sent_again() {
         false => ok("\x0a\x07\x08\x01\x12\x03old"),
     })
     .await;
-    let gateway = with_sink(&origin, receiver.address, &json!({"traces": {"percent": 100}, "logs": {}}));
+    let gateway = with_sink(
+        &origin,
+        receiver.address,
+        &json!({"traces": {"percent": 100}, "logs": {}}),
+    );
     get(&gateway, "/").await;
     wait_until(|| (state(&gateway).sent, state(&gateway).dropped) == (1, 2)).await;
     assert_eq!((receiver.count(), state(&gateway).failures), (2, 2));
@@ -177,17 +234,26 @@ async fn refused_data_is_counted_and_not_sent_again() {
 
 #[tokio::test]
 async fn data_for_syslog_does_not_count_as_sent_if_the_receiver_responds() {
-    let (origin, listener) =
-        (Origin::with_body("hello").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (origin, listener) = (
+        Origin::with_body("hello").await,
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let fields = json!({"type": "syslog", "path": "", "logs": {}});
     let gateway = with_sink(&origin, listener.local_addr().unwrap(), &fields);
     get(&gateway, "/").await;
     let (mut stream, _) = with_timeout(listener.accept()).await.unwrap();
     stream.read_to_end(&mut Vec::new()).await.unwrap();
-    stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        .await
+        .unwrap();
     drop(stream);
-    wait_until(|| state(&gateway).failure.is_some_and(|failure| failure.contains("no server for syslog")))
-        .await;
+    wait_until(|| {
+        state(&gateway)
+            .failure
+            .is_some_and(|failure| failure.contains("no server for syslog"))
+    })
+    .await;
     assert_eq!(state(&gateway).sent, 0);
 }
 
@@ -195,17 +261,35 @@ async fn data_for_syslog_does_not_count_as_sent_if_the_receiver_responds() {
 async fn a_syslog_server_gets_the_chosen_fields_of_all_requests() {
     let (origin, server) = (Origin::with_body("hello").await, Syslog::start().await);
     let logs = json!({"headers": ["User-Agent", "x-missing"], "omit": ["client"]});
-    let gateway = with_sink(&origin, server.address, &json!({"type": "syslog", "path": "", "logs": logs}));
+    let gateway = with_sink(
+        &origin,
+        server.address,
+        &json!({"type": "syslog", "path": "", "logs": logs}),
+    );
     let agent = "a\",\"route\":\"forged\u{2028}";
     let head = format!("GET /a?key=1 HTTP/1.1\r\nHost: a\r\nUser-Agent: {agent}\r\nUser-Agent: b");
-    gateway.send(format!("{head}\r\nConnection: close\r\n\r\n")).await;
+    gateway
+        .send(format!("{head}\r\nConnection: close\r\n\r\n"))
+        .await;
     gateway.send("GET / HTTP/1.1\r\nno header\r\n\r\n").await;
     wait_until(|| state(&gateway).sent == 2).await;
     let lines = server.messages();
-    assert_eq!((&lines[0]["path"], &lines[0]["route"]), (&json!("/a"), &json!("orders")));
-    assert_eq!(lines[0]["headers"], json!({"user-agent": format!("{agent}, b")}));
-    assert!(lines[0]["revision"] == 1 && lines[0].get("client").is_none(), "{lines:?}");
-    assert!(lines[1]["status"] == 400 && lines[1]["code"] == "invalid", "{lines:?}");
+    assert_eq!(
+        (&lines[0]["path"], &lines[0]["route"]),
+        (&json!("/a"), &json!("orders"))
+    );
+    assert_eq!(
+        lines[0]["headers"],
+        json!({"user-agent": format!("{agent}, b")})
+    );
+    assert!(
+        lines[0]["revision"] == 1 && lines[0].get("client").is_none(),
+        "{lines:?}"
+    );
+    assert!(
+        lines[1]["status"] == 400 && lines[1]["code"] == "invalid",
+        "{lines:?}"
+    );
 }
 
 #[tokio::test]
@@ -216,17 +300,27 @@ async fn a_receiver_that_never_reads_harms_neither_requests_nor_other_sinks() {
     let fields = json!({"type": "syslog", "path": "", "logs": {}, "buffer": "1MiB"});
     let gateway = with_sink(&origin, hanging.local_addr().unwrap(), &fields);
     let other = json!({"type": "syslog", "upstream": "healthy", "logs": {}});
-    gateway.put(&[(Kind::Upstream, "healthy", target(healthy.address)), (Kind::Sink, "t", other)]).await;
+    gateway
+        .put(&[
+            (Kind::Upstream, "healthy", target(healthy.address)),
+            (Kind::Sink, "t", other),
+        ])
+        .await;
     let (mut client, path) = (gateway.client().await, "a".repeat(2_000));
     for _ in 0..600 {
-        client.write(format!("GET /{path} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+        client
+            .write(format!("GET /{path} HTTP/1.1\r\nHost: a\r\n\r\n"))
+            .await;
         assert_eq!(client.response().await.body, "hello");
     }
     wait_until(|| gateway.metric("phalanx_sink_sent_total{sink=\"t\"}") == Some(600.0)).await;
     wait_until(|| gateway.metric("phalanx_sink_delay_seconds{sink=\"s\"}") > Some(0.0)).await;
     // 1 MiB has room for fewer than 500 of these lines.
     let SinkState { sent, dropped, .. } = state(&gateway);
-    assert!(sent == 0 && (100..600).contains(&dropped), "{sent} {dropped}");
+    assert!(
+        sent == 0 && (100..600).contains(&dropped),
+        "{sent} {dropped}"
+    );
 }
 
 #[tokio::test]
@@ -240,7 +334,11 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
         let dead = (Kind::Upstream, "dead", target(unused_address()));
         start(
             settings,
-            &[dead, (Kind::Upstream, "up", target(server.address)), (Kind::Sink, "s", sink(upstream))],
+            &[
+                dead,
+                (Kind::Upstream, "up", target(server.address)),
+                (Kind::Sink, "s", sink(upstream)),
+            ],
         )
     };
     let gateway = begin("dead");
@@ -258,12 +356,25 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
     let gateway = begin("up");
     get(&gateway, "/last").await;
     wait_until(|| state(&gateway).sent > 0).await;
-    let paths: Vec<Value> = server.messages().iter().map(|line| line["path"].clone()).collect();
-    assert!(paths == ["/before", "/after", "/last"] && spool.exists(), "{paths:?}");
+    let paths: Vec<Value> = server
+        .messages()
+        .iter()
+        .map(|line| line["path"].clone())
+        .collect();
+    assert!(
+        paths == ["/before", "/after", "/last"] && spool.exists(),
+        "{paths:?}"
+    );
     let mut config = Config::clone(&gateway.config.borrow());
-    let delete = Op::Delete { kind: Kind::Sink, name: "s".parse().unwrap() };
+    let delete = Op::Delete {
+        kind: Kind::Sink,
+        name: "s".parse().unwrap(),
+    };
     assert!(matches!(
-        config.apply(&Change { base: config.revision, ops: vec![delete] }),
+        config.apply(&Change {
+            base: config.revision,
+            ops: vec![delete]
+        }),
         Outcome::Applied(_)
     ));
     gateway.config.send_replace(Arc::new(config));
@@ -273,45 +384,79 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
 /// Returns an audit log with these records, of which the sink `s` has got `delivered`.
 fn audit_log(numbers: impl Iterator<Item = u64>, delivered: u64) -> AuditLog {
     let event = |number| json!({"number": number, "at_ms": 1, "author": "ana", "request": "", "tool": "api"});
-    let records =
-        numbers.map(|number: u64| Arc::new(serde_json::from_value::<Event>(event(number)).unwrap()));
-    AuditLog { records: records.collect(), delivered: [("s".parse().unwrap(), delivered)].into() }
+    let records = numbers
+        .map(|number: u64| Arc::new(serde_json::from_value::<Event>(event(number)).unwrap()));
+    AuditLog {
+        records: records.collect(),
+        delivered: [("s".parse().unwrap(), delivered)].into(),
+    }
 }
 
 fn audit_numbers(server: &Syslog) -> Vec<u64> {
-    server.messages().iter().map(|record| record["number"].as_u64().unwrap()).collect()
+    server
+        .messages()
+        .iter()
+        .map(|record| record["number"].as_u64().unwrap())
+        .collect()
 }
 
 #[tokio::test]
 async fn the_audit_log_continues_after_the_last_delivered_record_and_gaps_are_counted() {
     let (server, mut settings) = (Syslog::start().await, settings());
-    let (leader, delivered) =
-        (watch::Sender::new(audit_log(1..=330, 30)), settings.audit_delivered.subscribe());
+    let (leader, delivered) = (
+        watch::Sender::new(audit_log(1..=330, 30)),
+        settings.audit_delivered.subscribe(),
+    );
     settings.audit_log = leader.subscribe();
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true});
-    let gateway = start(settings, &[(Kind::Upstream, "up", target(server.address)), (Kind::Sink, "s", sink)]);
+    let gateway = start(
+        settings,
+        &[
+            (Kind::Upstream, "up", target(server.address)),
+            (Kind::Sink, "s", sink),
+        ],
+    );
     get(&gateway, "/not-logged").await;
     wait_until(|| state(&gateway).sent == 300).await;
     // The history keeps old records longer if their changes can be undone.
     let kept = || [335].into_iter().chain(341..=400);
     leader.send_replace(audit_log(kept(), 30));
     wait_until(|| delivered.borrow().values().eq([&400])).await;
-    assert_eq!(audit_numbers(&server), (31..=330).chain(kept()).collect::<Vec<u64>>());
+    assert_eq!(
+        audit_numbers(&server),
+        (31..=330).chain(kept()).collect::<Vec<u64>>()
+    );
     assert_eq!(state(&gateway).dropped, 9);
 }
 
 #[tokio::test]
 async fn only_audit_records_that_the_history_may_soon_drop_move_to_the_spool() {
-    let (server, mut settings, dir) = (Syslog::start().await, settings(), tempfile::tempdir().unwrap());
-    let (leader, delivered) =
-        (watch::Sender::new(audit_log(1..=5_010, 0)), settings.audit_delivered.subscribe());
+    let (server, mut settings, dir) = (
+        Syslog::start().await,
+        settings(),
+        tempfile::tempdir().unwrap(),
+    );
+    let (leader, delivered) = (
+        watch::Sender::new(audit_log(1..=5_010, 0)),
+        settings.audit_delivered.subscribe(),
+    );
     (settings.audit_log, settings.data) = (leader.subscribe(), Some(dir.path().to_owned()));
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true, "spool": "8MiB"});
-    let gateway =
-        start(settings, &[(Kind::Upstream, "up", target(unused_address())), (Kind::Sink, "s", sink)]);
+    let gateway = start(
+        settings,
+        &[
+            (Kind::Upstream, "up", target(unused_address())),
+            (Kind::Sink, "s", sink),
+        ],
+    );
     wait_until(|| delivered.borrow().values().eq([&10])).await;
-    assert!(state(&gateway).delay > Duration::from_secs(3_600), "records are as old as their events");
-    gateway.put(&[(Kind::Upstream, "up", target(server.address))]).await;
+    assert!(
+        state(&gateway).delay > Duration::from_secs(3_600),
+        "records are as old as their events"
+    );
+    gateway
+        .put(&[(Kind::Upstream, "up", target(server.address))])
+        .await;
     wait_until(|| state(&gateway).sent == 5_010).await;
     let mut numbers = audit_numbers(&server);
     numbers.sort_unstable();
@@ -327,15 +472,26 @@ async fn each_attempt_has_a_span_of_its_own() {
     })
     .await;
     let receiver = Origin::with_body("").await;
-    let gateway = with_sink(&origin, receiver.address, &json!({"traces": {"percent": 100}}));
+    let gateway = with_sink(
+        &origin,
+        receiver.address,
+        &json!({"traces": {"percent": 100}}),
+    );
     let mut upstream = target(origin.address);
     upstream["retry"] = json!({"on": ["5xx"]});
     gateway.put(&[(Kind::Upstream, "u", upstream)]).await;
     get(&gateway, "/").await;
     wait_until(|| state(&gateway).sent == 3).await;
     let body = receiver.last().body;
-    assert!(body.contains("http.request.resend_count") && body.contains("error.type\x12\x05\x0a\x03503"));
+    assert!(
+        body.contains("http.request.resend_count")
+            && body.contains("error.type\x12\x05\x0a\x03503")
+    );
     let requests = origin.requests.lock().unwrap();
-    let [first, second] = [0, 1].map(|at: usize| header(&requests[at].head, "traceparent").unwrap());
-    assert!(first[..35] == second[..35] && first != second, "{first} {second}");
+    let [first, second] =
+        [0, 1].map(|at: usize| header(&requests[at].head, "traceparent").unwrap());
+    assert!(
+        first[..35] == second[..35] && first != second,
+        "{first} {second}"
+    );
 }

@@ -21,7 +21,11 @@ async fn targets_can_send_first_and_half_closes_are_forwarded() {
         with_listener(|_| {}),
         &[
             (Kind::Upstream, "u", to(&[target.address])),
-            (Kind::TcpRoute, "r", json!({"listeners": ["one", "two"], "upstream": "u"})),
+            (
+                Kind::TcpRoute,
+                "r",
+                json!({"listeners": ["one", "two"], "upstream": "u"}),
+            ),
         ],
     );
     for listener in ["one", "two"] {
@@ -34,10 +38,17 @@ async fn targets_can_send_first_and_half_closes_are_forwarded() {
         assert_eq!(rest(&mut stream).await, (b"bye".to_vec(), true));
     }
     wait_until(|| gateway.ended_connections("closed") == 2.0).await;
-    assert_eq!(gateway.metric("phalanx_tcp_bytes_total{direction=\"out\"}"), Some(2.0 * (11 + 4 + 3) as f64));
+    assert_eq!(
+        gateway.metric("phalanx_tcp_bytes_total{direction=\"out\"}"),
+        Some(2.0 * (11 + 4 + 3) as f64)
+    );
     // The other way round: the target closes its side and can still receive.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    put(&gateway, &[(Kind::Upstream, "u", to(&[listener.local_addr().unwrap()]))]).await;
+    put(
+        &gateway,
+        &[(Kind::Upstream, "u", to(&[listener.local_addr().unwrap()]))],
+    )
+    .await;
     let mut client = open(gateway.tcp("one")).await;
     let (mut accepted, _) = with_timeout(listener.accept()).await.unwrap();
     accepted.write_all(b"all").await.unwrap();
@@ -55,7 +66,10 @@ async fn idle_connections_are_closed_if_configured() {
     let route = |idle: &str| json!({"listeners": ["one"], "upstream": "u", "idle_timeout": idle});
     let gateway = start(
         with_listener(|_| {}),
-        &[(Kind::Upstream, "u", to(&[target.address])), (Kind::TcpRoute, "r", route("200ms"))],
+        &[
+            (Kind::Upstream, "u", to(&[target.address])),
+            (Kind::TcpRoute, "r", route("200ms")),
+        ],
     );
     rest(&mut open(gateway.tcp("one")).await).await;
     wait_until(|| gateway.ended_connections("idle") == 1.0).await;
@@ -77,20 +91,28 @@ async fn resets_are_forwarded_as_resets() {
         with_listener(|_| {}),
         &[
             (Kind::Upstream, "u", to(&[listener.local_addr().unwrap()])),
-            (Kind::TcpRoute, "r", json!({"listeners": ["one"], "upstream": "u"})),
+            (
+                Kind::TcpRoute,
+                "r",
+                json!({"listeners": ["one"], "upstream": "u"}),
+            ),
         ],
     );
     let mut client = open(gateway.tcp("one")).await;
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
     target.write_all(b"half of").await.unwrap();
     exact(&mut client, "half of").await;
-    socket2::SockRef::from(&target).set_linger(Some(Duration::ZERO)).unwrap();
+    socket2::SockRef::from(&target)
+        .set_linger(Some(Duration::ZERO))
+        .unwrap();
     drop(target);
     assert_eq!(rest(&mut client).await, (Vec::new(), false));
     wait_until(|| gateway.ended_connections("target_reset") == 1.0).await;
     let client = open(gateway.tcp("one")).await;
     let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
-    socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+    socket2::SockRef::from(&client)
+        .set_linger(Some(Duration::ZERO))
+        .unwrap();
     drop(client);
     assert_eq!(rest(&mut target).await, (Vec::new(), false));
     wait_until(|| gateway.ended_connections("client_reset") == 1.0).await;
@@ -104,17 +126,27 @@ async fn a_slow_receiver_slows_down_the_sender_without_data_loss() {
         with_listener(|_| {}),
         &[
             (Kind::Upstream, "u", to(&[listener.local_addr().unwrap()])),
-            (Kind::TcpRoute, "r", json!({"listeners": ["one"], "upstream": "u"})),
+            (
+                Kind::TcpRoute,
+                "r",
+                json!({"listeners": ["one"], "upstream": "u"}),
+            ),
         ],
     );
     for client_sends in [true, false] {
         let client = open(gateway.tcp("one")).await;
         let (target, _) = with_timeout(listener.accept()).await.unwrap();
-        let (mut from, mut to) = if client_sends { (client, target) } else { (target, client) };
+        let (mut from, mut to) = if client_sends {
+            (client, target)
+        } else {
+            (target, client)
+        };
         // The sender writes until all buffers are full: sockets hold some megabytes, and the
         // gateway very little.
         let mut sent = 0;
-        while let Ok(written) = tokio::time::timeout(Duration::from_millis(500), from.write(&PIECE)).await {
+        while let Ok(written) =
+            tokio::time::timeout(Duration::from_millis(500), from.write(&PIECE)).await
+        {
             sent += written.unwrap();
             assert!(sent < 64 << 20, "there is no end to it");
         }
@@ -134,20 +166,32 @@ async fn a_slow_receiver_slows_down_the_sender_without_data_loss() {
 
 #[tokio::test]
 async fn connections_survive_the_deletion_of_their_route_and_upstream() {
-    let (old, new) = (Target::start("old", true).await, Target::start("new", true).await);
+    let (old, new) = (
+        Target::start("old", true).await,
+        Target::start("new", true).await,
+    );
     let route = json!({"listeners": ["one"], "upstream": "u"});
     let gateway = start(
         with_listener(|_| {}),
-        &[(Kind::Upstream, "u", to(&[old.address])), (Kind::TcpRoute, "r", route)],
+        &[
+            (Kind::Upstream, "u", to(&[old.address])),
+            (Kind::TcpRoute, "r", route),
+        ],
     );
     let mut kept = open(gateway.tcp("one")).await;
     exact(&mut kept, "old").await;
     put(&gateway, &[(Kind::Upstream, "u", to(&[new.address]))]).await;
     exact(&mut open(gateway.tcp("one")).await, "new").await;
     let mut config = gateway.config.borrow().as_ref().clone();
-    let gone = |kind, name: &str| Op::Delete { kind, name: Name::new(name).unwrap() };
+    let gone = |kind, name: &str| Op::Delete {
+        kind,
+        name: Name::new(name).unwrap(),
+    };
     let ops = vec![gone(Kind::TcpRoute, "r"), gone(Kind::Upstream, "u")];
-    config.apply(&Change { base: config.revision, ops });
+    config.apply(&Change {
+        base: config.revision,
+        ops,
+    });
     install(&gateway, config).await;
     assert_eq!(rest(&mut open(gateway.tcp("one")).await).await.0, b"");
     kept.write_all(b"still here").await.unwrap();
@@ -169,7 +213,11 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
         settings,
         &[
             (Kind::Upstream, "u", to(&[target.address])),
-            (Kind::TcpRoute, "r", json!({"listeners": ["one"], "upstream": "u"})),
+            (
+                Kind::TcpRoute,
+                "r",
+                json!({"listeners": ["one"], "upstream": "u"}),
+            ),
         ],
     );
     let address = gateway.tcp("one");
@@ -184,11 +232,23 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
     }
     ending.shutdown().await.unwrap();
     assert_eq!(rest(&mut ending).await, (b"bye".to_vec(), true));
-    assert_eq!(rest(&mut staying).await, (Vec::new(), false), "it has not ended, it was cut");
+    assert_eq!(
+        rest(&mut staying).await,
+        (Vec::new(), false),
+        "it has not ended, it was cut"
+    );
     with_timeout(draining).await.unwrap();
     let lines = std::fs::read_to_string(log).unwrap();
-    let lines: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let ends = lines.iter().map(|line| (line["end"].as_str().unwrap(), line["bytes_out"].as_u64().unwrap()));
+    let lines: Vec<Value> = lines
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let ends = lines.iter().map(|line| {
+        (
+            line["end"].as_str().unwrap(),
+            line["bytes_out"].as_u64().unwrap(),
+        )
+    });
     assert!(ends.clone().any(|end| end == ("closed", 7)), "{lines:?}");
     assert!(ends.clone().any(|end| end == ("cut", 4)), "{lines:?}");
     assert_eq!(lines[0]["tcp_route"], "r");

@@ -32,7 +32,10 @@ fn credential(seed: u8) -> String {
 }
 
 fn key(seed: u8, consumer: &str) -> Value {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &PEPPER), credential(seed).as_bytes());
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, &PEPPER),
+        credential(seed).as_bytes(),
+    );
     json!({"consumer": consumer, "digest": hex(tag.as_ref()), "hint": "abcd", "issued_at_s": 1})
 }
 
@@ -44,7 +47,11 @@ fn signing_key(used_from_s: u64) -> Value {
 
 async fn gateway(target: &Origin) -> TestGateway {
     let objects = [
-        (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": target.address.to_string()}]}),
+        ),
         (
             Kind::Group,
             "gold",
@@ -68,7 +75,11 @@ async fn gateway(target: &Origin) -> TestGateway {
             }),
         ),
         (Kind::RotatingKey, "r1", signing_key(1)),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["machines"]})),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["machines"]}),
+        ),
     ];
     let gateway = start(settings(), &objects);
     let mut config = Config::clone(&gateway.config.borrow());
@@ -81,7 +92,10 @@ async fn gateway(target: &Origin) -> TestGateway {
 /// Asks for a token, and returns the status and the document.
 async fn ask(gateway: &TestGateway, credentials: Option<(&str, &str)>, form: &str) -> (u16, Value) {
     let credentials = credentials.map(|(client, secret)| {
-        format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{client}:{secret}")))
+        format!(
+            "Authorization: Basic {}\r\n",
+            STANDARD.encode(format!("{client}:{secret}"))
+        )
     });
     let mut client = gateway.client().await;
     let request = format!(
@@ -92,13 +106,20 @@ async fn ask(gateway: &TestGateway, credentials: Option<(&str, &str)>, form: &st
     client.write(request).await;
     let response = client.response().await;
     assert_eq!(header(&response.head, "cache-control"), Some("no-store"));
-    (response.status, serde_json::from_str(&response.body).unwrap())
+    (
+        response.status,
+        serde_json::from_str(&response.body).unwrap(),
+    )
 }
 
 async fn use_token(gateway: &TestGateway, token: &Value) -> u16 {
     let token = token.as_str().unwrap();
     let mut client = gateway.client().await;
-    client.write(format!("GET /a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n")).await;
+    client
+        .write(format!(
+            "GET /a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n"
+        ))
+        .await;
     client.response().await.status
 }
 
@@ -109,14 +130,23 @@ async fn an_api_key_buys_a_token_that_ends_with_the_key() {
     let target = Origin::with_body("hello").await;
     let gateway = gateway(&target).await;
     let (status, granted) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
-    assert_eq!((status, &granted["expires_in"], &granted["scope"]), (200, &json!(900), &json!("read")));
+    assert_eq!(
+        (status, &granted["expires_in"], &granted["scope"]),
+        (200, &json!(900), &json!("read"))
+    );
     assert_eq!(use_token(&gateway, &granted["access_token"]).await, 200);
     assert_eq!(header(&target.last().head, "x-consumer"), Some("acme"));
 
     // Credentials in the form, and other terms for a group.
-    let form = format!("{GRANT}&client_id=rich&client_secret={}&scope=write", credential(2));
+    let form = format!(
+        "{GRANT}&client_id=rich&client_secret={}&scope=write",
+        credential(2)
+    );
     let (_, of_rich) = ask(&gateway, None, &form).await;
-    assert_eq!((&of_rich["expires_in"], &of_rich["scope"]), (&json!(3600), &json!("write")));
+    assert_eq!(
+        (&of_rich["expires_in"], &of_rich["scope"]),
+        (&json!(3600), &json!("write"))
+    );
 
     let mut config = Config::clone(&gateway.config.borrow());
     config.remove(Kind::Key, &Name::new("k1").unwrap());
@@ -149,7 +179,11 @@ async fn a_replaced_signing_key_ends_the_tokens_that_it_has_signed() {
     let gateway = gateway(&target).await;
     let (_, old) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
     // A key that is only announced is not used yet.
-    put(&gateway, &[(Kind::RotatingKey, "r2", signing_key(u64::MAX))]).await;
+    put(
+        &gateway,
+        &[(Kind::RotatingKey, "r2", signing_key(u64::MAX))],
+    )
+    .await;
     assert_eq!(use_token(&gateway, &old["access_token"]).await, 200);
     put(&gateway, &[(Kind::RotatingKey, "r1", signing_key(1))]).await;
     assert_eq!(use_token(&gateway, &old["access_token"]).await, 401);
@@ -161,11 +195,21 @@ async fn a_replaced_signing_key_ends_the_tokens_that_it_has_signed() {
 async fn a_token_that_does_not_name_its_signing_key_is_refused() {
     let target = Origin::with_body("hello").await;
     let gateway = gateway(&target).await;
-    let pkcs8 = gateway.config.borrow().rotating_keys.get("r1").unwrap().spec.bytes().unwrap();
+    let pkcs8 = gateway
+        .config
+        .borrow()
+        .rotating_keys
+        .get("r1")
+        .unwrap()
+        .spec
+        .bytes()
+        .unwrap();
     let stolen = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8).unwrap();
-    let claims =
-        json!({"iss": "https://api.example/.auth/tokens", "aud": "shop", "sub": "acme", "exp": u32::MAX});
-    for (head, status) in [(json!({"alg": "ES256", "kid": "r1"}), 200), (json!({"alg": "ES256"}), 401)] {
+    let claims = json!({"iss": "https://api.example/.auth/tokens", "aud": "shop", "sub": "acme", "exp": u32::MAX});
+    for (head, status) in [
+        (json!({"alg": "ES256", "kid": "r1"}), 200),
+        (json!({"alg": "ES256"}), 401),
+    ] {
         let token = crate::jwt::sign_with_head(&stolen, &head, &claims);
         assert_eq!(use_token(&gateway, &token.into()).await, status, "{head}");
     }
@@ -181,13 +225,37 @@ async fn a_request_for_a_token_with_mistakes_gets_an_error_of_oauth() {
         (Some(("acme", "guess")), GRANT, 401, "invalid_client"),
         (Some(("acme", &*other)), GRANT, 401, "invalid_client"),
         (Some(("acme", &*own)), "", 400, "invalid_request"),
-        (Some(("acme", &*own)), "grant_type=client_credentials&client_secret=x", 400, "invalid_request"),
-        (Some(("acme", &*own)), "grant_type=password", 400, "unsupported_grant_type"),
-        (Some(("acme", &*own)), "grant_type=client_credentials&scope=read+write", 400, "invalid_scope"),
-        (Some(("acme", &*own)), &"a".repeat(9_000), 400, "invalid_request"),
+        (
+            Some(("acme", &*own)),
+            "grant_type=client_credentials&client_secret=x",
+            400,
+            "invalid_request",
+        ),
+        (
+            Some(("acme", &*own)),
+            "grant_type=password",
+            400,
+            "unsupported_grant_type",
+        ),
+        (
+            Some(("acme", &*own)),
+            "grant_type=client_credentials&scope=read+write",
+            400,
+            "invalid_scope",
+        ),
+        (
+            Some(("acme", &*own)),
+            &"a".repeat(9_000),
+            400,
+            "invalid_request",
+        ),
     ] {
         let (got, document) = ask(&gateway, credentials, form).await;
-        assert_eq!((got, document["error"].as_str()), (status, Some(error)), "{credentials:?} {form}");
+        assert_eq!(
+            (got, document["error"].as_str()),
+            (status, Some(error)),
+            "{credentials:?} {form}"
+        );
     }
     assert_eq!(target.count(), 0);
 }
@@ -198,7 +266,9 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
     let gateway = gateway(&target).await;
     let get = async |host: &str, path: &str| {
         let mut client = gateway.client().await;
-        client.write(format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n")).await;
+        client
+            .write(format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n"))
+            .await;
         client.response().await
     };
     for path in [
@@ -207,9 +277,13 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
     ] {
         let document: Value = serde_json::from_str(&get("api.example", path).await.body).unwrap();
         assert_eq!(document["issuer"], "https://api.example/.auth/tokens");
-        assert_eq!(document["jwks_uri"], "https://api.example/.auth/tokens/keys");
+        assert_eq!(
+            document["jwks_uri"],
+            "https://api.example/.auth/tokens/keys"
+        );
     }
-    let keys: Value = serde_json::from_str(&get("api.example", "/.auth/tokens/keys").await.body).unwrap();
+    let keys: Value =
+        serde_json::from_str(&get("api.example", "/.auth/tokens/keys").await.body).unwrap();
     assert_eq!(keys["keys"][0]["kid"], "r1");
     assert!(keys["keys"][0].get("d").is_none());
 
@@ -219,7 +293,10 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
     assert_eq!(header(&refused.head, "www-authenticate"), Some(challenge));
     let metadata = get("api.example", "/.well-known/oauth-protected-resource/mcp").await;
     let metadata: Value = serde_json::from_str(&metadata.body).unwrap();
-    assert_eq!(metadata["authorization_servers"][0], "https://api.example/.auth/tokens");
+    assert_eq!(
+        metadata["authorization_servers"][0],
+        "https://api.example/.auth/tokens"
+    );
     assert_eq!(metadata["scopes_supported"], json!(["read"]));
     // Mistyped requests with credentials must not reach a target.
     assert_eq!(get("api.example", "/.auth/tokens/token/").await.status, 404);
@@ -248,12 +325,21 @@ pub(crate) async fn endless_target(answer: &'static str) -> SocketAddr {
 #[tokio::test]
 async fn open_streams_end_when_their_caller_loses_the_access() {
     let events = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
-    let tunnel = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: chat\r\n\r\nhello";
+    let tunnel =
+        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: chat\r\n\r\nhello";
     for answer in [events, tunnel] {
         let other = Origin::with_body("hello").await;
         let gateway = gateway(&other).await;
         let address = endless_target(answer).await.to_string();
-        put(&gateway, &[(Kind::Upstream, "u", json!({"targets": [{"address": address}]}))]).await;
+        put(
+            &gateway,
+            &[(
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": address}]}),
+            )],
+        )
+        .await;
         let (_, acme) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
         let (_, rich) = ask(&gateway, Some(("rich", &credential(2))), GRANT).await;
         let mut clients = Vec::new();
@@ -283,10 +369,17 @@ async fn open_streams_end_when_their_caller_loses_the_access() {
         let read = clients[1].0.get_ref().try_read(&mut [0]);
         assert_eq!(read.unwrap_err().kind(), ErrorKind::WouldBlock);
         // As `gwctl issuer rotate --now` does.
-        let mut config = with(&gateway.config.borrow().clone(), &[(Kind::RotatingKey, "r2", signing_key(1))]);
+        let mut config = with(
+            &gateway.config.borrow().clone(),
+            &[(Kind::RotatingKey, "r2", signing_key(1))],
+        );
         config.remove(Kind::RotatingKey, &Name::new("r1").unwrap());
         install(&gateway, config).await;
-        assert_eq!(clients[1].rest().await, "", "the stream ends with the key that has signed its token");
+        assert_eq!(
+            clients[1].rest().await,
+            "",
+            "the stream ends with the key that has signed its token"
+        );
     }
 }
 
@@ -301,7 +394,11 @@ async fn an_upload_ends_when_its_caller_loses_the_access() {
     let token = granted["access_token"].as_str().unwrap();
     let mut client = gateway.client().await;
     let head = format!("POST /a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n");
-    client.write(format!("{head}Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n")).await;
+    client
+        .write(format!(
+            "{head}Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
+        ))
+        .await;
     let (mut target, _) = listener.accept().await.unwrap();
     target.read_u8().await.unwrap();
     let mut config = Config::clone(&gateway.config.borrow());
@@ -311,7 +408,10 @@ async fn an_upload_ends_when_its_caller_loses_the_access() {
     assert_eq!(client.response().await.status, 403);
     let mut received = String::new();
     target.read_to_string(&mut received).await.unwrap();
-    assert!(!received.ends_with("0\r\n\r\n"), "the target must not take the upload for complete");
+    assert!(
+        !received.ends_with("0\r\n\r\n"),
+        "the target must not take the upload for complete"
+    );
 }
 
 /// Such a config passes no check of the cluster. It can come from a node with a newer version.
@@ -320,12 +420,17 @@ async fn revoked_keys_are_refused_although_the_rest_of_the_config_can_not_be_ins
     let target = Origin::with_body("hello").await;
     let gateway = gateway(&target).await;
     let (_, acme) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
-    let mut config =
-        with(&gateway.config.borrow().clone(), &[(Kind::Policy, "new", json!({"type": "unknown"}))]);
+    let mut config = with(
+        &gateway.config.borrow().clone(),
+        &[(Kind::Policy, "new", json!({"type": "unknown"}))],
+    );
     config.remove(Kind::Key, &Name::new("k1").unwrap());
     gateway.config.send_replace(Arc::new(config));
     let mut installed = gateway.inner.installed();
-    installed.wait_for(|installed| installed.error.is_some()).await.unwrap();
+    installed
+        .wait_for(|installed| installed.error.is_some())
+        .await
+        .unwrap();
     while use_token(&gateway, &acme["access_token"]).await != 401 {}
     let (_, rich) = ask(&gateway, Some(("rich", &credential(2))), GRANT).await;
     assert_eq!(use_token(&gateway, &rich["access_token"]).await, 200);

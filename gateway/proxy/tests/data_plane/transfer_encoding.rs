@@ -27,10 +27,27 @@ fn disguises() -> Vec<Vec<u8>> {
             if places.count_ones() > 2 && places != 31 {
                 continue;
             }
-            let at = |place: u8| if places & 1 << place == 0 { &b""[..] } else { one };
+            let at = |place: u8| {
+                if places & 1 << place == 0 {
+                    &b""[..]
+                } else {
+                    one
+                }
+            };
             let (before, within, colon, space, end) = (at(0), at(1), at(2), at(3), at(4));
             all.push(
-                [before, b"Transfer", within, b"-Encoding", colon, b":", space, b"chunked", end].concat(),
+                [
+                    before,
+                    b"Transfer",
+                    within,
+                    b"-Encoding",
+                    colon,
+                    b":",
+                    space,
+                    b"chunked",
+                    end,
+                ]
+                .concat(),
             );
         }
         all.push([b"X: y", one, one, NAME.as_bytes(), b": chunked"].concat());
@@ -105,9 +122,17 @@ fn disguises() -> Vec<Vec<u8>> {
     ];
     for separator in [":", ": ", " :", "\t:", ":\t", "::", "=", " "] {
         for name in names {
-            all.extend(values[..3].iter().map(|value| format!("{name}{separator}{value}").into_bytes()));
+            all.extend(
+                values[..3]
+                    .iter()
+                    .map(|value| format!("{name}{separator}{value}").into_bytes()),
+            );
         }
-        all.extend(values.iter().map(|value| format!("{NAME}{separator}{value}").into_bytes()));
+        all.extend(
+            values
+                .iter()
+                .map(|value| format!("{NAME}{separator}{value}").into_bytes()),
+        );
     }
     all.sort();
     all.dedup();
@@ -122,20 +147,34 @@ async fn targets_never_get_a_disguised_transfer_encoding() {
     assert!(disguises.len() > 1_768, "{}", disguises.len());
     for line in &disguises {
         let shown = String::from_utf8_lossy(line);
-        for order in [[&line[..], b"Content-Length: 5"], [b"Content-Length: 5", &line[..]]] {
-            let request =
-                [b"POST /first HTTP/1.1\r\nHost: a\r\n", &order.join(&b"\r\n"[..])[..], b"\r\n\r\n"].concat();
+        for order in [
+            [&line[..], b"Content-Length: 5"],
+            [b"Content-Length: 5", &line[..]],
+        ] {
+            let request = [
+                b"POST /first HTTP/1.1\r\nHost: a\r\n",
+                &order.join(&b"\r\n"[..])[..],
+                b"\r\n\r\n",
+            ]
+            .concat();
             let mut client = gateway.client().await;
             client.write([&request[..], b"0\r\n\r\n"].concat()).await;
             let response = client.head().await;
             let seen = target.take();
             for seen in &seen {
                 assert_eq!(seen.fault(), None, "{shown:?}: {seen:?}");
-                assert_eq!(seen.values("transfer-encoding"), [] as [String; 0], "{shown:?}: {seen:?}");
+                assert_eq!(
+                    seen.values("transfer-encoding"),
+                    [] as [String; 0],
+                    "{shown:?}: {seen:?}"
+                );
             }
             match status(&response) {
                 "200" => {
-                    let lines: Vec<_> = seen.iter().map(|seen| (seen.line(), seen.body.clone())).collect();
+                    let lines: Vec<_> = seen
+                        .iter()
+                        .map(|seen| (seen.line(), seen.body.clone()))
+                        .collect();
                     // The target only receives a header with another meaning, and the body that
                     // Content-Length defines.
                     assert_eq!(
@@ -156,28 +195,48 @@ async fn clients_never_get_a_disguised_transfer_encoding() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let health = json!({"passive": {"failures": 1_000_000}});
-    let gateway =
-        start_with_upstream(settings(), json!({"targets": [{"address": address}], "health": health}));
+    let gateway = start_with_upstream(
+        settings(),
+        json!({"targets": [{"address": address}], "health": health}),
+    );
     for line in &disguises() {
         let shown = String::from_utf8_lossy(line);
-        for order in [[&line[..], b"Content-Length: 5"], [b"Content-Length: 5", &line[..]]] {
+        for order in [
+            [&line[..], b"Content-Length: 5"],
+            [b"Content-Length: 5", &line[..]],
+        ] {
             let mut client = gateway.client().await;
             client
-                .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+                .write(
+                    "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
+                )
                 .await;
-            let mut target = Client(BufReader::new(with_timeout(listener.accept()).await.unwrap().0));
+            let mut target = Client(BufReader::new(
+                with_timeout(listener.accept()).await.unwrap().0,
+            ));
             target.head().await;
             let lines = order.join(&b"\r\n"[..]);
-            let response =
-                [b"HTTP/1.1 200 OK\r\nConnection: close\r\n", &lines[..], b"\r\n\r\n0\r\n\r\n"].concat();
+            let response = [
+                b"HTTP/1.1 200 OK\r\nConnection: close\r\n",
+                &lines[..],
+                b"\r\n\r\n0\r\n\r\n",
+            ]
+            .concat();
             // The gateway may close the connection before everything is sent.
             let _ = target.0.get_mut().write_all(&response).await;
             drop(target);
             let got = client.rest_bytes().await;
             let end = got.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4;
-            let seen = RecordedRequest { head: got[..end].to_vec(), body: got[end..].to_vec() };
+            let seen = RecordedRequest {
+                head: got[..end].to_vec(),
+                body: got[end..].to_vec(),
+            };
             assert_eq!(seen.fault(), None, "{shown:?}: {seen:?}");
-            assert_eq!(seen.values("transfer-encoding"), [] as [String; 0], "{shown:?}: {seen:?}");
+            assert_eq!(
+                seen.values("transfer-encoding"),
+                [] as [String; 0],
+                "{shown:?}: {seen:?}"
+            );
             match status(&seen.line()) {
                 "200" => assert_eq!(seen.body, b"0\r\n\r\n", "{shown:?}"),
                 "502" => {}

@@ -46,25 +46,57 @@ async fn the_certificate_of_a_target_is_verified() {
     let right = json!({"ca": ca.pem, "sni": "orders.internal"});
     let gateway = start_with_upstream(settings(), upstream(origin.address, right.clone()));
     assert_eq!(status(&gateway).await, 200);
-    assert_eq!(origin.tls_connections()[0].sni.as_deref(), Some("orders.internal"));
-    assert_eq!(origin.tls_connections()[0].alpn.as_deref(), Some("http/1.1"));
+    assert_eq!(
+        origin.tls_connections()[0].sni.as_deref(),
+        Some("orders.internal")
+    );
+    assert_eq!(
+        origin.tls_connections()[0].alpn.as_deref(),
+        Some("http/1.1")
+    );
 
     // The existing connection belongs to the old CA and must not be reused.
-    change(&gateway, upstream(origin.address, json!({"ca": Ca::new().pem, "sni": "orders.internal"}))).await;
+    change(
+        &gateway,
+        upstream(
+            origin.address,
+            json!({"ca": Ca::new().pem, "sni": "orders.internal"}),
+        ),
+    )
+    .await;
     assert_eq!(status(&gateway).await, 502, "signed by another");
-    change(&gateway, upstream(origin.address, json!({"ca": ca.pem, "sni": "other.internal"}))).await;
+    change(
+        &gateway,
+        upstream(
+            origin.address,
+            json!({"ca": ca.pem, "sni": "other.internal"}),
+        ),
+    )
+    .await;
     assert_eq!(status(&gateway).await, 502, "for another name");
     change(&gateway, upstream(origin.address, json!({"ca": ca.pem}))).await;
     assert_eq!(status(&gateway).await, 502, "not for its address");
     assert!(gateway.metric(&format!("{FAILURES}{{reason=\"target_certificate\"}}")) >= Some(3.0));
 
     let named = json!({"ca": ca.pem, "name": "orders.internal"});
-    for good in [right, named, json!({"verify": false}), json!({"verify": false, "sni": "other.internal"})] {
+    for good in [
+        right,
+        named,
+        json!({"verify": false}),
+        json!({"verify": false, "sni": "other.internal"}),
+    ] {
         change(&gateway, upstream(origin.address, good.clone())).await;
         assert_eq!(status(&gateway).await, 200, "{good}");
     }
-    let names: Vec<_> = origin.tls_connections().into_iter().map(|seen| seen.sni).collect();
-    assert_eq!(names[names.len() - 3..], [None, None, Some("other.internal".to_owned())]);
+    let names: Vec<_> = origin
+        .tls_connections()
+        .into_iter()
+        .map(|seen| seen.sni)
+        .collect();
+    assert_eq!(
+        names[names.len() - 3..],
+        [None, None, Some("other.internal".to_owned())]
+    );
 }
 
 #[tokio::test]
@@ -105,10 +137,16 @@ async fn connections_are_only_reused_for_the_same_server_name() {
         ("orders.internal:80", 200),
         ("other.internal", 502),
     ] {
-        client.write(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n")).await;
+        client
+            .write(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"))
+            .await;
         assert_eq!(client.response().await.status, want, "{host}");
     }
-    let names: Vec<_> = origin.tls_connections().into_iter().filter_map(|seen| seen.sni).collect();
+    let names: Vec<_> = origin
+        .tls_connections()
+        .into_iter()
+        .filter_map(|seen| seen.sni)
+        .collect();
     assert_eq!(names, ["shop.example", "orders.internal"]);
 }
 
@@ -118,16 +156,22 @@ async fn connections_to_targets_resume_tls_sessions() {
     let origin = origin(&ca).await;
     let gateway = start_with_upstream(
         settings(),
-        upstream(origin.address, json!({"ca": ca.pem, "sni": "orders.internal"})),
+        upstream(
+            origin.address,
+            json!({"ca": ca.pem, "sni": "orders.internal"}),
+        ),
     );
     let mut first = gateway.client().await;
-    first.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n").await;
+    first
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n")
+        .await;
     // This request occupies the first connection. Session tickets only arrive with its response.
     wait_until(|| origin.tls_connections().len() == 1).await;
     first.write("x").await;
     assert_eq!(first.response().await.status, 200);
     let mut held = gateway.client().await;
-    held.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n").await;
+    held.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n")
+        .await;
     assert_eq!(status(&gateway).await, 200);
     assert!(origin.tls_connections().last().unwrap().resumed);
 }
@@ -140,14 +184,20 @@ async fn a_tls_handshake_with_a_target_can_time_out() {
     spec["retry"] = json!({"attempts": 0});
     let gateway = start_with_upstream(settings(), spec);
     assert_eq!(status(&gateway).await, 502);
-    assert_eq!(gateway.metric(&format!("{FAILURES}{{reason=\"connect_timeout\"}}")), Some(1.0));
+    assert_eq!(
+        gateway.metric(&format!("{FAILURES}{{reason=\"connect_timeout\"}}")),
+        Some(1.0)
+    );
 }
 
 /// Starts a target that records the PROXY header of each connection, and then responds to requests.
-async fn target_with_proxy_protocol() -> (std::net::SocketAddr, Arc<std::sync::Mutex<Vec<Vec<u8>>>>) {
+async fn target_with_proxy_protocol() -> (std::net::SocketAddr, Arc<std::sync::Mutex<Vec<Vec<u8>>>>)
+{
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, proxy_headers) =
-        (listener.local_addr().unwrap(), Arc::<std::sync::Mutex<Vec<Vec<u8>>>>::default());
+    let (address, proxy_headers) = (
+        listener.local_addr().unwrap(),
+        Arc::<std::sync::Mutex<Vec<Vec<u8>>>>::default(),
+    );
     let recording = proxy_headers.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -177,8 +227,15 @@ async fn targets_can_get_a_proxy_header() {
     let gateway = start_with_upstream(settings(), spec);
     let (mut first, mut second) = (gateway.client().await, gateway.client().await);
     let header = |client: &crate::support::Client| {
-        let (from, to) = (client.0.get_ref().local_addr().unwrap(), client.0.get_ref().peer_addr().unwrap());
-        format!("PROXY TCP4 127.0.0.1 127.0.0.1 {} {}\r\n", from.port(), to.port())
+        let (from, to) = (
+            client.0.get_ref().local_addr().unwrap(),
+            client.0.get_ref().peer_addr().unwrap(),
+        );
+        format!(
+            "PROXY TCP4 127.0.0.1 127.0.0.1 {} {}\r\n",
+            from.port(),
+            to.port()
+        )
     };
     let want = [header(&first), header(&second)];
     for _ in 0..2 {
@@ -187,16 +244,30 @@ async fn targets_can_get_a_proxy_header() {
             assert_eq!(client.response().await.status, 200);
         }
     }
-    let seen: Vec<_> =
-        proxy_headers.lock().unwrap().iter().map(|head| String::from_utf8_lossy(head).into_owned()).collect();
-    assert_eq!(seen, want, "one connection for each of the clients', used again for the same");
+    let seen: Vec<_> = proxy_headers
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|head| String::from_utf8_lossy(head).into_owned())
+        .collect();
+    assert_eq!(
+        seen, want,
+        "one connection for each of the clients', used again for the same"
+    );
 
-    change(&gateway, json!({"targets": [{"address": address.to_string()}], "proxy_protocol": "v2"})).await;
+    change(
+        &gateway,
+        json!({"targets": [{"address": address.to_string()}], "proxy_protocol": "v2"}),
+    )
+    .await;
     first.write(GET).await;
     assert_eq!(first.response().await.status, 200);
     let head = proxy_headers.lock().unwrap().last().unwrap().clone();
     assert_eq!(head[..16], *b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c");
-    assert_eq!(head[24..26], first.0.get_ref().local_addr().unwrap().port().to_be_bytes());
+    assert_eq!(
+        head[24..26],
+        first.0.get_ref().local_addr().unwrap().port().to_be_bytes()
+    );
 }
 
 #[tokio::test]
@@ -213,7 +284,8 @@ async fn targets_can_request_a_client_certificate() {
         wait_until(|| gateway.inner.installed().borrow().revision == revision).await;
     };
     let route = (Kind::Route, "r", json!({"upstream": "u"}));
-    let gateway = crate::support::start(settings(), &[upstream(&spec), certificate(&clients), route]);
+    let gateway =
+        crate::support::start(settings(), &[upstream(&spec), certificate(&clients), route]);
     assert_eq!(status(&gateway).await, 200);
     // A changed certificate applies to all new requests, so connections with the old one are not
     // reused.

@@ -18,7 +18,11 @@ fn behind_proxies(origin: &Origin, policy: Value) -> TestGateway {
     let objects = [
         (Kind::Upstream, "u", upstream),
         (Kind::Policy, "p", policy),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["p"]}),
+        ),
     ];
     start(settings, &objects)
 }
@@ -27,17 +31,29 @@ fn behind_proxies(origin: &Origin, policy: Value) -> TestGateway {
 async fn ask(gateway: &TestGateway, from: &str, headers: &str) -> String {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
-    let stream = with_timeout(socket.connect(gateway.inner.address())).await.unwrap();
+    let stream = with_timeout(socket.connect(gateway.inner.address()))
+        .await
+        .unwrap();
     let mut client = Client(BufReader::new(stream));
-    client.write(format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n")).await;
+    client
+        .write(format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"
+        ))
+        .await;
     client.rest().await
 }
 
 #[tokio::test]
 async fn ip_rules_apply_to_every_form_of_an_address() {
     let origin = Origin::with_body("").await;
-    let allowing = behind_proxies(&origin, json!({"type": "ip", "allow": ["203.0.113.7", "2001:db8::7"]}));
-    let denying = behind_proxies(&origin, json!({"type": "ip", "deny": ["203.0.113.7", "2001:db8::7"]}));
+    let allowing = behind_proxies(
+        &origin,
+        json!({"type": "ip", "allow": ["203.0.113.7", "2001:db8::7"]}),
+    );
+    let denying = behind_proxies(
+        &origin,
+        json!({"type": "ip", "deny": ["203.0.113.7", "2001:db8::7"]}),
+    );
     for (forwarded_for, is_client) in [
         ("203.0.113.7", true),
         ("203.0.113.7:54321", true),
@@ -49,8 +65,15 @@ async fn ip_rules_apply_to_every_form_of_an_address() {
         ("203.0.113.7, 203.0.113.8", false),
     ] {
         let headers = format!("X-Forwarded-For: {forwarded_for}\r\n");
-        let (allowed, denied) = (ask(&allowing, PROXY, &headers).await, ask(&denying, PROXY, &headers).await);
-        let want = if is_client { ("200", "403") } else { ("403", "200") };
+        let (allowed, denied) = (
+            ask(&allowing, PROXY, &headers).await,
+            ask(&denying, PROXY, &headers).await,
+        );
+        let want = if is_client {
+            ("200", "403")
+        } else {
+            ("403", "200")
+        };
         assert_eq!((status(&allowed), status(&denied)), want, "{forwarded_for}");
     }
 }
@@ -69,18 +92,31 @@ async fn clients_with_an_invalid_address_are_refused() {
             "Forwarded: for=203.0.113.7\r\n",
             "X-Real-IP: 203.0.113.7\r\n",
         ] {
-            assert_eq!(status(&ask(gateway, PROXY, headers).await), "403", "{headers}");
+            assert_eq!(
+                status(&ask(gateway, PROXY, headers).await),
+                "403",
+                "{headers}"
+            );
             // These headers are ignored if they come from other addresses.
-            assert_eq!(status(&ask(gateway, "127.0.0.1", headers).await), "200", "{headers}");
+            assert_eq!(
+                status(&ask(gateway, "127.0.0.1", headers).await),
+                "200",
+                "{headers}"
+            );
         }
-        assert_eq!(status(&ask(gateway, PROXY, "").await), "200", "a request of the proxy itself");
+        assert_eq!(
+            status(&ask(gateway, PROXY, "").await),
+            "200",
+            "a request of the proxy itself"
+        );
     }
 }
 
 #[tokio::test]
 async fn clients_behind_a_proxy_have_separate_limits() {
     let origin = Origin::with_body("").await;
-    let policy = json!({"type": "rate-limit", "by": "address", "limit": {"requests": 1, "per": "1h"}});
+    let policy =
+        json!({"type": "rate-limit", "by": "address", "limit": {"requests": 1, "per": "1h"}});
     let gateway = behind_proxies(&origin, policy);
     for (forwarded_for, want) in [
         ("203.0.113.7:1", "200"),
@@ -90,7 +126,12 @@ async fn clients_behind_a_proxy_have_separate_limits() {
         ("unknown", "200"),
         ("_hidden", "429"),
     ] {
-        let response = ask(&gateway, PROXY, &format!("X-Forwarded-For: {forwarded_for}\r\n")).await;
+        let response = ask(
+            &gateway,
+            PROXY,
+            &format!("X-Forwarded-For: {forwarded_for}\r\n"),
+        )
+        .await;
         assert_eq!(status(&response), want, "{forwarded_for}");
     }
 }
@@ -107,18 +148,35 @@ async fn only_some_trusted_proxies_can_set_the_identity() {
         "X-Forwarded-User",
         "X-Original-URL",
     ];
-    let headers: String = identity.iter().map(|name| format!("{name}: alice\r\n")).collect();
+    let headers: String = identity
+        .iter()
+        .map(|name| format!("{name}: alice\r\n"))
+        .collect();
     let headers = format!("X-Forwarded-For: 203.0.113.7\r\nX-Forwarded-Proto: https\r\n{headers}");
-    for (from, reports_address, reports_identity) in
-        [("127.0.0.1", false, false), (PROXY, true, false), (IDENTITY_PROXY, false, true)]
-    {
+    for (from, reports_address, reports_identity) in [
+        ("127.0.0.1", false, false),
+        (PROXY, true, false),
+        (IDENTITY_PROXY, false, true),
+    ] {
         assert_eq!(status(&ask(&gateway, from, &headers).await), "200");
         let got = origin.last().head;
         for name in identity {
-            assert_eq!(header(&got, name).is_some(), reports_identity, "{name} from {from}: {got}");
+            assert_eq!(
+                header(&got, name).is_some(),
+                reports_identity,
+                "{name} from {from}: {got}"
+            );
         }
-        assert_eq!(got.contains("203.0.113.7"), reports_address, "{from}: {got}");
-        assert_eq!(header(&got, "x-forwarded-proto") == Some("https"), reports_address, "{from}: {got}");
+        assert_eq!(
+            got.contains("203.0.113.7"),
+            reports_address,
+            "{from}: {got}"
+        );
+        assert_eq!(
+            header(&got, "x-forwarded-proto") == Some("https"),
+            reports_address,
+            "{from}: {got}"
+        );
     }
 }
 
@@ -126,13 +184,25 @@ async fn only_some_trusted_proxies_can_set_the_identity() {
 async fn expressions_get_the_address_that_trusted_proxies_report() {
     let origin = Origin::with_body("").await;
     let changes = json!({"set": {"x-real-ip": "{request.address}"}});
-    let gateway = behind_proxies(&origin, json!({"type": "transform", "request": {"headers": changes}}));
+    let gateway = behind_proxies(
+        &origin,
+        json!({"type": "transform", "request": {"headers": changes}}),
+    );
     for (from, reported, want) in [
         (PROXY, "203.0.113.7", Some("203.0.113.7")),
         (PROXY, "unknown", None),
         ("127.0.0.1", "203.0.113.7", Some("127.0.0.1")),
     ] {
-        ask(&gateway, from, &format!("X-Forwarded-For: {reported}\r\nX-Real-IP: 6.6.6.6\r\n")).await;
-        assert_eq!(header(&origin.last().head, "x-real-ip"), want, "{from}: {reported}");
+        ask(
+            &gateway,
+            from,
+            &format!("X-Forwarded-For: {reported}\r\nX-Real-IP: 6.6.6.6\r\n"),
+        )
+        .await;
+        assert_eq!(
+            header(&origin.last().head, "x-real-ip"),
+            want,
+            "{from}: {reported}"
+        );
     }
 }

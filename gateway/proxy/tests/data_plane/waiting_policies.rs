@@ -16,7 +16,11 @@ fn with_policy(origin: &Origin, auth: std::net::SocketAddr, policy: Value) -> Te
             (Kind::Upstream, "u", target(origin.address)),
             (Kind::Upstream, "auth", target(auth)),
             (Kind::Policy, "p", policy),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["p"]}),
+            ),
         ],
     )
 }
@@ -43,7 +47,10 @@ async fn another_service_decides_about_each_request() {
     let mut client = gateway.client().await;
     client.write("POST /a?b HTTP/1.1\r\nHost: a\r\nCookie: user=ann\r\nX-User: eve\r\nContent-Length: 4\r\n\r\nbody").await;
     let answer = client.response().await;
-    assert_eq!((&*answer.body, header(&answer.head, "set-cookie")), ("hello", Some("new=1")));
+    assert_eq!(
+        (&*answer.body, header(&answer.head, "set-cookie")),
+        ("hello", Some("new=1"))
+    );
     let asked = auth.last().head;
     assert!(asked.starts_with("GET /check?x=1 HTTP/1.1\r\n"), "{asked}");
     for (name, value) in [
@@ -56,21 +63,42 @@ async fn another_service_decides_about_each_request() {
         assert_eq!(header(&asked, name), Some(value), "{name}");
     }
     assert_eq!(header(&asked, "content-length"), None);
-    assert_eq!(header(&asked, "x-user"), None, "the service must not get the client's value");
-    assert_eq!((header(&origin.last().head, "x-user"), &*origin.last().body), (Some("ann"), "body"));
+    assert_eq!(
+        header(&asked, "x-user"),
+        None,
+        "the service must not get the client's value"
+    );
+    assert_eq!(
+        (header(&origin.last().head, "x-user"), &*origin.last().body),
+        (Some("ann"), "body")
+    );
 
     // The service is asked about an upgrade like about any other request.
-    let upgrade =
-        "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-    client.write(format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: user=eve\r\n{upgrade}\r\n")).await;
-    assert_eq!((client.response().await.status, header(&auth.last().head, "upgrade")), (403, None));
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    client
+        .write(format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nCookie: user=eve\r\n{upgrade}\r\n"
+        ))
+        .await;
+    assert_eq!(
+        (
+            client.response().await.status,
+            header(&auth.last().head, "upgrade")
+        ),
+        (403, None)
+    );
 
-    client.write("GET / HTTP/1.1\r\nHost: a\r\nCookie: user=eve\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a\r\nCookie: user=eve\r\n\r\n")
+        .await;
     let answer = client.response().await;
     assert_eq!((answer.status, &*answer.body), (403, "no"));
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let answer = client.response().await;
-    assert_eq!((answer.status, header(&answer.head, "location")), (302, Some("/login")));
+    assert_eq!(
+        (answer.status, header(&answer.head, "location")),
+        (302, Some("/login"))
+    );
     assert_eq!(origin.count(), 1, "only one request was allowed");
 }
 
@@ -88,26 +116,50 @@ async fn the_service_gets_only_some_headers_and_its_answer_finds_the_caller() {
         "cache": {"by": ["authorization", "path"], "ttl": "1h"}
     });
     let gateway = with_policy(&origin, auth.address, policy);
-    gateway.put(&[(Kind::Consumer, "ann", json!({"aliases": ["Ann A."]}))]).await;
+    gateway
+        .put(&[(Kind::Consumer, "ann", json!({"aliases": ["Ann A."]}))])
+        .await;
     let mut client = gateway.client().await;
     let mut send = async |path: &str, headers: &str| {
-        client.write(format!("GET {path} HTTP/1.1\r\nHost: a\r\nCookie: a=1\r\n{headers}\r\n")).await;
+        client
+            .write(format!(
+                "GET {path} HTTP/1.1\r\nHost: a\r\nCookie: a=1\r\n{headers}\r\n"
+            ))
+            .await;
         client.response().await.status
     };
     for _ in 0..3 {
-        assert_eq!(send("/a", "Authorization: ann\r\nX_User: root\r\n").await, 200);
+        assert_eq!(
+            send("/a", "Authorization: ann\r\nX_User: root\r\n").await,
+            200
+        );
         let got = origin.last().head;
-        for (name, value) in [("x-consumer", "ann"), ("x-user", "Ann A."), ("x-label", "<Ann A.>")] {
+        for (name, value) in [
+            ("x-consumer", "ann"),
+            ("x-user", "Ann A."),
+            ("x-label", "<Ann A.>"),
+        ] {
             assert_eq!(header(&got, name), Some(value), "{name}");
         }
         assert_eq!(header(&got, "x_user"), None);
     }
     assert_eq!(auth.count(), 1, "the acceptance counts for equal requests");
     let asked = auth.last().head;
-    assert_eq!((header(&asked, "host"), header(&asked, "cookie")), (Some("a"), None), "{asked}");
+    assert_eq!(
+        (header(&asked, "host"), header(&asked, "cookie")),
+        (Some("a"), None),
+        "{asked}"
+    );
     assert_eq!(send("/b", "Authorization: ann\r\n").await, 200);
-    assert_eq!(send("/a", "Authorization: eve\r\n").await, 403, "there is no such consumer");
-    assert_eq!((send("/a", "").await, send("/a", "").await, auth.count()), (403, 403, 5));
+    assert_eq!(
+        send("/a", "Authorization: eve\r\n").await,
+        403,
+        "there is no such consumer"
+    );
+    assert_eq!(
+        (send("/a", "").await, send("/a", "").await, auth.count()),
+        (403, 403, 5)
+    );
 }
 
 #[tokio::test]
@@ -137,7 +189,11 @@ async fn the_service_must_accept_each_method_and_path_that_a_target_can_read() {
     ] {
         let before = auth.count();
         let common = "Host: a\r\nAuthorization: ann\r\nContent-Length: 0\r\nConnection: close";
-        let response = gateway.send(&format!("POST {target} HTTP/1.1\r\n{common}\r\n{headers}\r\n")).await;
+        let response = gateway
+            .send(&format!(
+                "POST {target} HTTP/1.1\r\n{common}\r\n{headers}\r\n"
+            ))
+            .await;
         let got = (crate::support::status(&response), auth.count() - before);
         assert_eq!(got, (status, calls), "{target} {headers}");
     }
@@ -145,13 +201,20 @@ async fn the_service_must_accept_each_method_and_path_that_a_target_can_read() {
 
 #[tokio::test]
 async fn a_service_that_is_too_slow_counts_as_unavailable() {
-    let (origin, silent) =
-        (Origin::with_body("hello").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (origin, silent) = (
+        Origin::with_body("hello").await,
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let policy = json!({"type": "forward-auth", "upstream": "auth", "timeout": "20ms"});
     let gateway = with_policy(&origin, silent.local_addr().unwrap(), policy);
-    let response = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    let response = gateway
+        .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
     assert_eq!(
-        (crate::support::status(&response), header(&response, "retry-after")),
+        (
+            crate::support::status(&response),
+            header(&response, "retry-after")
+        ),
         ("503", Some("5")),
         "{response}"
     );
@@ -161,14 +224,23 @@ async fn a_service_that_is_too_slow_counts_as_unavailable() {
 #[tokio::test]
 async fn a_service_behind_its_own_policy_is_not_asked_forever() {
     let origin = Origin::with_body("hello").await;
-    let gateway = with_policy(&origin, origin.address, json!({"type": "forward-auth", "upstream": "auth"}));
+    let gateway = with_policy(
+        &origin,
+        origin.address,
+        json!({"type": "forward-auth", "upstream": "auth"}),
+    );
     let itself = target(gateway.inner.address());
-    let config = crate::support::with(&gateway.config.borrow().clone(), &[(Kind::Upstream, "auth", itself)]);
+    let config = crate::support::with(
+        &gateway.config.borrow().clone(),
+        &[(Kind::Upstream, "auth", itself)],
+    );
     let revision = config.revision;
     gateway.config.send_replace(std::sync::Arc::new(config));
     let installed = gateway.inner.installed();
     crate::support::wait_until(|| installed.borrow().revision == revision).await;
-    let response = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    let response = gateway
+        .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
     assert_eq!(crate::support::status(&response), "503", "{response}");
     let refusals = "phalanx_refusals_total{reason=\"loop\",code=\"loop\"}";
     wait_until(|| gateway.metric(refusals) == Some(1.0)).await;
@@ -178,9 +250,19 @@ async fn a_service_behind_its_own_policy_is_not_asked_forever() {
 async fn without_the_service_nobody_passes() {
     let origin = Origin::with_body("hello").await;
     let closed = unused_address();
-    let gateway = with_policy(&origin, closed, json!({"type": "forward-auth", "upstream": "auth"}));
-    let response = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
-    assert_eq!((crate::support::status(&response), origin.count()), ("503", 0), "{response}");
+    let gateway = with_policy(
+        &origin,
+        closed,
+        json!({"type": "forward-auth", "upstream": "auth"}),
+    );
+    let response = gateway
+        .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
+    assert_eq!(
+        (crate::support::status(&response), origin.count()),
+        ("503", 0),
+        "{response}"
+    );
     let refusals = "phalanx_refusals_total{reason=\"auth_unavailable\",code=\"unavailable\"}";
     wait_until(|| gateway.metric(refusals) == Some(1.0)).await;
 }
@@ -191,9 +273,21 @@ async fn a_body_is_checked_before_the_target_gets_it() {
     let rule = json!({"when": "raw_body.size() == 0 || string(raw_body) == 'hello'"});
     let objects = [
         (Kind::Upstream, "u", target(origin.address)),
-        (Kind::Policy, "size", json!({"type": "body-limit", "max": 8})),
-        (Kind::Policy, "p", json!({"type": "authorize", "allow": [rule]})),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["size", "p"]})),
+        (
+            Kind::Policy,
+            "size",
+            json!({"type": "body-limit", "max": 8}),
+        ),
+        (
+            Kind::Policy,
+            "p",
+            json!({"type": "authorize", "allow": [rule]}),
+        ),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["size", "p"]}),
+        ),
     ];
     let gateway = start(settings(), &objects);
     let mut client = gateway.client().await;
@@ -201,20 +295,35 @@ async fn a_body_is_checked_before_the_target_gets_it() {
         .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n")
         .await;
     assert_eq!(client.response().await.body, "hello");
-    assert_eq!(origin.last().body, "5\r\nhello\r\n0\r\n\r\n", "in one piece now");
+    assert_eq!(
+        origin.last().body,
+        "5\r\nhello\r\n0\r\n\r\n",
+        "in one piece now"
+    );
 
     // A refused body is read already, so the connection can be used again.
-    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nno").await;
+    client
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nno")
+        .await;
     let answer = client.response().await;
-    assert_eq!((answer.status, header(&answer.head, "connection")), (403, None), "{}", answer.body);
+    assert_eq!(
+        (answer.status, header(&answer.head, "connection")),
+        (403, None),
+        "{}",
+        answer.body
+    );
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.body, "hello");
 
-    for (request, want) in
-        [("Content-Length: 5\r\n\r\nhullo", "403"), ("Content-Length: 9\r\n\r\nhello you", "413")]
-    {
-        let response =
-            gateway.send(format!("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{request}")).await;
+    for (request, want) in [
+        ("Content-Length: 5\r\n\r\nhullo", "403"),
+        ("Content-Length: 9\r\n\r\nhello you", "413"),
+    ] {
+        let response = gateway
+            .send(format!(
+                "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{request}"
+            ))
+            .await;
         assert_eq!(crate::support::status(&response), want, "{response}");
     }
     assert_eq!(origin.count(), 2);
@@ -228,10 +337,13 @@ async fn a_limit_decides_at_the_end_of_a_slow_body() {
     let gateway = with_policy(&origin, origin.address, policy);
 
     let mut slow = gateway.client().await;
-    slow.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n").await;
+    slow.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n")
+        .await;
     slow.exact("HTTP/1.1 100 Continue\r\n\r\n").await;
     let mut quick = gateway.client().await;
-    quick.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody").await;
+    quick
+        .write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody")
+        .await;
     assert_eq!(quick.response().await.status, 200);
 
     let expired_at_ms = base::clock::unix_ms() + 100;

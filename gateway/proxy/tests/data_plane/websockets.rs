@@ -33,8 +33,16 @@ async fn start_test() -> Test {
         settings,
         &[
             (Kind::Certificate, "a", certificate.spec()),
-            (Kind::Upstream, "u", json!({"targets": [{"address": address}]})),
-            (Kind::Route, "r", json!({"match": [{"methods": ["GET"]}], "upstream": "u"})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": address}]}),
+            ),
+            (
+                Kind::Route,
+                "r",
+                json!({"match": [{"methods": ["GET"]}], "upstream": "u"}),
+            ),
             (
                 Kind::Route,
                 "fixed",
@@ -42,7 +50,11 @@ async fn start_test() -> Test {
             ),
         ],
     );
-    Test { gateway, certificate, target }
+    Test {
+        gateway,
+        certificate,
+        target,
+    }
 }
 
 type RequestedTunnel = (h2::client::ResponseFuture, SendStream<Bytes>);
@@ -54,9 +66,16 @@ impl Test {
     }
 
     /// Like `ask`, with these subprotocols.
-    async fn offer(&self, path: &str, protocol: &'static str, subprotocols: &str) -> RequestedTunnel {
+    async fn offer(
+        &self,
+        path: &str,
+        protocol: &'static str,
+        subprotocols: &str,
+    ) -> RequestedTunnel {
         let config = client_config(&[&self.certificate], &["h2"], &[&TLS13]);
-        let stream = connect(self.gateway.tls(), "a.example", config).await.unwrap();
+        let stream = connect(self.gateway.tls(), "a.example", config)
+            .await
+            .unwrap();
         let (sender, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);
         let mut sender = with_timeout(sender.ready()).await.unwrap();
@@ -70,11 +89,15 @@ impl Test {
             .header("sec-websocket-version", "13")
             .header("sec-websocket-protocol", subprotocols)
             .extension(Protocol::from_static(protocol));
-        sender.send_request(request.body(()).unwrap(), false).unwrap()
+        sender
+            .send_request(request.body(()).unwrap(), false)
+            .unwrap()
     }
 
     async fn accept(&self) -> (Client, String) {
-        let mut target = Client(BufReader::new(with_timeout(self.target.accept()).await.unwrap().0));
+        let mut target = Client(BufReader::new(
+            with_timeout(self.target.accept()).await.unwrap().0,
+        ));
         let head = target.head().await;
         (target, head)
     }
@@ -82,7 +105,10 @@ impl Test {
 
 fn proof(key: &str) -> String {
     let guid = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-    STANDARD.encode(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, [key, guid].concat().as_bytes()))
+    STANDARD.encode(digest::digest(
+        &digest::SHA1_FOR_LEGACY_USE_ONLY,
+        [key, guid].concat().as_bytes(),
+    ))
 }
 
 fn switching(proof: &str) -> String {
@@ -130,10 +156,16 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
     assert_eq!(test.gateway.metric("phalanx_tunnels_total"), Some(1.0));
     // The tunnel stays open, while an idle connection is closed.
     let config = client_config(&[&test.certificate], &["h2"], &[&TLS13]);
-    let mut idle = connect(test.gateway.tls(), "a.example", config).await.unwrap();
+    let mut idle = connect(test.gateway.tls(), "a.example", config)
+        .await
+        .unwrap();
     greet(&mut idle).await;
-    wait_until(|| test.gateway.metric("phalanx_client_limits_total{limit=\"idle_timeout\"}") == Some(1.0))
-        .await;
+    wait_until(|| {
+        test.gateway
+            .metric("phalanx_client_limits_total{limit=\"idle_timeout\"}")
+            == Some(1.0)
+    })
+    .await;
     drop(idle);
     sending.send_data("still".into(), true).unwrap();
     target.exact("still").await;
@@ -146,15 +178,22 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
 
 #[tokio::test]
 async fn a_reset_ends_the_tunnel_although_the_target_stays() {
-    for (code, is_half_closed) in [(Reason::CANCEL, false), (Reason::NO_ERROR, false), (Reason::CANCEL, true)]
-    {
+    for (code, is_half_closed) in [
+        (Reason::CANCEL, false),
+        (Reason::NO_ERROR, false),
+        (Reason::CANCEL, true),
+    ] {
         let test = start_test().await;
         let address = test.target.local_addr().unwrap().to_string();
         let upstream = json!({"targets": [{"address": address}], "limits": {"requests": 1}});
         put(&test.gateway, &[(Kind::Upstream, "u", upstream)]).await;
         let (response, mut sending) = test.ask("/chat", "websocket").await;
         let (mut target, head) = test.accept().await;
-        target.write(switching(&proof(header(&head, "sec-websocket-key").unwrap()))).await;
+        target
+            .write(switching(&proof(
+                header(&head, "sec-websocket-key").unwrap(),
+            )))
+            .await;
         let response = with_timeout(response).await.unwrap();
         assert_eq!(response.status(), 200);
         if is_half_closed {
@@ -165,7 +204,9 @@ async fn a_reset_ends_the_tunnel_although_the_target_stays() {
         // Until the tunnel has ended, other requests get 503 and don't reach the target.
         let refused = async {
             loop {
-                test.gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+                test.gateway
+                    .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+                    .await;
             }
         };
         tokio::select! {
@@ -181,17 +222,28 @@ async fn invalid_responses_open_no_tunnel() {
     for said in [
         switching(&proof("another key")),
         "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nno".to_owned(),
-        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: other\r\nConnection: Upgrade\r\n\r\n".to_owned(),
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: other\r\nConnection: Upgrade\r\n\r\n"
+            .to_owned(),
     ] {
         let (response, _sending) = test.ask("/", "websocket").await;
         let (mut target, _) = test.accept().await;
         target.write(&said).await;
-        assert_eq!(with_timeout(response).await.unwrap().status(), 502, "{said}");
+        assert_eq!(
+            with_timeout(response).await.unwrap().status(),
+            502,
+            "{said}"
+        );
     }
     let (response, _sending) = test.ask("/", "websocket").await;
     let (mut target, _) = test.accept().await;
-    target.write("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n").await;
-    assert_eq!(with_timeout(response).await.unwrap().status(), 403, "a refusal is the target's");
+    target
+        .write("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+        .await;
+    assert_eq!(
+        with_timeout(response).await.unwrap().status(),
+        403,
+        "a refusal is the target's"
+    );
     let (response, _sending) = test.ask("/fixed", "websocket").await;
     assert_eq!(with_timeout(response).await.unwrap().status(), 502);
     let (response, _sending) = test.ask("/", "other").await;
@@ -207,19 +259,33 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
         {"subprotocol": {"base64url": "k8s."}},
         {"subprotocol": {"after": "access_token"}},
     ]);
-    let policy =
-        json!({"type": "jwt", "issuer": "i", "audience": ["a"], "keys": {"secret": "s"}, "in": sources});
+    let policy = json!({"type": "jwt", "issuer": "i", "audience": ["a"], "keys": {"secret": "s"}, "in": sources});
     let objects = [
         (Kind::Secret, "s", json!({"value": secret})),
         (Kind::Policy, "p", policy),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["p"]}),
+        ),
     ];
     put(&test.gateway, &objects).await;
-    let parts = [json!({"alg": "HS256"}), json!({"iss": "i", "aud": "a", "exp": 4_000_000_000_u64})];
-    let message = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), message.as_bytes());
+    let parts = [
+        json!({"alg": "HS256"}),
+        json!({"iss": "i", "aud": "a", "exp": 4_000_000_000_u64}),
+    ];
+    let message = parts
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let signature = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+        message.as_bytes(),
+    );
     let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature));
-    let (plain, encoded) = (format!("bearer.{token}"), format!("k8s.{}", URL_SAFE_NO_PAD.encode(&token)));
+    let (plain, encoded) = (
+        format!("bearer.{token}"),
+        format!("k8s.{}", URL_SAFE_NO_PAD.encode(&token)),
+    );
     // The target selects `chat` if it is offered.
     for (offered, forwarded, selected) in [
         (format!("old, {plain}, chat"), Some("old, chat"), "chat"),
@@ -232,12 +298,21 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
             assert_eq!(header(&head, "sec-websocket-protocol"), forwarded);
             let response = switching(&proof(header(&head, "sec-websocket-key").unwrap()));
             let without = response.replace("Sec-WebSocket-Protocol: chat\r\n", "");
-            target.write(if selected == "chat" { response } else { without }).await;
+            target
+                .write(if selected == "chat" {
+                    response
+                } else {
+                    without
+                })
+                .await;
             target
         };
         let (response, _sending) = test.offer("/", "websocket", &offered).await;
         let _target = accept().await;
-        assert_eq!(with_timeout(response).await.unwrap().headers()["sec-websocket-protocol"], selected);
+        assert_eq!(
+            with_timeout(response).await.unwrap().headers()["sec-websocket-protocol"],
+            selected
+        );
 
         let mut client = test.gateway.client().await;
         let request = format!(
@@ -246,9 +321,15 @@ async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_th
         );
         client.write(request).await;
         let _target = accept().await;
-        assert_eq!(header(&client.head().await, "sec-websocket-protocol"), Some(selected));
+        assert_eq!(
+            header(&client.head().await, "sec-websocket-protocol"),
+            Some(selected)
+        );
     }
-    for (offered, status) in [("bearer.x".to_owned(), 401), (format!("{plain}, {encoded}"), 400)] {
+    for (offered, status) in [
+        ("bearer.x".to_owned(), 401),
+        (format!("{plain}, {encoded}"), 400),
+    ] {
         let (response, _sending) = test.offer("/", "websocket", &offered).await;
         assert_eq!(with_timeout(response).await.unwrap().status(), status);
     }

@@ -87,12 +87,14 @@ impl Target {
         if *request.method() != Method::CONNECT {
             return Response::new(request.uri().path().to_owned().into());
         }
-        let protocol =
-            request.extensions().get::<hyper::ext::Protocol>().map(|protocol| protocol.as_str().to_owned());
-        self.tunnel_requests
-            .lock()
-            .unwrap()
-            .push(format!("{protocol:?} {}", crate::support::tls::head(&request)));
+        let protocol = request
+            .extensions()
+            .get::<hyper::ext::Protocol>()
+            .map(|protocol| protocol.as_str().to_owned());
+        self.tunnel_requests.lock().unwrap().push(format!(
+            "{protocol:?} {}",
+            crate::support::tls::head(&request)
+        ));
         let mut response = Response::new(Full::default());
         match request.uri().path() {
             "/refused" => {
@@ -101,9 +103,15 @@ impl Target {
             }
             "/created" => *response.status_mut() = http::StatusCode::CREATED,
             _ => {
-                response.headers_mut().insert("sec-websocket-protocol", "chat".parse().unwrap());
-                response.headers_mut().insert("sec-websocket-accept", "nonsense".parse().unwrap());
-                response.headers_mut().insert("content-length", "0".parse().unwrap());
+                response
+                    .headers_mut()
+                    .insert("sec-websocket-protocol", "chat".parse().unwrap());
+                response
+                    .headers_mut()
+                    .insert("sec-websocket-accept", "nonsense".parse().unwrap());
+                response
+                    .headers_mut()
+                    .insert("content-length", "0".parse().unwrap());
                 let upgrade = hyper::upgrade::on(&mut request);
                 tokio::spawn(async move {
                     let mut stream = TokioIo::new(upgrade.await.unwrap());
@@ -124,7 +132,12 @@ impl Target {
     }
 
     fn last_tunnel_request(&self) -> String {
-        self.tunnel_requests.lock().unwrap().last().cloned().unwrap_or_default()
+        self.tunnel_requests
+            .lock()
+            .unwrap()
+            .last()
+            .cloned()
+            .unwrap_or_default()
     }
 }
 
@@ -137,7 +150,10 @@ async fn problem(gateway: &TestGateway, request: impl AsRef<[u8]>) -> (u16, Stri
     client.write(request).await;
     let response = client.response().await;
     let problem: Value = serde_json::from_str(&response.body).unwrap();
-    (response.status, problem["code"].as_str().unwrap().to_owned())
+    (
+        response.status,
+        problem["code"].as_str().unwrap().to_owned(),
+    )
 }
 
 #[tokio::test]
@@ -161,21 +177,33 @@ async fn http1_clients_get_an_http1_response() {
         }
         let requested = target.last_tunnel_request();
         assert!(
-            requested.starts_with("Some(\"websocket\") CONNECT http://a.example/chat?room=1 HTTP/2.0\n"),
+            requested
+                .starts_with("Some(\"websocket\") CONNECT http://a.example/chat?room=1 HTTP/2.0\n"),
             "{requested}"
         );
-        for there in
-            ["sec-websocket-version: 13\n", "sec-websocket-protocol: chat\n", "origin: https://a.example\n"]
-        {
+        for there in [
+            "sec-websocket-version: 13\n",
+            "sec-websocket-protocol: chat\n",
+            "origin: https://a.example\n",
+        ] {
             assert!(requested.contains(there), "{there}: {requested}");
         }
-        for gone in ["\nupgrade: ", "\nconnection: ", "\nhost: ", "sec-websocket-key", "content-length"] {
+        for gone in [
+            "\nupgrade: ",
+            "\nconnection: ",
+            "\nhost: ",
+            "sec-websocket-key",
+            "content-length",
+        ] {
             assert!(!requested.contains(gone), "{gone}: {requested}");
         }
         client.exact("welcome").await;
         client.write("hello").await;
         client.exact("hello").await;
-        assert_eq!(gateway.metric("phalanx_tunnels_total"), Some(f64::from(turn)));
+        assert_eq!(
+            gateway.metric("phalanx_tunnels_total"),
+            Some(f64::from(turn))
+        );
         // Other requests use the same connection.
         let mut other = gateway.client().await;
         other.write("GET /other HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -194,13 +222,23 @@ async fn http2_clients_get_an_http2_response() {
     let mut settings = settings();
     settings.options.http2_plain = true;
     // Policies see the target's 101, not the client's 200.
-    let document = "openapi: 3.1.0\npaths:\n  /chat: {get: {responses: {'101': {description: Open}}}}";
-    let files = gateway_proxy::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let document =
+        "openapi: 3.1.0\npaths:\n  /chat: {get: {responses: {'101': {description: Open}}}}";
+    let files =
+        gateway_proxy::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
         (Kind::Upstream, "u", target.upstream()),
-        (Kind::Policy, "validate", json!({"type": "validate", "schema": "api", "responses": true})),
-        (Kind::Route, "r", json!({"policies": ["validate"], "upstream": "u"})),
+        (
+            Kind::Policy,
+            "validate",
+            json!({"type": "validate", "schema": "api", "responses": true}),
+        ),
+        (
+            Kind::Route,
+            "r",
+            json!({"policies": ["validate"], "upstream": "u"}),
+        ),
     ];
     let gateway = start(settings, &objects);
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
@@ -213,11 +251,17 @@ async fn http2_clients_get_an_http2_response() {
         }
     })
     .await;
-    let request = Request::connect("http://a.example/chat").extension(Protocol::from_static("websocket"));
-    let (response, mut sending) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+    let request =
+        Request::connect("http://a.example/chat").extension(Protocol::from_static("websocket"));
+    let (response, mut sending) = sender
+        .send_request(request.body(()).unwrap(), false)
+        .unwrap();
     let response = with_timeout(response).await.unwrap();
     assert_eq!(
-        (response.status().as_u16(), &response.headers()["sec-websocket-protocol"]),
+        (
+            response.status().as_u16(),
+            &response.headers()["sec-websocket-protocol"]
+        ),
         (200, &"chat".parse().unwrap())
     );
     assert!(!response.headers().contains_key("sec-websocket-accept"));
@@ -236,12 +280,21 @@ async fn targets_without_support_get_no_request_and_do_not_fail() {
     let target = Target::start(false).await;
     let gateway = start_with_upstream(settings(), target.upstream());
     for _ in 0..2 {
-        assert_eq!(problem(&gateway, websocket_request("/")).await, (502, "no_upgrade".to_owned()));
+        assert_eq!(
+            problem(&gateway, websocket_request("/")).await,
+            (502, "no_upgrade".to_owned())
+        );
     }
     let mut client = gateway.client().await;
     client.write("GET /other HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.body, "/other");
-    assert_eq!((target.last_tunnel_request().as_str(), target.connections.load(SeqCst)), ("", 1));
+    assert_eq!(
+        (
+            target.last_tunnel_request().as_str(),
+            target.connections.load(SeqCst)
+        ),
+        ("", 1)
+    );
     assert_eq!(gateway.metric("phalanx_upstream_failures_total"), Some(0.0));
 }
 
@@ -256,7 +309,10 @@ async fn other_responses_of_the_target_are_forwarded() {
     client.write("GET /other HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.body, "/other");
     // Only status 200 opens a tunnel.
-    assert_eq!(problem(&gateway, websocket_request("/created")).await.0, 502);
+    assert_eq!(
+        problem(&gateway, websocket_request("/created")).await.0,
+        502
+    );
     assert_eq!(gateway.metric("phalanx_tunnels_total"), Some(0.0));
 }
 
@@ -265,7 +321,10 @@ async fn invalid_websocket_requests_are_not_forwarded() {
     let target = Target::start(true).await;
     let gateway = start_with_upstream(settings(), target.upstream());
     let other = websocket_request("/").replace("WebSocket\r\n", "other\r\n");
-    assert_eq!(problem(&gateway, other).await, (502, "no_upgrade".to_owned()));
+    assert_eq!(
+        problem(&gateway, other).await,
+        (502, "no_upgrade".to_owned())
+    );
     let (key, second) = (
         format!("Sec-WebSocket-Key: {KEY}\r\n"),
         format!("Sec-WebSocket-Key: {KEY}\r\nSec-WebSocket-Key: x\r\n"),
@@ -273,10 +332,20 @@ async fn invalid_websocket_requests_are_not_forwarded() {
     for (why, request) in [
         ("no key", websocket_request("/").replace(&key, "")),
         ("two keys", websocket_request("/").replace(&key, &second)),
-        ("a key that is none", websocket_request("/").replace(KEY, "key")),
-        ("no host", websocket_request("/").replace("Host: a.example", "Host: ")),
+        (
+            "a key that is none",
+            websocket_request("/").replace(KEY, "key"),
+        ),
+        (
+            "no host",
+            websocket_request("/").replace("Host: a.example", "Host: "),
+        ),
     ] {
-        assert_eq!(problem(&gateway, request).await, (400, "invalid".to_owned()), "{why}");
+        assert_eq!(
+            problem(&gateway, request).await,
+            (400, "invalid".to_owned()),
+            "{why}"
+        );
     }
     assert_eq!(target.last_tunnel_request(), "");
 }
@@ -292,7 +361,11 @@ async fn the_gateway_waits_for_the_settings_of_the_target() {
     // An incomplete SETTINGS frame.
     stream.write_all(&[0, 0, 6, SETTINGS]).await.unwrap();
     drop(stream);
-    assert_eq!(client.response().await.status, 502, "the target closed the connection before its settings");
+    assert_eq!(
+        client.response().await.status,
+        502,
+        "the target closed the connection before its settings"
+    );
     client.write(websocket_request("/chat")).await;
     let (stream, _) = with_timeout(listener.accept()).await.unwrap();
     target.serve(stream, true);
@@ -315,7 +388,12 @@ async fn settings_can_arrive_byte_by_byte() {
     }
     let mut preface = [0; PREFACE.len()];
     with_timeout(stream.read_exact(&mut preface)).await.unwrap();
-    while with_timeout(next(&mut stream)).await.expect("the request follows the settings").kind != HEADERS {}
+    while with_timeout(next(&mut stream))
+        .await
+        .expect("the request follows the settings")
+        .kind
+        != HEADERS
+    {}
 }
 
 #[tokio::test]
@@ -346,7 +424,10 @@ async fn a_tunnel_counts_as_in_flight_until_it_ends() {
     let mut client = gateway.client().await;
     client.write(websocket_request("/chat")).await;
     assert_eq!(status(&client.head().await), "101");
-    assert_eq!(problem(&gateway, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n").await, (503, "overflow".to_owned()));
+    assert_eq!(
+        problem(&gateway, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n").await,
+        (503, "overflow".to_owned())
+    );
     drop(client);
     wait_until(|| gateway.metric("phalanx_connections") == Some(0.0)).await;
     let mut other = gateway.client().await;

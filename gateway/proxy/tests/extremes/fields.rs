@@ -74,7 +74,9 @@ impl Field {
         let mut object = object.clone();
         let mut slot = &mut object;
         for step in &self.path {
-            let first = slot.as_object().and_then(|entries| entries.keys().next().cloned());
+            let first = slot
+                .as_object()
+                .and_then(|entries| entries.keys().next().cloned());
             let name = match step {
                 Step::Item => {
                     if slot.get(0).is_none() {
@@ -86,7 +88,8 @@ impl Field {
                 Step::Entry => first.unwrap_or_else(|| NAME.to_owned()),
                 Step::Member(name) | Step::Variant(name) => name.clone(),
             };
-            if !slot.is_object() || (matches!(step, Step::Variant(_)) && slot.get(&name).is_none()) {
+            if !slot.is_object() || (matches!(step, Step::Variant(_)) && slot.get(&name).is_none())
+            {
                 *slot = json!({});
             }
             slot = &mut slot[name];
@@ -111,9 +114,15 @@ impl fmt::Display for Field {
 pub(crate) fn all(root: &Value) -> Vec<Field> {
     let mut fields = Vec::new();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
-        let object = resolve(root, &root["properties"][kind.plural()]["additionalProperties"]);
+        let object = resolve(
+            root,
+            &root["properties"][kind.plural()]["additionalProperties"],
+        );
         let types: Vec<(&Value, &Value)> = match object["allOf"].as_array() {
-            Some(types) => types.iter().map(|of| (&of["if"]["properties"]["type"], &of["then"])).collect(),
+            Some(types) => types
+                .iter()
+                .map(|of| (&of["if"]["properties"]["type"], &of["then"]))
+                .collect(),
             None => vec![(&object["type"], object)],
         };
         for (condition, schema) in types {
@@ -137,22 +146,33 @@ pub(crate) fn all(root: &Value) -> Vec<Field> {
 }
 
 fn resolve<'s>(root: &'s Value, schema: &'s Value) -> &'s Value {
-    schema["$ref"].as_str().map_or(schema, |pointer| root.pointer(&pointer[1..]).unwrap())
+    schema["$ref"]
+        .as_str()
+        .map_or(schema, |pointer| root.pointer(&pointer[1..]).unwrap())
 }
 
 fn variants(schema: &Value) -> impl Iterator<Item = &Value> {
-    ["anyOf", "oneOf", "allOf"].into_iter().filter_map(move |word| schema[word].as_array()).flatten()
+    ["anyOf", "oneOf", "allOf"]
+        .into_iter()
+        .filter_map(move |word| schema[word].as_array())
+        .flatten()
 }
 
 fn types(schema: &Value) -> Vec<&str> {
-    let types = schema["type"].as_array().map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
+    let types = schema["type"]
+        .as_array()
+        .map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
     types.iter().filter_map(Value::as_str).collect()
 }
 
 /// Returns the schema of the values, if `schema` describes a map.
 fn entry(schema: &Value) -> Option<&Value> {
-    let by_pattern = schema["patternProperties"].as_object().and_then(|patterns| patterns.values().next());
-    by_pattern.or(schema.get("additionalProperties").filter(|entry| entry.as_bool() != Some(false)))
+    let by_pattern = schema["patternProperties"]
+        .as_object()
+        .and_then(|patterns| patterns.values().next());
+    by_pattern.or(schema
+        .get("additionalProperties")
+        .filter(|entry| entry.as_bool() != Some(false)))
 }
 
 fn walk<'s>(
@@ -166,8 +186,11 @@ fn walk<'s>(
         return;
     }
     // Some variants only say which members are required.
-    let is_form = |variant: &&Value| variant.get("type").is_some() || variant.get("required").is_none();
-    variants(schema).filter(is_form).for_each(|variant| walk(root, variant, path, found));
+    let is_form =
+        |variant: &&Value| variant.get("type").is_some() || variant.get("required").is_none();
+    variants(schema)
+        .filter(is_form)
+        .for_each(|variant| walk(root, variant, path, found));
     if schema.get("type").is_none() && variants(schema).next().is_none() {
         found.push((path.to_vec(), Shape::Any, schema));
     }
@@ -185,8 +208,11 @@ fn walk<'s>(
                 Shape::List
             }
             "object" => {
-                let step: fn(String) -> Step =
-                    if schema["maxProperties"] == 1 { Step::Variant } else { Step::Member };
+                let step: fn(String) -> Step = if schema["maxProperties"] == 1 {
+                    Step::Variant
+                } else {
+                    Step::Member
+                };
                 for (name, member) in schema["properties"].as_object().into_iter().flatten() {
                     walk(root, member, &below(step(name.clone())), found);
                 }
@@ -203,16 +229,30 @@ fn walk<'s>(
 /// Returns values that fit the schema, and of which one probably passes the check.
 fn ordinary(root: &Value, schema: &Value) -> Vec<Value> {
     let schema = resolve(root, schema);
-    let given = [schema.get("default"), schema["enum"].get(0), schema.get("minimum")];
+    let given = [
+        schema.get("default"),
+        schema["enum"].get(0),
+        schema.get("minimum"),
+    ];
     let mut values: Vec<Value> = given.into_iter().flatten().cloned().collect();
     values.extend(variants(schema).flat_map(|variant| ordinary(root, variant)));
     for name in types(schema) {
         match (name, entry(schema)) {
-            ("string", _) => values.extend([NAME, "1s", "/a", "GET", "true", "10.0.0.1"].map(Value::from)),
+            ("string", _) => {
+                values.extend([NAME, "1s", "/a", "GET", "true", "10.0.0.1"].map(Value::from))
+            }
             ("integer" | "number", _) => values.extend([1, 200].map(Value::from)),
-            ("array", _) => values.extend(ordinary(root, &schema["items"]).iter().map(|item| json!([item]))),
+            ("array", _) => values.extend(
+                ordinary(root, &schema["items"])
+                    .iter()
+                    .map(|item| json!([item])),
+            ),
             ("object", Some(entry)) => {
-                values.extend(ordinary(root, entry).iter().map(|value| json!({NAME: value})));
+                values.extend(
+                    ordinary(root, entry)
+                        .iter()
+                        .map(|value| json!({NAME: value})),
+                );
             }
             _ => {}
         }

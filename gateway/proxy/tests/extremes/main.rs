@@ -33,20 +33,32 @@ fn find_example(rig: &mut Rig, field: &Field) -> Option<(Value, Value)> {
     examples.into_iter().find_map(|example| {
         let present = field.follow(&example).nth(field.path.len()).cloned();
         let mut values = present.into_iter().chain(field.ordinary.iter().cloned());
-        let value = values
-            .find(|value| field.shape.fits(value) && rig.check(field, &field.set(&example, value)).is_ok())?;
+        let value = values.find(|value| {
+            field.shape.fits(value) && rig.check(field, &field.set(&example, value)).is_ok()
+        })?;
         Some((example, value))
     })
 }
 
 async fn try_extremes(is_selected: fn(Shape) -> bool) {
     let mut rig = Rig::start().await;
-    let fields = fields::all(&model::schema::document(&policies_standard::standard().schemas()));
-    let fields: Vec<Field> = fields.into_iter().filter(|field| is_selected(field.shape)).collect();
-    assert!(fields.len() > 50, "the schema has only {} such fields", fields.len());
+    let fields = fields::all(&model::schema::document(
+        &policies_standard::standard().schemas(),
+    ));
+    let fields: Vec<Field> = fields
+        .into_iter()
+        .filter(|field| is_selected(field.shape))
+        .collect();
+    assert!(
+        fields.len() > 50,
+        "the schema has only {} such fields",
+        fields.len()
+    );
     for field in &fields {
         let Some((example, ordinary)) = find_example(&mut rig, field) else {
-            rig.failures.push(format!("{field}: no valid object has it: add one to examples.yaml"));
+            rig.failures.push(format!(
+                "{field}: no valid object has it: add one to examples.yaml"
+            ));
             continue;
         };
         for (value, bound) in values::outside(field, &ordinary) {
@@ -56,12 +68,16 @@ async fn try_extremes(is_selected: fn(Shape) -> bool) {
             let is_expected =
                 |one: &Violation| one.message.contains(&bound) || one.message.ends_with(&too_large);
             if !violations.iter().flatten().any(is_expected) {
-                rig.failures.push(format!("{field}: a value just outside {bound:?} gives {violations:?}"));
+                rig.failures.push(format!(
+                    "{field}: a value just outside {bound:?} gives {violations:?}"
+                ));
             }
         }
         for series in values::extremes(field, &ordinary) {
             let objects = series.iter().map(|value| field.set(&example, value));
-            let mut accepted: Vec<_> = objects.filter_map(|object| rig.check(field, &object).ok()).collect();
+            let mut accepted: Vec<_> = objects
+                .filter_map(|object| rig.check(field, &object).ok())
+                .collect();
             let largest = accepted.pop();
             for case in accepted.into_iter().take(1).chain(largest) {
                 rig.serve(case).await;

@@ -84,19 +84,34 @@ impl Rig {
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
         let (configs, receiver) = watch::channel(Arc::new(base.clone()));
         let registry = Registry::new();
-        let gateway = Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
+        let gateway =
+            Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
         assert_eq!(gateway.installed().borrow().error, None);
         let (examples, requests) = (file["examples"].clone(), requests(&key));
-        Self { gateway, registry, configs, base, examples, requests, failures: Vec::new() }
+        Self {
+            gateway,
+            registry,
+            configs,
+            base,
+            examples,
+            requests,
+            failures: Vec::new(),
+        }
     }
 
     /// Returns the objects in which the field can occur. The last one has no optional fields.
     pub(crate) fn examples(&self, field: &Field) -> Vec<Value> {
-        let all = self.examples[field.kind.plural()].as_array().into_iter().flatten().cloned();
+        let all = self.examples[field.kind.plural()]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .cloned();
         match field.kind {
             Kind::Policy => {
                 let of_type = all.filter(|example| example["type"] == field.policy_type);
-                of_type.chain([json!({"type": field.policy_type})]).collect()
+                of_type
+                    .chain([json!({"type": field.policy_type})])
+                    .collect()
             }
             _ => all.chain([json!({})]).collect(),
         }
@@ -119,29 +134,59 @@ impl Rig {
             // The valid parts of a document with errors are checked too.
             let (document, mut violations) = Document::read_leniently(&text.to_string());
             let change = document.change(&self.base, false);
-            violations.extend(model::check::check(&self.base, &change, &policies_standard::standard()));
-            violations.extend(gateway_proxy::check(&policies_standard::standard(), &self.base, &change));
-            if violations.is_empty() { Ok(change) } else { Err(violations) }
+            violations.extend(model::check::check(
+                &self.base,
+                &change,
+                &policies_standard::standard(),
+            ));
+            violations.extend(gateway_proxy::check(
+                &policies_standard::standard(),
+                &self.base,
+                &change,
+            ));
+            if violations.is_empty() {
+                Ok(change)
+            } else {
+                Err(violations)
+            }
         }));
         self.collect_panics(&label);
         let change = checked.unwrap_or(Err(Vec::new()))?;
         let mut config = self.base.clone();
         config.apply(&change);
-        Ok(Case { label, kind: field.kind, config })
+        Ok(Case {
+            label,
+            kind: field.kind,
+            config,
+        })
     }
 
     /// Installs the config, and sends the requests.
-    pub(crate) async fn serve(&mut self, Case { label, kind, mut config }: Case) {
+    pub(crate) async fn serve(
+        &mut self,
+        Case {
+            label,
+            kind,
+            mut config,
+        }: Case,
+    ) {
         config.revision = self.configs.borrow().revision.next();
         let mut installed = self.gateway.installed();
         installed.mark_unchanged();
         self.configs.send_replace(Arc::new(config));
-        assert!(installed.changed().await.is_ok(), "{label}: the installer has ended");
+        assert!(
+            installed.changed().await.is_ok(),
+            "{label}: the installer has ended"
+        );
         if let Some(error) = &installed.borrow().error {
-            self.failures.push(format!("{label}: passes the check, but {error:.300}"));
+            self.failures
+                .push(format!("{label}: passes the check, but {error:.300}"));
         }
-        let address =
-            if kind == Kind::TcpRoute { self.gateway.addresses_tcp()[0].1 } else { self.gateway.address() };
+        let address = if kind == Kind::TcpRoute {
+            self.gateway.addresses_tcp()[0].1
+        } else {
+            self.gateway.address()
+        };
         let exchange = async {
             let mut stream = TcpStream::connect(address).await?;
             stream.write_all(self.requests.as_bytes()).await?;
@@ -162,13 +207,17 @@ impl Rig {
     /// A panic of a background task can also belong to an earlier case.
     fn collect_panics(&mut self, label: &str) {
         let panics = std::mem::take(&mut *PANICS.lock().unwrap());
-        self.failures.extend(panics.iter().map(|panic| format!("{label}: {panic:.300}")));
+        self.failures
+            .extend(panics.iter().map(|panic| format!("{label}: {panic:.300}")));
     }
 }
 
 /// Returns the content of `examples.yaml`, a config with its shared objects, and an API key.
 pub(crate) fn load(origin: SocketAddr) -> (Value, Config, String) {
-    let ca = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap().cert.pem();
+    let ca = rcgen::generate_simple_self_signed([NAME.to_owned()])
+        .unwrap()
+        .cert
+        .pem();
     let text = std::fs::read_to_string("tests/extremes/examples.yaml").unwrap();
     let text = text.replace("$ORIGIN", &origin.to_string());
     let file = document::parse(&text.replace("$CA", &json!(ca).to_string())).unwrap();
@@ -179,7 +228,8 @@ pub(crate) fn load(origin: SocketAddr) -> (Value, Config, String) {
 
 /// Returns a token for this subject, which is signed with the shared secret.
 pub(crate) fn token(subject: &str) -> String {
-    let claims = json!({"iss": NAME, "aud": NAME, "azp": NAME, "sub": subject, "exp": 4_000_000_000_u64});
+    let claims =
+        json!({"iss": NAME, "aud": NAME, "azp": NAME, "sub": subject, "exp": 4_000_000_000_u64});
     let [head, claims] =
         [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let signature = URL_SAFE_NO_PAD.encode(sign(SECRET.as_bytes(), &format!("{head}.{claims}")));
@@ -203,20 +253,38 @@ fn sign(key: &[u8], text: &str) -> hmac::Tag {
 /// have.
 fn shared_objects(file: &Value, key: &str) -> Config {
     let mut config = Config::default();
-    let mut change = Document::read(&file["shared"].to_string()).unwrap().change(&config, false);
+    let mut change = Document::read(&file["shared"].to_string())
+        .unwrap()
+        .change(&config, false);
     let mut put = |kind: Kind, name: &str, spec: Value| {
-        change.ops.push(Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(&spec) });
+        change.ops.push(Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(&spec),
+        });
     };
     let digest = hex(sign(&PEPPER, key).as_ref());
-    put(Kind::Key, NAME, json!({"consumer": NAME, "digest": digest, "hint": "abcd", "issued_at_s": 1}));
+    put(
+        Kind::Key,
+        NAME,
+        json!({"consumer": NAME, "digest": digest, "hint": "abcd", "issued_at_s": 1}),
+    );
     put(Kind::Secret, NAME, json!({"value": SECRET}));
-    put(Kind::Secret, "users", json!({"value": format!("{NAME}:{key}")}));
+    put(
+        Kind::Secret,
+        "users",
+        json!({"value": format!("{NAME}:{key}")}),
+    );
     let kubeconfig = json!({
         "current-context": NAME,
         "contexts": [{"name": NAME, "context": {"cluster": NAME}}],
         "clusters": [{"name": NAME, "cluster": {"server": "https://127.0.0.1:1"}}],
     });
-    put(Kind::Secret, "kubeconfig", json!({"value": kubeconfig.to_string()}));
+    put(
+        Kind::Secret,
+        "kubeconfig",
+        json!({"value": kubeconfig.to_string()}),
+    );
     let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
     let value = hex(pair.to_pkcs8v1().unwrap().as_ref());
     put(
@@ -226,13 +294,19 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     );
     let served = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
     let (chain, private) = (served.cert.pem(), served.signing_key.serialize_pem());
-    put(Kind::Certificate, NAME, json!({"chain": chain, "key": private}));
+    put(
+        Kind::Certificate,
+        NAME,
+        json!({"chain": chain, "key": private}),
+    );
     for kind in [Kind::Schema, Kind::RuleSet] {
         for (name, files) in file[kind.plural()].as_object().unwrap() {
             put(
                 kind,
                 name,
-                json!(gateway_proxy::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap()),
+                json!(
+                    gateway_proxy::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap()
+                ),
             );
         }
     }
@@ -244,13 +318,19 @@ fn shared_objects(file: &Value, key: &str) -> Config {
 /// Returns pipelined requests, with the credentials for all policies.
 fn requests(key: &str) -> String {
     let bearer = format!("Authorization: Bearer {}", token(NAME));
-    let basic = format!("Authorization: Basic {}", STANDARD.encode(format!("{NAME}:{key}")));
+    let basic = format!(
+        "Authorization: Basic {}",
+        STANDARD.encode(format!("{NAME}:{key}"))
+    );
     let common = format!(
         "HTTP/1.1\r\nHost: {NAME}\r\nX-Api-Key: {key}\r\nOrigin: https://{NAME}\r\nAccept: text/html, */*\r\n\
          Accept-Encoding: gzip\r\n{NAME}: 1"
     );
     let post = |path: &str, last: &str, body: &str| {
-        format!("POST {path} {common}\r\n{basic}\r\nContent-Length: {}\r\n{last}\r\n\r\n{body}", body.len())
+        format!(
+            "POST {path} {common}\r\n{basic}\r\nContent-Length: {}\r\n{last}\r\n\r\n{body}",
+            body.len()
+        )
     };
     let form = "Content-Type: application/x-www-form-urlencoded\r\nConnection: close";
     format!("GET /a?{NAME}=1 {common}\r\n{bearer}\r\n\r\n").repeat(2)
@@ -270,7 +350,9 @@ async fn start_origin() -> SocketAddr {
     });
     let answer = Bytes::from(answer.to_string());
     let respond = move |request: Request<Incoming>| {
-        let response = Response::builder().header("content-type", "application/json").header(NAME, "1");
+        let response = Response::builder()
+            .header("content-type", "application/json")
+            .header(NAME, "1");
         let response = response.header("last-modified", "Thu, 01 Jan 2015 00:00:00 GMT");
         let response = response.body(Full::new(answer.clone())).unwrap();
         async move {

@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 use crate::fields::{Field, Shape};
 
 /// With the limits that fields usually have, and the largest duration that fits into 64 bits.
-const DURATIONS: &str =
-    "0ms 1ms 100ms 1s 1m 1h 1d 30d 400d 3650d 36500d 400000d 9223372036854775807ms 18446744073709551615ms";
+const DURATIONS: &str = "0ms 1ms 100ms 1s 1m 1h 1d 30d 400d 3650d 36500d 400000d 9223372036854775807ms 18446744073709551615ms";
 const SIZES: &str =
     "0B 1B 16KiB 1MiB 16MiB 64MiB 1GiB 4GiB 1048576GiB 9223372036854775807B 18446744073709551615B";
 /// Repeated, each of these makes some parser go one level deeper.
@@ -27,7 +26,10 @@ pub(crate) fn extremes(field: &Field, ordinary: &Value) -> Vec<Vec<Value>> {
             text => texts(text),
         },
         Shape::List | Shape::Map => vec![collections(&field.schema, ordinary)],
-        Shape::Any => vec![vec![Value::Null, (0..100).fold(Value::Null, |inner, _| json!([inner]))]],
+        Shape::Any => vec![vec![
+            Value::Null,
+            (0..100).fold(Value::Null, |inner, _| json!([inner])),
+        ]],
     }
 }
 
@@ -35,7 +37,13 @@ pub(crate) fn extremes(field: &Field, ordinary: &Value) -> Vec<Vec<Value>> {
 pub(crate) fn outside(field: &Field, ordinary: &Value) -> Vec<(Value, String)> {
     let schema = &field.schema;
     let keywords = match field.shape {
-        _ if schema.get("x-minimum").or(schema.get("x-maximum")).is_some() => ["x-minimum", "x-maximum"],
+        _ if schema
+            .get("x-minimum")
+            .or(schema.get("x-maximum"))
+            .is_some() =>
+        {
+            ["x-minimum", "x-maximum"]
+        }
         Shape::Number => ["minimum", "maximum"],
         Shape::Text => ["minLength", "maxLength"],
         Shape::List => ["minItems", "maxItems"],
@@ -47,7 +55,10 @@ pub(crate) fn outside(field: &Field, ordinary: &Value) -> Vec<(Value, String)> {
         if let Some(text) = bound.as_str() {
             let value = match duration::parse(text) {
                 Ok(time) => format!("{}ms", i64::try_from(time.as_millis()).unwrap() + step),
-                Err(_) => format!("{}B", i64::try_from(size::parse(text).unwrap()).unwrap() + step),
+                Err(_) => format!(
+                    "{}B",
+                    i64::try_from(size::parse(text).unwrap()).unwrap() + step
+                ),
             };
             return Some((json!(value), text.to_owned()));
         }
@@ -59,15 +70,37 @@ pub(crate) fn outside(field: &Field, ordinary: &Value) -> Vec<(Value, String)> {
         };
         // The parser has its own messages for negative numbers, and for empty names.
         let is_named = number > 0 || (number == 0 && field.shape == Shape::Number);
-        Some((value, if is_named { bound.to_string() } else { String::new() }))
+        Some((
+            value,
+            if is_named {
+                bound.to_string()
+            } else {
+                String::new()
+            },
+        ))
     };
-    keywords.into_iter().zip([-1, 1]).filter_map(step_outside).collect()
+    keywords
+        .into_iter()
+        .zip([-1, 1])
+        .filter_map(step_outside)
+        .collect()
 }
 
 fn numbers(schema: &Value) -> Vec<Value> {
-    let mut numbers = vec![json!(i64::MIN), json!(-1), json!(0), json!(1), json!(1_000), json!(1_000_000)];
+    let mut numbers = vec![
+        json!(i64::MIN),
+        json!(-1),
+        json!(0),
+        json!(1),
+        json!(1_000),
+        json!(1_000_000),
+    ];
     numbers.extend([8, 16, 30, 31, 32, 63, 64].map(|bits| json!(u64::MAX >> (64 - bits))));
-    numbers.extend(["minimum", "maximum"].into_iter().filter_map(|bound| schema.get(bound).cloned()));
+    numbers.extend(
+        ["minimum", "maximum"]
+            .into_iter()
+            .filter_map(|bound| schema.get(bound).cloned()),
+    );
     if schema["type"] == "number" {
         numbers.extend([f64::MIN, f64::MIN_POSITIVE, f64::MAX].map(Value::from));
     }
@@ -81,27 +114,50 @@ fn texts(ordinary: &str) -> Vec<Vec<Value>> {
     let nested = NESTING.map(|unit| json!(format!("{}a", unit.repeat(4_000 / unit.len()))));
     // In a regular expression, each star repeats all that is before it.
     let repeated = vec![json!(format!("/{}", "*".repeat(240)))];
-    vec![vec![json!(""), json!(longer[0]), json!(longer[1])], nested.to_vec(), repeated]
+    vec![
+        vec![json!(""), json!(longer[0]), json!(longer[1])],
+        nested.to_vec(),
+        repeated,
+    ]
 }
 
 /// Returns three lists or maps: empty, with the schema's maximum length, and as large as an object
 /// allows.
 fn collections(schema: &Value, ordinary: &Value) -> Vec<Value> {
-    let entry = ordinary.as_object().and_then(|entries| entries.iter().next());
+    let entry = ordinary
+        .as_object()
+        .and_then(|entries| entries.iter().next());
     let entry_bytes = match entry {
         Some((name, value)) => name.len() + value.to_string().len() + 8,
         None => ordinary[0].to_string().len() + 5,
     };
-    let maximum = schema["maxItems"].as_u64().or(schema["maxProperties"].as_u64());
-    let lengths = [Some(0), maximum.map(|max| usize::try_from(max).unwrap()), Some(LONG_BYTES / entry_bytes)];
-    lengths.into_iter().flatten().map(|length| collection(schema, ordinary, length)).collect()
+    let maximum = schema["maxItems"]
+        .as_u64()
+        .or(schema["maxProperties"].as_u64());
+    let lengths = [
+        Some(0),
+        maximum.map(|max| usize::try_from(max).unwrap()),
+        Some(LONG_BYTES / entry_bytes),
+    ];
+    lengths
+        .into_iter()
+        .flatten()
+        .map(|length| collection(schema, ordinary, length))
+        .collect()
 }
 
 /// Returns a list or map of this length, with items like the first one of `ordinary`.
 fn collection(schema: &Value, ordinary: &Value, length: usize) -> Value {
-    match ordinary.as_object().and_then(|entries| entries.iter().next()) {
-        Some((name, value)) => (0..length).map(|at| (format!("{name}{at}"), value.clone())).collect(),
-        None => (0..length).map(|at| numbered(&ordinary[0], &schema["items"], at)).collect(),
+    match ordinary
+        .as_object()
+        .and_then(|entries| entries.iter().next())
+    {
+        Some((name, value)) => (0..length)
+            .map(|at| (format!("{name}{at}"), value.clone()))
+            .collect(),
+        None => (0..length)
+            .map(|at| numbered(&ordinary[0], &schema["items"], at))
+            .collect(),
     }
 }
 

@@ -28,24 +28,44 @@ pub(crate) async fn open_websocket(
     request: Box<Request<RequestBody>>,
     accept: HeaderValue,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
-    let Destination { client, upstream, target } = to;
+    let Destination {
+        client,
+        upstream,
+        target,
+    } = to;
     let connect_end_ms = next_check_ms(upstream.spec.timeout.connect, limits.end_ms);
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
     let waiting = slot.supports_websockets();
-    match client.deadlines.until(Some(connect_end_ms), std::pin::pin!(waiting)).await {
+    match client
+        .deadlines
+        .until(Some(connect_end_ms), std::pin::pin!(waiting))
+        .await
+    {
         Some(Some(true)) => {}
         Some(Some(false)) => {
-            return Err(FailedAttempt::final_failure(ErrorResponse::NO_UPGRADE, FailureKind::Client));
+            return Err(FailedAttempt::final_failure(
+                ErrorResponse::NO_UPGRADE,
+                FailureKind::Client,
+            ));
         }
         Some(None) => return Err(FailedAttempt::reset(request, true)),
         None => {
             slot.timed_out();
             let why = FailureKind::Connect;
-            return Err(FailedAttempt::resendable(Reason::ConnectTimeout, why, request, true));
+            return Err(FailedAttempt::resendable(
+                Reason::ConnectTimeout,
+                why,
+                request,
+                true,
+            ));
         }
     }
-    let mut head = http2::to_http2(&request, &target.authority, upstream.transport.tls.is_some());
+    let mut head = http2::to_http2(
+        &request,
+        &target.authority,
+        upstream.transport.tls.is_some(),
+    );
     websocket::to_connect(&mut head);
     let Ok((sent, Some(sender))) =
         SentRequest::send_head(slot.connection(), head, false, caller.account(client))
@@ -53,9 +73,18 @@ pub(crate) async fn open_websocket(
         return Err(FailedAttempt::reset(request, true));
     };
     let until_ms = Some(next_check_ms(limits.response, limits.end_ms));
-    let Some(received) = client.deadlines.until(until_ms, std::pin::pin!(sent.response())).await else {
+    let Some(received) = client
+        .deadlines
+        .until(until_ms, std::pin::pin!(sent.response()))
+        .await
+    else {
         slot.timed_out();
-        return Err(FailedAttempt::resendable(Reason::ResponseTimeout, FailureKind::Timeout, request, false));
+        return Err(FailedAttempt::resendable(
+            Reason::ResponseTimeout,
+            FailureKind::Timeout,
+            request,
+            false,
+        ));
     };
     match received {
         Ok(response) if response.status() == StatusCode::OK => {
@@ -71,7 +100,10 @@ pub(crate) async fn open_websocket(
         }
         Err(error) => {
             tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
-            Err(FailedAttempt::reset(request, http2::not_processed(&error).is_some()))
+            Err(FailedAttempt::reset(
+                request,
+                http2::not_processed(&error).is_some(),
+            ))
         }
     }
 }

@@ -21,17 +21,28 @@ pub(crate) async fn wait_for(
     deadlines: &Deadlines,
     wait: Duration,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
-    let first = deadlines.within(wait, answer.response.body_mut().frame()).await.flatten();
+    let first = deadlines
+        .within(wait, answer.response.body_mut().frame())
+        .await
+        .flatten();
     match first {
         None => Ok(answer),
         Some(Ok(first)) => {
-            let status = first.trailers_ref().and_then(|trailers| call.http_status(trailers));
+            let status = first
+                .trailers_ref()
+                .and_then(|trailers| call.http_status(trailers));
             answer.status = status.unwrap_or(StatusCode::OK);
-            answer.response = answer.response.map(|rest| RawBody::Peeked(Box::new((Some(first), rest))));
+            answer.response = answer
+                .response
+                .map(|rest| RawBody::Peeked(Box::new((Some(first), rest))));
             Ok(answer)
         }
         Some(Err(error)) => {
-            let own_error = answer.lease.upload.as_ref().and_then(|upload| upload.error());
+            let own_error = answer
+                .lease
+                .upload
+                .as_ref()
+                .and_then(|upload| upload.error());
             Err(match (own_error, answer.request) {
                 (Some(error), _) => FailedAttempt::final_failure(error, FailureKind::Client),
                 (None, _) if call.may_have_expired(&error) => FailedAttempt::final_failure(

@@ -37,7 +37,12 @@ impl OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         let (client, upstream) = (&self.client, &*self.upstream);
-        let Some(target) = upstream.endpoints.all().iter().find(|own| own.state.id == self.target) else {
+        let Some(target) = upstream
+            .endpoints
+            .all()
+            .iter()
+            .find(|own| own.state.id == self.target)
+        else {
             return;
         };
         client.traffic.count_attempt(
@@ -48,7 +53,14 @@ impl Drop for OpenCall {
             self.latency,
         );
         match status_failure(upstream, self.status) {
-            Some(reason) => record_failure(Destination { client, upstream, target }, Some(&reason)),
+            Some(reason) => record_failure(
+                Destination {
+                    client,
+                    upstream,
+                    target,
+                },
+                Some(&reason),
+            ),
             None => health::record_success(&target.state, &upstream.spec.health.passive),
         }
     }
@@ -56,13 +68,18 @@ impl Drop for OpenCall {
 
 impl fmt::Debug for OpenCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenCall").field("status", &self.status).finish_non_exhaustive()
+        f.debug_struct("OpenCall")
+            .field("status", &self.status)
+            .finish_non_exhaustive()
     }
 }
 
 /// Returns a description of the failure if this status counts as one.
 pub(crate) fn status_failure(upstream: &CompiledUpstream, status: StatusCode) -> Option<String> {
-    upstream.failures.has_status(status).then(|| format!("the response has status {}", status.as_u16()))
+    upstream
+        .failures
+        .has_status(status)
+        .then(|| format!("the response has status {}", status.as_u16()))
 }
 
 /// Counts a failed attempt. It also counts against the target if the upstream's rule says so.
@@ -73,7 +90,11 @@ pub(crate) fn count_failure(to: Destination<'_>, why: FailureKind) {
 
 /// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
 pub(crate) fn record_failure(
-    Destination { client, upstream, target }: Destination<'_>,
+    Destination {
+        client,
+        upstream,
+        target,
+    }: Destination<'_>,
     reason: Option<&str>,
 ) {
     client.counts.failures.add(1);

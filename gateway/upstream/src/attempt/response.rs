@@ -56,9 +56,16 @@ impl TargetResponse {
     /// Discards the response. A small body is drained, so that the connection can be reused. For a
     /// large body the connection is closed.
     pub(crate) fn discard(self) {
-        let Self { response, lease, .. } = self;
+        let Self {
+            response, lease, ..
+        } = self;
         let mut body = response.into_body();
-        if body.is_end_stream() || body.size_hint().upper().is_none_or(|bytes| bytes > DISCARD_BYTES_MAX) {
+        if body.is_end_stream()
+            || body
+                .size_hint()
+                .upper()
+                .is_none_or(|bytes| bytes > DISCARD_BYTES_MAX)
+        {
             return;
         }
         task::spawn(Operation::Background, async move {

@@ -19,7 +19,11 @@ pub(super) enum Waited<T> {
 }
 
 /// Waits for `response` until `end_ms`. Meanwhile, the target's name is resolved again.
-pub(super) async fn wait<F: Future>(to: Destination<'_>, end_ms: u64, response: F) -> Waited<F::Output> {
+pub(super) async fn wait<F: Future>(
+    to: Destination<'_>,
+    end_ms: u64,
+    response: F,
+) -> Waited<F::Output> {
     let waiting = pin!(async {
         tokio::select! {
             biased;
@@ -27,7 +31,11 @@ pub(super) async fn wait<F: Future>(to: Destination<'_>, end_ms: u64, response: 
             () = until_gone(to) => Waited::Gone,
         }
     });
-    to.client.deadlines.until(Some(end_ms), waiting).await.unwrap_or(Waited::Deadline)
+    to.client
+        .deadlines
+        .until(Some(end_ms), waiting)
+        .await
+        .unwrap_or(Waited::Deadline)
 }
 
 async fn until_gone(to: Destination<'_>) {

@@ -42,7 +42,9 @@ impl Timeouts {
         let attempt = non_zero(route.attempt.unwrap_or(upstream.attempt));
         let total = match route.request {
             Some(limit) => non_zero(limit),
-            None => non_zero(upstream.request).map(|limit| limit.max(route.attempt.unwrap_or_default())),
+            None => {
+                non_zero(upstream.request).map(|limit| limit.max(route.attempt.unwrap_or_default()))
+            }
         };
 
         let is_longer = |limit: Duration| limit.is_zero() || limit > upstream.response_or_default();
@@ -63,12 +65,20 @@ impl Timeouts {
 
     /// Returns the limit from the last byte of the request to the head of the response.
     pub(crate) fn response(&self, upstream: &Timeout) -> Duration {
-        if self.has_response_limit { upstream.response_or_default() } else { Duration::MAX }
+        if self.has_response_limit {
+            upstream.response_or_default()
+        } else {
+            Duration::MAX
+        }
     }
 
     /// Returns the limit for a pause in the body of the response. Zero means no limit.
     pub fn idle(&self, upstream: &Timeout) -> Duration {
-        if self.has_idle_limit { upstream.idle_or_default() } else { Duration::ZERO }
+        if self.has_idle_limit {
+            upstream.idle_or_default()
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Starts the clock of an attempt.
@@ -78,7 +88,10 @@ impl Timeouts {
             // Only an attempt that sees its own timeout retires a dead HTTP/2 connection.
             end_ms = end_ms.or(self.end_ms);
         }
-        AttemptLimits { response: self.response(upstream), end_ms }
+        AttemptLimits {
+            response: self.response(upstream),
+            end_ms,
+        }
     }
 
     /// Caps the total timeout at `given`, a limit that the request itself asks for.
@@ -87,7 +100,12 @@ impl Timeouts {
             None => self,
             Some(given) => {
                 let end_ms = timer::after(given);
-                Self { total: Some(given), end_ms: Some(end_ms), is_from_client: true, ..self }
+                Self {
+                    total: Some(given),
+                    end_ms: Some(end_ms),
+                    is_from_client: true,
+                    ..self
+                }
             }
         }
     }
@@ -96,7 +114,11 @@ impl Timeouts {
 /// Returns which timeout has expired: the total timeout or the response timeout.
 pub(super) fn timeout_reason(end_ms: Option<u64>) -> Reason {
     let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
-    if is_over { Reason::RequestTimeout } else { Reason::ResponseTimeout }
+    if is_over {
+        Reason::RequestTimeout
+    } else {
+        Reason::ResponseTimeout
+    }
 }
 
 /// When to check the time limits again: after `wait`, or at the end of the attempt.
@@ -115,7 +137,9 @@ pub(super) fn remaining_time(
     unread_since_ms: impl FnOnce(&Progress) -> u64,
 ) -> Result<Duration, FailureKind> {
     let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
-    let Some(upload) = upload else { return Err(FailureKind::Timeout) };
+    let Some(upload) = upload else {
+        return Err(FailureKind::Timeout);
+    };
     let since = match (upload.ended_at_ms(), unread_since_ms(upload)) {
         // A buffered body counts as ended while its bytes are still being written.
         (Some(ended), _) => ended.max(upload.moved_at_ms()),
@@ -125,7 +149,10 @@ pub(super) fn remaining_time(
         (None, since) => since,
     };
     let passed = Duration::from_millis(timer::now_ms().saturating_sub(since));
-    limit.checked_sub(passed).filter(|left| !is_over && !left.is_zero()).ok_or(FailureKind::Timeout)
+    limit
+        .checked_sub(passed)
+        .filter(|left| !is_over && !left.is_zero())
+        .ok_or(FailureKind::Timeout)
 }
 
 #[cfg(test)]
@@ -138,7 +165,9 @@ mod tests {
         let times = Timeouts::new(&upstream, &serde_json::from_str(route).unwrap());
         let total = times.total.unwrap_or(Duration::MAX);
 
-        let head = times.response(&upstream).min(times.attempt.unwrap_or(total));
+        let head = times
+            .response(&upstream)
+            .min(times.attempt.unwrap_or(total));
         let idle = times.idle(&upstream);
         let body = if idle.is_zero() { total } else { idle };
         [head, body].map(|limit| limit.min(total).as_secs())
@@ -154,8 +183,16 @@ mod tests {
             ("{}", r#"{"request":"0s"}"#, [u64::MAX, 300]),
             (r#"{"request":"600s"}"#, "{}", [600, 600]),
             (r#"{"attempt":"120s"}"#, "{}", [120, 300]),
-            (r#"{"request":"600s","response":"15s","idle":"300s"}"#, "{}", [15, 300]),
-            (r#"{"response":"1s","idle":"9s"}"#, r#"{"request":"120s"}"#, [120, 9]),
+            (
+                r#"{"request":"600s","response":"15s","idle":"300s"}"#,
+                "{}",
+                [15, 300],
+            ),
+            (
+                r#"{"response":"1s","idle":"9s"}"#,
+                r#"{"request":"120s"}"#,
+                [120, 9],
+            ),
             (r#"{"attempt":"1s"}"#, r#"{"request":"120s"}"#, [1, 120]),
             (r#"{"request":"5s"}"#, r#"{"attempt":"120s"}"#, [120, 120]),
         ] {

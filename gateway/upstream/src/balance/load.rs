@@ -38,27 +38,42 @@ impl Load {
         let open = Some(endpoint.state.open_requests.begin());
         let is_timed = match balance {
             Balance::RoundRobin | Balance::Random | Balance::Maglev(_) => {
-                return Self { _open: open, request: None };
+                return Self {
+                    _open: open,
+                    request: None,
+                };
             }
             Balance::LeastRequests => false,
             Balance::P2c => true,
         };
         endpoint.state.load.in_flight.fetch_add(1, Relaxed);
-        let request = InFlightRequest { state: endpoint.state.clone(), sent: is_timed.then(Instant::now) };
-        Self { _open: open, request: Some(request) }
+        let request = InFlightRequest {
+            state: endpoint.state.clone(),
+            sent: is_timed.then(Instant::now),
+        };
+        Self {
+            _open: open,
+            request: Some(request),
+        }
     }
 
     /// Records the response time when the head of the response has arrived.
     pub(crate) fn record_response(&mut self) {
         if let Some((state, sent)) = self.timed() {
-            state.load.latency.record(micros_since(sent), timer::now_ms());
+            state
+                .load
+                .latency
+                .record(micros_since(sent), timer::now_ms());
         }
     }
 
     /// Records a failure, also for a response that counts as one.
     pub(crate) fn record_failure(&mut self) {
         if let Some((state, sent)) = self.timed() {
-            state.load.latency.record_failure(micros_since(sent), timer::now_ms());
+            state
+                .load
+                .latency
+                .record_failure(micros_since(sent), timer::now_ms());
         }
     }
 
@@ -72,7 +87,10 @@ impl Drop for Load {
     fn drop(&mut self) {
         // The attempt was dropped while it waited for the response.
         if let Some((state, sent)) = self.timed() {
-            state.load.latency.record_minimum(micros_since(sent), timer::now_ms());
+            state
+                .load
+                .latency
+                .record_minimum(micros_since(sent), timer::now_ms());
         }
         if let Some(request) = &self.request {
             request.state.load.in_flight.fetch_sub(1, Relaxed);

@@ -9,7 +9,10 @@ use crate::endpoint::state::TargetState;
 
 /// True if the target accepts this request. During the window, it accepts only a fraction.
 pub(super) fn accepts(target: &TargetState, window_ms: u64) -> bool {
-    is_accepted(timer::now_ms().saturating_sub(target.in_use_since_ms.load(Relaxed)), window_ms)
+    is_accepted(
+        timer::now_ms().saturating_sub(target.in_use_since_ms.load(Relaxed)),
+        window_ms,
+    )
 }
 
 /// The fraction grows linearly from a tenth (Envoy's "Slow start mode" with an aggression of 1).
@@ -23,10 +26,16 @@ mod tests {
 
     #[test]
     fn the_share_grows_linearly_from_a_tenth() {
-        for (passed_ms, want) in
-            [(0, 1_000_usize), (500, 5_000), (900, 9_000), (1_000, 10_000), (5_000, 10_000)]
-        {
-            let accepted = (0..10_000).filter(|_| is_accepted(passed_ms, 1_000)).count();
+        for (passed_ms, want) in [
+            (0, 1_000_usize),
+            (500, 5_000),
+            (900, 9_000),
+            (1_000, 10_000),
+            (5_000, 10_000),
+        ] {
+            let accepted = (0..10_000)
+                .filter(|_| is_accepted(passed_ms, 1_000))
+                .count();
             assert!(accepted.abs_diff(want) < 300, "{passed_ms}: {accepted}");
         }
     }

@@ -30,20 +30,33 @@ fn upstream(balance: &str, weights: &[u16]) -> CompiledUpstream {
 
 /// Returns the index of an endpoint in its upstream.
 fn index_of(upstream: &CompiledUpstream, picked: PickedEndpoint<'_>) -> usize {
-    upstream.endpoints.all().iter().position(|endpoint| std::ptr::eq(endpoint, picked.endpoint)).unwrap()
+    upstream
+        .endpoints
+        .all()
+        .iter()
+        .position(|endpoint| std::ptr::eq(endpoint, picked.endpoint))
+        .unwrap()
 }
 
 /// Returns how many of the requests each endpoint gets.
 fn counts(upstream: &CompiledUpstream, requests: usize) -> Vec<usize> {
     let mut counts = vec![0; upstream.endpoints.all().len()];
     for _ in 0..requests {
-        counts[index_of(upstream, Choice::with_affinity(upstream, Affinity::default()).pick().unwrap())] += 1;
+        counts[index_of(
+            upstream,
+            Choice::with_affinity(upstream, Affinity::default())
+                .pick()
+                .unwrap(),
+        )] += 1;
     }
     counts
 }
 
 fn eject(upstream: &CompiledUpstream, at: usize) {
-    upstream.endpoints.all()[at].state.ejected_until_ms.store(u64::MAX, Relaxed);
+    upstream.endpoints.all()[at]
+        .state
+        .ejected_until_ms
+        .store(u64::MAX, Relaxed);
 }
 
 #[test]
@@ -64,7 +77,9 @@ fn the_share_of_an_unavailable_endpoint_is_spread_over_all_others() {
         let counts = counts(&upstream, 3_000);
         assert_eq!(counts[1], 0, "{balance}");
         assert!(
-            counts.iter().all(|count| *count == 0 || count.abs_diff(1_000) < 200),
+            counts
+                .iter()
+                .all(|count| *count == 0 || count.abs_diff(1_000) < 200),
             "{balance}: {counts:?}"
         );
     }
@@ -78,8 +93,12 @@ fn retries_go_to_untried_endpoints_and_to_available_ones_first() {
             eject(&upstream, 0);
             eject(&upstream, 3);
             let mut choice = Choice::with_affinity(&upstream, Affinity::default());
-            let mut next =
-                || choice.pick().map(|picked| (index_of(&upstream, picked), picked.was_tried)).unwrap();
+            let mut next = || {
+                choice
+                    .pick()
+                    .map(|picked| (index_of(&upstream, picked), picked.was_tried))
+                    .unwrap()
+            };
             let mut first = [next(), next(), next()];
             first.sort_unstable();
             assert_eq!(first, [(1, false), (2, false), (4, false)], "{balance}");
@@ -116,9 +135,19 @@ fn hedges_go_to_available_endpoints_that_were_not_tried() {
 fn an_upstream_may_have_no_endpoint_or_a_single_one() {
     for balance in STRATEGIES {
         let (none, one) = (upstream(balance, &[0]), upstream(balance, &[1]));
-        assert!(Choice::with_affinity(&none, Affinity::default()).pick().is_none());
+        assert!(
+            Choice::with_affinity(&none, Affinity::default())
+                .pick()
+                .is_none()
+        );
         let mut choice = Choice::with_affinity(&one, Affinity::default());
-        assert_eq!([choice.pick().unwrap().was_tried, choice.pick().unwrap().was_tried], [false, true]);
+        assert_eq!(
+            [
+                choice.pick().unwrap().was_tried,
+                choice.pick().unwrap().was_tried
+            ],
+            [false, true]
+        );
     }
 }
 
@@ -127,19 +156,29 @@ fn least_requests_balances_the_requests_in_flight_by_weight() {
     let upstream = upstream("least_requests", &[1, 1, 1]);
     let in_flight = || {
         let all = upstream.endpoints.all().iter();
-        all.map(|endpoint| endpoint.state.load.in_flight.load(Relaxed)).collect::<Vec<_>>()
+        all.map(|endpoint| endpoint.state.load.in_flight.load(Relaxed))
+            .collect::<Vec<_>>()
     };
     let held: Vec<Load> = (0..300)
         .map(|_| {
-            let picked = Choice::with_affinity(&upstream, Affinity::default()).pick().unwrap();
+            let picked = Choice::with_affinity(&upstream, Affinity::default())
+                .pick()
+                .unwrap();
             let (endpoint, mut others) = (picked.endpoint, in_flight());
             let own = others.remove(index_of(&upstream, picked));
-            assert!(others.iter().any(|other| *other >= own), "the busiest is picked: {own}, {others:?}");
+            assert!(
+                others.iter().any(|other| *other >= own),
+                "the busiest is picked: {own}, {others:?}"
+            );
             Load::begin(&upstream.spec.balance, endpoint)
         })
         .collect();
     // An endpoint falls behind while it is not among the two random candidates.
-    assert!(in_flight().iter().all(|count| (96..=102).contains(count)), "{:?}", in_flight());
+    assert!(
+        in_flight().iter().all(|count| (96..=102).contains(count)),
+        "{:?}",
+        in_flight()
+    );
     drop(held);
     assert_eq!(in_flight(), [0, 0, 0]);
     let two = self::upstream("least_requests", &[1, 3]);
@@ -147,7 +186,10 @@ fn least_requests_balances_the_requests_in_flight_by_weight() {
         .map(|_| {
             Load::begin(
                 &two.spec.balance,
-                Choice::with_affinity(&two, Affinity::default()).pick().unwrap().endpoint,
+                Choice::with_affinity(&two, Affinity::default())
+                    .pick()
+                    .unwrap()
+                    .endpoint,
             )
         })
         .collect();
@@ -169,7 +211,10 @@ fn p2c_prefers_fast_endpoints_and_avoids_failing_ones() {
     drop(load);
     // It is only chosen if the other candidate is the slow endpoint.
     let failing_gets_less = counts(&upstream, 1_000);
-    assert!(failing_gets_less[0] < 400 && failing_gets_less[1] > 600, "{failing_gets_less:?}");
+    assert!(
+        failing_gets_less[0] < 400 && failing_gets_less[1] > 600,
+        "{failing_gets_less:?}"
+    );
 }
 
 #[test]
@@ -177,10 +222,17 @@ fn p2c_tries_a_new_endpoint_with_one_request_at_a_time() {
     let upstream = upstream("p2c", &[1, 1]);
     let all = upstream.endpoints.all();
     all[0].state.load.latency.record(1_000, timer::now_ms());
-    let first = Choice::with_affinity(&upstream, Affinity::default()).pick().unwrap().endpoint;
+    let first = Choice::with_affinity(&upstream, Affinity::default())
+        .pick()
+        .unwrap()
+        .endpoint;
     assert!(std::ptr::eq(first, &all[1]), "the new endpoint is tried");
     let _load = Load::begin(&upstream.spec.balance, first);
-    assert_eq!(counts(&upstream, 100), [100, 0], "no more requests until it has answered");
+    assert_eq!(
+        counts(&upstream, 100),
+        [100, 0],
+        "no more requests until it has answered"
+    );
 }
 
 #[test]
@@ -201,21 +253,33 @@ fn other_strategies_do_not_record_the_load() {
         let mut load = Load::begin(&upstream.spec.balance, endpoint);
         load.record_response();
         assert_eq!(endpoint.state.load.in_flight.load(Relaxed), 0);
-        assert_eq!(endpoint.state.load.latency.expected_us(timer::now_ms()), None);
+        assert_eq!(
+            endpoint.state.load.latency.expected_us(timer::now_ms()),
+            None
+        );
     }
 }
 
 fn targets(addresses: std::ops::Range<usize>) -> Vec<serde_json::Value> {
-    addresses.map(|at| json!({"address": format!("10.0.0.{at}:80")})).collect()
+    addresses
+        .map(|at| json!({"address": format!("10.0.0.{at}:80")}))
+        .collect()
 }
 
 /// Returns the label of the endpoint that a request with this affinity is sent to.
 fn label(upstream: &CompiledUpstream, affinity: Affinity) -> &str {
-    &Choice::with_affinity(upstream, affinity).pick().unwrap().endpoint.label
+    &Choice::with_affinity(upstream, affinity)
+        .pick()
+        .unwrap()
+        .endpoint
+        .label
 }
 
 fn hashed(hash: u64) -> Affinity {
-    Affinity { hash: Some(maglev::next_choice(hash, 7)), bound: None }
+    Affinity {
+        hash: Some(maglev::next_choice(hash, 7)),
+        bound: None,
+    }
 }
 
 #[test]
@@ -227,8 +291,14 @@ fn keys_stay_at_their_endpoint_while_others_change_or_fail() {
     let keys = || (0..2_000).map(hashed);
     let before: Vec<&str> = keys().map(|key| label(&ten, key)).collect();
     let same = maglev(0..10);
-    assert_eq!(before, keys().map(|key| label(&same, key)).collect::<Vec<_>>());
-    let moved = keys().zip(&before).filter(|(key, before)| label(&nine, *key) != **before).count();
+    assert_eq!(
+        before,
+        keys().map(|key| label(&same, key)).collect::<Vec<_>>()
+    );
+    let moved = keys()
+        .zip(&before)
+        .filter(|(key, before)| label(&nine, *key) != **before)
+        .count();
     assert!((100..400).contains(&moved), "{moved}");
 
     eject(&ten, 3);
@@ -236,7 +306,10 @@ fn keys_stay_at_their_endpoint_while_others_change_or_fail() {
     let mut taken = std::collections::BTreeMap::new();
     for (key, before) in keys().zip(&before) {
         let now = label(&ten, key);
-        assert!(now == *before || *before == failed, "only keys of the ejected endpoint move");
+        assert!(
+            now == *before || *before == failed,
+            "only keys of the ejected endpoint move"
+        );
         if *before == failed {
             *taken.entry(now).or_insert(0) += 1;
         }
@@ -249,13 +322,15 @@ fn keys_stay_at_their_endpoint_while_others_change_or_fail() {
 
 #[test]
 fn requests_without_a_key_use_round_robin() {
-    let upstream = compiled(json!({"balance": {"maglev": {"by": "address"}}, "targets": targets(0..4)}));
+    let upstream =
+        compiled(json!({"balance": {"maglev": {"by": "address"}}, "targets": targets(0..4)}));
     assert_eq!(counts(&upstream, 400), [100; 4]);
 }
 
 #[test]
 fn retries_of_a_key_always_use_the_same_endpoints() {
-    let upstream = compiled(json!({"balance": {"maglev": {"by": "address"}}, "targets": targets(0..4)}));
+    let upstream =
+        compiled(json!({"balance": {"maglev": {"by": "address"}}, "targets": targets(0..4)}));
     let order = || {
         let mut choice = Choice::with_affinity(&upstream, hashed(5));
         [0; 4].map(|_| index_of(&upstream, choice.pick().unwrap()))
@@ -275,7 +350,11 @@ fn read_affinity(
     for (name, value) in headers {
         map.try_append(*name, value.parse().unwrap()).unwrap();
     }
-    upstream.affinity.as_ref().unwrap().read(&map, query, || [10, 1, 2, 3].into())
+    upstream
+        .affinity
+        .as_ref()
+        .unwrap()
+        .read(&map, query, || [10, 1, 2, 3].into())
 }
 
 #[test]
@@ -286,14 +365,25 @@ fn the_hash_key_is_read_from_the_request() {
     let header = by(json!({"header": "X-User"}));
     let of = |user: &str| read_affinity(&header, &[("x-user", user)], None).hash;
     assert!(of("a").is_some() && of("a") == of("a") && of("a") != of("b"));
-    assert_eq!((of(""), read_affinity(&header, &[], None).hash), (None, None));
+    assert_eq!(
+        (of(""), read_affinity(&header, &[], None).hash),
+        (None, None)
+    );
     let cookie = by(json!({"cookie": "sid"}));
     let of = |cookies: &str| read_affinity(&cookie, &[("cookie", cookies)], None).hash;
-    assert!(of("a=1; sid=2").is_some() && of("sid=2") == of("a=1; sid=2") && of("sid=") == of("a=1"));
+    assert!(
+        of("a=1; sid=2").is_some() && of("sid=2") == of("a=1; sid=2") && of("sid=") == of("a=1")
+    );
     let query = by(json!({"query": "user"}));
     let of = |text: &str| read_affinity(&query, &[], Some(text)).hash;
-    assert!(of("user=a%20b").is_some() && of("user=a%20b") == of("x&user=a+b") && of("x").is_none());
-    assert!(read_affinity(&by(json!("address")), &[], None).hash.is_some());
+    assert!(
+        of("user=a%20b").is_some() && of("user=a%20b") == of("x&user=a+b") && of("x").is_none()
+    );
+    assert!(
+        read_affinity(&by(json!("address")), &[], None)
+            .hash
+            .is_some()
+    );
 }
 
 #[test]
@@ -303,13 +393,23 @@ fn a_sticky_cookie_leads_to_the_same_target_on_every_node() {
         targets.push(more);
         compiled(json!({"sticky": {"cookie": "to"}, "targets": targets}))
     };
-    let (here, there) =
-        (sticky(json!({"address": "10.0.0.4:80"})), sticky(json!({"address": "10.0.0.5:80", "weight": 9})));
+    let (here, there) = (
+        sticky(json!({"address": "10.0.0.4:80"})),
+        sticky(json!({"address": "10.0.0.5:80", "weight": 9})),
+    );
     let choice = Choice::with_affinity(&here, Affinity::default());
     let endpoint = &here.endpoints.all()[2];
-    let set = choice.cookie(endpoint).unwrap().to_str().unwrap().to_owned();
+    let set = choice
+        .cookie(endpoint)
+        .unwrap()
+        .to_str()
+        .unwrap()
+        .to_owned();
     let cookie = set.split(';').next().unwrap();
-    assert!(!set.contains("10.0.0") && set.ends_with("; Path=/; HttpOnly"), "{set}");
+    assert!(
+        !set.contains("10.0.0") && set.ends_with("; Path=/; HttpOnly"),
+        "{set}"
+    );
     for upstream in [&here, &there] {
         let affinity = read_affinity(upstream, &[("cookie", cookie)], None);
         for _ in 0..20 {
@@ -337,10 +437,17 @@ fn a_target_with_weight_0_only_keeps_its_sticky_clients() {
         json!({"sticky": {"cookie": "to"}, "targets": [{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80", "weight": 0}]}),
     );
     assert_eq!(counts(&upstream, 100), [100, 0]);
-    let bound = Affinity { hash: None, bound: Some(1) };
+    let bound = Affinity {
+        hash: None,
+        bound: Some(1),
+    };
     assert_eq!(label(&upstream, bound), "10.0.0.2:80");
     eject(&upstream, 0);
-    assert_eq!(counts(&upstream, 100), [100, 0], "not even if all others are unavailable");
+    assert_eq!(
+        counts(&upstream, 100),
+        [100, 0],
+        "not even if all others are unavailable"
+    );
 }
 
 #[test]
@@ -377,10 +484,18 @@ fn a_new_target_gets_its_share_gradually() {
     let since = |at: usize| &upstream.endpoints.all()[at].state.in_use_since_ms;
     since(0).store(0, Relaxed);
     since(1).store(timer::now_ms() + 1_000, Relaxed);
-    assert_eq!(counts(&upstream, 100), [100, 0], "the new target is not in use yet");
+    assert_eq!(
+        counts(&upstream, 100),
+        [100, 0],
+        "the new target is not in use yet"
+    );
     since(1).store(0, Relaxed);
     assert_eq!(counts(&upstream, 100), [50, 50]);
     since(1).store(timer::now_ms() + 1_000, Relaxed);
     eject(&upstream, 0);
-    assert_eq!(counts(&upstream, 100), [0, 100], "the other target is ejected");
+    assert_eq!(
+        counts(&upstream, 100),
+        [0, 100],
+        "the other target is ejected"
+    );
 }

@@ -53,7 +53,14 @@ impl<'a> Caller<'a> {
     /// The gateway itself, which sends a request because of this client connection.
     pub fn gateway(connection: &'a Connection) -> Self {
         let (address, route) = (connection.peer.ip(), RouteLabel::default());
-        Self { connection, address, gets_interim_responses: false, is_client: false, route, delivery: None }
+        Self {
+            connection,
+            address,
+            gets_interim_responses: false,
+            is_client: false,
+            route,
+            delivery: None,
+        }
     }
 
     /// Counts the attempts of this caller for a route.
@@ -74,7 +81,11 @@ impl<'a> Caller<'a> {
             && self.address.to_canonical() == self.connection.peer.ip().to_canonical();
         let is_shared = is_proxy || std::ptr::eq(self.connection, &*client.own_connection);
         let address = (!is_shared).then_some(self.address);
-        Account::new(&client.request_budget, address, !self.connection.is_multiplexing())
+        Account::new(
+            &client.request_budget,
+            address,
+            !self.connection.is_multiplexing(),
+        )
     }
 
     /// Records that an attempt is about to be sent.

@@ -149,14 +149,22 @@ impl ConnectError {
             Self::Refused(error) if error.get_ref().is_none() => error.kind().to_string(),
             _ => self.to_string(),
         };
-        ConnectFailure { reason: self.reason(), is_expired, text }
+        ConnectFailure {
+            reason: self.reason(),
+            is_expired,
+            text,
+        }
     }
 
     fn from_handshake(error: io::Error) -> Self {
-        let tls_error = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
+        let tls_error = error
+            .get_ref()
+            .and_then(|error| error.downcast_ref::<rustls::Error>());
         match tls_error {
             Some(rustls::Error::InvalidCertificate(error)) => Self::Untrusted(error.clone()),
-            Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => Self::NoHttp1,
+            Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
+                Self::NoHttp1
+            }
             Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => Self::NoTls,
             _ => Self::Tls(error),
         }
@@ -173,8 +181,12 @@ pub(crate) async fn connect(
     offer: Offer,
 ) -> Result<TargetConnection, Reason> {
     // Boxed, because this future is large and connections are opened rarely.
-    let connection =
-        with_connect_timeout(to, pool, Box::pin(try_connect(to, pool, reservation, permit, offer))).await?;
+    let connection = with_connect_timeout(
+        to,
+        pool,
+        Box::pin(try_connect(to, pool, reservation, permit, offer)),
+    )
+    .await?;
     to.client.counts.connections.add(1);
     Ok(connection)
 }
@@ -191,7 +203,9 @@ pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpS
 pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
     let connecting = async {
         let stream = Socket::new(open(to).await?);
-        let Some(tls) = &to.upstream.transport.tls else { return Ok(Io::Tcp(stream)) };
+        let Some(tls) = &to.upstream.transport.tls else {
+            return Ok(Io::Tcp(stream));
+        };
         let name = match &tls.sni {
             Sni::Name(name) => Some(name.clone()),
             Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
@@ -200,17 +214,27 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
         config.alpn_protocols.clear();
         let connector = TlsConnector::from(Arc::new(config));
         let connecting = connector.connect(name.ok_or(ConnectError::NoServerName)?, stream);
-        Ok(Io::Layered(Box::new(connecting.await.map_err(ConnectError::from_handshake)?)))
+        Ok(Io::Layered(Box::new(
+            connecting.await.map_err(ConnectError::from_handshake)?,
+        )))
     };
     with_connect_timeout(to, &to.pool(), Box::pin(connecting)).await
 }
 
 /// True if the target's host neither accepts nor refuses a connection within `timeout.connect`.
 pub(crate) async fn is_unreachable(to: Destination<'_>) -> bool {
-    match to.client.deadlines.within(to.upstream.spec.timeout.connect, Box::pin(open(to))).await {
+    match to
+        .client
+        .deadlines
+        .within(to.upstream.spec.timeout.connect, Box::pin(open(to)))
+        .await
+    {
         None => true,
         Some(Err(ConnectError::Refused(error))) => {
-            matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
+            matches!(
+                error.kind(),
+                io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable
+            )
         }
         Some(_) => false,
     }
@@ -222,27 +246,42 @@ async fn with_connect_timeout<T>(
     pool: &Pool,
     mut connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
 ) -> Result<T, Reason> {
-    let (deadlines, end_ms) = (&to.client.deadlines, timer::after(to.upstream.spec.timeout.connect));
-    let mut connected = deadlines.until(Some(to.upstream.silent_at_ms(end_ms)), &mut connecting).await;
+    let (deadlines, end_ms) = (
+        &to.client.deadlines,
+        timer::after(to.upstream.spec.timeout.connect),
+    );
+    let mut connected = deadlines
+        .until(Some(to.upstream.silent_at_ms(end_ms)), &mut connecting)
+        .await;
     if connected.is_none() {
         to.upstream.suspect_address(to.target);
         connected = deadlines.until(Some(end_ms), &mut connecting).await;
     }
-    connected.unwrap_or(Err(ConnectError::Timeout)).map_err(|error| {
-        report(to, pool, &error);
-        error.reason()
-    })
+    connected
+        .unwrap_or(Err(ConnectError::Timeout))
+        .map_err(|error| {
+            report(to, pool, &error);
+            error.reason()
+        })
 }
 
 /// Counts and logs an error. If an operator must act, it is logged as a warning, but not more often
 /// than [`Pool::warnings`] permits.
 pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
-    let Destination { client, upstream, target } = to;
+    let Destination {
+        client,
+        upstream,
+        target,
+    } = to;
     client.counts.connect_failed(error);
     if !matches!(error, ConnectError::Exhausted(_)) {
         upstream.suspect_address(target);
         upstream.drop_if_held(target);
-        target.state.outcomes.connect_failure.store(Some(Arc::new(error.to_failure())));
+        target
+            .state
+            .outcomes
+            .connect_failure
+            .store(Some(Arc::new(error.to_failure())));
     }
     let (upstream, target) = (&upstream.name, &target.label);
     let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);
@@ -260,12 +299,19 @@ async fn try_connect(
     permit: Option<Rc<ConnectionPermit>>,
     offer: Offer,
 ) -> Result<TargetConnection, ConnectError> {
-    let Destination { upstream, target, .. } = to;
+    let Destination {
+        upstream, target, ..
+    } = to;
     let mut stream = open(to).await?;
-    let addresses = reservation.as_ref().and_then(|reservation| reservation.client);
+    let addresses = reservation
+        .as_ref()
+        .and_then(|reservation| reservation.client);
     if let Some((version, (from, to))) = upstream.transport.proxy_protocol.zip(addresses) {
         let header = proxy_header::header(version, from, to);
-        stream.write_all(&header).await.map_err(ConnectError::Refused)?;
+        stream
+            .write_all(&header)
+            .await
+            .map_err(ConnectError::Refused)?;
     }
     let stream = Socket::new(stream);
     let only_http2 = upstream.transport.protocols == Protocols::Http2;
@@ -281,12 +327,16 @@ async fn try_connect(
     let name = match &tls.sni {
         Sni::Name(name) => Some(name.clone()),
         Sni::Target => transport::server_name(&target.authority),
-        Sni::Host => {
-            reservation.as_ref().and_then(|reserved| transport::server_name(reserved.host.as_deref()?))
-        }
+        Sni::Host => reservation
+            .as_ref()
+            .and_then(|reserved| transport::server_name(reserved.host.as_deref()?)),
     };
     let name = name.ok_or(ConnectError::NoServerName)?;
-    let config = if offer == Offer::Http1 { &tls.http1 } else { &tls.config };
+    let config = if offer == Offer::Http1 {
+        &tls.http1
+    } else {
+        &tls.config
+    };
     let connecting = TlsConnector::from(config.clone()).connect(name, stream);
     let stream = connecting.await.map_err(ConnectError::from_handshake)?;
     match stream.get_ref().1.alpn_protocol() {
@@ -296,7 +346,12 @@ async fn try_connect(
         _ if only_http2 => Err(ConnectError::NoHttp2),
         _ => {
             let io = Io::Layered(Box::new(stream));
-            Ok(TargetConnection::Http1(Http1Connection::new(io, reservation, permit, keep_alive)))
+            Ok(TargetConnection::Http1(Http1Connection::new(
+                io,
+                reservation,
+                permit,
+                keep_alive,
+            )))
         }
     }
 }
@@ -304,14 +359,21 @@ async fn try_connect(
 /// True if the operating system ran out of a resource, which is not the target's fault.
 fn is_exhausted(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
-    matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::ADDRNOTAVAIL))
+    matches!(
+        errno,
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::ADDRNOTAVAIL)
+    )
 }
 
 /// Creates a socket for this address. If file descriptors run out, idle upstream connections are
 /// closed first.
 async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
     loop {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        };
         match socket {
             Ok(socket) if client.has_descriptor(&socket) => return Ok(socket),
             Ok(_) => return Err(Errno::MFILE.into()),
@@ -327,7 +389,12 @@ async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
 async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
     let opening = async {
         let stream = match &to.target.tunnel {
-            None => socket(to.client, to.target.address).await?.connect(to.target.address).await?,
+            None => {
+                socket(to.client, to.target.address)
+                    .await?
+                    .connect(to.target.address)
+                    .await?
+            }
             Some(connector) => Box::pin(connector.connect(&to.target.authority, true)).await?,
         };
         stream.set_nodelay(true)?;
@@ -335,12 +402,18 @@ async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
         Ok(stream)
     };
     opening.await.map_err(|error: io::Error| {
-        if is_exhausted(&error) { ConnectError::Exhausted(error) } else { ConnectError::Refused(error) }
+        if is_exhausted(&error) {
+            ConnectError::Exhausted(error)
+        } else {
+            ConnectError::Refused(error)
+        }
     })
 }
 
 async fn begin_http2(
-    Destination { client, upstream, .. }: Destination<'_>,
+    Destination {
+        client, upstream, ..
+    }: Destination<'_>,
     io: Io,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
@@ -353,11 +426,16 @@ async fn begin_http2(
     let handshake = http2::builder(&client.limits, spec).handshake(transport.clone());
     let (sender, mut h2) = handshake.await.map_err(ConnectError::Http)?;
     let keep_alive = upstream.spec.timeout.keep_alive;
-    let connection =
-        Http2Connection::new((sender, transport.inboxes()), settings.clone(), reservation, keep_alive);
+    let connection = Http2Connection::new(
+        (sender, transport.inboxes()),
+        settings.clone(),
+        reservation,
+        keep_alive,
+    );
     let (streams, ping_timeout) = (connection.streams(), spec.ping_timeout);
-    let pings =
-        (!spec.ping_interval.is_zero()).then(|| Some((h2.ping_pong()?, spec.ping_interval))).flatten();
+    let pings = (!spec.ping_interval.is_zero())
+        .then(|| Some((h2.ping_pong()?, spec.ping_interval)))
+        .flatten();
     let announced = settings.clone();
     let running = async move {
         let _open = permit;
@@ -377,6 +455,8 @@ async fn begin_http2(
         // If the target takes nothing, the socket is closed without the last frames.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_close(cx))).await;
     };
-    tokio::task::spawn_local(panics::contain(Operation::Connection, running).map(move |()| settings.end()));
+    tokio::task::spawn_local(
+        panics::contain(Operation::Connection, running).map(move |()| settings.end()),
+    );
     Ok(TargetConnection::Http2(connection.slot()))
 }

@@ -21,7 +21,10 @@ pub struct ClientCounts {
 impl ClientCounts {
     /// Counts a connection to a target that could not be opened.
     pub(crate) fn connect_failed(&self, why: &ConnectError) {
-        if let Some(index) = ConnectError::REASONS.iter().position(|reason| *reason == why.reason()) {
+        if let Some(index) = ConnectError::REASONS
+            .iter()
+            .position(|reason| *reason == why.reason())
+        {
             self.connect_failures[index].add(1);
         }
     }
@@ -29,26 +32,46 @@ impl ClientCounts {
 
 /// Returns the metrics with the sums of all workers.
 pub fn families(all: &[Arc<ClientCounts>]) -> Vec<Family> {
-    let total =
-        |name, help, read: fn(&ClientCounts) -> &Count| Family::total(name, help, Count::sum(all, read));
+    let total = |name, help, read: fn(&ClientCounts) -> &Count| {
+        Family::total(name, help, Count::sum(all, read))
+    };
     let mut connect_failures = Family::counter(
         "phalanx_upstream_connect_failures_total",
         &["reason"],
         "Connections to targets that could not be opened, by reason.",
     );
     for (at, reason) in ConnectError::REASONS.into_iter().enumerate() {
-        connect_failures.add(&[reason.as_str()], Count::sum(all, |counts| &counts.connect_failures[at]));
+        connect_failures.add(
+            &[reason.as_str()],
+            Count::sum(all, |counts| &counts.connect_failures[at]),
+        );
     }
     vec![
-        total("phalanx_upstream_failures_total", "Attempts at targets that failed.", |c| &c.failures),
-        total("phalanx_upstream_connections_total", "Connections opened to targets.", |c| &c.connections),
+        total(
+            "phalanx_upstream_failures_total",
+            "Attempts at targets that failed.",
+            |c| &c.failures,
+        ),
+        total(
+            "phalanx_upstream_connections_total",
+            "Connections opened to targets.",
+            |c| &c.connections,
+        ),
         connect_failures,
         total(
             "phalanx_interim_responses_total",
             "Interim responses (1xx) of targets that were passed on to clients.",
             |c| &c.interims,
         ),
-        total("phalanx_retries_total", "Attempts after the first attempt of a request.", |c| &c.retries),
-        total("phalanx_ejections_total", "Targets that this node ejected.", |c| &c.ejections),
+        total(
+            "phalanx_retries_total",
+            "Attempts after the first attempt of a request.",
+            |c| &c.retries,
+        ),
+        total(
+            "phalanx_ejections_total",
+            "Targets that this node ejected.",
+            |c| &c.ejections,
+        ),
     ]
 }

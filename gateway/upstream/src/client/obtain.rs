@@ -27,14 +27,21 @@ pub(crate) async fn http1(
     let permit = match &to.upstream.connections {
         None => None,
         Some(connections) => {
-            let idle = if fresh { None } else { Some(reservation.as_deref()) };
+            let idle = if fresh {
+                None
+            } else {
+                Some(reservation.as_deref())
+            };
             match Box::pin(acquire(to, connections, pool, idle, end_ms)).await? {
                 Acquired::Idle(idle) => return Ok((TargetConnection::Http1(idle), true)),
                 Acquired::Permit(permit) => Some(permit),
             }
         }
     };
-    Ok((connect(to, pool, reservation, permit, Offer::Http1).await?, false))
+    Ok((
+        connect(to, pool, reservation, permit, Offer::Http1).await?,
+        false,
+    ))
 }
 
 /// Returns a connection to a target that may use HTTP/2, and `true` if it was open before. In this
@@ -48,9 +55,16 @@ pub(crate) async fn http2(
     fresh: bool,
     end_ms: Option<u64>,
 ) -> Result<(TargetConnection, bool), Reason> {
-    let (connections, limit) = (&pool.http2, to.upstream.transport.http2.streams_max as usize);
+    let (connections, limit) = (
+        &pool.http2,
+        to.upstream.transport.http2.streams_max as usize,
+    );
     loop {
-        let has_permit = to.upstream.connections.as_ref().is_none_or(|limited| limited.has_spare_permits());
+        let has_permit = to
+            .upstream
+            .connections
+            .as_ref()
+            .is_none_or(|limited| limited.has_spare_permits());
         if let Some(slot) = connections.take(reservation.as_deref(), has_permit) {
             return Ok((TargetConnection::Http2(slot), !fresh));
         }
@@ -92,7 +106,9 @@ pub(crate) async fn permit(
     pool: &Pool,
     end_ms: Option<u64>,
 ) -> Result<Option<Rc<ConnectionPermit>>, Reason> {
-    let Some(connections) = &to.upstream.connections else { return Ok(None) };
+    let Some(connections) = &to.upstream.connections else {
+        return Ok(None);
+    };
     match acquire(to, connections, pool, None, end_ms).await? {
         Acquired::Permit(permit) => Ok(Some(permit)),
         Acquired::Idle(_) => Err(Reason::Overflow),
@@ -118,7 +134,8 @@ async fn acquire(
     }
     let spec = &to.upstream.spec;
     let here = idle.map(|_| &pool.waiting);
-    let _waiting = WaitingGuard::begin(connections, here, spec.limits.pending).ok_or(Reason::Overflow)?;
+    let _waiting =
+        WaitingGuard::begin(connections, here, spec.limits.pending).ok_or(Reason::Overflow)?;
     make_room(to);
     let waiting = async {
         let mut acquiring = pin!(connections.acquire());
@@ -138,16 +155,30 @@ async fn acquire(
     };
     let limit_ms = timer::after(spec.timeout.connect);
     let until_ms = end_ms.map_or(limit_ms, |end_ms| end_ms.min(limit_ms));
-    let acquired = to.client.deadlines.until(Some(until_ms), pin!(waiting)).await;
+    let acquired = to
+        .client
+        .deadlines
+        .until(Some(until_ms), pin!(waiting))
+        .await;
     acquired.flatten().ok_or(Reason::Overflow)
 }
 
 /// Closes an idle connection of this worker to any target of the upstream: preferably one without a
 /// reservation, else the reserved connection that has been idle for longest.
 fn make_room(to: Destination<'_>) {
-    let pools = || to.upstream.endpoints.all().iter().map(move |target| Destination { target, ..to }.pool());
+    let pools = || {
+        to.upstream
+            .endpoints
+            .all()
+            .iter()
+            .map(move |target| Destination { target, ..to }.pool())
+    };
     let unreserved = pools().find_map(|pool| pool.take(None));
-    if unreserved.is_none() && pools().find_map(|pool| pool.take_oldest_reserved()).is_none() {
+    if unreserved.is_none()
+        && pools()
+            .find_map(|pool| pool.take_oldest_reserved())
+            .is_none()
+    {
         let _ = pools().any(|pool| pool.http2.close_idle(|reservation| reservation.is_some()));
     }
 }

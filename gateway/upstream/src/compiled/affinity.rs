@@ -34,7 +34,9 @@ pub struct AffinityRules {
 
 impl fmt::Debug for AffinityRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AffinityRules").field("hash_key", &self.hash_key).finish_non_exhaustive()
+        f.debug_struct("AffinityRules")
+            .field("hash_key", &self.hash_key)
+            .finish_non_exhaustive()
     }
 }
 
@@ -58,9 +60,10 @@ impl Key {
     /// The name of the header is not valid.
     pub fn compile(spec: &HashKey) -> Result<Self, String> {
         Ok(match spec {
-            HashKey::Header(name) => {
-                Self::Header(name.parse().map_err(|_| format!("{name:?} is not a valid header name"))?)
-            }
+            HashKey::Header(name) => Self::Header(
+                name.parse()
+                    .map_err(|_| format!("{name:?} is not a valid header name"))?,
+            ),
             HashKey::Cookie(name) => Self::Cookie(name.as_str().into()),
             HashKey::Query(name) => Self::Query(name.as_str().into()),
             HashKey::Address => Self::Address,
@@ -76,7 +79,11 @@ impl Key {
         query: Option<&str>,
         client: impl FnOnce() -> IpAddr,
     ) -> Option<u64> {
-        let hash = |bytes: &[u8]| SipHasher13::new_with_keys(secret.0, secret.1).hash(bytes).h1;
+        let hash = |bytes: &[u8]| {
+            SipHasher13::new_with_keys(secret.0, secret.1)
+                .hash(bytes)
+                .h1
+        };
         match self {
             Self::Header(name) => {
                 let mut bytes = SmallVec::<[u8; 128]>::new();
@@ -86,12 +93,12 @@ impl Key {
                 }
                 (bytes.len() > 1).then(|| hash(&bytes))
             }
-            Self::Cookie(name) => {
-                base::cookie::get(headers, name).filter(|value| !value.is_empty()).map(hash)
-            }
-            Self::Query(name) => {
-                matcher::parameter(query, name).filter(|value| !value.is_empty()).map(|value| hash(&value))
-            }
+            Self::Cookie(name) => base::cookie::get(headers, name)
+                .filter(|value| !value.is_empty())
+                .map(hash),
+            Self::Query(name) => matcher::parameter(query, name)
+                .filter(|value| !value.is_empty())
+                .map(|value| hash(&value)),
             Self::Address => Some(match client().to_canonical() {
                 IpAddr::V4(address) => hash(&address.octets()),
                 IpAddr::V6(address) => hash(&address.octets()),
@@ -120,21 +127,31 @@ impl AffinityRules {
         endpoints: &Endpoints,
         secret: (u64, u64),
     ) -> Result<Option<Box<Self>>, Vec<Violation>> {
-        let invalid =
-            |field: &str, message| vec![Violation { path: format!("upstreams.{name}.{field}"), message }];
+        let invalid = |field: &str, message| {
+            vec![Violation {
+                path: format!("upstreams.{name}.{field}"),
+                message,
+            }]
+        };
         let hash_key = match &spec.balance {
-            Balance::Maglev(hashing) => {
-                Some(Key::compile(&hashing.by).map_err(|text| invalid("balance.maglev.by.header", text))?)
-            }
+            Balance::Maglev(hashing) => Some(
+                Key::compile(&hashing.by)
+                    .map_err(|text| invalid("balance.maglev.by.header", text))?,
+            ),
             _ => None,
         };
         let sticky = spec.sticky.as_ref().map(|sticky| {
             let all = endpoints.all().iter().enumerate();
-            let mut values: Vec<(Value, usize)> =
-                all.map(|(at, endpoint)| (value(secret, name, &endpoint.label), at)).collect();
+            let mut values: Vec<(Value, usize)> = all
+                .map(|(at, endpoint)| (value(secret, name, &endpoint.label), at))
+                .collect();
             values.sort_unstable();
             let (cookie, attributes) = (sticky.cookie.as_str().into(), attributes(sticky).into());
-            Cookie { name: cookie, attributes, values: values.into() }
+            Cookie {
+                name: cookie,
+                attributes,
+                values: values.into(),
+            }
         });
         if let Some(cookie) = &sticky
             && HeaderValue::from_str(&format!("{}={}", cookie.name, cookie.attributes)).is_err()
@@ -143,7 +160,13 @@ impl AffinityRules {
             return Err(invalid("sticky", message.to_owned()));
         }
         let is_used = hash_key.is_some() || sticky.is_some();
-        Ok(is_used.then(|| Box::new(Self { hash_key, sticky, secret })))
+        Ok(is_used.then(|| {
+            Box::new(Self {
+                hash_key,
+                sticky,
+                secret,
+            })
+        }))
     }
 
     /// Reads the affinity of a request.
@@ -153,22 +176,34 @@ impl AffinityRules {
         query: Option<&str>,
         client: impl FnOnce() -> IpAddr,
     ) -> Affinity {
-        let hash = self.hash_key.as_ref().and_then(|key| key.hash(self.secret, headers, query, client));
-        Affinity { hash, bound: self.bound_endpoint(headers) }
+        let hash = self
+            .hash_key
+            .as_ref()
+            .and_then(|key| key.hash(self.secret, headers, query, client));
+        Affinity {
+            hash,
+            bound: self.bound_endpoint(headers),
+        }
     }
 
     /// Returns the index of the endpoint that the request's sticky cookie names.
     pub(crate) fn bound_endpoint(&self, headers: &HeaderMap) -> Option<usize> {
         let cookie = self.sticky.as_ref()?;
         let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
-        let at = cookie.values.binary_search_by_key(&value, |(value, _)| *value).ok()?;
+        let at = cookie
+            .values
+            .binary_search_by_key(&value, |(value, _)| *value)
+            .ok()?;
         Some(cookie.values[at].1)
     }
 
     /// Returns the sticky cookie for the endpoint at this index. Returns `None` if the upstream
     /// uses no such cookies or the request already has this one.
     pub(crate) fn cookie(&self, affinity: Affinity, index: usize) -> Option<HeaderValue> {
-        let cookie = self.sticky.as_ref().filter(|_| affinity.bound != Some(index))?;
+        let cookie = self
+            .sticky
+            .as_ref()
+            .filter(|_| affinity.bound != Some(index))?;
         let (value, _) = cookie.values.iter().find(|(_, at)| *at == index)?;
         let value = std::str::from_utf8(value).ok()?;
         HeaderValue::try_from(format!("{}={value}{}", cookie.name, cookie.attributes)).ok()
@@ -177,7 +212,9 @@ impl AffinityRules {
 
 fn value(secret: (u64, u64), upstream: &Name, label: &str) -> Value {
     let text = format!("{upstream}\n{label}");
-    let digest = SipHasher13::new_with_keys(secret.0, secret.1).hash(text.as_bytes()).as_u128();
+    let digest = SipHasher13::new_with_keys(secret.0, secret.1)
+        .hash(text.as_bytes())
+        .as_u128();
     let mut value = [b'A'; 22];
     // Always fits: 16 bytes are 22 characters.
     let _ = URL_SAFE_NO_PAD.encode_slice(digest.to_be_bytes(), &mut value);
@@ -210,10 +247,22 @@ mod tests {
     fn cookies_are_found_in_any_position() {
         let mut headers = HeaderMap::new();
         for line in ["a=1; bb=2;c=3", "d=\"4\" ; e=; a=5"] {
-            headers.try_append(header::COOKIE, HeaderValue::from_static(line)).unwrap();
+            headers
+                .try_append(header::COOKIE, HeaderValue::from_static(line))
+                .unwrap();
         }
-        for (name, value) in [("a", "1"), ("bb", "2"), ("c", "3"), ("d", "\"4\""), ("e", "")] {
-            assert_eq!(base::cookie::get(&headers, name), Some(value.as_bytes()), "{name}");
+        for (name, value) in [
+            ("a", "1"),
+            ("bb", "2"),
+            ("c", "3"),
+            ("d", "\"4\""),
+            ("e", ""),
+        ] {
+            assert_eq!(
+                base::cookie::get(&headers, name),
+                Some(value.as_bytes()),
+                "{name}"
+            );
         }
         for name in ["b", "f", "A", ""] {
             assert_eq!(base::cookie::get(&headers, name), None, "{name}");
@@ -224,8 +273,10 @@ mod tests {
     fn the_cookie_has_the_configured_attributes() {
         let render = |text: &str| attributes(&serde_json::from_str(text).unwrap());
         assert_eq!(render(r#"{"cookie":"c"}"#), "; Path=/; HttpOnly");
-        let all =
-            r#"{"cookie":"c","ttl":"1h","path":"/a","same_site":"none","secure":true,"http_only":false}"#;
-        assert_eq!(render(all), "; Path=/a; Max-Age=3600; SameSite=None; Secure");
+        let all = r#"{"cookie":"c","ttl":"1h","path":"/a","same_site":"none","secure":true,"http_only":false}"#;
+        assert_eq!(
+            render(all),
+            "; Path=/a; Max-Age=3600; SameSite=None; Secure"
+        );
     }
 }

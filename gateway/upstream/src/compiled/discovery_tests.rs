@@ -30,11 +30,22 @@ fn name() -> Name {
 
 fn service() -> ServiceQuery {
     let registry = Name::new("prod").unwrap();
-    ServiceQuery { registry, service: "shop/orders".into(), port: None, tags: Vec::new() }
+    ServiceQuery {
+        registry,
+        service: "shop/orders".into(),
+        port: None,
+        tags: Vec::new(),
+    }
 }
 
 fn instance(host: u8, readiness: Readiness) -> Instance {
-    Instance { address: ([10, 0, 0, host], 80).into(), readiness, zone: None, weight: 1, host: None }
+    Instance {
+        address: ([10, 0, 0, host], 80).into(),
+        readiness,
+        zone: None,
+        weight: 1,
+        host: None,
+    }
 }
 
 impl Fixture {
@@ -42,7 +53,10 @@ impl Fixture {
         let context = CompileContext::new(Sources::new().0, Some("a".into()));
         let spec = Arc::new(serde_json::from_value(json!({"targets": [target]})).unwrap());
         let upstream = CompiledUpstream::compile(&name(), &spec, None, &context, |_| None).unwrap();
-        Self { context, upstream: upstream.into() }
+        Self {
+            context,
+            upstream: upstream.into(),
+        }
     }
 
     fn with_hold(hold: &str) -> Self {
@@ -51,7 +65,8 @@ impl Fixture {
 
     fn compile(&mut self) {
         let old = &*self.upstream;
-        let new = CompiledUpstream::compile(&old.name, &old.spec, Some(old), &self.context, |_| None);
+        let new =
+            CompiledUpstream::compile(&old.name, &old.spec, Some(old), &self.context, |_| None);
         self.upstream = new.unwrap().into();
     }
 
@@ -60,26 +75,43 @@ impl Fixture {
         if self.context.sources.take_outdated().contains(&name()) {
             self.compile();
         }
-        let hosts = self.upstream.endpoints.all().iter().map(|one| one.address.ip().to_string());
-        hosts.map(|ip| ip.rsplit('.').next().unwrap().parse().unwrap()).collect()
+        let hosts = self
+            .upstream
+            .endpoints
+            .all()
+            .iter()
+            .map(|one| one.address.ip().to_string());
+        hosts
+            .map(|ip| ip.rsplit('.').next().unwrap().parse().unwrap())
+            .collect()
     }
 
     fn publish(&mut self, instances: &[(u8, Readiness)]) -> Vec<u8> {
-        let instances = instances.iter().map(|(host, readiness)| instance(*host, *readiness));
-        self.context.sources.publish(&service(), Ok(instances.collect()));
+        let instances = instances
+            .iter()
+            .map(|(host, readiness)| instance(*host, *readiness));
+        self.context
+            .sources
+            .publish(&service(), Ok(instances.collect()));
         self.refresh()
     }
 
     fn rows(&self) -> Vec<String> {
         let items = targets_health(std::iter::once(&self.upstream), None).items;
-        items.iter().map(|item| format!("{} {} {}", item.source, item.target, item.state)).collect()
+        items
+            .iter()
+            .map(|item| format!("{} {} {}", item.source, item.target, item.state))
+            .collect()
     }
 }
 
 #[test]
 fn terminating_instances_are_the_last_resort() {
     let mut fixture = Fixture::with_hold("2m");
-    assert_eq!(fixture.publish(&[(3, NotReady), (2, Terminating), (1, NotReady), (1, Ready)]), [1]);
+    assert_eq!(
+        fixture.publish(&[(3, NotReady), (2, Terminating), (1, NotReady), (1, Ready)]),
+        [1]
+    );
     let expected = [
         "kubernetes prod:shop/orders/10.0.0.2:80 terminating",
         "kubernetes prod:shop/orders/10.0.0.3:80 not_ready",
@@ -97,14 +129,23 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
     let mut fixture = Fixture::with_hold("2m");
     assert!(fixture.upstream.is_resolving);
     assert_eq!(fixture.context.sources.services(), [(service(), false)]);
-    fixture.context.sources.publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
+    fixture
+        .context
+        .sources
+        .publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
     assert!(fixture.refresh().is_empty() && !fixture.upstream.is_resolving);
     assert_eq!(fixture.rows(), ["kubernetes prod:shop/orders unresolved"]);
     let report = targets_health(std::iter::once(&fixture.upstream), None);
-    assert_eq!(report.items[0].why.as_deref(), Some("the registry has failed: 403 "));
+    assert_eq!(
+        report.items[0].why.as_deref(),
+        Some("the registry has failed: 403 ")
+    );
     assert!(report.empty.is_empty());
     fixture.publish(&[(1, Ready)]);
-    fixture.context.sources.publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
+    fixture
+        .context
+        .sources
+        .publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
     assert_eq!(fixture.refresh(), [1]);
     assert_eq!(fixture.context.sources.services(), [(service(), true)]);
 }
@@ -113,13 +154,23 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
 fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
     let mut fixture = Fixture::with_hold("2m");
     fixture.publish(&[(1, Ready), (2, Ready), (3, Terminating)]);
-    assert_eq!(fixture.upstream.targets_changed_ms, 0, "the first answer is no change");
-    fixture.upstream.drop_if_held(&fixture.upstream.endpoints.all()[0]);
+    assert_eq!(
+        fixture.upstream.targets_changed_ms, 0,
+        "the first answer is no change"
+    );
+    fixture
+        .upstream
+        .drop_if_held(&fixture.upstream.endpoints.all()[0]);
     assert_eq!(fixture.publish(&[]), [1, 2]);
     assert!(fixture.context.sources.next_outdated_in().is_some());
-    fixture.upstream.drop_if_held(&fixture.upstream.endpoints.all()[0]);
+    fixture
+        .upstream
+        .drop_if_held(&fixture.upstream.endpoints.all()[0]);
     assert_eq!(fixture.publish(&[]), [2]);
-    assert_eq!(fixture.upstream.held_targets(), ["prod:shop/orders/10.0.0.2:80"]);
+    assert_eq!(
+        fixture.upstream.held_targets(),
+        ["prod:shop/orders/10.0.0.2:80"]
+    );
     assert!(fixture.upstream.targets_changed_ms > 0);
     assert_eq!(fixture.publish(&[(1, Ready)]), [1]);
     assert!(fixture.upstream.held_targets().is_empty());
@@ -130,16 +181,32 @@ fn held_targets_and_an_empty_source_have_the_reason_of_the_registry() {
     let [held, empty] = ["2m", "0s"].map(|hold| {
         let mut fixture = Fixture::with_hold(hold);
         fixture.publish(&[(1, Ready)]);
-        fixture.context.sources.publish(&service(), Err((NoInstance::WrongPort, "two ports".to_owned())));
+        fixture.context.sources.publish(
+            &service(),
+            Err((NoInstance::WrongPort, "two ports".to_owned())),
+        );
         fixture.refresh();
         let report = targets_health(std::iter::once(&fixture.upstream), None);
-        assert_eq!(fixture.upstream.why_held().as_deref(), (hold == "2m").then_some("two ports"));
+        assert_eq!(
+            fixture.upstream.why_held().as_deref(),
+            (hold == "2m").then_some("two ports")
+        );
         fixture.publish(&[(1, Ready)]);
         assert_eq!(fixture.upstream.no_instance("prod:shop/orders"), None);
         report
     });
-    assert_eq!((held.items[0].why.as_deref(), held.empty.len()), (Some("it is held: two ports"), 0));
-    assert_eq!((empty.targets, empty.items.len(), empty.empty[0].why.as_str()), (0, 0, "two ports"));
+    assert_eq!(
+        (held.items[0].why.as_deref(), held.empty.len()),
+        (Some("it is held: two ports"), 0)
+    );
+    assert_eq!(
+        (
+            empty.targets,
+            empty.items.len(),
+            empty.empty[0].why.as_str()
+        ),
+        (0, 0, "two ports")
+    );
 }
 
 #[test]
@@ -159,7 +226,10 @@ fn a_stored_hold_ends_at_its_original_time() {
     for (age_ms, expected) in [(0, vec![1]), (120_000, Vec::new())] {
         stored[0][1]["vanished_ms"] = json!(clock::unix_ms() - age_ms);
         let mut after = Fixture::with_hold("2m");
-        after.context.sources.adopt(&serde_json::from_value::<SourceAnswers>(stored.clone()).unwrap());
+        after
+            .context
+            .sources
+            .adopt(&serde_json::from_value::<SourceAnswers>(stored.clone()).unwrap());
         assert_eq!(after.refresh(), expected);
         assert_eq!(after.publish(&[]), expected);
     }
@@ -167,13 +237,17 @@ fn a_stored_hold_ends_at_its_original_time() {
 
 #[test]
 fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_instances() {
-    for (downtime_s, is_confirmed, expected) in
-        [(5, false, vec![1]), (120, false, Vec::new()), (120, true, vec![1])]
-    {
+    for (downtime_s, is_confirmed, expected) in [
+        (5, false, vec![1]),
+        (120, false, Vec::new()),
+        (120, true, vec![1]),
+    ] {
         let (mut before, mut after) = (Fixture::with_hold("2m"), Fixture::with_hold("2m"));
         before.publish(&[(1, Ready)]);
         let mut stored = before.context.sources.take_unstored();
-        let Resolution::Listed(listing) = &mut stored[0].1 else { panic!("no listing") };
+        let Resolution::Listed(listing) = &mut stored[0].1 else {
+            panic!("no listing")
+        };
         listing.add_downtime(Duration::from_secs(downtime_s));
         after.context.sources.adopt(&stored);
         assert_eq!(after.refresh(), [1]);
@@ -187,19 +261,36 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
 #[test]
 fn the_addresses_of_host_names_are_stored() {
     let (before, after) = (Fixture::with_hold("2m"), Fixture::with_hold("2m"));
-    let named = Instance { host: Some("a.test".to_owned()), ..instance(2, Ready) };
-    before.context.sources.publish(&service(), Ok(vec![instance(1, Ready), named.clone()]));
+    let named = Instance {
+        host: Some("a.test".to_owned()),
+        ..instance(2, Ready)
+    };
+    before
+        .context
+        .sources
+        .publish(&service(), Ok(vec![instance(1, Ready), named.clone()]));
     let stored = json!(before.context.sources.take_unstored());
-    after.context.sources.adopt(&serde_json::from_value::<SourceAnswers>(stored).unwrap());
+    after
+        .context
+        .sources
+        .adopt(&serde_json::from_value::<SourceAnswers>(stored).unwrap());
     let found = Vec::from_iter(after.context.sources.host_addresses(&service()));
     assert_eq!(found, [("a.test".to_owned(), named.address.ip())]);
 }
 
 #[test]
 fn instances_have_their_zone_and_weight() {
-    let mut fixture = Fixture::new(&json!({"registry": "prod", "service": "shop/orders", "weight": 2}));
-    let near = Instance { zone: Some("a".into()), weight: 3, ..instance(2, Ready) };
-    fixture.context.sources.publish(&service(), Ok(vec![instance(1, Ready), near]));
+    let mut fixture =
+        Fixture::new(&json!({"registry": "prod", "service": "shop/orders", "weight": 2}));
+    let near = Instance {
+        zone: Some("a".into()),
+        weight: 3,
+        ..instance(2, Ready)
+    };
+    fixture
+        .context
+        .sources
+        .publish(&service(), Ok(vec![instance(1, Ready), near]));
     assert_eq!(fixture.refresh(), [2, 1]);
     let items = targets_health(std::iter::once(&fixture.upstream), Some("10.0.0.2:80")).items;
     assert_eq!((items[0].zone.as_deref(), items[0].weight), (Some("a"), 6));
@@ -208,9 +299,19 @@ fn instances_have_their_zone_and_weight() {
 #[test]
 fn only_leases_in_the_networks_are_targets() {
     let mut fixture = Fixture::new(&json!({"registered": ["10.0.0.0/24"]}));
-    for (address, is_held) in [("10.0.0.1:80", false), ("10.0.0.2:80", true), ("10.0.1.3:80", false)] {
-        let lease = Lease { ttl: Duration::from_secs(30), is_held };
-        fixture.context.leases.insert(name(), address.parse().unwrap(), lease);
+    for (address, is_held) in [
+        ("10.0.0.1:80", false),
+        ("10.0.0.2:80", true),
+        ("10.0.1.3:80", false),
+    ] {
+        let lease = Lease {
+            ttl: Duration::from_secs(30),
+            is_held,
+        };
+        fixture
+            .context
+            .leases
+            .insert(name(), address.parse().unwrap(), lease);
     }
     fixture.compile();
     assert_eq!(fixture.refresh(), [1, 2]);
@@ -220,9 +321,17 @@ fn only_leases_in_the_networks_are_targets() {
     fixture.context.leases = Leases::default();
     fixture.compile();
     let request = old.endpoints.all()[0].state.open_requests.begin();
-    assert_eq!(fixture.rows(), ["registered registered/10.0.0.1:80 drained"]);
+    assert_eq!(
+        fixture.rows(),
+        ["registered registered/10.0.0.1:80 drained"]
+    );
     drop(request);
     assert!(fixture.rows().is_empty());
     fixture.upstream.enforce_drains();
-    assert!(old.endpoints.all()[0].state.is_drained.load(std::sync::atomic::Ordering::Relaxed));
+    assert!(
+        old.endpoints.all()[0]
+            .state
+            .is_drained
+            .load(std::sync::atomic::Ordering::Relaxed)
+    );
 }

@@ -23,7 +23,10 @@ impl CompiledUpstream {
             TargetHost::Service(name) => DnsQuery::Service(name),
         };
         let source = Source::Dns(query);
-        self.names.iter().map(|name| &*name.entry).find(|name| name.source == source)
+        self.names
+            .iter()
+            .map(|name| &*name.entry)
+            .find(|name| name.source == source)
     }
 
     /// Resolves the name of a failing or silent endpoint again, if it has a name.
@@ -35,19 +38,28 @@ impl CompiledUpstream {
 
     /// Resolves all names again, because a request has found no target.
     pub(crate) fn suspect_names(&self) {
-        self.names.iter().for_each(|name| name.entry.schedule.report_failure());
+        self.names
+            .iter()
+            .for_each(|name| name.entry.schedule.report_failure());
     }
 
     /// Returns when a wait for a target that begins now counts as silence, at the latest `end_ms`.
     pub(crate) fn silent_at_ms(&self, end_ms: u64) -> u64 {
-        if self.names.is_empty() { end_ms } else { end_ms.min(timer::after(SILENCE_MAX)) }
+        if self.names.is_empty() {
+            end_ms
+        } else {
+            end_ms.min(timer::after(SILENCE_MAX))
+        }
     }
 
     /// True if the endpoint's name no longer has this address.
     pub(crate) fn has_left_dns(&self, endpoint: &Endpoint) -> bool {
         let is_same = |resolved: &ResolvedAddress| {
             resolved.ip == endpoint.address.ip()
-                && resolved.record.as_ref().is_none_or(|record| record.port == endpoint.address.port())
+                && resolved
+                    .record
+                    .as_ref()
+                    .is_none_or(|record| record.port == endpoint.address.port())
         };
         match self.dns_name(endpoint).map(|name| name.resolution().0) {
             Some(Resolution::Resolved(addresses)) => !addresses.iter().any(is_same),

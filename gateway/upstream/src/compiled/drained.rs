@@ -32,27 +32,50 @@ impl Drained {
         drains: BTreeSet<String>,
         old: Option<&CompiledUpstream>,
     ) -> Self {
-        let this = Self { drains, endpoints: Vec::new(), departed: Vec::new() };
-        let has_drain = |endpoint: &Endpoint| this.drain(endpoint.target(), Some(endpoint.address)).is_some();
+        let this = Self {
+            drains,
+            endpoints: Vec::new(),
+            departed: Vec::new(),
+        };
+        let has_drain = |endpoint: &Endpoint| {
+            this.drain(endpoint.target(), Some(endpoint.address))
+                .is_some()
+        };
         // Requests use the endpoints of `old` until this version is installed, so the idle ones count too.
-        let departed = old.into_iter().flat_map(|old| old.drained.all().chain(old.endpoints.all()));
+        let departed = old
+            .into_iter()
+            .flat_map(|old| old.drained.all().chain(old.endpoints.all()));
         let labels: HashSet<&str> = all.iter().map(|new| &*new.label).collect();
-        let departed = departed.filter(|old| !labels.contains(&*old.label)).cloned().collect();
+        let departed = departed
+            .filter(|old| !labels.contains(&*old.label))
+            .cloned()
+            .collect();
         let is_unused = |one: &mut Endpoint| {
             has_drain(one)
                 || one.readiness() == Readiness::NotReady
                 || (one.weight == 0 && spec.sticky.is_none())
         };
         let mut endpoints: Vec<_> = all.extract_if(.., is_unused).collect();
-        if all.iter().any(|one| one.weight > 0 && one.readiness() == Readiness::Ready) {
+        if all
+            .iter()
+            .any(|one| one.weight > 0 && one.readiness() == Readiness::Ready)
+        {
             endpoints.extend(all.extract_if(.., |one| one.readiness() == Readiness::Terminating));
         }
-        Self { endpoints, departed, ..this }
+        Self {
+            endpoints,
+            departed,
+            ..this
+        }
     }
 
     /// Returns the endpoints, also the departed ones with open requests.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints.iter().chain(self.departed.iter().filter(|one| one.state.open_requests.count() > 0))
+        self.endpoints.iter().chain(
+            self.departed
+                .iter()
+                .filter(|one| one.state.open_requests.count() > 0),
+        )
     }
 
     /// Returns the drain of a target of the config, or else the drain of this address of the target.
@@ -60,7 +83,9 @@ impl Drained {
         if self.drains.is_empty() {
             return None;
         }
-        self.drains.get(&canonical_address(target)).or_else(|| self.drains.get(&address?.to_string()))
+        self.drains
+            .get(&canonical_address(target))
+            .or_else(|| self.drains.get(&address?.to_string()))
     }
 }
 
@@ -71,19 +96,29 @@ impl CompiledUpstream {
     pub fn enforce_drains(&self) {
         timer::refresh();
         for endpoint in &self.drained.endpoints {
-            let has_drain = self.drained.drain(endpoint.target(), Some(endpoint.address)).is_some();
+            let has_drain = self
+                .drained
+                .drain(endpoint.target(), Some(endpoint.address))
+                .is_some();
             endpoint.state.is_drained.store(has_drain, Relaxed);
         }
         // A host stops as soon as its deregistration has found no open request.
         for endpoint in &self.drained.departed {
-            if endpoint.discovery.as_ref().is_some_and(|found| found.source == REGISTERED) {
+            if endpoint
+                .discovery
+                .as_ref()
+                .is_some_and(|found| found.source == REGISTERED)
+            {
                 endpoint.state.is_drained.store(true, Relaxed);
             }
         }
         for endpoint in self.endpoints.all() {
             if endpoint.state.is_drained.swap(false, Relaxed) {
                 // The slow start begins again.
-                endpoint.state.in_use_since_ms.fetch_max(timer::now_ms(), Relaxed);
+                endpoint
+                    .state
+                    .in_use_since_ms
+                    .fetch_max(timer::now_ms(), Relaxed);
             }
         }
     }

@@ -42,7 +42,9 @@ pub(crate) fn gather(
     old: Option<&CompiledUpstream>,
     context: &CompileContext,
 ) -> Result<GatheredEndpoints, Vec<Violation>> {
-    let known = old.into_iter().flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()));
+    let known = old
+        .into_iter()
+        .flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()));
     let mut collector = Collector {
         upstream,
         context,
@@ -70,7 +72,13 @@ pub(crate) fn gather(
     if !violations.is_empty() {
         return Err(violations);
     }
-    let Collector { mut all, names, services, has_pending_source, .. } = collector;
+    let Collector {
+        mut all,
+        names,
+        services,
+        has_pending_source,
+        ..
+    } = collector;
     if all.len() == ENDPOINTS_MAX && spec.targets.len() < ENDPOINTS_MAX {
         tracing::warn!(%upstream, limit = ENDPOINTS_MAX, "the sources of targets have more addresses than an upstream can use");
     }
@@ -78,9 +86,21 @@ pub(crate) fn gather(
     let drains = context.drains.get(upstream).cloned().unwrap_or_default();
     let drained = Drained::take_from(&mut all, spec, drains, old);
     let is_hashed = matches!(spec.balance, Balance::Maglev(_));
-    let endpoints = Endpoints::new(all, is_hashed, spec.panic_percent > 0, old.map(|old| &old.endpoints));
+    let endpoints = Endpoints::new(
+        all,
+        is_hashed,
+        spec.panic_percent > 0,
+        old.map(|old| &old.endpoints),
+    );
     let (names, services) = (names.into(), services.into());
-    Ok(GatheredEndpoints { endpoints, drained, hold, names, services, has_pending_source })
+    Ok(GatheredEndpoints {
+        endpoints,
+        drained,
+        hold,
+        names,
+        services,
+        has_pending_source,
+    })
 }
 
 struct Collector<'c> {
@@ -107,22 +127,35 @@ impl Collector<'_> {
             {
                 // The HTTP proxy resolves the name. The label differs from that of a direct endpoint, so a
                 // route never inherits its connections.
-                let direct = self.endpoint(target, &format!("{text}/http_proxy"), text, ([0; 4], 0).into());
-                return self.add(Endpoint { tunnel: Some(context.connector.clone()), ..direct });
+                let direct = self.endpoint(
+                    target,
+                    &format!("{text}/http_proxy"),
+                    text,
+                    ([0; 4], 0).into(),
+                );
+                return self.add(Endpoint {
+                    tunnel: Some(context.connector.clone()),
+                    ..direct
+                });
             }
-            TargetHost::Address(address) => return self.add(self.endpoint(target, text, text, address)),
+            TargetHost::Address(address) => {
+                return self.add(self.endpoint(target, text, text, address));
+            }
             TargetHost::Dns(host, port) => (DnsQuery::Host(host), port),
             TargetHost::Service(name) => (DnsQuery::Service(name), 0),
         };
         let (subscription, resolution) = self.subscribe(target, Source::Dns(query));
         self.names.push(subscription);
-        let Resolution::Resolved(addresses) = resolution else { return };
+        let Resolution::Resolved(addresses) = resolution else {
+            return;
+        };
         for ResolvedAddress { ip, record } in addresses.iter() {
             let address = SocketAddr::new(*ip, record.as_ref().map_or(port, |record| record.port));
             let mut endpoint = self.endpoint(target, &format!("{text}/{address}"), text, address);
             if let Some(record) = record {
                 endpoint.rank.srv_priority = record.priority;
-                endpoint.authority = format!("{}:{}", record.host.trim_end_matches('.'), record.port).into();
+                endpoint.authority =
+                    format!("{}:{}", record.host.trim_end_matches('.'), record.port).into();
                 // A record with weight 0 still gets a very small share (RFC 2782).
                 endpoint.weight *= u32::from(record.weight.max(1));
             }
@@ -133,7 +166,9 @@ impl Collector<'_> {
     fn add_service(&mut self, target: &Target, service: ServiceQuery) {
         let (subscription, resolution) = self.subscribe(target, Source::Service(service));
         self.services.push(subscription);
-        let Resolution::Listed(listing) = resolution else { return };
+        let Resolution::Listed(listing) = resolution else {
+            return;
+        };
         if let Some(vanished_ms) = listing.vanished_ms {
             let hold_ms = clock::millis(target.hold_or_default());
             let end_ms = vanished_ms.saturating_add(hold_ms);
@@ -148,8 +183,13 @@ impl Collector<'_> {
     }
 
     fn add_leases(&mut self, target: &Target) {
-        let Some(leases) = self.context.leases.get(self.upstream).cloned() else { return };
-        for (address, lease) in leases.iter().filter(|(address, _)| target.admits(address.ip())) {
+        let Some(leases) = self.context.leases.get(self.upstream).cloned() else {
+            return;
+        };
+        for (address, lease) in leases
+            .iter()
+            .filter(|(address, _)| target.admits(address.ip()))
+        {
             let instance = Instance {
                 address: *address,
                 readiness: Readiness::Ready,
@@ -169,7 +209,12 @@ impl Collector<'_> {
         endpoint.rank.is_other_zone = self.is_other_zone(zone.as_ref());
         endpoint.weight *= u32::from(instance.weight);
         let (source, readiness) = (source_name(target), instance.readiness);
-        endpoint.discovery = Some(Box::new(Discovery { source, readiness, zone, is_held }));
+        endpoint.discovery = Some(Box::new(Discovery {
+            source,
+            readiness,
+            zone,
+            is_held,
+        }));
         if self.discovered.insert(label.into()) {
             self.add(endpoint);
         }
@@ -187,7 +232,13 @@ impl Collector<'_> {
     }
 
     /// Returns a new endpoint with the weight, priority and zone of its target.
-    fn endpoint(&self, target: &Target, label: &str, authority: &str, address: SocketAddr) -> Endpoint {
+    fn endpoint(
+        &self,
+        target: &Target,
+        label: &str,
+        authority: &str,
+        address: SocketAddr,
+    ) -> Endpoint {
         let is_other_zone = self.is_other_zone(target.zone.as_ref());
         Endpoint {
             label: label.into(),
@@ -197,15 +248,23 @@ impl Collector<'_> {
             discovery: None,
             weight: target.weight.into(),
             state: TargetState::new().into(),
-            rank: Rank { priority: target.priority, srv_priority: 0, is_other_zone },
+            rank: Rank {
+                priority: target.priority,
+                srv_priority: 0,
+                is_other_zone,
+            },
         }
     }
 
     fn add(&mut self, mut endpoint: Endpoint) {
         if let Some(known) = self.known.get(&*endpoint.label) {
-            if known.readiness() == Readiness::NotReady && endpoint.readiness() == Readiness::Ready {
+            if known.readiness() == Readiness::NotReady && endpoint.readiness() == Readiness::Ready
+            {
                 // The slow start begins now.
-                known.state.in_use_since_ms.fetch_max(endpoint.state.in_use_since_ms.load(Relaxed), Relaxed);
+                known
+                    .state
+                    .in_use_since_ms
+                    .fetch_max(endpoint.state.in_use_since_ms.load(Relaxed), Relaxed);
             }
             endpoint.state = Arc::clone(&known.state);
         }

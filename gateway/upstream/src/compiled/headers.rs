@@ -38,12 +38,19 @@ impl UpstreamHeaders {
             return Ok(None);
         }
         let mut violations = Violations::default();
-        let mut replaced = if has_token { vec![header::AUTHORIZATION] } else { Vec::new() };
+        let mut replaced = if has_token {
+            vec![header::AUTHORIZATION]
+        } else {
+            Vec::new()
+        };
         let mut values = HeaderMap::new();
         for (field, value) in spec.headers.iter().take(header_map::CONFIGURED_MAX) {
-            let Ok(header) = HeaderName::from_bytes(field.as_bytes()) else { continue };
+            let Ok(header) = HeaderName::from_bytes(field.as_bytes()) else {
+                continue;
+            };
             let path = format!("upstreams.{name}.headers.{field}");
-            if let Some(value) = secrets::fixed_header_value(value, stored, &path, &mut violations) {
+            if let Some(value) = secrets::fixed_header_value(value, stored, &path, &mut violations)
+            {
                 values.insert(&header, value);
             }
             if header != header::HOST {
@@ -52,7 +59,12 @@ impl UpstreamHeaders {
         }
         violations.into_result()?;
         let has_secrets = spec.headers.values().any(|value| value.secret().is_some());
-        Ok(Some(Box::new(Self { replaced: replaced.into(), values, has_secrets, has_token })))
+        Ok(Some(Box::new(Self {
+            replaced: replaced.into(),
+            values,
+            has_secrets,
+            has_token,
+        })))
     }
 
     /// Returns the configured `Host` header.
@@ -85,7 +97,10 @@ impl UpstreamHeaders {
     pub fn add_to(&self, headers: &mut HeaderMap, authority: &str) {
         if self.has_secrets {
             let address = HeaderValue::from_str(authority);
-            headers.insert(header::HOST, address.unwrap_or(HeaderValue::from_static("")));
+            headers.insert(
+                header::HOST,
+                address.unwrap_or(HeaderValue::from_static("")),
+            );
         }
         for (name, value) in &self.values {
             headers.insert(name, value.clone());

@@ -23,21 +23,32 @@ impl Hold {
         old: Option<&CompiledUpstream>,
         context: &CompileContext,
     ) -> Option<Box<Self>> {
-        let held: BTreeSet<_> = all.iter().filter(|one| one.is_held()).map(|one| one.address).collect();
+        let held: BTreeSet<_> = all
+            .iter()
+            .filter(|one| one.is_held())
+            .map(|one| one.address)
+            .collect();
         if held.is_empty() {
             return None;
         }
         let old = old.and_then(|old| old.hold.as_ref());
-        let dropped = old.map(|old| &*old.dropped.lock() & &held).unwrap_or_default();
+        let dropped = old
+            .map(|old| &*old.dropped.lock() & &held)
+            .unwrap_or_default();
         all.retain(|one| !(one.is_held() && dropped.contains(&one.address)));
-        Some(Box::new(Self { sources: context.sources.clone(), dropped: Mutex::new(dropped) }))
+        Some(Box::new(Self {
+            sources: context.sources.clone(),
+            dropped: Mutex::new(dropped),
+        }))
     }
 }
 
 impl CompiledUpstream {
     /// Drops an endpoint after a failed connection if it is held, because its address may be given away.
     pub(crate) fn drop_if_held(&self, endpoint: &Endpoint) {
-        let Some(hold) = self.hold.as_ref().filter(|_| endpoint.is_held()) else { return };
+        let Some(hold) = self.hold.as_ref().filter(|_| endpoint.is_held()) else {
+            return;
+        };
         if hold.dropped.lock().insert(endpoint.address) {
             tracing::info!(upstream = %self.name, target = %endpoint.label, "dropped a held target, because a connection has failed");
             hold.sources.mark_outdated([self.name.clone()]);
@@ -46,11 +57,24 @@ impl CompiledUpstream {
 
     /// Returns why the first held endpoint is held, or `None` if there is none.
     pub fn why_held(&self) -> Option<String> {
-        Some(self.why_empty(self.endpoints.all().iter().find(|one| one.is_held())?.target()))
+        Some(
+            self.why_empty(
+                self.endpoints
+                    .all()
+                    .iter()
+                    .find(|one| one.is_held())?
+                    .target(),
+            ),
+        )
     }
 
     /// Returns the labels of the held endpoints that get requests.
     pub fn held_targets(&self) -> Vec<String> {
-        self.endpoints.all().iter().filter(|one| one.is_held()).map(|one| one.label.to_string()).collect()
+        self.endpoints
+            .all()
+            .iter()
+            .filter(|one| one.is_held())
+            .map(|one| one.label.to_string())
+            .collect()
     }
 }

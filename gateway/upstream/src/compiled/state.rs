@@ -36,7 +36,10 @@ impl InFlight {
     /// Counts a request. Returns `None` if the limit is reached.
     pub(crate) fn begin(state: &Arc<UpstreamState>, limit: u32) -> Option<Self> {
         let more = |in_flight| (in_flight < limit).then_some(in_flight + 1);
-        state.in_flight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        state
+            .in_flight
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .ok()?;
         Some(Self(state.clone()))
     }
 }
@@ -64,7 +67,10 @@ impl Rotation {
         let rotation = self.0.get_or_init(Box::default);
         let stripe = stripes::thread_number();
         // Each thread starts at another position, so that not all begin with the same target.
-        rotation[stripe % STRIPES].0.fetch_add(1, Ordering::Relaxed).wrapping_add(stripe as u64)
+        rotation[stripe % STRIPES]
+            .0
+            .fetch_add(1, Ordering::Relaxed)
+            .wrapping_add(stripe as u64)
     }
 }
 

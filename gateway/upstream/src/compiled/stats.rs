@@ -74,7 +74,9 @@ impl<T> Default for ByWorker<T> {
 impl<T: Default> ByWorker<T> {
     /// Returns the counts of one worker. `workers` returns the number of workers.
     pub fn worker(&self, worker: usize, workers: impl FnOnce() -> usize) -> &T {
-        let all = self.0.get_or_init(|| (0..workers().max(1)).map(|_| T::default()).collect());
+        let all = self
+            .0
+            .get_or_init(|| (0..workers().max(1)).map(|_| T::default()).collect());
         &all[worker % all.len()]
     }
 
@@ -85,7 +87,11 @@ impl<T: Default> ByWorker<T> {
 
     /// Returns the sum over all workers.
     pub fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
-        self.0.get().into_iter().flatten().fold(0, |sum, stats| sum.wrapping_add(read(stats)))
+        self.0
+            .get()
+            .into_iter()
+            .flatten()
+            .fold(0, |sum, stats| sum.wrapping_add(read(stats)))
     }
 
     /// True if anything was ever counted.

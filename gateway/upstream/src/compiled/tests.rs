@@ -8,14 +8,23 @@ use crate::sources::{
     tests::{answer, fail},
 };
 
-fn upstream(text: &str, old: Option<&CompiledUpstream>, context: &CompileContext) -> CompiledUpstream {
+fn upstream(
+    text: &str,
+    old: Option<&CompiledUpstream>,
+    context: &CompileContext,
+) -> CompiledUpstream {
     let spec = Arc::new(serde_json::from_str(text).unwrap());
     CompiledUpstream::compile(&Name::new("u").unwrap(), &spec, old, context, |_| None).unwrap()
 }
 
 /// Returns the label and weight of each endpoint.
 fn endpoints(upstream: &CompiledUpstream) -> Vec<(&str, u32)> {
-    upstream.endpoints.all().iter().map(|endpoint| (&*endpoint.label, endpoint.weight)).collect()
+    upstream
+        .endpoints
+        .all()
+        .iter()
+        .map(|endpoint| (&*endpoint.label, endpoint.weight))
+        .collect()
 }
 
 fn is_outdated(context: &CompileContext) -> bool {
@@ -23,20 +32,40 @@ fn is_outdated(context: &CompileContext) -> bool {
 }
 
 fn host(ip: &str) -> ResolvedAddress {
-    ResolvedAddress { ip: ip.parse().unwrap(), record: None }
+    ResolvedAddress {
+        ip: ip.parse().unwrap(),
+        record: None,
+    }
 }
 
 fn service(ip: &str, port: u16, priority: u16, weight: u16) -> ResolvedAddress {
     let host = format!("host-{}.", ip.replace(['.', ':'], "-")).into();
-    ResolvedAddress { ip: ip.parse().unwrap(), record: Some(SrvRecord { host, port, priority, weight }) }
+    ResolvedAddress {
+        ip: ip.parse().unwrap(),
+        record: Some(SrvRecord {
+            host,
+            port,
+            priority,
+            weight,
+        }),
+    }
 }
 
 #[test]
 fn a_target_is_an_address_a_name_with_a_port_or_a_service() {
-    for good in ["10.0.0.1:80", "[::1]:8080", "orders:80", "orders.internal.:443", "_http._tcp.orders"] {
+    for good in [
+        "10.0.0.1:80",
+        "[::1]:8080",
+        "orders:80",
+        "orders.internal.:443",
+        "_http._tcp.orders",
+    ] {
         assert!(TargetHost::parse(good).is_some(), "{good}");
     }
-    assert_eq!(TargetHost::parse("Orders:80"), Some(TargetHost::Dns("orders".into(), 80)));
+    assert_eq!(
+        TargetHost::parse("Orders:80"),
+        Some(TargetHost::Dns("orders".into(), 80))
+    );
     for bad in [
         "",
         "orders",
@@ -56,7 +85,11 @@ fn a_target_is_an_address_a_name_with_a_port_or_a_service() {
 #[test]
 fn an_address_keeps_its_state_when_the_config_changes() {
     let context = CompileContext::new(Sources::new().0, None);
-    let old = upstream(r#"{"targets":[{"address":"10.0.0.1:1"},{"address":"10.0.0.2:1"}]}"#, None, &context);
+    let old = upstream(
+        r#"{"targets":[{"address":"10.0.0.1:1"},{"address":"10.0.0.2:1"}]}"#,
+        None,
+        &context,
+    );
     let text = r#"{"targets":[{"address":"10.0.0.2:1","weight":3},{"address":"10.0.0.3:1"},
         {"address":"10.0.0.4:1","weight":0}]}"#;
     let new = upstream(text, Some(&old), &context);
@@ -74,19 +107,39 @@ fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
     let text = r#"{"targets":[{"address":"a:80","weight":2},{"address":"[::1]:81"}]}"#;
     let resolving = upstream(text, None, &context);
     assert_eq!(endpoints(&resolving), [("[::1]:81", 1)]);
-    assert!(!resolving.is_resolving && !is_outdated(&context), "there is somewhere to go");
+    assert!(
+        !resolving.is_resolving && !is_outdated(&context),
+        "there is somewhere to go"
+    );
     let question = DnsQuery::Host("a".into());
-    answer(sources, question.clone(), &[host("10.0.0.1"), host("fd00::2")]);
+    answer(
+        sources,
+        question.clone(),
+        &[host("10.0.0.1"), host("fd00::2")],
+    );
     assert!(is_outdated(&context));
     let old = upstream(text, Some(&resolving), &context);
     assert!(!is_outdated(&context));
-    assert_eq!(endpoints(&old), [("a:80/10.0.0.1:80", 2), ("a:80/[fd00::2]:80", 2), ("[::1]:81", 1)]);
-    assert_eq!(old.endpoints.all()[1].address, (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 2]), 80).into());
+    assert_eq!(
+        endpoints(&old),
+        [
+            ("a:80/10.0.0.1:80", 2),
+            ("a:80/[fd00::2]:80", 2),
+            ("[::1]:81", 1)
+        ]
+    );
+    assert_eq!(
+        old.endpoints.all()[1].address,
+        (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 2]), 80).into()
+    );
     assert_eq!(&*old.endpoints.all()[1].authority, "a:80");
     answer(sources, question, &[host("10.0.0.3"), host("fd00::2")]);
     let new = upstream(text, Some(&old), &context);
     assert_eq!(endpoints(&new)[0].0, "a:80/10.0.0.3:80");
-    assert!(Arc::ptr_eq(&old.endpoints.all()[1].state, &new.endpoints.all()[1].state));
+    assert!(Arc::ptr_eq(
+        &old.endpoints.all()[1].state,
+        &new.endpoints.all()[1].state
+    ));
 }
 
 #[test]
@@ -110,17 +163,42 @@ fn srv_records_define_ports_and_weights() {
     let sources = &*context.sources;
     let text = r#"{"targets":[{"address":"_http._tcp.a","weight":3}]}"#;
     let _watching = upstream(text, None, &context);
-    let addresses = [service("10.0.0.1", 8080, 0, 10), service("10.0.0.2", 8081, 0, 0)];
-    answer(sources, DnsQuery::Service("_http._tcp.a".into()), &addresses);
+    let addresses = [
+        service("10.0.0.1", 8080, 0, 10),
+        service("10.0.0.2", 8081, 0, 0),
+    ];
+    answer(
+        sources,
+        DnsQuery::Service("_http._tcp.a".into()),
+        &addresses,
+    );
     let upstream = upstream(text, None, &context);
-    assert_eq!(endpoints(&upstream), [("_http._tcp.a/10.0.0.1:8080", 30), ("_http._tcp.a/10.0.0.2:8081", 3)]);
-    assert_eq!(&*upstream.endpoints.all()[0].authority, "host-10-0-0-1:8080");
+    assert_eq!(
+        endpoints(&upstream),
+        [
+            ("_http._tcp.a/10.0.0.1:8080", 30),
+            ("_http._tcp.a/10.0.0.2:8081", 3)
+        ]
+    );
+    assert_eq!(
+        &*upstream.endpoints.all()[0].authority,
+        "host-10-0-0-1:8080"
+    );
 }
 
 /// Returns the labels of each level.
 fn levels(upstream: &CompiledUpstream) -> Vec<Vec<&str>> {
     let levels = upstream.endpoints.levels().iter();
-    levels.map(|level| upstream.endpoints.in_level(level).iter().map(|one| &*one.label).collect()).collect()
+    levels
+        .map(|level| {
+            upstream
+                .endpoints
+                .in_level(level)
+                .iter()
+                .map(|one| &*one.label)
+                .collect()
+        })
+        .collect()
 }
 
 #[test]
@@ -132,8 +210,21 @@ fn levels_are_sorted_by_priority_then_by_zone() {
         upstream(text, None, &context)
     };
     let (anywhere, in_a) = (at(None), at(Some("a")));
-    assert_eq!(levels(&anywhere), [vec!["10.0.0.4:1"], vec!["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]]);
-    assert_eq!(levels(&in_a), [vec!["10.0.0.4:1"], vec!["10.0.0.2:1"], vec!["10.0.0.1:1", "10.0.0.3:1"]]);
+    assert_eq!(
+        levels(&anywhere),
+        [
+            vec!["10.0.0.4:1"],
+            vec!["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]
+        ]
+    );
+    assert_eq!(
+        levels(&in_a),
+        [
+            vec!["10.0.0.4:1"],
+            vec!["10.0.0.2:1"],
+            vec!["10.0.0.1:1", "10.0.0.3:1"]
+        ]
+    );
     assert_eq!(in_a.endpoints.all().len(), 4);
 }
 
@@ -143,9 +234,17 @@ fn the_priority_of_an_srv_record_counts_after_that_of_its_target() {
     let text = r#"{"targets":[{"address":"10.0.0.9:1","priority":1},{"address":"_http._tcp.a"}]}"#;
     let _watching = upstream(text, None, &context);
     let addresses = [service("10.0.0.1", 1, 20, 1), service("10.0.0.2", 1, 10, 1)];
-    answer(&context.sources, DnsQuery::Service("_http._tcp.a".into()), &addresses);
+    answer(
+        &context.sources,
+        DnsQuery::Service("_http._tcp.a".into()),
+        &addresses,
+    );
     let upstream = upstream(text, None, &context);
-    let want = [["_http._tcp.a/10.0.0.2:1"], ["_http._tcp.a/10.0.0.1:1"], ["10.0.0.9:1"]];
+    let want = [
+        ["_http._tcp.a/10.0.0.2:1"],
+        ["_http._tcp.a/10.0.0.1:1"],
+        ["10.0.0.9:1"],
+    ];
     assert_eq!(levels(&upstream), want);
 }
 

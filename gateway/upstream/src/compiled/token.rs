@@ -52,14 +52,19 @@ pub(crate) fn compile(
     old: Option<&CompiledUpstream>,
     context: &CompileContext,
 ) -> Result<Option<Arc<Token>>, Vec<Violation>> {
-    let Some(token) = &spec.token else { return Ok(None) };
+    let Some(token) = &spec.token else {
+        return Ok(None);
+    };
     let mut violations = Violations::default();
     let form = check(name, token, &context.secrets, &mut violations);
     if !violations.is_empty() {
         return Err(violations.into_vec());
     }
     // Secrets are not available while a config is checked. Missing ones are reported elsewhere.
-    let secret = context.secrets.get(&token.client.secret).map(|entry| entry.spec.value.0.clone());
+    let secret = context
+        .secrets
+        .get(&token.client.secret)
+        .map(|entry| entry.spec.value.0.clone());
     let request = TokenRequest {
         issuer: token.issuer.clone(),
         internal_url: token.internal_url.clone(),
@@ -69,12 +74,22 @@ pub(crate) fn compile(
         method: token.client.method,
         form,
     };
-    if let Some(known) = old.and_then(|old| old.token.as_ref()).filter(|old| old.request == request) {
+    if let Some(known) = old
+        .and_then(|old| old.token.as_ref())
+        .filter(|old| old.request == request)
+    {
         return Ok(Some(known.clone()));
     }
     let (sender, header) = watch::channel(None);
-    let error = context.tokens.as_ref().map(|source| source.supply(&request, sender));
-    Ok(Some(Arc::new(Token { request, header, error })))
+    let error = context
+        .tokens
+        .as_ref()
+        .map(|source| source.supply(&request, sender));
+    Ok(Some(Arc::new(Token {
+        request,
+        header,
+        error,
+    })))
 }
 
 /// Validates an upstream's token config. Returns the encoded form of the token request.
@@ -85,16 +100,26 @@ pub fn check(
     violations: &mut Violations,
 ) -> String {
     let internal_url = token.internal_url.as_deref();
-    check_internal_url(internal_url, &format!("upstreams.{name}.token.internal_url"), violations);
+    check_internal_url(
+        internal_url,
+        &format!("upstreams.{name}.token.internal_url"),
+        violations,
+    );
     if let Err(problem) = resolve_url(&token.issuer, &token.issuer, internal_url) {
-        violations.add(format!("upstreams.{name}.token.issuer"), format!("{:?} {problem}", token.issuer));
+        violations.add(
+            format!("upstreams.{name}.token.issuer"),
+            format!("{:?} {problem}", token.issuer),
+        );
     }
     if let Some(Err(error)) = token.tls.ca.as_deref().map(roots::read_trusted) {
         violations.add(format!("upstreams.{name}.token.tls.ca"), error);
     }
     let mut form = "grant_type=client_credentials".to_owned();
     if !token.scopes.is_empty() {
-        form += &format!("&scope={}", percent::encode_component(&token.scopes.join(" ")));
+        form += &format!(
+            "&scope={}",
+            percent::encode_component(&token.scopes.join(" "))
+        );
     }
     if let Some(audience) = &token.audience {
         form += &format!("&audience={}", percent::encode_component(audience));
@@ -110,7 +135,13 @@ pub fn check(
         };
         parameters.insert(name.clone(), value.unwrap_or_default());
     }
-    form + encode_parameters(&parameters, &["audience", "grant_type", "scope"], &path, violations).as_str()
+    form + encode_parameters(
+        &parameters,
+        &["audience", "grant_type", "scope"],
+        &path,
+        violations,
+    )
+    .as_str()
 }
 
 /// Adds the token of the upstream to a request.
@@ -121,7 +152,9 @@ pub(crate) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<()
     let current = token.header.borrow().clone();
     let value = match current {
         Some(value) => value,
-        None => Box::pin(wait(token)).await.ok_or(ErrorResponse::unavailable(Reason::KeysUnavailable))?,
+        None => Box::pin(wait(token))
+            .await
+            .ok_or(ErrorResponse::unavailable(Reason::KeysUnavailable))?,
     };
     request.headers_mut().insert(header::AUTHORIZATION, value);
     Ok(())
@@ -131,5 +164,9 @@ pub(crate) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<()
 async fn wait(token: &Token) -> Option<HeaderValue> {
     let mut receiver = token.header.clone();
     let issued = receiver.wait_for(Option::is_some);
-    tokio::time::timeout(WAIT_MAX, issued).await.ok()?.ok()?.clone()
+    tokio::time::timeout(WAIT_MAX, issued)
+        .await
+        .ok()?
+        .ok()?
+        .clone()
 }

@@ -40,10 +40,18 @@ impl Connections {
         if let Some(old) = old.filter(|old| old.limit == limit) {
             return Some(old.clone());
         }
-        let permits =
-            |count: u32| Arc::new(Semaphore::new(usize::try_from(count).unwrap_or(Semaphore::MAX_PERMITS)));
+        let permits = |count: u32| {
+            Arc::new(Semaphore::new(
+                usize::try_from(count).unwrap_or(Semaphore::MAX_PERMITS),
+            ))
+        };
         let (free, unprotected) = (permits(limit), permits(limit / 2));
-        Some(Arc::new(Self { limit, free, unprotected, waiting: AtomicU32::new(0) }))
+        Some(Arc::new(Self {
+            limit,
+            free,
+            unprotected,
+            waiting: AtomicU32::new(0),
+        }))
     }
 
     /// True if requests wait for a connection.
@@ -67,7 +75,10 @@ impl Connections {
     }
 
     fn permit(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Rc<ConnectionPermit> {
-        Rc::new(ConnectionPermit { connections: self.clone(), _permit: permit })
+        Rc::new(ConnectionPermit {
+            connections: self.clone(),
+            _permit: permit,
+        })
     }
 }
 
@@ -81,7 +92,11 @@ impl ConnectionPermit {
     /// Protects an idle, authenticated connection from eviction until the permit is dropped.
     /// Returns `None` if half of the connections are already protected.
     pub(crate) fn protect_login(&self) -> Option<OwnedSemaphorePermit> {
-        self.connections.unprotected.clone().try_acquire_owned().ok()
+        self.connections
+            .unprotected
+            .clone()
+            .try_acquire_owned()
+            .ok()
     }
 }
 
@@ -101,7 +116,10 @@ impl<'a> WaitingGuard<'a> {
         pending_max: u32,
     ) -> Option<Self> {
         let more = |waiting| (waiting < pending_max).then_some(waiting + 1);
-        connections.waiting.fetch_update(Relaxed, Relaxed, more).ok()?;
+        connections
+            .waiting
+            .fetch_update(Relaxed, Relaxed, more)
+            .ok()?;
         here.into_iter().for_each(|here| here.set(here.get() + 1));
         Some(Self { connections, here })
     }
@@ -110,7 +128,9 @@ impl<'a> WaitingGuard<'a> {
 impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.connections.waiting.fetch_sub(1, Relaxed);
-        self.here.into_iter().for_each(|here| here.set(here.get() - 1));
+        self.here
+            .into_iter()
+            .for_each(|here| here.set(here.get() - 1));
     }
 }
 
@@ -139,10 +159,22 @@ mod tests {
         let connections = old.connections.clone().unwrap();
         let permit = connections.free.clone().try_acquire_owned().unwrap();
         let permit = connections.permit(permit);
-        let same = upstream(&text.replace("a:1", "b:1"), Some(&old)).connections.unwrap();
+        let same = upstream(&text.replace("a:1", "b:1"), Some(&old))
+            .connections
+            .unwrap();
         assert!(same.free.clone().try_acquire_owned().is_err());
-        let more = upstream(&text.replace("\"connections\":1", "\"connections\":2"), Some(&old));
-        assert!(more.connections.unwrap().free.clone().try_acquire_owned().is_ok());
+        let more = upstream(
+            &text.replace("\"connections\":1", "\"connections\":2"),
+            Some(&old),
+        );
+        assert!(
+            more.connections
+                .unwrap()
+                .free
+                .clone()
+                .try_acquire_owned()
+                .is_ok()
+        );
         assert!(!permit.is_needed_elsewhere(0));
         let here = Cell::new(0);
         let waiting = WaitingGuard::begin(&connections, Some(&here), 1).unwrap();
@@ -155,11 +187,20 @@ mod tests {
         assert!(WaitingGuard::begin(&connections, Some(&here), 1).is_none());
         drop(waiting);
         assert!(!permit.is_needed_elsewhere(0) && !connections.has_waiting_requests());
-        let connections =
-            upstream(&text.replace("\"connections\":1", "\"connections\":4"), None).connections.unwrap();
-        let permit_of_four = connections.permit(connections.free.clone().try_acquire_owned().unwrap());
+        let connections = upstream(
+            &text.replace("\"connections\":1", "\"connections\":4"),
+            None,
+        )
+        .connections
+        .unwrap();
+        let permit_of_four =
+            connections.permit(connections.free.clone().try_acquire_owned().unwrap());
         let protected = [(); 3].map(|()| permit_of_four.protect_login());
-        assert_eq!(protected.map(|permit| permit.is_some()), [true, true, false], "half of the permits");
+        assert_eq!(
+            protected.map(|permit| permit.is_some()),
+            [true, true, false],
+            "half of the permits"
+        );
         drop(permit);
         assert!(same.free.clone().try_acquire_owned().is_ok());
     }

@@ -63,7 +63,13 @@ impl Http1Connection {
         keep_alive: Duration,
     ) -> Self {
         let idle_ms_max = timer::millis(keep_alive);
-        Self { io: RefCell::new(io), reservation, permit, idle_ms_max, is_used: false }
+        Self {
+            io: RefCell::new(io),
+            reservation,
+            permit,
+            idle_ms_max,
+            is_used: false,
+        }
     }
 
     /// Reads the target's announced idle timeout, such as `Keep-Alive: timeout=5`, so that the
@@ -72,10 +78,15 @@ impl Http1Connection {
         if std::mem::replace(&mut self.is_used, true) {
             return;
         }
-        let parameters = response.get("keep-alive").and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let parameters = response
+            .get("keep-alive")
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
         let timeout = parameters.split(',').find_map(|parameter| {
             let (name, value) = parameter.split_once('=')?;
-            name.trim().eq_ignore_ascii_case("timeout").then(|| value.trim().parse::<u32>().ok())?
+            name.trim()
+                .eq_ignore_ascii_case("timeout")
+                .then(|| value.trim().parse::<u32>().ok())?
         });
         if let Some(seconds) = timeout {
             let ms = u64::from(seconds) * 1_000;
@@ -85,13 +96,17 @@ impl Http1Connection {
 
     /// True if the connection is pinned to a client by connection-based authentication.
     pub(crate) fn has_login(&self) -> bool {
-        self.reservation.as_ref().is_some_and(|reservation| reservation.login.is_some())
+        self.reservation
+            .as_ref()
+            .is_some_and(|reservation| reservation.login.is_some())
     }
 
     /// True if a request that can't use this connection waits for a permit. `waiting_here` is the
     /// number of requests that could use it.
     pub(crate) fn is_needed_elsewhere(&self, waiting_here: u32) -> bool {
-        self.permit.as_ref().is_some_and(|permit| permit.is_needed_elsewhere(waiting_here))
+        self.permit
+            .as_ref()
+            .is_some_and(|permit| permit.is_needed_elsewhere(waiting_here))
     }
 
     /// Protects this authenticated connection from eviction, unless too many are protected.
@@ -126,7 +141,10 @@ pub(crate) enum ExchangeError {
 /// True for methods whose requests usually have no content. Others need a `Content-Length`, even if
 /// it is 0 (RFC 9110, section 8.6).
 fn can_omit_length(method: &Method) -> bool {
-    matches!(*method, Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS | Method::TRACE)
+    matches!(
+        *method,
+        Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS | Method::TRACE
+    )
 }
 
 /// One request and its response on an HTTP/1.1 connection.
@@ -158,14 +176,27 @@ impl Exchange {
         authority: &str,
         has_title_case: bool,
     ) -> Box<Self> {
-        let framing = match (request.body(), request.headers().get(header::CONTENT_LENGTH)) {
+        let framing = match (
+            request.body(),
+            request.headers().get(header::CONTENT_LENGTH),
+        ) {
             (RequestBody::Empty, None) if can_omit_length(request.method()) => Framing::None,
             (RequestBody::Empty, _) => Framing::Length(0),
-            (body, Some(_)) => body.size_hint().exact().map_or(Framing::Chunked, Framing::Length),
+            (body, Some(_)) => body
+                .size_hint()
+                .exact()
+                .map_or(Framing::Chunked, Framing::Length),
             _ => Framing::Chunked,
         };
         let outbox = Outbox::new(framing, |out| {
-            encode::request(out, request.method(), request.uri(), request.headers(), authority, framing);
+            encode::request(
+                out,
+                request.method(),
+                request.uri(),
+                request.headers(),
+                authority,
+                framing,
+            );
             if has_title_case {
                 encode::to_title_case(out);
             }
@@ -201,7 +232,11 @@ impl Exchange {
     /// Returns when the target stopped accepting data ([`timer::now_ms`]), or 0 if it accepts data.
     pub(crate) fn blocked_since_ms(&self) -> u64 {
         let is_blocked = self.outbox.as_ref().is_some_and(Outbox::is_waiting);
-        self.request.body().progress().filter(|_| is_blocked).map_or(0, |upload| upload.moved_at_ms())
+        self.request
+            .body()
+            .progress()
+            .filter(|_| is_blocked)
+            .map_or(0, |upload| upload.moved_at_ms())
     }
 
     /// Returns the request, and `true` if nothing of it was sent or read from the client.
@@ -219,17 +254,32 @@ impl Exchange {
     /// Returns the connection after a `101 Switching Protocols`.
     fn into_tunnel(mut self) -> (WithFirstBytes, Option<Rc<ConnectionPermit>>) {
         let Http1Connection { io, permit, .. } = self.connection;
-        (WithFirstBytes::new(std::mem::take(&mut self.buf), io.into_inner()), permit)
+        (
+            WithFirstBytes::new(std::mem::take(&mut self.buf), io.into_inner()),
+            permit,
+        )
     }
 
     /// Sends the request as far as possible. Ready when all of it is sent, or if the target accepts
     /// no more.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
-        let Some(outbox) = &mut self.outbox else { return Poll::Ready(Ok(())) };
+        let Some(outbox) = &mut self.outbox else {
+            return Poll::Ready(Ok(()));
+        };
         let before = outbox.written_bytes();
-        let sent = outbox.poll_send(&self.connection.io, Pin::new(self.request.body_mut()), true, cx);
+        let sent = outbox.poll_send(
+            &self.connection.io,
+            Pin::new(self.request.body_mut()),
+            true,
+            cx,
+        );
         // A buffered body is one large chunk, so only the writes show its progress.
-        if let Some(progress) = self.request.body().progress().filter(|_| outbox.written_bytes() > before) {
+        if let Some(progress) = self
+            .request
+            .body()
+            .progress()
+            .filter(|_| outbox.written_bytes() > before)
+        {
             progress.record_movement();
         }
         self.sent |= outbox.written_bytes() > 0;
@@ -269,7 +319,12 @@ impl Exchange {
         loop {
             if !self.buf.is_empty() {
                 let before = self.buf.len();
-                let head = response::read(&mut self.lines, &mut self.buf, self.request.method(), bytes_max);
+                let head = response::read(
+                    &mut self.lines,
+                    &mut self.buf,
+                    self.request.method(),
+                    bytes_max,
+                );
                 if let Some(head) = head.map_err(ExchangeError::InvalidResponse)? {
                     if head.is_interim() {
                         self.count_interim(before - self.buf.len(), bytes_max)
@@ -290,13 +345,21 @@ impl Exchange {
         if self.interims > INTERIM_MAX {
             return Err(ParseError::HeadersTooMany);
         }
-        if self.interim_bytes > bytes_max { Err(ParseError::HeadTooLarge) } else { Ok(()) }
+        if self.interim_bytes > bytes_max {
+            Err(ParseError::HeadTooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     /// Reads available data into a buffer with room for `room` bytes.
     fn poll_fill(&mut self, room: usize, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         buffers::make_room(&mut self.buf, room);
-        let read = self.connection.io.borrow_mut().poll_read_into(cx, &mut self.buf);
+        let read = self
+            .connection
+            .io
+            .borrow_mut()
+            .poll_read_into(cx, &mut self.buf);
         if read.is_pending() && self.buf.is_empty() {
             buffers::recycle_read(std::mem::take(&mut self.buf));
         }
@@ -337,16 +400,30 @@ impl Drop for ResponseBytes {
 }
 
 impl ResponseBytes {
-    pub(crate) fn new(exchange: Box<Exchange>, decoder: Decoder, keep_alive: bool, pool: Rc<Pool>) -> Self {
+    pub(crate) fn new(
+        exchange: Box<Exchange>,
+        decoder: Decoder,
+        keep_alive: bool,
+        pool: Rc<Pool>,
+    ) -> Self {
         let buf = BytesMut::new();
-        let mut body = Self { exchange: Some(exchange), decoder, keep_alive, is_broken: false, pool, buf };
+        let mut body = Self {
+            exchange: Some(exchange),
+            decoder,
+            keep_alive,
+            is_broken: false,
+            pool,
+            buf,
+        };
         body.finish();
         body
     }
 
     /// Continues to send a request that was answered early. Ready when nothing is left to send.
     pub fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(exchange) = &mut self.exchange else { return Poll::Ready(()) };
+        let Some(exchange) = &mut self.exchange else {
+            return Poll::Ready(());
+        };
         if ready!(exchange.poll_upload(cx)).is_err() {
             exchange.is_reusable = false;
         }
@@ -375,7 +452,11 @@ impl ResponseBytes {
             let Some(exchange) = &mut self.exchange else {
                 return Poll::Ready(self.is_broken.then_some(Err(BodyError::Short)));
             };
-            let frame = match self.decoder.decode(&mut exchange.buf).map_err(BodyError::Target)? {
+            let frame = match self
+                .decoder
+                .decode(&mut exchange.buf)
+                .map_err(BodyError::Target)?
+            {
                 Decoded::Data(data) => Some(Frame::data(data)),
                 Decoded::Trailers(trailers) => Some(Frame::trailers(trailers)),
                 Decoded::End => None,
@@ -385,7 +466,11 @@ impl ResponseBytes {
                     }
                     self.exchange = None;
                     let ended = self.ends_with_connection();
-                    return Poll::Ready(if ended { None } else { Some(Err(BodyError::Short)) });
+                    return Poll::Ready(if ended {
+                        None
+                    } else {
+                        Some(Err(BodyError::Short))
+                    });
                 }
             };
             self.finish();
@@ -409,8 +494,10 @@ impl Body for ResponseBytes {
         let mut frame = this.poll_data(cx);
         // The target may wait for the rest of a request that will never come.
         if frame.is_pending()
-            && let Some(upload) =
-                this.exchange.as_ref().and_then(|exchange| exchange.request.body().progress())
+            && let Some(upload) = this
+                .exchange
+                .as_ref()
+                .and_then(|exchange| exchange.request.body().progress())
             && let Some(error) = upload.error()
         {
             frame = Poll::Ready(Some(Err(BodyError::Gateway(Box::new(error)))));
@@ -426,7 +513,9 @@ impl Body for ResponseBytes {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.decoder.left().map_or_else(SizeHint::default, SizeHint::with_exact)
+        self.decoder
+            .left()
+            .map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }
 
@@ -445,11 +534,17 @@ mod tests {
     async fn unexpected_data_is_noticed_even_if_the_task_has_used_up_its_budget() {
         for layered in [false, true] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let client = TcpStream::connect(listener.local_addr().unwrap())
+                .await
+                .unwrap();
             let (mut target, _) = listener.accept().await.unwrap();
             target.write_all(b"unasked").await.unwrap();
             client.readable().await.unwrap();
-            let io = if layered { Io::Layered(Box::new(client)) } else { Io::Tcp(Socket::new(client)) };
+            let io = if layered {
+                Io::Layered(Box::new(client))
+            } else {
+                Io::Tcp(Socket::new(client))
+            };
             let connection = Http1Connection::new(io, None, None, Duration::ZERO);
             let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
             (0..10_000).for_each(|number| sender.send(number).unwrap());
@@ -474,7 +569,8 @@ mod tests {
         ] {
             let (client, _target) = tokio::io::duplex(64);
             let keep_alive = Duration::from_secs(30);
-            let mut connection = Http1Connection::new(Io::Layered(Box::new(client)), None, None, keep_alive);
+            let mut connection =
+                Http1Connection::new(Io::Layered(Box::new(client)), None, None, keep_alive);
             let mut headers = HeaderMap::new();
             if let Some(value) = header {
                 headers.insert("keep-alive", value.parse().unwrap());
@@ -491,22 +587,32 @@ mod tests {
             (Method::GET, Some("0"), "content-length: 0\r\n"),
             (Method::GET, Some("5"), "content-length: 0\r\n"),
             (Method::POST, None, "content-length: 0\r\n"),
-            (Method::from_bytes(b"PROPFIND").unwrap(), None, "content-length: 0\r\n"),
+            (
+                Method::from_bytes(b"PROPFIND").unwrap(),
+                None,
+                "content-length: 0\r\n",
+            ),
         ] {
             let (client, mut target) = tokio::io::duplex(1024);
             let mut request = Request::new(RequestBody::Empty);
             request.method_mut().clone_from(&method);
             if let Some(content_length) = content_length {
-                request.headers_mut().insert(header::CONTENT_LENGTH, content_length.parse().unwrap());
+                request
+                    .headers_mut()
+                    .insert(header::CONTENT_LENGTH, content_length.parse().unwrap());
             }
-            let connection = Http1Connection::new(Io::Layered(Box::new(client)), None, None, Duration::ZERO);
+            let connection =
+                Http1Connection::new(Io::Layered(Box::new(client)), None, None, Duration::ZERO);
             let mut exchange = Exchange::new(connection, Box::new(request), "a:1", false);
             let mut cx = Context::from_waker(noop_waker_ref());
             assert!(exchange.poll_head(1024, &mut cx).is_pending());
             drop(exchange);
             let mut text = String::new();
             target.read_to_string(&mut text).await.unwrap();
-            assert_eq!(text, format!("{method} / HTTP/1.1\r\nhost: a:1\r\n{want}\r\n"));
+            assert_eq!(
+                text,
+                format!("{method} / HTTP/1.1\r\nhost: a:1\r\n{want}\r\n")
+            );
         }
     }
 }

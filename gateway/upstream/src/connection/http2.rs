@@ -21,12 +21,14 @@ const FRAMES: (u32, u32) = (1 << 14, (1 << 24) - 1);
 /// Returns the settings for connections of this upstream.
 pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder {
     // h2 panics if a value is out of range, and the config may come from a node with other checks.
-    let within =
-        |bytes: u64, (least, most): (u32, u32)| u32::try_from(bytes).unwrap_or(most).clamp(least, most);
+    let within = |bytes: u64, (least, most): (u32, u32)| {
+        u32::try_from(bytes).unwrap_or(most).clamp(least, most)
+    };
     let window = within(spec.stream_window, (1, WINDOW_MAX));
     let mut client = client::Builder::new();
     client.initial_window_size(window);
-    client.initial_connection_window_size(http2::connection_window(window, spec.streams_max.max(1)));
+    client
+        .initial_connection_window_size(http2::connection_window(window, spec.streams_max.max(1)));
     client.max_frame_size(within(spec.frame_max, FRAMES));
     client.initial_max_send_streams(STREAMS_UNKNOWN);
     client.max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
@@ -45,11 +47,23 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
     let headers = head.headers_mut();
     headers.clone_from(request.headers());
     http2::remove_connection_headers(headers);
-    let needs_length = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
-    if let Some(length) = request.body().size_hint().exact().filter(|length| *length > 0 || needs_length) {
-        headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+    let needs_length = matches!(
+        *request.method(),
+        Method::POST | Method::PUT | Method::PATCH
+    );
+    if let Some(length) = request
+        .body()
+        .size_hint()
+        .exact()
+        .filter(|length| *length > 0 || needs_length)
+    {
+        headers
+            .entry(header::CONTENT_LENGTH)
+            .or_insert_with(|| length.into());
     }
-    let host = headers.remove(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let host = headers
+        .remove(header::HOST)
+        .and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let mut parts = request.uri().clone().into_parts();
     parts.authority = host.or_else(|| target.parse().ok());
     // Without an authority, h2 adds the scheme, but only to a request of HTTP/1.1.
@@ -57,7 +71,9 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
         parts.scheme = Some(if secure { Scheme::HTTPS } else { Scheme::HTTP });
         *head.version_mut() = Version::HTTP_2;
     }
-    parts.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
+    parts
+        .path_and_query
+        .get_or_insert(PathAndQuery::from_static("/"));
     // Can't fail, because the parts fit together.
     *head.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     head
@@ -101,13 +117,23 @@ mod tests {
             let mut request = Request::new(RequestBody::Empty);
             *request.method_mut() = Method::OPTIONS;
             *request.uri_mut() = target.parse().unwrap();
-            for (name, value) in [("host", host), ("te", "trailers"), ("connection", "te"), ("x", "1")] {
-                request.headers_mut().insert(name, HeaderValue::from_str(value).unwrap());
+            for (name, value) in [
+                ("host", host),
+                ("te", "trailers"),
+                ("connection", "te"),
+                ("x", "1"),
+            ] {
+                request
+                    .headers_mut()
+                    .insert(name, HeaderValue::from_str(value).unwrap());
             }
             let request = to_http2(&request, "b:1", true);
             let headers = request.headers();
             assert!(!headers.contains_key("host") && !headers.contains_key("connection"));
-            assert_eq!((&headers["te"], &headers["x"]), (&TRAILERS, &HeaderValue::from_static("1")));
+            assert_eq!(
+                (&headers["te"], &headers["x"]),
+                (&TRAILERS, &HeaderValue::from_static("1"))
+            );
             assert_eq!(request.uri().authority().unwrap().as_str(), host);
             assert_eq!(request.uri().scheme(), Some(&Scheme::HTTPS));
             assert_eq!(request.uri().path_and_query().unwrap().as_str(), target);

@@ -124,9 +124,14 @@ impl Http2Connection {
     /// True if the connection accepts new requests.
     fn is_usable(&self) -> bool {
         // h2 panics if a panic has ended its task.
-        let ready = || self.sender.borrow_mut().poll_ready(&mut Context::from_waker(Waker::noop()));
-        let is_lost =
-            self.retired.get() || self.settings.has_ended() || matches!(ready(), Poll::Ready(Err(_)));
+        let ready = || {
+            self.sender
+                .borrow_mut()
+                .poll_ready(&mut Context::from_waker(Waker::noop()))
+        };
+        let is_lost = self.retired.get()
+            || self.settings.has_ended()
+            || matches!(ready(), Poll::Ready(Err(_)));
         let is_expired = self.is_idle() && self.is_expired();
         !is_lost && !is_expired
     }
@@ -147,7 +152,10 @@ impl Http2Connection {
     /// Reserves a stream for one request.
     pub(crate) fn slot(self: &Rc<Self>) -> StreamSlot {
         self.streams.set(self.streams.get() + 1);
-        StreamSlot { connection: self.clone(), since_ms: timer::now_ms() }
+        StreamSlot {
+            connection: self.clone(),
+            since_ms: timer::now_ms(),
+        }
     }
 }
 
@@ -167,7 +175,12 @@ impl StreamSlot {
     /// `None` if the connection ends before that.
     pub(crate) async fn supports_websockets(&self) -> Option<bool> {
         let has_settings = self.connection.settings.arrival().await;
-        has_settings.then(|| self.connection.sender.borrow().is_extended_connect_protocol_enabled())
+        has_settings.then(|| {
+            self.connection
+                .sender
+                .borrow()
+                .is_extended_connect_protocol_enabled()
+        })
     }
 
     /// Records that the target has answered.
@@ -186,7 +199,9 @@ impl StreamSlot {
 
 impl Drop for StreamSlot {
     fn drop(&mut self) {
-        self.connection.streams.set(self.connection.streams.get() - 1);
+        self.connection
+            .streams
+            .set(self.connection.streams.get() - 1);
         self.connection.ended_at_ms.set(timer::now_ms());
     }
 }
@@ -224,7 +239,10 @@ impl PendingConnectionGuard<'_> {
 
 impl Drop for PendingConnectionGuard<'_> {
     fn drop(&mut self) {
-        self.0.openings.borrow_mut().retain(|opening| !Rc::ptr_eq(opening, &self.1));
+        self.0
+            .openings
+            .borrow_mut()
+            .retain(|opening| !Rc::ptr_eq(opening, &self.1));
         self.1.ended.notify_waiters();
     }
 }
@@ -249,8 +267,10 @@ impl Http2Connections {
     /// idle for too long or no request can use them.
     pub(crate) fn sweep(&self) {
         self.connections.borrow_mut().retain(|connection| {
-            let is_obsolete =
-                connection.reservation.as_ref().is_some_and(|reservation| reservation.is_obsolete());
+            let is_obsolete = connection
+                .reservation
+                .as_ref()
+                .is_some_and(|reservation| reservation.is_obsolete());
             connection.is_usable() && !(connection.is_idle() && is_obsolete)
         });
     }
@@ -259,9 +279,9 @@ impl Http2Connections {
     /// if there is none.
     pub(crate) fn close_idle(&self, may_close: impl Fn(Option<&Reservation>) -> bool) -> bool {
         let mut connections = self.connections.borrow_mut();
-        let at = connections
-            .iter()
-            .position(|connection| connection.is_idle() && may_close(connection.reservation.as_deref()));
+        let at = connections.iter().position(|connection| {
+            connection.is_idle() && may_close(connection.reservation.as_deref())
+        });
         at.map(|at| connections.remove(at)).is_some()
     }
 
@@ -270,17 +290,25 @@ impl Http2Connections {
     ///
     /// If the upstream's limit has a connection to spare (`has_permit`), the request avoids connections
     /// that other requests have strained.
-    pub(crate) fn take(&self, reservation: Option<&Reservation>, has_permit: bool) -> Option<StreamSlot> {
+    pub(crate) fn take(
+        &self,
+        reservation: Option<&Reservation>,
+        has_permit: bool,
+    ) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
         connections.retain(|connection| {
             connection.is_usable() && !(connection.is_idle() && connection.has_many_resets())
         });
         let is_good = |connection: &&Rc<Http2Connection>| {
             connection.has_room()
-                && !(has_permit && (connection.has_many_resets() || connection.has_blocked_upload()))
+                && !(has_permit
+                    && (connection.has_many_resets() || connection.has_blocked_upload()))
         };
-        let matching =
-            || connections.iter().filter(|connection| connection.reservation.as_deref() == reservation);
+        let matching = || {
+            connections
+                .iter()
+                .filter(|connection| connection.reservation.as_deref() == reservation)
+        };
         if let Some(connection) = matching().find(is_good) {
             return Some(connection.slot());
         }
@@ -289,14 +317,20 @@ impl Http2Connections {
             return None;
         }
         // Evict idle connections with other reservations to make room.
-        connections
-            .retain(|connection| !connection.is_idle() || connection.reservation.as_deref() == reservation);
+        connections.retain(|connection| {
+            !connection.is_idle() || connection.reservation.as_deref() == reservation
+        });
         if may_open(connections.len()) {
             return None;
         }
-        let matching =
-            || connections.iter().filter(|connection| connection.reservation.as_deref() == reservation);
-        matching().min_by_key(|connection| connection.streams.get()).map(Http2Connection::slot)
+        let matching = || {
+            connections
+                .iter()
+                .filter(|connection| connection.reservation.as_deref() == reservation)
+        };
+        matching()
+            .min_by_key(|connection| connection.streams.get())
+            .map(Http2Connection::slot)
     }
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
@@ -308,13 +342,18 @@ impl Http2Connections {
     ) -> Option<Rc<PendingConnection>> {
         let most = self.streams_max.get().min(limit);
         let openings = self.openings.borrow();
-        let mut matching = openings.iter().filter(|opening| opening.reservation.as_deref() == reservation);
-        matching.find(|opening| opening.waiting.get() + 1 < most).cloned()
+        let mut matching = openings
+            .iter()
+            .filter(|opening| opening.reservation.as_deref() == reservation);
+        matching
+            .find(|opening| opening.waiting.get() + 1 < most)
+            .cloned()
     }
 
     /// Records the protocol of a new connection. If it is HTTP/2, other requests can use it too.
     pub(crate) fn add(&self, connection: &TargetConnection) {
-        self.speaks_http1.set(matches!(connection, TargetConnection::Http1(_)));
+        self.speaks_http1
+            .set(matches!(connection, TargetConnection::Http1(_)));
         if let TargetConnection::Http2(slot) = connection {
             self.connections.borrow_mut().push(slot.connection.clone());
         }
@@ -323,7 +362,10 @@ impl Http2Connections {
     /// Announces that a connection is being opened, until the guard is dropped.
     pub(crate) fn open(&self, reservation: Option<&Reservation>) -> PendingConnectionGuard<'_> {
         let reservation = reservation.cloned().map(Box::new);
-        let opening = Rc::new(PendingConnection { reservation, ..PendingConnection::default() });
+        let opening = Rc::new(PendingConnection {
+            reservation,
+            ..PendingConnection::default()
+        });
         self.openings.borrow_mut().push(opening.clone());
         PendingConnectionGuard(self, opening)
     }

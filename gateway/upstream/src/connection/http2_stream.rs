@@ -68,8 +68,20 @@ impl SentRequest {
         let is_head = head.method() == Method::HEAD;
         let (response, stream) = connection.sender().send_request(head, is_last)?;
         let sender = (!is_last).then(|| BodySender::new(stream, account.clone(), 0));
-        let stream = OpenStream { connection: connection.clone(), is_closed: false, upload: None };
-        Ok((Self { response, stream, account, is_head }, sender))
+        let stream = OpenStream {
+            connection: connection.clone(),
+            is_closed: false,
+            upload: None,
+        };
+        Ok((
+            Self {
+                response,
+                stream,
+                account,
+                is_head,
+            },
+            sender,
+        ))
     }
 
     /// Sends the body of the request in a task of its own, because the response may be read later.
@@ -77,20 +89,42 @@ impl SentRequest {
         let (notifier, response_end) = oneshot::channel();
         self.stream.upload = Some(notifier);
         self.stream.connection.add_upload(sender.backlog());
-        let mut uploading = Box::pin(upload(self.stream.connection.clone(), sender, body, response_end));
+        let mut uploading = Box::pin(upload(
+            self.stream.connection.clone(),
+            sender,
+            body,
+            response_end,
+        ));
         // The data that has already arrived leaves together with the head.
-        if poll_fn(|cx| Poll::Ready(uploading.as_mut().poll(cx))).await.is_pending() {
+        if poll_fn(|cx| Poll::Ready(uploading.as_mut().poll(cx)))
+            .await
+            .is_pending()
+        {
             task::spawn(Operation::Connection, uploading);
         }
     }
 
     /// Waits for the head of the response.
     pub(crate) async fn response(self) -> Result<Response<Http2Body>, h2::Error> {
-        let Self { response, mut stream, account, is_head } = self;
-        let response = response.await.inspect_err(|error| stream.is_closed = error.is_remote())?;
-        let has_no_body =
-            is_head || matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        let length = if has_no_body { Some(0) } else { http2::content_length(response.headers()) };
+        let Self {
+            response,
+            mut stream,
+            account,
+            is_head,
+        } = self;
+        let response = response
+            .await
+            .inspect_err(|error| stream.is_closed = error.is_remote())?;
+        let has_no_body = is_head
+            || matches!(
+                response.status(),
+                StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
+            );
+        let length = if has_no_body {
+            Some(0)
+        } else {
+            http2::content_length(response.headers())
+        };
         Ok(response.map(|received| {
             let body = ReceivedBody::new(received, length, &stream.connection.inboxes, account);
             stream.is_closed = has_all_data(&body);

@@ -25,7 +25,10 @@ pub(crate) struct IdleLimit {
 
 impl Default for IdleLimit {
     fn default() -> Self {
-        Self { idle_ms_max: Cell::new(u64::MAX), learned_at_ms: Cell::new(0) }
+        Self {
+            idle_ms_max: Cell::new(u64::MAX),
+            learned_at_ms: Cell::new(0),
+        }
     }
 }
 

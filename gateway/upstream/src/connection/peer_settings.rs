@@ -87,13 +87,22 @@ mod tests {
         let settings = settings();
         let mut waiting = Box::pin(settings.arrival());
         settings.update(STREAMS_UNKNOWN);
-        assert_eq!((waiting.as_mut().now_or_never(), settings.streams_max()), (None, 7));
+        assert_eq!(
+            (waiting.as_mut().now_or_never(), settings.streams_max()),
+            (None, 7)
+        );
         settings.update(3);
-        assert_eq!((waiting.now_or_never(), settings.streams_max()), (Some(true), 3));
+        assert_eq!(
+            (waiting.now_or_never(), settings.streams_max()),
+            (Some(true), 3)
+        );
         settings.update(usize::MAX);
         assert_eq!(settings.streams_max(), 20);
         settings.update(0);
-        assert_eq!((settings.arrival().now_or_never(), settings.streams_max()), (Some(true), 1));
+        assert_eq!(
+            (settings.arrival().now_or_never(), settings.streams_max()),
+            (Some(true), 1)
+        );
     }
 
     #[test]

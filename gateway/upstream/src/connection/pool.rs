@@ -106,7 +106,10 @@ impl Idle {
 
 impl Pools {
     pub(crate) fn new(limits: &Limits) -> Self {
-        Self { by_target: RefCell::default(), idle_max: limits.upstream_idle_max }
+        Self {
+            by_target: RefCell::default(),
+            idle_max: limits.upstream_idle_max,
+        }
     }
 
     /// Returns the pool for the target and transport with these ids.
@@ -114,8 +117,13 @@ impl Pools {
         if let Some(pool) = self.by_target.borrow().get(&(target, transport)) {
             return pool.clone();
         }
-        let pool = Rc::new(Pool { idle_max: self.idle_max, ..Pool::default() });
-        self.by_target.borrow_mut().insert((target, transport), pool.clone());
+        let pool = Rc::new(Pool {
+            idle_max: self.idle_max,
+            ..Pool::default()
+        });
+        self.by_target
+            .borrow_mut()
+            .insert((target, transport), pool.clone());
         pool
     }
 
@@ -155,7 +163,9 @@ impl Pool {
     pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<Http1Connection> {
         let (now, mut idle) = (timer::now_ms(), self.idle.borrow_mut());
         loop {
-            let at = idle.iter().rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
+            let at = idle
+                .iter()
+                .rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
             let taken = idle.remove(at);
             if !self.is_expired(&taken, now) && self.is_open(&taken, now) {
                 return Some(taken.connection);
@@ -174,7 +184,9 @@ impl Pool {
 
     /// Closes all idle connections except authenticated ones.
     pub(crate) fn clear(&self) {
-        self.idle.borrow_mut().retain(|idle| idle.connection.has_login());
+        self.idle
+            .borrow_mut()
+            .retain(|idle| idle.connection.has_login());
     }
 
     /// True if the connection has been idle for too long. Its target may close it at any moment.
@@ -189,7 +201,8 @@ impl Pool {
     fn is_open(&self, idle: &Idle, now_ms: u64) -> bool {
         let is_open = idle.connection.is_quiet();
         if !is_open {
-            self.idle_limit.record_close(now_ms.saturating_sub(idle.since_ms), now_ms);
+            self.idle_limit
+                .record_close(now_ms.saturating_sub(idle.since_ms), now_ms);
         }
         is_open
     }
@@ -208,22 +221,36 @@ impl Pool {
 
     /// Returns a connection to the pool after its request has ended.
     pub(crate) fn put(&self, connection: Http1Connection) {
-        let (waiting, returned_count) = (self.waiting.get(), self.returned_count.get().wrapping_add(1));
+        let (waiting, returned_count) = (
+            self.waiting.get(),
+            self.returned_count.get().wrapping_add(1),
+        );
         self.returned_count.set(returned_count);
-        if connection.reservation.as_deref().is_some_and(Reservation::is_obsolete)
+        if connection
+            .reservation
+            .as_deref()
+            .is_some_and(Reservation::is_obsolete)
             || connection.idle_ms_max == 0
         {
             return;
         }
         // A client that is logging in needs this very connection.
-        let protection = if connection.has_login() { connection.protect_login() } else { None };
+        let protection = if connection.has_login() {
+            connection.protect_login()
+        } else {
+            None
+        };
         // Requests that wait for this target usually take priority, so that connections are reused.
         let is_wanted = protection.is_none() && connection.is_needed_elsewhere(waiting);
         if is_wanted && (waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL)) {
             return;
         }
         let mut idle = self.idle.borrow_mut();
-        if connection.reservation.as_ref().is_some_and(|reservation| reservation.is_for_one_client()) {
+        if connection
+            .reservation
+            .as_ref()
+            .is_some_and(|reservation| reservation.is_for_one_client())
+        {
             let is_same = |idle: &&Idle| idle.connection.reservation == connection.reservation;
             if idle.iter().filter(is_same).count() >= IDLE_BY_CLIENT_MAX
                 && let Some(oldest) = idle.iter().position(|idle| is_same(&idle))
@@ -240,7 +267,11 @@ impl Pool {
             idle.remove(0);
         }
         if idle.len() < self.idle_max {
-            idle.push(Idle { connection, since_ms: timer::now_ms(), protection });
+            idle.push(Idle {
+                connection,
+                since_ms: timer::now_ms(),
+                protection,
+            });
         }
         if waiting > 0 {
             self.returned.notify_one();
@@ -261,16 +292,25 @@ mod tests {
     fn connection(reservation: Option<Reservation>) -> (Http1Connection, tokio::io::DuplexStream) {
         let (client_end, target_end) = tokio::io::duplex(64);
         let (io, keep_alive) = (Io::Layered(Box::new(client_end)), Duration::from_secs(30));
-        (Http1Connection::new(io, reservation.map(Box::new), None, keep_alive), target_end)
+        (
+            Http1Connection::new(io, reservation.map(Box::new), None, keep_alive),
+            target_end,
+        )
     }
 
     fn for_host(host: &str) -> Reservation {
-        Reservation { host: Some(host.to_owned()), ..Reservation::default() }
+        Reservation {
+            host: Some(host.to_owned()),
+            ..Reservation::default()
+        }
     }
 
     #[tokio::test]
     async fn a_limit_of_0_keeps_no_idle_connection() {
-        let pools = Pools::new(&Limits { upstream_idle_max: 0, ..Limits::default() });
+        let pools = Pools::new(&Limits {
+            upstream_idle_max: 0,
+            ..Limits::default()
+        });
         let pool = pools.get(1, 1);
         for reservation in [None, Some(for_host("a"))] {
             let (connection, _target_end) = connection(reservation.clone());
@@ -294,7 +334,10 @@ mod tests {
             pools.sweep(now + idle_ms);
         };
         find_closed_after(500);
-        assert!(is_kept_for(20_000), "a connection that is closed at once says nothing");
+        assert!(
+            is_kept_for(20_000),
+            "a connection that is closed at once says nothing"
+        );
         find_closed_after(2_400);
         assert!(is_kept_for(700) && !is_kept_for(1_900));
         pools.sweep(now + 3_600_000);
@@ -305,11 +348,20 @@ mod tests {
     async fn a_connection_serves_only_requests_with_its_reservation() {
         let pool = Pools::new(&Limits::default()).get(1, 1);
         let client = Logins::default();
-        let login = Reservation { login: Some(client.owner(CLIENT)), ..Reservation::default() };
+        let login = Reservation {
+            login: Some(client.owner(CLIENT)),
+            ..Reservation::default()
+        };
         let reservations = [None, Some(login.clone()), Some(for_host("a"))];
-        let (links, _targets): (Vec<_>, Vec<_>) = reservations.iter().cloned().map(connection).unzip();
-        links.into_iter().for_each(|connection| pool.put(connection));
-        let other = Reservation { login: Some(Logins::default().owner(CLIENT)), ..Reservation::default() };
+        let (links, _targets): (Vec<_>, Vec<_>) =
+            reservations.iter().cloned().map(connection).unzip();
+        links
+            .into_iter()
+            .for_each(|connection| pool.put(connection));
+        let other = Reservation {
+            login: Some(Logins::default().owner(CLIENT)),
+            ..Reservation::default()
+        };
         assert!(pool.take(Some(&other)).is_none() && pool.take(Some(&for_host("b"))).is_none());
         for reservation in &reservations {
             let taken = pool.take(reservation.as_ref()).unwrap();
@@ -323,7 +375,10 @@ mod tests {
         let pools = Pools::new(&Limits::default());
         let pool = pools.get(1, 1);
         let client = Logins::default();
-        let login = Reservation { login: Some(client.owner(CLIENT)), ..Reservation::default() };
+        let login = Reservation {
+            login: Some(client.owner(CLIENT)),
+            ..Reservation::default()
+        };
         let (recent, _target) = connection(Some(login.clone()));
         pool.put(recent);
         pools.sweep(timer::now_ms());
@@ -334,7 +389,12 @@ mod tests {
             idle.since_ms = 0;
         }
         let now = timer::now_ms();
-        assert!(pool.idle.borrow().iter().all(|idle| pool.should_close(idle, now + 30_001)));
+        assert!(
+            pool.idle
+                .borrow()
+                .iter()
+                .all(|idle| pool.should_close(idle, now + 30_001))
+        );
         drop(client);
         pools.sweep(timer::now_ms());
         assert!(pool.idle.borrow().is_empty());
@@ -351,7 +411,10 @@ mod tests {
         let mut targets = Vec::new();
         for client in &clients {
             for _ in 0..100 {
-                let login = Reservation { login: Some(client.owner(CLIENT)), ..Reservation::default() };
+                let login = Reservation {
+                    login: Some(client.owner(CLIENT)),
+                    ..Reservation::default()
+                };
                 let (connection, target) = connection(Some(login));
                 targets.push(target);
                 pool.put(connection);
@@ -359,6 +422,9 @@ mod tests {
         }
         assert_eq!(pool.idle.borrow().len(), 2 * IDLE_BY_CLIENT_MAX);
         let closed = std::iter::from_fn(|| pools.close_oldest().then_some(())).count();
-        assert_eq!((closed, pool.idle.borrow().len()), (2 * IDLE_BY_CLIENT_MAX, 0));
+        assert_eq!(
+            (closed, pool.idle.borrow().len()),
+            (2 * IDLE_BY_CLIENT_MAX, 0)
+        );
     }
 }

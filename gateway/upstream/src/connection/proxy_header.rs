@@ -21,7 +21,12 @@ pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -
                 (IpAddr::V4(_), IpAddr::V4(_)) => ("TCP4", from_host, to_host),
                 _ => ("TCP6", as_v6(from_host).into(), as_v6(to_host).into()),
             };
-            format!("PROXY {family} {from_host} {to_host} {} {}\r\n", from.port(), to.port()).into_bytes()
+            format!(
+                "PROXY {family} {from_host} {to_host} {} {}\r\n",
+                from.port(),
+                to.port()
+            )
+            .into_bytes()
         }
         ProxyProtocol::V2 => {
             let mut header = SIGNATURE.to_vec();
@@ -59,10 +64,22 @@ mod tests {
     #[test]
     fn version_1_is_a_line_of_text() {
         let text = |from, to| String::from_utf8(encode(ProxyProtocol::V1, from, to)).unwrap();
-        assert_eq!(text("192.0.2.1:56324", "192.0.2.9:443"), "PROXY TCP4 192.0.2.1 192.0.2.9 56324 443\r\n");
-        assert_eq!(text("[::ffff:192.0.2.1]:1", "192.0.2.9:2"), "PROXY TCP4 192.0.2.1 192.0.2.9 1 2\r\n");
-        assert_eq!(text("[2001:db8::1]:1", "[::1]:2"), "PROXY TCP6 2001:db8::1 ::1 1 2\r\n");
-        assert_eq!(text("192.0.2.1:1", "[::1]:2"), "PROXY TCP6 ::ffff:192.0.2.1 ::1 1 2\r\n");
+        assert_eq!(
+            text("192.0.2.1:56324", "192.0.2.9:443"),
+            "PROXY TCP4 192.0.2.1 192.0.2.9 56324 443\r\n"
+        );
+        assert_eq!(
+            text("[::ffff:192.0.2.1]:1", "192.0.2.9:2"),
+            "PROXY TCP4 192.0.2.1 192.0.2.9 1 2\r\n"
+        );
+        assert_eq!(
+            text("[2001:db8::1]:1", "[::1]:2"),
+            "PROXY TCP6 2001:db8::1 ::1 1 2\r\n"
+        );
+        assert_eq!(
+            text("192.0.2.1:1", "[::1]:2"),
+            "PROXY TCP6 ::ffff:192.0.2.1 ::1 1 2\r\n"
+        );
         let longest = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535";
         assert!(text(longest, longest).len() <= 107, "section 2.1");
     }

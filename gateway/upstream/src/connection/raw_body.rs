@@ -57,8 +57,16 @@ impl Body for RawBody {
             Self::Http1(body) => body.size_hint(),
             Self::Http2(body) => body.size_hint(),
             Self::Peeked(body) => {
-                let first = body.0.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
-                let length = body.1.size_hint().exact().map(|rest| rest.saturating_add(first));
+                let first = body
+                    .0
+                    .as_ref()
+                    .and_then(Frame::data_ref)
+                    .map_or(0, Bytes::len) as u64;
+                let length = body
+                    .1
+                    .size_hint()
+                    .exact()
+                    .map(|rest| rest.saturating_add(first));
                 length.map_or_else(SizeHint::default, SizeHint::with_exact)
             }
             Self::WebSocket(_) => SizeHint::with_exact(0),

@@ -89,14 +89,19 @@ pub(crate) enum Sni {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("sni", &self.sni).finish_non_exhaustive()
+        f.debug_struct("Tls")
+            .field("sni", &self.sni)
+            .finish_non_exhaustive()
     }
 }
 
 impl Transport {
     /// True if this is the client certificate in use.
     fn uses_certificate(&self, client_certificate: Option<&Arc<CertifiedKey>>) -> bool {
-        let before = self.tls.as_ref().and_then(|tls| tls.client_certificate.as_ref());
+        let before = self
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.client_certificate.as_ref());
         before.map(Arc::as_ptr) == client_certificate.map(Arc::as_ptr)
     }
 
@@ -112,10 +117,17 @@ impl Transport {
         if !by_host && self.proxy_protocol.is_none() && login.is_none() {
             return None;
         }
-        let host = || headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let host = || {
+            headers
+                .get(header::HOST)
+                .and_then(|host| host.to_str().ok())
+                .unwrap_or_default()
+        };
         Some(Box::new(Reservation {
             host: by_host.then(|| host().to_ascii_lowercase()),
-            client: self.proxy_protocol.map(|_| (connection.peer, connection.local.unwrap_or(UNKNOWN))),
+            client: self
+                .proxy_protocol
+                .map(|_| (connection.peer, connection.local.unwrap_or(UNKNOWN))),
             login,
         }))
     }
@@ -127,10 +139,17 @@ impl Transport {
         old: Option<(&Upstream, &Arc<Self>)>,
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Arc<Self>, Vec<Violation>> {
-        let client_certificate = spec.tls.as_ref().and_then(|tls| certificates(tls.certificate.as_ref()?));
+        let client_certificate = spec
+            .tls
+            .as_ref()
+            .and_then(|tls| certificates(tls.certificate.as_ref()?));
         if let Some((before, transport)) = old
-            && (&before.tls, before.protocol, before.proxy_protocol, &before.http2)
-                == (&spec.tls, spec.protocol, spec.proxy_protocol, &spec.http2)
+            && (
+                &before.tls,
+                before.protocol,
+                before.proxy_protocol,
+                &before.http2,
+            ) == (&spec.tls, spec.protocol, spec.proxy_protocol, &spec.http2)
             && transport.uses_certificate(client_certificate.as_ref())
         {
             return Ok(transport.clone());
@@ -140,22 +159,44 @@ impl Transport {
             (Protocol::Http2, _) => Protocols::Http2,
             (Protocol::Auto, Some(_)) => Protocols::Both,
         };
-        let (proxy_protocol, http2) =
-            (spec.proxy_protocol, spec.http2.as_deref().cloned().unwrap_or_default());
+        let (proxy_protocol, http2) = (
+            spec.proxy_protocol,
+            spec.http2.as_deref().cloned().unwrap_or_default(),
+        );
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let Some(tls) = &spec.tls else {
             let is_plain = protocols == Protocols::Http1 && proxy_protocol.is_none();
-            let id = if is_plain { 0 } else { NEXT.fetch_add(1, Relaxed) };
-            return Ok(Arc::new(Self { id, protocols, http2, tls: None, proxy_protocol }));
+            let id = if is_plain {
+                0
+            } else {
+                NEXT.fetch_add(1, Relaxed)
+            };
+            return Ok(Arc::new(Self {
+                id,
+                protocols,
+                http2,
+                tls: None,
+                proxy_protocol,
+            }));
         };
-        let tls = Tls::compile(tls, protocols, client_certificate).map_err(|(field, message)| {
-            vec![Violation { path: format!("upstreams.{name}.tls.{field}"), message }]
-        })?;
+        let tls =
+            Tls::compile(tls, protocols, client_certificate).map_err(|(field, message)| {
+                vec![Violation {
+                    path: format!("upstreams.{name}.tls.{field}"),
+                    message,
+                }]
+            })?;
         if !spec.tls.as_ref().is_some_and(|tls| tls.verify) {
             tracing::warn!(upstream = %name, "`tls.verify` is false: an attacker on the network can read and change the traffic to this upstream");
         }
         let id = NEXT.fetch_add(1, Relaxed);
-        Ok(Arc::new(Self { id, protocols, http2, tls: Some(tls), proxy_protocol }))
+        Ok(Arc::new(Self {
+            id,
+            protocols,
+            http2,
+            tls: Some(tls),
+            proxy_protocol,
+        }))
     }
 }
 
@@ -174,17 +215,26 @@ impl Tls {
             TlsVersion::V12 => config.with_protocol_versions(&[&TLS13, &TLS12]),
             TlsVersion::V13 => config.with_protocol_versions(&[&TLS13]),
         };
-        let config = config.map_err(|error| ("min_version", error.to_string()))?.dangerous();
+        let config = config
+            .map_err(|error| ("min_version", error.to_string()))?
+            .dangerous();
         let config = if spec.verify {
             let trusted = match &spec.ca {
                 Some(pem) => read_trusted(pem).map_err(|error| ("ca", error))?,
                 None => trusted_by_system(),
             };
             let names = spec.name.iter().map(|name| ("name", name));
-            let names = names.chain(spec.names.iter().map(|name| ("names", name))).map(|(field, text)| {
-                let wrong = || (field, format!("{text:?} is neither a DNS name, an IP address nor a URI"));
-                ExpectedName::parse(text).ok_or_else(wrong)
-            });
+            let names = names
+                .chain(spec.names.iter().map(|name| ("names", name)))
+                .map(|(field, text)| {
+                    let wrong = || {
+                        (
+                            field,
+                            format!("{text:?} is neither a DNS name, an IP address nor a URI"),
+                        )
+                    };
+                    ExpectedName::parse(text).ok_or_else(wrong)
+                });
             let verifier = ServerVerifier::new(trusted, names.collect::<Result<_, _>>()?);
             config.with_custom_certificate_verifier(Arc::new(verifier))
         } else {
@@ -196,7 +246,10 @@ impl Tls {
                 config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())))
             }
             (Some(name), None) => {
-                return Err(("certificate", format!("the certificate {name} does not exist")));
+                return Err((
+                    "certificate",
+                    format!("the certificate {name} does not exist"),
+                ));
             }
         };
         http1.alpn_protocols = vec![HTTP1.to_vec()];
@@ -211,7 +264,12 @@ impl Tls {
             (None, SniFrom::Target) => Sni::Target,
             (None, SniFrom::Host) => Sni::Host,
         };
-        Ok(Self { config: Arc::new(config), http1: Arc::new(http1), sni, client_certificate })
+        Ok(Self {
+            config: Arc::new(config),
+            http1: Arc::new(http1),
+            sni,
+            client_certificate,
+        })
     }
 }
 
@@ -221,14 +279,19 @@ pub fn check(
     spec: &Upstream,
     certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
 ) -> Vec<Violation> {
-    let needs_system_roots = spec.tls.as_ref().is_some_and(|tls| tls.verify && tls.ca.is_none());
+    let needs_system_roots = spec
+        .tls
+        .as_ref()
+        .is_some_and(|tls| tls.verify && tls.ca.is_none());
     if needs_system_roots && system_roots().is_empty() {
         return vec![Violation {
             path: format!("upstreams.{name}.tls.ca"),
             message: NO_TRUSTED_CERTIFICATES.to_owned(),
         }];
     }
-    Transport::compile(name, spec, None, certificates).err().unwrap_or_default()
+    Transport::compile(name, spec, None, certificates)
+        .err()
+        .unwrap_or_default()
 }
 
 /// Returns the name or address without the port. Accepts `host:port`, a `Host` header, or a plain
@@ -272,8 +335,12 @@ mod tests {
         let name = Name::new("u").unwrap();
         let before = spec(json!({"verify": false}));
         let first = Transport::compile(&name, &before, None, |_| None).unwrap();
-        let again =
-            Transport::compile(&name, &spec(json!({"verify": false})), Some((&before, &first)), |_| None);
+        let again = Transport::compile(
+            &name,
+            &spec(json!({"verify": false})),
+            Some((&before, &first)),
+            |_| None,
+        );
         assert!(Arc::ptr_eq(&first, &again.unwrap()));
         let other = Transport::compile(
             &name,
@@ -283,8 +350,12 @@ mod tests {
         );
         assert_ne!(first.id, other.unwrap().id);
         let mut with_other_http2 = before.clone();
-        with_other_http2.http2 = Some(Box::new(Http2 { streams_max: 1, ..Http2::default() }));
-        let other = Transport::compile(&name, &with_other_http2, Some((&before, &first)), |_| None).unwrap();
+        with_other_http2.http2 = Some(Box::new(Http2 {
+            streams_max: 1,
+            ..Http2::default()
+        }));
+        let other = Transport::compile(&name, &with_other_http2, Some((&before, &first)), |_| None)
+            .unwrap();
         assert_eq!((first.id == other.id, other.http2.streams_max), (false, 1));
         assert_ne!(first.id, 0, "0 is reserved for unencrypted HTTP/1.1");
     }
@@ -299,7 +370,11 @@ mod tests {
             ("[::1]", "::1"),
             ("orders_1", "orders_1"),
         ] {
-            assert_eq!(server_name(authority).unwrap().to_str(), name, "{authority}");
+            assert_eq!(
+                server_name(authority).unwrap().to_str(),
+                name,
+                "{authority}"
+            );
         }
         for bad in ["", ":1", "a b", "-:1"] {
             assert_eq!(server_name(bad), None, "{bad}");

@@ -26,9 +26,17 @@ impl WeightedChoice {
         }
         let count = sums.len();
         if weights.clone().all(|weight| weight == first) {
-            return Self { count, total: count as u64, sums: Box::default() };
+            return Self {
+                count,
+                total: count as u64,
+                sums: Box::default(),
+            };
         }
-        Self { count, total, sums: sums.into() }
+        Self {
+            count,
+            total,
+            sums: sums.into(),
+        }
     }
 
     /// Returns the number of items.
@@ -48,7 +56,11 @@ impl WeightedChoice {
             return 0;
         }
         let step = step % self.total;
-        let stride = if self.is_even() { 1 } else { STRIDE % self.total };
+        let stride = if self.is_even() {
+            1
+        } else {
+            STRIDE % self.total
+        };
         let position = u128::from(step) * u128::from(stride) % u128::from(self.total);
         self.item_at(u64::try_from(position).unwrap_or(0))
     }
@@ -90,7 +102,11 @@ mod tests {
 
     use super::*;
 
-    fn counts(weights: &[u32], draws: u64, mut draw: impl FnMut(&WeightedChoice, u64) -> usize) -> Vec<u64> {
+    fn counts(
+        weights: &[u32],
+        draws: u64,
+        mut draw: impl FnMut(&WeightedChoice, u64) -> usize,
+    ) -> Vec<u64> {
         let drawn = WeightedChoice::new(weights.iter().copied());
         let mut counts = vec![0_u64; weights.len()];
         for step in 0..draws {
@@ -103,8 +119,14 @@ mod tests {
     fn a_full_rotation_matches_the_weights_exactly() {
         for weights in [&[1, 1, 1][..], &[100, 50], &[1, 0, 2], &[65_535, 1], &[7]] {
             let total: u64 = weights.iter().copied().map(u64::from).sum();
-            let want: Vec<u64> = weights.iter().map(|weight| u64::from(*weight) * 2).collect();
-            assert_eq!(counts(weights, total * 2, WeightedChoice::in_rotation), want);
+            let want: Vec<u64> = weights
+                .iter()
+                .map(|weight| u64::from(*weight) * 2)
+                .collect();
+            assert_eq!(
+                counts(weights, total * 2, WeightedChoice::in_rotation),
+                want
+            );
         }
     }
 

@@ -31,7 +31,10 @@ pub(crate) fn is_ejected(target: &TargetState) -> bool {
 
 /// True if the limit `max_ejected` permits one more ejection among these endpoints.
 pub(crate) fn may_eject(all: &[Endpoint], rule: &Passive) -> bool {
-    let out = all.iter().filter(|endpoint| is_unavailable(&endpoint.state)).count();
+    let out = all
+        .iter()
+        .filter(|endpoint| is_unavailable(&endpoint.state))
+        .count();
     let percent = usize::try_from(rule.max_ejected).unwrap_or(100);
     out < (all.len() * percent).div_ceil(100)
 }
@@ -61,7 +64,13 @@ pub(crate) fn record_failure(
     is_allowed: impl FnOnce() -> bool,
 ) -> bool {
     target.outcomes.record_failure();
-    if !is_unavailable(target) && target.problem.load().as_deref().is_none_or(|known| known != reason) {
+    if !is_unavailable(target)
+        && target
+            .problem
+            .load()
+            .as_deref()
+            .is_none_or(|known| known != reason)
+    {
         target.problem.store(Some(Arc::new(reason.to_owned())));
     }
     let failures = target.failures.fetch_add(1, Relaxed).saturating_add(1);
@@ -77,7 +86,9 @@ pub(crate) fn record_failure(
     target.ejected_until_ms.store(until_ms, Relaxed);
     target.in_use_since_ms.store(until_ms, Relaxed);
     // After the ejection, a single failure ejects the target again, for longer.
-    target.failures.store(rule.failures.saturating_sub(1), Relaxed);
+    target
+        .failures
+        .store(rule.failures.saturating_sub(1), Relaxed);
     target.failure_window.store(0, Relaxed);
     true
 }
@@ -88,13 +99,21 @@ fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bo
     let window = (timer::now_ms() / timer::millis(rule.window).max(1)) & 0xFFFF;
     let add = |packed: u64| {
         let is_same = packed >> (2 * COUNT_BITS) == window;
-        let (failures, requests) =
-            if is_same { ((packed >> COUNT_BITS) & COUNT_MAX, packed & COUNT_MAX) } else { (0, 0) };
-        let (failures, requests) =
-            ((failures + u64::from(failed)).min(COUNT_MAX), (requests + 1).min(COUNT_MAX));
+        let (failures, requests) = if is_same {
+            ((packed >> COUNT_BITS) & COUNT_MAX, packed & COUNT_MAX)
+        } else {
+            (0, 0)
+        };
+        let (failures, requests) = (
+            (failures + u64::from(failed)).min(COUNT_MAX),
+            (requests + 1).min(COUNT_MAX),
+        );
         Some((window << (2 * COUNT_BITS)) | (failures << COUNT_BITS) | requests)
     };
-    let before = target.failure_window.fetch_update(Relaxed, Relaxed, add).unwrap_or_default();
+    let before = target
+        .failure_window
+        .fetch_update(Relaxed, Relaxed, add)
+        .unwrap_or_default();
     let now = add(before).unwrap_or_default();
     let (failures, requests) = ((now >> COUNT_BITS) & COUNT_MAX, now & COUNT_MAX);
     requests >= u64::from(rule.requests) && failures * 100 >= requests * u64::from(rule.percent)
@@ -113,7 +132,10 @@ mod tests {
     #[test]
     fn failures_in_a_row_eject_and_a_success_resets_them() {
         timer::refresh();
-        let rule = Passive { failures: 3, ..Passive::default() };
+        let rule = Passive {
+            failures: 3,
+            ..Passive::default()
+        };
         let target = TargetState::new();
         assert!(!record_test_failure(&target, &rule) && !record_test_failure(&target, &rule));
         record_success(&target, &rule);
@@ -123,42 +145,77 @@ mod tests {
                 && !is_unavailable(&target)
         );
         assert!(record_test_failure(&target, &rule) && is_unavailable(&target));
-        assert!(!record_test_failure(&target, &rule), "it is already ejected");
+        assert!(
+            !record_test_failure(&target, &rule),
+            "it is already ejected"
+        );
     }
 
     #[test]
     fn repeated_ejections_get_longer_up_to_a_limit() {
         timer::refresh();
-        let rule = Passive { failures: 1, eject: Duration::from_secs(1), ..Passive::default() };
+        let rule = Passive {
+            failures: 1,
+            eject: Duration::from_secs(1),
+            ..Passive::default()
+        };
         let target = TargetState::new();
         for seconds in [1, 2, 4, 8, 16, 16] {
             assert!(record_test_failure(&target, &rule));
             let left = target.ejected_until_ms.swap(0, Relaxed) - timer::now_ms();
             assert_eq!(left, seconds * 1_000);
         }
-        assert!(!record_test_failure(&target, &Passive { failures: 0, ..rule }), "0 never ejects");
+        assert!(
+            !record_test_failure(
+                &target,
+                &Passive {
+                    failures: 0,
+                    ..rule
+                }
+            ),
+            "0 never ejects"
+        );
     }
 
     #[test]
     fn a_high_failure_rate_ejects() {
         timer::refresh();
-        let rate = FailureRate { percent: 50, requests: 10, window: Duration::from_secs(3_600) };
-        let rule = Passive { failures: 0, rate, ..Passive::default() };
+        let rate = FailureRate {
+            percent: 50,
+            requests: 10,
+            window: Duration::from_secs(3_600),
+        };
+        let rule = Passive {
+            failures: 0,
+            rate,
+            ..Passive::default()
+        };
         let target = TargetState::new();
         for _ in 0..4 {
             assert!(!record_test_failure(&target, &rule));
             record_success(&target, &rule);
         }
         assert!(!record_test_failure(&target, &rule), "only nine requests");
-        assert!(record_test_failure(&target, &rule), "six of ten requests failed");
+        assert!(
+            record_test_failure(&target, &rule),
+            "six of ten requests failed"
+        );
         assert!(is_unavailable(&target));
     }
 
     #[test]
     fn a_low_failure_rate_does_not_eject() {
         timer::refresh();
-        let rate = FailureRate { percent: 50, requests: 10, window: Duration::from_secs(3_600) };
-        let rule = Passive { failures: 0, rate, ..Passive::default() };
+        let rate = FailureRate {
+            percent: 50,
+            requests: 10,
+            window: Duration::from_secs(3_600),
+        };
+        let rule = Passive {
+            failures: 0,
+            rate,
+            ..Passive::default()
+        };
         let target = TargetState::new();
         for _ in 0..100 {
             record_success(&target, &rule);
@@ -170,7 +227,10 @@ mod tests {
     #[test]
     fn the_limit_of_ejections_is_respected() {
         timer::refresh();
-        let rule = Passive { failures: 1, ..Passive::default() };
+        let rule = Passive {
+            failures: 1,
+            ..Passive::default()
+        };
         let target = TargetState::new();
         assert!(!record_failure(&target, &rule, "test", || false) && !is_unavailable(&target));
         assert!(record_test_failure(&target, &rule));

@@ -21,7 +21,9 @@ impl Latency {
     /// Records a response time.
     pub(crate) fn record(&self, took_us: u32, now_ms: u64) {
         self.update(now_ms, |before| {
-            let Some((before_us, passed_ms)) = before else { return took_us };
+            let Some((before_us, passed_ms)) = before else {
+                return took_us;
+            };
             if took_us >= before_us {
                 return took_us;
             }
@@ -33,7 +35,10 @@ impl Latency {
     /// Records an attempt that was dropped after this time. The response would have taken longer,
     /// so this never lowers the average.
     pub(crate) fn record_minimum(&self, took_us: u32, now_ms: u64) {
-        if self.expected_us(now_ms).is_none_or(|expected| took_us as f32 > expected) {
+        if self
+            .expected_us(now_ms)
+            .is_none_or(|expected| took_us as f32 > expected)
+        {
             self.record(took_us, now_ms);
         }
     }
@@ -69,11 +74,19 @@ fn unpack(packed: u64, now_ms: u64) -> Option<(u32, u32)> {
     let seen_ms = packed & u64::from(u32::MAX);
     // The clocks of threads differ slightly, so the recorded time may be in the future.
     let passed_ms = u32::try_from(now_ms.wrapping_sub(seen_ms) & u64::from(u32::MAX)).unwrap_or(0);
-    let passed_ms = if passed_ms > u32::MAX / 2 { 0 } else { passed_ms };
+    let passed_ms = if passed_ms > u32::MAX / 2 {
+        0
+    } else {
+        passed_ms
+    };
     (us != 0).then_some((us, passed_ms))
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a float's cast saturates")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a float's cast saturates"
+)]
 fn to_us(us: f32) -> u32 {
     us as u32
 }

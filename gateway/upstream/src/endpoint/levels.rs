@@ -40,7 +40,10 @@ pub(crate) struct LevelShares {
 
 impl LevelShares {
     pub(crate) fn new(levels: usize) -> Self {
-        Self { computed_ms: AtomicU64::new(0), levels: (0..levels).map(|_| AtomicU32::default()).collect() }
+        Self {
+            computed_ms: AtomicU64::new(0),
+            levels: (0..levels).map(|_| AtomicU32::default()).collect(),
+        }
     }
 
     /// Computes the shares again if they are outdated. `health` yields the health of each level.
@@ -68,7 +71,9 @@ impl LevelShares {
 
     /// True if this level's requests also go to unavailable endpoints.
     pub(crate) fn is_in_panic(&self, level: usize) -> bool {
-        self.levels.get(level).is_some_and(|level| level.load(Relaxed) & 1 == 1)
+        self.levels
+            .get(level)
+            .is_some_and(|level| level.load(Relaxed) & 1 == 1)
     }
 }
 
@@ -79,11 +84,12 @@ impl LevelShares {
 /// requests are divided by size.
 fn split(levels: &[LevelHealth], panic_percent: u32) -> Vec<Share> {
     let part = |value: u64, whole: u64, percent: u64| {
-        let part =
-            (u128::from(value) * u128::from(TOTAL_SHARE * percent)).checked_div(u128::from(whole) * 100);
+        let part = (u128::from(value) * u128::from(TOTAL_SHARE * percent))
+            .checked_div(u128::from(whole) * 100);
         part.map(|part| u64::try_from(part).unwrap_or(TOTAL_SHARE).min(TOTAL_SHARE))
     };
-    let capacity = |level: &LevelHealth| part(level.available, level.all, CAPACITY_PERCENT).unwrap_or(0);
+    let capacity =
+        |level: &LevelHealth| part(level.available, level.all, CAPACITY_PERCENT).unwrap_or(0);
     let total_capacity = levels.iter().map(capacity).sum::<u64>().min(TOTAL_SHARE);
     let all: u64 = levels.iter().map(|level| level.all).sum();
     let last = levels.iter().rposition(|level| level.all > 0).unwrap_or(0);
@@ -95,9 +101,12 @@ fn split(levels: &[LevelHealth], panic_percent: u32) -> Vec<Share> {
         };
         let part = if at == last { left } else { wanted.min(left) };
         left -= part;
-        let is_in_panic =
-            total_capacity < TOTAL_SHARE && level.available * 100 < level.all * u64::from(panic_percent);
-        Share { part: u32::try_from(part).unwrap_or(0), is_in_panic }
+        let is_in_panic = total_capacity < TOTAL_SHARE
+            && level.available * 100 < level.all * u64::from(panic_percent);
+        Share {
+            part: u32::try_from(part).unwrap_or(0),
+            is_in_panic,
+        }
     });
     shares.collect()
 }
@@ -109,15 +118,32 @@ mod tests {
     /// Returns the shares in percent of levels with 100 endpoints each, and whether they are in
     /// panic mode.
     fn shares(available: &[u64], panic_percent: u32) -> Vec<(u32, bool)> {
-        let levels: Vec<LevelHealth> =
-            available.iter().map(|available| LevelHealth { available: *available, all: 100 }).collect();
+        let levels: Vec<LevelHealth> = available
+            .iter()
+            .map(|available| LevelHealth {
+                available: *available,
+                all: 100,
+            })
+            .collect();
         let shares = split(&levels, panic_percent);
-        assert_eq!(shares.iter().map(|share| u64::from(share.part)).sum::<u64>(), TOTAL_SHARE);
-        shares.iter().map(|share| ((share.part * 100 + (1 << 15)) >> 16, share.is_in_panic)).collect()
+        assert_eq!(
+            shares
+                .iter()
+                .map(|share| u64::from(share.part))
+                .sum::<u64>(),
+            TOTAL_SHARE
+        );
+        shares
+            .iter()
+            .map(|share| ((share.part * 100 + (1 << 15)) >> 16, share.is_in_panic))
+            .collect()
     }
 
     fn parts(available: &[u64]) -> Vec<u32> {
-        shares(available, 0).into_iter().map(|(part, _)| part).collect()
+        shares(available, 0)
+            .into_iter()
+            .map(|(part, _)| part)
+            .collect()
     }
 
     #[test]
@@ -152,12 +178,22 @@ mod tests {
     fn outdated_shares_are_computed_again() {
         timer::refresh();
         let shares = LevelShares::new(2);
-        let health =
-            |available| [available, 100].map(|available| LevelHealth { available, all: 100 }).into_iter();
+        let health = |available| {
+            [available, 100]
+                .map(|available| LevelHealth {
+                    available,
+                    all: 100,
+                })
+                .into_iter()
+        };
         shares.refresh(0, health(100));
         assert_eq!((shares.pick(0), shares.pick(u64::MAX)), (0, 0));
         shares.refresh(0, health(0));
-        assert_eq!((shares.pick(0), shares.pick(u64::MAX)), (0, 0), "the shares are still cached");
+        assert_eq!(
+            (shares.pick(0), shares.pick(u64::MAX)),
+            (0, 0),
+            "the shares are still cached"
+        );
         shares.computed_ms.store(0, Relaxed);
         shares.refresh(0, health(0));
         assert_eq!((shares.pick(0), shares.pick(u64::MAX)), (1, 1));

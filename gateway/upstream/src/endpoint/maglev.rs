@@ -42,7 +42,12 @@ impl Table {
     ) -> Arc<Self> {
         let fingerprint = fingerprint_of(endpoints.clone());
         let known = before.find(|table| table.fingerprint == fingerprint);
-        known.cloned().unwrap_or_else(|| Arc::new(Self { entries: entries(endpoints), fingerprint }))
+        known.cloned().unwrap_or_else(|| {
+            Arc::new(Self {
+                entries: entries(endpoints),
+                fingerprint,
+            })
+        })
     }
 
     /// Returns the index of the endpoint for the hash of a key.
@@ -65,7 +70,9 @@ fn fingerprint_of<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> u128 {
         text.extend_from_slice(label.as_bytes());
         text.extend_from_slice(&weight.to_le_bytes());
     }
-    SipHasher13::new_with_keys(SEED.1, SEED.0).hash(&text).as_u128()
+    SipHasher13::new_with_keys(SEED.1, SEED.0)
+        .hash(&text)
+        .as_u128()
 }
 
 fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
@@ -74,11 +81,25 @@ fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
             let hash = SipHasher13::new_with_keys(SEED.0, SEED.1).hash(label.as_bytes());
             let offset = usize::try_from(hash.h1 % SIZE as u64).unwrap_or(0);
             let skip = usize::try_from(hash.h2 % (SIZE as u64 - 1)).unwrap_or(0) + 1;
-            (label, FillState { index, offset, skip, tried: 0, weight: weight.into(), due: 0 })
+            (
+                label,
+                FillState {
+                    index,
+                    offset,
+                    skip,
+                    tried: 0,
+                    weight: weight.into(),
+                    due: 0,
+                },
+            )
         })
         .collect();
     labelled.sort_unstable_by_key(|(label, _)| *label);
-    let heaviest = labelled.iter().map(|(_, turns)| turns.weight).max().unwrap_or(0);
+    let heaviest = labelled
+        .iter()
+        .map(|(_, turns)| turns.weight)
+        .max()
+        .unwrap_or(0);
     if heaviest == 0 {
         return Box::default();
     }
@@ -116,16 +137,27 @@ mod tests {
     use super::*;
 
     fn table(endpoints: &[(String, u32)]) -> Arc<Table> {
-        Table::build(endpoints.iter().map(|(label, weight)| (&**label, *weight)), [].into_iter())
+        Table::build(
+            endpoints.iter().map(|(label, weight)| (&**label, *weight)),
+            [].into_iter(),
+        )
     }
 
     fn endpoints(weights: &[u32]) -> Vec<(String, u32)> {
-        weights.iter().enumerate().map(|(at, weight)| (format!("10.0.0.{at}:80"), *weight)).collect()
+        weights
+            .iter()
+            .enumerate()
+            .map(|(at, weight)| (format!("10.0.0.{at}:80"), *weight))
+            .collect()
     }
 
     /// Returns the label for each entry.
     fn labels<'p>(table: &Table, endpoints: &'p [(String, u32)]) -> Vec<&'p str> {
-        table.entries.iter().map(|index| &*endpoints[usize::from(*index)].0).collect()
+        table
+            .entries
+            .iter()
+            .map(|index| &*endpoints[usize::from(*index)].0)
+            .collect()
     }
 
     #[test]
@@ -141,7 +173,10 @@ mod tests {
         let (some, others) = (endpoints(&[1, 2]), endpoints(&[2, 1]));
         let first = table(&some);
         let build = |endpoints: &[(String, u32)]| {
-            Table::build(endpoints.iter().map(|(label, weight)| (&**label, *weight)), [&first].into_iter())
+            Table::build(
+                endpoints.iter().map(|(label, weight)| (&**label, *weight)),
+                [&first].into_iter(),
+            )
         };
         assert!(Arc::ptr_eq(&first, &build(&some)) && !Arc::ptr_eq(&first, &build(&others)));
     }

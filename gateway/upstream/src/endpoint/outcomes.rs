@@ -59,6 +59,8 @@ impl Outcomes {
     }
 
     fn begin_failing(&self) {
-        let _ = self.failing_since_ms.compare_exchange(0, timer::now_ms(), Relaxed, Relaxed);
+        let _ = self
+            .failing_since_ms
+            .compare_exchange(0, timer::now_ms(), Relaxed, Relaxed);
     }
 }

@@ -71,12 +71,18 @@ pub(crate) struct Stripe;
 impl OpenRequests {
     /// Counts a request until the result is dropped.
     pub(crate) fn begin(&self) -> Arc<Stripe> {
-        self.0[stripes::thread_number() % STRIPES].get_or_init(Arc::default).clone()
+        self.0[stripes::thread_number() % STRIPES]
+            .get_or_init(Arc::default)
+            .clone()
     }
 
     /// Returns the number of requests in flight.
     pub(crate) fn count(&self) -> usize {
-        self.0.iter().filter_map(OnceLock::get).map(|stripe| Arc::strong_count(stripe) - 1).sum()
+        self.0
+            .iter()
+            .filter_map(OnceLock::get)
+            .map(|stripe| Arc::strong_count(stripe) - 1)
+            .sum()
     }
 }
 

@@ -40,16 +40,30 @@ impl CountedAttempt<'_, '_> {
     /// Returns the time since the request was sent, without the time of a slow upload.
     fn measure_latency(&self) -> Duration {
         let total = timer::refresh().saturating_duration_since(self.sent);
-        self.forwarding.upload.as_ref().map_or(total, |upload| upload.exclude_upload_time(total))
+        self.forwarding
+            .upload
+            .as_ref()
+            .map_or(total, |upload| upload.exclude_upload_time(total))
     }
 }
 
 impl Drop for CountedAttempt<'_, '_> {
     fn drop(&mut self) {
-        let Forwarding { client, upstream, caller, .. } = self.forwarding;
+        let Forwarding {
+            client,
+            upstream,
+            caller,
+            ..
+        } = self.forwarding;
         if self.is_counted {
             let (target, latency) = (&self.target.label, self.measure_latency());
-            client.traffic.count_attempt(caller.route, &upstream.name, target, self.status, latency);
+            client.traffic.count_attempt(
+                caller.route,
+                &upstream.name,
+                target,
+                self.status,
+                latency,
+            );
         }
     }
 }
@@ -60,7 +74,10 @@ impl<'a> Forwarding<'a> {
     pub(super) async fn attempt(
         &self,
         caller: &Caller<'_>,
-        NextTarget { endpoint: target, fresh }: NextTarget<'a>,
+        NextTarget {
+            endpoint: target,
+            fresh,
+        }: NextTarget<'a>,
         mut request: Box<Request<RequestBody>>,
     ) -> Result<Box<TargetResponse>, FailedAttempt> {
         let upstream = self.upstream;
@@ -71,15 +88,25 @@ impl<'a> Forwarding<'a> {
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         // A hedged request abandons its slower attempts on purpose.
-        let (status, is_counted) = (Some(StatusCode::REQUEST_TIMEOUT), upstream.spec.hedge.is_none());
-        let mut counted =
-            CountedAttempt { forwarding: self, target, sent: timer::last(), status, is_counted };
-        let mut attempted = attempt(self.destination(target), caller, self.times, request, fresh).await;
+        let (status, is_counted) = (
+            Some(StatusCode::REQUEST_TIMEOUT),
+            upstream.spec.hedge.is_none(),
+        );
+        let mut counted = CountedAttempt {
+            forwarding: self,
+            target,
+            sent: timer::last(),
+            status,
+            is_counted,
+        };
+        let mut attempted =
+            attempt(self.destination(target), caller, self.times, request, fresh).await;
         let took = began.map(|began| began.elapsed());
         if self.call.is_some() {
             attempted = Box::pin(self.read_call_status(attempted)).await;
         }
-        (counted.status, counted.is_counted) = (attempted.as_ref().ok().map(|answer| answer.status), true);
+        (counted.status, counted.is_counted) =
+            (attempted.as_ref().ok().map(|answer| answer.status), true);
         match attempted {
             Ok(mut answer) => {
                 match self.failure_reason(answer.status, took) {
@@ -92,7 +119,9 @@ impl<'a> Forwarding<'a> {
                         self.record_success(counted, &mut answer);
                     }
                 }
-                if !(upstream.retry.allows_status(answer.status) && self.repeat.allows(answer.status)) {
+                if !(upstream.retry.allows_status(answer.status)
+                    && self.repeat.allows(answer.status))
+                {
                     answer.request = None;
                 }
                 (answer.lease.load, answer.target) = (load, target.state.id);
@@ -119,7 +148,11 @@ impl<'a> Forwarding<'a> {
         attempted: Result<Box<TargetResponse>, FailedAttempt>,
     ) -> Result<Box<TargetResponse>, FailedAttempt> {
         let mut answer = attempted?;
-        let Some(call) = self.call.as_ref().filter(|_| answer.status == StatusCode::OK) else {
+        let Some(call) = self
+            .call
+            .as_ref()
+            .filter(|_| answer.status == StatusCode::OK)
+        else {
             return Ok(answer);
         };
         if let Some(status) = call.http_status(answer.response.headers()) {

@@ -39,8 +39,9 @@ pub(super) fn rule_for<'a>(
 ) -> Option<&'a Hedge> {
     let hedge = forwarding.upstream.spec.hedge.as_deref()?;
     let headers = request.headers();
-    let is_bound =
-        choice.is_bound() || headers.contains_key(header::UPGRADE) || connection_auth::is_sent(headers);
+    let is_bound = choice.is_bound()
+        || headers.contains_key(header::UPGRADE)
+        || connection_auth::is_sent(headers);
     (forwarding.repeat == Repeat::Always && !is_bound).then_some(hedge)
 }
 
@@ -58,11 +59,18 @@ pub(super) async fn race<'a>(
     let silent_caller =
         Caller::gateway(forwarding.caller.connection).with_delivery(forwarding.caller.delivery);
     let head = retry::without_body(&request);
-    let mut race =
-        Race { forwarding, silent_caller: &silent_caller, choice, head, attempts: SmallVec::new() };
+    let mut race = Race {
+        forwarding,
+        silent_caller: &silent_caller,
+        choice,
+        head,
+        attempts: SmallVec::new(),
+    };
     race.first(first, request);
     let retries_max = forwarding.upstream.spec.retry.attempts;
-    let mut hedges_left = hedge.max.min(retries_max.saturating_sub(forwarding.retries.get()));
+    let mut hedges_left = hedge
+        .max
+        .min(retries_max.saturating_sub(forwarding.retries.get()));
     let mut due = pin!(tokio::time::sleep(hedge.after));
     loop {
         tokio::select! {
@@ -137,11 +145,17 @@ impl<'r, 'a> Race<'r, 'a> {
         if !forwarding.is_fully_sent() {
             return HedgeOutcome::NotYet;
         }
-        let Some(in_flight) = admit_hedge(forwarding.upstream) else { return HedgeOutcome::Impossible };
-        let Some(index) = self.choice.next_untried() else { return HedgeOutcome::Impossible };
+        let Some(in_flight) = admit_hedge(forwarding.upstream) else {
+            return HedgeOutcome::Impossible;
+        };
+        let Some(index) = self.choice.next_untried() else {
+            return HedgeOutcome::Impossible;
+        };
         let saved_body = forwarding.saved_body.as_ref();
         let request = saved_body.and_then(|body| body.duplicate(retry::without_body(&self.head)));
-        let Some(request) = request else { return HedgeOutcome::Impossible };
+        let Some(request) = request else {
+            return HedgeOutcome::Impossible;
+        };
         if !forwarding.spend_budget() {
             forwarding.stats.hedges_refused.add(1);
             return HedgeOutcome::Impossible;
@@ -149,7 +163,10 @@ impl<'r, 'a> Race<'r, 'a> {
         forwarding.stats.hedges.add(1);
         let target = self.choice.take(index).endpoint;
         record.trail.add_hedge(&target.label);
-        let next = NextTarget { endpoint: target, fresh: false };
+        let next = NextTarget {
+            endpoint: target,
+            fresh: false,
+        };
         self.attempts.push(RunningAttempt {
             target,
             attempt: Box::pin(forwarding.attempt(self.silent_caller, next, request)),
@@ -167,7 +184,9 @@ impl<'r, 'a> Race<'r, 'a> {
         attempted: Result<Box<TargetResponse>, FailedAttempt>,
         record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, Result<Box<TargetResponse>, FailedAttempt>)> {
-        record.trail.end_attempt_at(&running.target.label, attempt_status(&attempted));
+        record
+            .trail
+            .end_attempt_at(&running.target.label, attempt_status(&attempted));
         let is_final = match &attempted {
             // A response carries the request only if its status is retryable.
             Ok(answer) => answer.request.is_none(),
@@ -178,7 +197,9 @@ impl<'r, 'a> Race<'r, 'a> {
             if let Ok(answer) = attempted {
                 answer.discard();
             }
-            self.forwarding.current_target.set(self.attempts.first().map(|oldest| oldest.target));
+            self.forwarding
+                .current_target
+                .set(self.attempts.first().map(|oldest| oldest.target));
             return None;
         }
         let won = running.is_hedge && attempted.is_ok() && is_final;
@@ -192,9 +213,16 @@ impl<'r, 'a> Race<'r, 'a> {
 
 /// Counts one more request at the upstream. Returns `None` if its limit is reached or requests are
 /// waiting for connections, and `Some(None)` if the upstream does not limit requests.
-#[expect(clippy::option_option, reason = "an upstream without a limit has nothing to count")]
+#[expect(
+    clippy::option_option,
+    reason = "an upstream without a limit has nothing to count"
+)]
 fn admit_hedge(upstream: &CompiledUpstream) -> Option<Option<InFlight>> {
-    if upstream.connections.as_ref().is_some_and(|connections| connections.has_waiting_requests()) {
+    if upstream
+        .connections
+        .as_ref()
+        .is_some_and(|connections| connections.has_waiting_requests())
+    {
         return None;
     }
     match upstream.spec.limits.requests {
@@ -209,7 +237,9 @@ async fn first_finished(
 ) -> (usize, Result<Box<TargetResponse>, FailedAttempt>) {
     poll_fn(|cx| {
         let finished = attempts.iter_mut().enumerate().find_map(|(at, running)| {
-            let Poll::Ready(attempted) = running.attempt.as_mut().poll(cx) else { return None };
+            let Poll::Ready(attempted) = running.attempt.as_mut().poll(cx) else {
+                return None;
+            };
             Some((at, attempted))
         });
         finished.map_or(Poll::Pending, Poll::Ready)
@@ -232,7 +262,8 @@ mod tests {
             let text = format!(r#"{{"targets":[{{"address":"a:1"}}],"limits":{{{limits}}}}}"#);
             let spec = Arc::new(serde_json::from_str(&text).unwrap());
             let context = CompileContext::new(Sources::new().0, None);
-            CompiledUpstream::compile(&Name::new("u").unwrap(), &spec, None, &context, |_| None).unwrap()
+            CompiledUpstream::compile(&Name::new("u").unwrap(), &spec, None, &context, |_| None)
+                .unwrap()
         };
         assert!(matches!(admit_hedge(&upstream("")), Some(None)));
         let limited = upstream(r#""requests":2"#);

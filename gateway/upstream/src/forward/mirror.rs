@@ -75,7 +75,9 @@ impl Copies {
             return None;
         }
         // A login belongs to one connection to one target, so it is useless in a copy.
-        if request.headers().contains_key(header::UPGRADE) || connection_auth::is_sent(request.headers()) {
+        if request.headers().contains_key(header::UPGRADE)
+            || connection_auth::is_sent(request.headers())
+        {
             return None;
         }
         let mut to = SmallVec::<[MirroredRequest; 1]>::new();
@@ -85,7 +87,10 @@ impl Copies {
             {
                 let mut request = retry::without_body(request);
                 change(at, &mut request);
-                to.push(MirroredRequest { upstream: upstream.clone(), request });
+                to.push(MirroredRequest {
+                    upstream: upstream.clone(),
+                    request,
+                });
             }
         }
         if to.is_empty() {
@@ -96,7 +101,11 @@ impl Copies {
             let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
             // A body that is known to be too large is not saved.
             let too_large = body.size_hint().lower() > BODY_BYTES_MAX as u64;
-            Replay::new(body, if too_large { 0 } else { BODY_BYTES_MAX }, &client.replay_memory)
+            Replay::new(
+                body,
+                if too_large { 0 } else { BODY_BYTES_MAX },
+                &client.replay_memory,
+            )
         });
         if let Some(body) = body.clone().and_then(Replay::restart) {
             *request.body_mut() = body;
@@ -113,7 +122,11 @@ impl Copies {
     /// counted.
     pub fn send(self, client: &Rc<Client>, connection: &Rc<Connection>) {
         let body = self.body.as_ref().map(|body| body.copy());
-        for MirroredRequest { upstream, mut request } in self.to {
+        for MirroredRequest {
+            upstream,
+            mut request,
+        } in self.to
+        {
             let body = match &body {
                 None => Some(RequestBody::Empty),
                 Some(Some(bytes)) => Some(RequestBody::Full(Some(bytes.clone()))),
@@ -128,10 +141,20 @@ impl Copies {
             let (client, connection) = (client.clone(), connection.clone());
             task::spawn(Operation::Background, async move {
                 let _counted = permit;
-                let Ok(_in_flight) = admit(&client, &upstream) else { return };
+                let Ok(_in_flight) = admit(&client, &upstream) else {
+                    return;
+                };
                 let times = Timeouts::new(&upstream.spec.timeout, &RouteTimeout::default());
-                let (caller, mut record) = (Caller::gateway(&connection), ExchangeRecord::default());
-                let forwarding = Box::pin(forward(&client, &upstream, times, &caller, request, &mut record));
+                let (caller, mut record) =
+                    (Caller::gateway(&connection), ExchangeRecord::default());
+                let forwarding = Box::pin(forward(
+                    &client,
+                    &upstream,
+                    times,
+                    &caller,
+                    request,
+                    &mut record,
+                ));
                 if let Ok(answer) = forwarding.await {
                     answer.discard();
                 }

@@ -25,7 +25,8 @@ pub(super) enum Repeat {
 impl Repeat {
     /// True if the request may be sent again after a response with this status.
     pub(super) fn allows(self, status: StatusCode) -> bool {
-        self == Self::Always || self == Self::IfUnavailable && status == StatusCode::SERVICE_UNAVAILABLE
+        self == Self::Always
+            || self == Self::IfUnavailable && status == StatusCode::SERVICE_UNAVAILABLE
     }
 }
 
@@ -38,7 +39,10 @@ pub(super) fn prepare(
     is_grpc_client: bool,
 ) -> (Repeat, Option<SavedBody>) {
     let retry = &upstream.spec.retry;
-    let method = request.extensions().get::<ClientMethod>().map_or(request.method(), |method| &method.0);
+    let method = request
+        .extensions()
+        .get::<ClientMethod>()
+        .map_or(request.method(), |method| &method.0);
     let repeat = match () {
         () if retry.attempts == 0 || request.extensions().get::<Duplex>().is_some() => {
             return (Repeat::Never, None);
@@ -55,7 +59,14 @@ pub(super) fn prepare(
         bytes_max => usize::try_from(bytes_max).unwrap_or(0),
     };
     let saved_body = save_body(client, request.body_mut(), bytes_max);
-    (if saved_body.is_some() { repeat } else { Repeat::Never }, saved_body)
+    (
+        if saved_body.is_some() {
+            repeat
+        } else {
+            Repeat::Never
+        },
+        saved_body,
+    )
 }
 
 /// Starts saving a body. Returns `None` if it is known to have more than `bytes_max` bytes. The limit
@@ -70,7 +81,11 @@ fn save_body(client: &Client, body: &mut RequestBody, bytes_max: usize) -> Optio
     if bytes_max == 0 || body.size_hint().lower() > bytes_max as u64 {
         return None;
     }
-    let replay = Replay::new(std::mem::replace(body, RequestBody::Empty), bytes_max, &client.replay_memory);
+    let replay = Replay::new(
+        std::mem::replace(body, RequestBody::Empty),
+        bytes_max,
+        &client.replay_memory,
+    );
     *body = replay.clone().restart()?;
     Some(SavedBody::Body(replay))
 }

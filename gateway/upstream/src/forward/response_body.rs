@@ -27,8 +27,17 @@ pub struct TargetBody {
 
 impl TargetBody {
     /// Wraps a body. The lease and `in_flight` are released when the body is dropped.
-    pub fn new(body: RawBody, timeout: BodyTimeout, (lease, in_flight): (Lease, Option<InFlight>)) -> Self {
-        Self { body, timeout, lease, _in_flight: in_flight }
+    pub fn new(
+        body: RawBody,
+        timeout: BodyTimeout,
+        (lease, in_flight): (Lease, Option<InFlight>),
+    ) -> Self {
+        Self {
+            body,
+            timeout,
+            lease,
+            _in_flight: in_flight,
+        }
     }
 }
 
@@ -50,9 +59,17 @@ impl Body for TargetBody {
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        let Self { body, timeout, lease, .. } = self.get_mut();
+        let Self {
+            body,
+            timeout,
+            lease,
+            ..
+        } = self.get_mut();
         let frame = Pin::new(body).poll_frame(cx);
-        let upload_at_ms = lease.upload.as_ref().map_or(0, |upload| upload.moved_at_ms());
+        let upload_at_ms = lease
+            .upload
+            .as_ref()
+            .map_or(0, |upload| upload.moved_at_ms());
         if timeout.has_expired(frame.is_pending(), upload_at_ms, cx) {
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }

@@ -63,7 +63,10 @@ pub async fn open(
     record.upstream = Some(upstream.name.clone());
     // A TCP connection can only be hashed by the client's address.
     let address = || connection.peer.ip();
-    let affinity = upstream.affinity.as_ref().map(|rules| rules.read(&HeaderMap::new(), None, address));
+    let affinity = upstream
+        .affinity
+        .as_ref()
+        .map(|rules| rules.read(&HeaderMap::new(), None, address));
     let mut choice = Choice::with_affinity(&upstream, affinity.unwrap_or_default());
     let mut retries = 0;
     loop {
@@ -72,14 +75,23 @@ pub async fn open(
         record.attempts += 1;
         record.target = Some(target.label.clone());
         let began = Instant::now();
-        let to = Destination { client, upstream: &upstream, target };
+        let to = Destination {
+            client,
+            upstream: &upstream,
+            target,
+        };
         let connected = attempt(to).await;
         record.took = Some(began.elapsed());
         let why = match connected {
             Ok((stream, load, permit)) => {
                 health::record_success(&target.state, &upstream.spec.health.passive);
                 let proxy_header = encode_proxy_header(&upstream, connection, socket);
-                return Ok(TargetStream { stream, proxy_header, load, permit });
+                return Ok(TargetStream {
+                    stream,
+                    proxy_header,
+                    load,
+                    permit,
+                });
             }
             Err(FailureKind::Overflow) => {
                 stats.overflows.add(1);
@@ -103,11 +115,20 @@ pub async fn open(
 
 /// Opens a connection to a target of this upstream for data of the gateway itself, over TLS if the upstream
 /// uses it. Tries each target once.
-pub async fn open_for_gateway(client: &Rc<Client>, upstream: &CompiledUpstream) -> Result<Io, Reason> {
+pub async fn open_for_gateway(
+    client: &Rc<Client>,
+    upstream: &CompiledUpstream,
+) -> Result<Io, Reason> {
     let mut choice = Choice::with_affinity(upstream, Affinity::default());
     loop {
         let target = choice.pick().ok_or(Reason::NoTarget)?.endpoint;
-        match connect::connect_raw(Destination { client, upstream, target }).await {
+        match connect::connect_raw(Destination {
+            client,
+            upstream,
+            target,
+        })
+        .await
+        {
             Err(_) if choice.has_untried() => {}
             connected => return connected,
         }
@@ -119,7 +140,9 @@ async fn attempt(
 ) -> Result<(TcpStream, Load, Option<Rc<ConnectionPermit>>), FailureKind> {
     let pool = to.pool();
     let mut load = Load::begin(&to.upstream.spec.balance, to.target);
-    let permit = obtain::permit(to, &pool, None).await.map_err(FailureKind::from_reason)?;
+    let permit = obtain::permit(to, &pool, None)
+        .await
+        .map_err(FailureKind::from_reason)?;
     match connect::connect_tcp(to, &pool).await {
         Ok(stream) => {
             load.record_response();
@@ -136,8 +159,14 @@ async fn attempt(
 }
 
 /// Returns the header of the PROXY protocol, if the upstream uses it.
-fn encode_proxy_header(upstream: &CompiledUpstream, connection: &Connection, socket: &TcpStream) -> Vec<u8> {
+fn encode_proxy_header(
+    upstream: &CompiledUpstream,
+    connection: &Connection,
+    socket: &TcpStream,
+) -> Vec<u8> {
     let local = connection.local.or_else(|| socket.local_addr().ok());
     let wanted = upstream.transport.proxy_protocol.zip(local);
-    wanted.map(|(version, local)| proxy_header::header(version, connection.peer, local)).unwrap_or_default()
+    wanted
+        .map(|(version, local)| proxy_header::header(version, connection.peer, local))
+        .unwrap_or_default()
 }

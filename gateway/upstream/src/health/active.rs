@@ -35,13 +35,22 @@ struct CheckedTargets {
 }
 
 /// Checks the targets of the upstreams that `checked` returns, until this future is dropped.
-pub async fn run(client: Rc<Client>, checks: Arc<Checks>, checked: impl Fn() -> Vec<Arc<CompiledUpstream>>) {
+pub async fn run(
+    client: Rc<Client>,
+    checks: Arc<Checks>,
+    checked: impl Fn() -> Vec<Arc<CompiledUpstream>>,
+) {
     let mut all = CheckedTargets::default();
     let running = Rc::new(Cell::new(0));
     let _reported = checks.mark_running();
     let mut listed_at_ms = 0;
     loop {
-        tokio::time::sleep(if all.by_id.is_empty() { IDLE_INTERVAL } else { INTERVAL }).await;
+        tokio::time::sleep(if all.by_id.is_empty() {
+            IDLE_INTERVAL
+        } else {
+            INTERVAL
+        })
+        .await;
         timer::refresh();
         let now_ms = timer::now_ms();
         if all.by_id.is_empty() || now_ms.saturating_sub(listed_at_ms) >= LIST_INTERVAL_MS {
@@ -81,14 +90,15 @@ impl CheckedTargets {
     fn list(&mut self, upstreams: &[Arc<CompiledUpstream>], is_shared: bool) {
         let mut current = HashSet::new();
         for upstream in upstreams {
-            let Some(active) = &upstream.spec.health.active else { continue };
+            let Some(active) = &upstream.spec.health.active else {
+                continue;
+            };
             for (at, endpoint) in upstream.endpoints.all().iter().enumerate() {
                 let id = endpoint.state.id;
                 current.insert(id);
-                let checked = self
-                    .by_id
-                    .entry(id)
-                    .or_insert_with(|| Rc::new(CheckedTarget::new(upstream, at, active, is_shared)));
+                let checked = self.by_id.entry(id).or_insert_with(|| {
+                    Rc::new(CheckedTarget::new(upstream, at, active, is_shared))
+                });
                 checked.follow(upstream, at, active);
                 self.by_digest.insert(checked.digest(), id);
             }
@@ -101,17 +111,32 @@ impl CheckedTargets {
             is_current
         });
         let by_id = &self.by_id;
-        let is_of = |digest: u64, id: &u64| by_id.get(id).is_some_and(|checked| checked.digest() == digest);
+        let is_of = |digest: u64, id: &u64| {
+            by_id
+                .get(id)
+                .is_some_and(|checked| checked.digest() == digest)
+        };
         self.by_digest.retain(|digest, id| is_of(*digest, id));
     }
 }
 
 /// Checks a target. Returns `None` if the result does not count.
-async fn check(client: &Rc<Client>, checked: &CheckedTarget) -> Option<Result<(), probe::CheckFailure>> {
+async fn check(
+    client: &Rc<Client>,
+    checked: &CheckedTarget,
+) -> Option<Result<(), probe::CheckFailure>> {
     let (upstream, at) = checked.upstream();
     let active = upstream.spec.health.active.as_ref()?;
     let target = upstream.endpoints.all().get(at)?;
-    let result = probe::run(Destination { client, upstream: &upstream, target }, active).await;
+    let result = probe::run(
+        Destination {
+            client,
+            upstream: &upstream,
+            target,
+        },
+        active,
+    )
+    .await;
     timer::refresh();
     let result = result?;
     let stats = client.stats(&upstream);

@@ -38,11 +38,26 @@ pub async fn is_down(
     compile: impl Fn() -> Option<CompiledUpstream>,
     default: &DefaultCheck,
 ) -> bool {
-    let Some(upstream) = resolve(compile).await else { return true };
+    let Some(upstream) = resolve(compile).await else {
+        return true;
+    };
 
     let mut checks = FuturesUnordered::new();
-    for target in upstream.endpoints.all().iter().filter(|target| target.weight > 0).take(TARGETS_MAX) {
-        checks.push(passes(Destination { client, upstream: &upstream, target }, default));
+    for target in upstream
+        .endpoints
+        .all()
+        .iter()
+        .filter(|target| target.weight > 0)
+        .take(TARGETS_MAX)
+    {
+        checks.push(passes(
+            Destination {
+                client,
+                upstream: &upstream,
+                target,
+            },
+            default,
+        ));
     }
     while let Some(has_passed) = checks.next().await {
         if has_passed {
@@ -64,7 +79,10 @@ async fn resolve(compile: impl Fn() -> Option<CompiledUpstream>) -> Option<Compi
 }
 
 async fn passes(to: Destination<'_>, default: &DefaultCheck) -> bool {
-    let connection_check = Active { timeout: TIMEOUT, ..Active::default() };
+    let connection_check = Active {
+        timeout: TIMEOUT,
+        ..Active::default()
+    };
     let active: &Active = match (&to.upstream.spec.health.active, default) {
         (Some(active), _) => active,
         (None, DefaultCheck::Tcp) => &connection_check,

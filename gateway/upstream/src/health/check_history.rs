@@ -47,9 +47,15 @@ impl CheckHistory {
     }
 
     /// Returns the valid results of other nodes.
-    pub(super) fn results(&self, active: &Active, now_ms: u64) -> impl Iterator<Item = &NodeResult> {
+    pub(super) fn results(
+        &self,
+        active: &Active,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &NodeResult> {
         let result_ttl_ms = result_ttl_ms(active);
-        self.results.iter().filter(move |result| now_ms.saturating_sub(result.at_ms) <= result_ttl_ms)
+        self.results
+            .iter()
+            .filter(move |result| now_ms.saturating_sub(result.at_ms) <= result_ttl_ms)
     }
 
     /// Returns the combined results of the other nodes.
@@ -81,7 +87,8 @@ impl CheckHistory {
     /// because the result contradicts its current state.
     pub(super) fn receive(&mut self, active: &Active, unhealthy: bool, result: NodeResult) -> bool {
         let result_ttl_ms = result_ttl_ms(active);
-        let is_valid = |known: &NodeResult| result.at_ms.saturating_sub(known.at_ms) <= result_ttl_ms;
+        let is_valid =
+            |known: &NodeResult| result.at_ms.saturating_sub(known.at_ms) <= result_ttl_ms;
         let before = match self.results.iter_mut().find(|known| known.by == result.by) {
             Some(known) => {
                 let before = is_valid(known).then_some(known.is_healthy);
@@ -102,9 +109,15 @@ impl CheckHistory {
         if result.is_healthy != unhealthy || before == Some(result.is_healthy) {
             return false;
         }
-        let enough = if result.is_healthy { active.healthy } else { active.unhealthy };
+        let enough = if result.is_healthy {
+            active.healthy
+        } else {
+            active.unhealthy
+        };
         let known = Some(self.streak).filter(|(good, _)| *good == result.is_healthy);
-        let count = known.map_or(0, |(_, count)| count).max(enough.saturating_sub(1));
+        let count = known
+            .map_or(0, |(_, count)| count)
+            .max(enough.saturating_sub(1));
         self.streak = (result.is_healthy, count);
         true
     }
@@ -115,11 +128,19 @@ mod tests {
     use super::*;
 
     fn active() -> Active {
-        Active { healthy: 2, unhealthy: 3, ..Active::default() }
+        Active {
+            healthy: 2,
+            unhealthy: 3,
+            ..Active::default()
+        }
     }
 
     fn result(by: u64, is_healthy: bool, at_ms: u64) -> NodeResult {
-        NodeResult { by, is_healthy, at_ms }
+        NodeResult {
+            by,
+            is_healthy,
+            at_ms,
+        }
     }
 
     #[test]
@@ -130,26 +151,42 @@ mod tests {
             unhealthy = history.record_own(&active, unhealthy, good);
             unhealthy
         };
-        let results = [false, false, true, false, false, false, true, false, true, true, true];
-        let wanted = [false, false, false, false, false, true, true, true, true, false, false];
+        let results = [
+            false, false, true, false, false, false, true, false, true, true, true,
+        ];
+        let wanted = [
+            false, false, false, false, false, true, true, true, true, false, false,
+        ];
         assert_eq!(results.map(&mut after), wanted);
     }
 
     #[test]
     fn a_result_of_another_node_needs_one_own_check_to_confirm_it() {
         let (active, mut history) = (active(), CheckHistory::default());
-        assert!(!history.receive(&active, false, result(2, true, 1)), "it changes nothing");
+        assert!(
+            !history.receive(&active, false, result(2, true, 1)),
+            "it changes nothing"
+        );
         assert!(history.receive(&active, false, result(2, false, 2)));
-        assert!(history.record_own(&active, false, false), "one failed check here is enough");
+        assert!(
+            history.record_own(&active, false, false),
+            "one failed check here is enough"
+        );
         assert!(history.receive(&active, true, result(2, true, 3)));
-        assert!(!history.record_own(&active, true, true), "and one successful check");
+        assert!(
+            !history.record_own(&active, true, true),
+            "and one successful check"
+        );
     }
 
     #[test]
     fn a_node_that_alone_can_t_reach_a_target_does_not_make_it_unavailable_for_others() {
         let (active, mut history) = (active(), CheckHistory::default());
         assert!(history.receive(&active, false, result(2, false, 1)));
-        assert!(!history.record_own(&active, false, true), "this node reaches the target");
+        assert!(
+            !history.record_own(&active, false, true),
+            "this node reaches the target"
+        );
         // Repeated reports of the same result change nothing, so this node still needs all failures
         // in a row.
         assert!(!history.receive(&active, false, result(2, false, 2)));
@@ -175,8 +212,14 @@ mod tests {
         assert_eq!(history.others(&active, 200), OtherNodes::Unhealthy);
         history.receive(&active, false, result(3, true, 300));
         assert_eq!(history.others(&active, 300), OtherNodes::Healthy);
-        assert_eq!(history.others(&active, 300 + result_ttl_ms(&active)), OtherNodes::Healthy);
-        assert_eq!(history.others(&active, 301 + result_ttl_ms(&active)), OtherNodes::Unknown);
+        assert_eq!(
+            history.others(&active, 300 + result_ttl_ms(&active)),
+            OtherNodes::Healthy
+        );
+        assert_eq!(
+            history.others(&active, 301 + result_ttl_ms(&active)),
+            OtherNodes::Unknown
+        );
     }
 
     #[test]
@@ -186,7 +229,11 @@ mod tests {
             history.receive(&active, false, result(by, true, 1));
         }
         assert_eq!(history.results.len(), RESULTS_MAX);
-        history.receive(&active, false, result(100, true, 2 + result_ttl_ms(&active)));
+        history.receive(
+            &active,
+            false,
+            result(100, true, 2 + result_ttl_ms(&active)),
+        );
         assert_eq!(history.results.len(), 1);
     }
 }

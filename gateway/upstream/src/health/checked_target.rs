@@ -48,7 +48,12 @@ pub(super) struct CheckedTarget {
 
 impl CheckedTarget {
     /// Starts the health checks of the endpoint at this index.
-    pub(super) fn new(upstream: &Arc<CompiledUpstream>, at: usize, active: &Active, is_shared: bool) -> Self {
+    pub(super) fn new(
+        upstream: &Arc<CompiledUpstream>,
+        at: usize,
+        active: &Active,
+        is_shared: bool,
+    ) -> Self {
         let (interval_ms, now_ms) = (timer::millis(active.interval), timer::now_ms());
         let new = Self {
             upstream: RefCell::new(upstream.clone()),
@@ -59,7 +64,11 @@ impl CheckedTarget {
             is_running: Cell::new(false),
             history: RefCell::default(),
             last_own_result: Cell::new(None),
-            waits_until_ms: Cell::new(if is_shared { now_ms + result_ttl_ms(active) } else { 0 }),
+            waits_until_ms: Cell::new(if is_shared {
+                now_ms + result_ttl_ms(active)
+            } else {
+                0
+            }),
             own_checks_until_ms: Cell::new(0),
             seen_failures: Cell::new(0),
         };
@@ -74,11 +83,15 @@ impl CheckedTarget {
 
     fn compute_digest(&self, active: &Active) -> u64 {
         let upstream = self.upstream.borrow();
-        let Some(target) = upstream.endpoints.all().get(self.at.get()) else { return 0 };
+        let Some(target) = upstream.endpoints.all().get(self.at.get()) else {
+            return 0;
+        };
         // Can't fail: all fields are plain values.
         let how = serde_json::to_string(active).unwrap_or_default();
         let text = format!("{}\0{}\0{how}", upstream.name, target.label);
-        SipHasher13::new_with_keys(SEED.0, SEED.1).hash(text.as_bytes()).h1
+        SipHasher13::new_with_keys(SEED.0, SEED.1)
+            .hash(text.as_bytes())
+            .h1
     }
 
     /// Continues the checks with a new version of the upstream, where the endpoint has this index.
@@ -93,7 +106,8 @@ impl CheckedTarget {
         let digest = self.compute_digest(active);
         if self.digest.replace(digest) != digest {
             self.history.borrow_mut().forget_others();
-            self.waits_until_ms.set(timer::now_ms() + result_ttl_ms(active));
+            self.waits_until_ms
+                .set(timer::now_ms() + result_ttl_ms(active));
         }
     }
 
@@ -139,14 +153,20 @@ impl CheckedTarget {
                 true => (interval_ms / 8, interval_ms / 8),
                 false => (interval_ms - interval_ms / 10, interval_ms / 5),
             };
-            self.due_ms.set(timer::now_ms() + least_ms + random::below(spread_ms));
+            self.due_ms
+                .set(timer::now_ms() + least_ms + random::below(spread_ms));
             is_skipped
         });
         self.is_running.set(is_skipped == Some(false));
         self.is_running.get()
     }
 
-    fn is_checked_by_others(&self, active: &Active, target: &Endpoint, nodes: &CheckingNodes) -> bool {
+    fn is_checked_by_others(
+        &self,
+        active: &Active,
+        target: &Endpoint,
+        nodes: &CheckingNodes,
+    ) -> bool {
         let now_ms = timer::now_ms();
         let failures = target.state.failures.load(Relaxed);
         if failures > self.seen_failures.replace(failures) {
@@ -202,7 +222,13 @@ impl CheckedTarget {
             (is_responsible && !nodes.is_alone()).then_some((current.is_healthy, is_new))
         });
         if let Some((is_healthy, is_new)) = outgoing.flatten() {
-            checks.publish(CheckResult { target: self.digest.get(), is_healthy }, is_new);
+            checks.publish(
+                CheckResult {
+                    target: self.digest.get(),
+                    is_healthy,
+                },
+                is_new,
+            );
         }
         self.update_view();
     }
@@ -210,7 +236,11 @@ impl CheckedTarget {
     /// Applies a result of another node.
     pub(super) fn receive(&self, by: u64, is_healthy: bool) {
         let is_shared_check = self.with(|active, target| {
-            let result = NodeResult { by, is_healthy, at_ms: timer::now_ms() };
+            let result = NodeResult {
+                by,
+                is_healthy,
+                at_ms: timer::now_ms(),
+            };
             let unhealthy = target.state.unhealthy.load(Relaxed);
             let is_new = self.history.borrow_mut().receive(active, unhealthy, result);
             if active.checkers > 0 && is_new {

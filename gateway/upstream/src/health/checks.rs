@@ -53,7 +53,10 @@ impl CheckingNodes {
         // The nodes with the highest scores check the target.
         let score = |node: u64| maglev::next_choice(target, node);
         let own_score = score(self.me);
-        let higher = self.others.iter().filter(|other| (score(**other), **other) > (own_score, self.me));
+        let higher = self
+            .others
+            .iter()
+            .filter(|other| (score(**other), **other) > (own_score, self.me));
         higher.take(checkers as usize).count() < checkers as usize
     }
 }
@@ -83,7 +86,11 @@ impl Default for Checks {
 impl Checks {
     /// Shares checks with these other nodes from now on. `me` is the id of this node.
     pub fn share(&self, me: u64, others: &[u64]) {
-        let others = others.iter().copied().filter(|other| *other != me).collect();
+        let others = others
+            .iter()
+            .copied()
+            .filter(|other| *other != me)
+            .collect();
         self.nodes.store(Arc::new(CheckingNodes { me, others }));
     }
 
@@ -182,7 +189,10 @@ mod tests {
                 .iter()
                 .for_each(|one| counts[usize::try_from(*one).unwrap() - 1] += 1);
         }
-        assert!(counts.iter().all(|count| (1_800..2_200).contains(count)), "{counts:?}");
+        assert!(
+            counts.iter().all(|count| (1_800..2_200).contains(count)),
+            "{counts:?}"
+        );
     }
 
     #[test]
@@ -195,10 +205,28 @@ mod tests {
     fn results_above_the_limit_are_dropped() {
         let checks = Checks::default();
         for target in 0..WAITING_MAX as u64 + 5 {
-            checks.publish(CheckResult { target, is_healthy: true }, false);
-            checks.receive(1, CheckResult { target, is_healthy: true });
+            checks.publish(
+                CheckResult {
+                    target,
+                    is_healthy: true,
+                },
+                false,
+            );
+            checks.receive(
+                1,
+                CheckResult {
+                    target,
+                    is_healthy: true,
+                },
+            );
         }
-        assert_eq!(std::iter::from_fn(|| checks.next_outgoing()).count(), WAITING_MAX);
-        assert_eq!(std::iter::from_fn(|| checks.next_received()).count(), WAITING_MAX);
+        assert_eq!(
+            std::iter::from_fn(|| checks.next_outgoing()).count(),
+            WAITING_MAX
+        );
+        assert_eq!(
+            std::iter::from_fn(|| checks.next_received()).count(),
+            WAITING_MAX
+        );
     }
 }

@@ -62,7 +62,9 @@ pub struct FailingTarget {
 impl FailingTarget {
     /// Returns the target as in the config.
     pub fn address(&self) -> &str {
-        self.label.rsplit_once('/').map_or(self.label.as_str(), |(address, _)| address)
+        self.label
+            .rsplit_once('/')
+            .map_or(self.label.as_str(), |(address, _)| address)
     }
 }
 
@@ -81,10 +83,17 @@ impl CompiledUpstream {
     /// Returns the failing targets, except those with weight 0.
     pub fn failing_targets(&self) -> Vec<FailingTarget> {
         timer::refresh();
-        let weighted = || self.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0);
+        let weighted = || {
+            self.endpoints
+                .all()
+                .iter()
+                .filter(|endpoint| endpoint.weight > 0)
+        };
         // Without an available target, ejected ones get the requests.
         let is_last_resort = weighted().all(|endpoint| is_unavailable(&endpoint.state));
-        weighted().filter_map(|endpoint| diagnose(&endpoint.label, &endpoint.state, is_last_resort)).collect()
+        weighted()
+            .filter_map(|endpoint| diagnose(&endpoint.label, &endpoint.state, is_last_resort))
+            .collect()
     }
 
     /// Returns the time since the last successful request to any target.
@@ -101,7 +110,11 @@ impl CompiledUpstream {
     pub fn failing_names(&self) -> Vec<FailingName> {
         let failing = self.names.iter().filter_map(|name| {
             let (failure, has_addresses) = name.entry.failure()?;
-            Some(FailingName { name: name.entry.name().to_owned(), failure, has_addresses })
+            Some(FailingName {
+                name: name.entry.name().to_owned(),
+                failure,
+                has_addresses,
+            })
         });
         failing.collect()
     }
@@ -109,7 +122,9 @@ impl CompiledUpstream {
     /// Returns the service of the target with this label.
     pub(crate) fn service(&self, target: &str) -> Option<&WatchedSource> {
         let mut services = self.services.iter().map(|service| &*service.entry);
-        services.find(|one| matches!(&one.source, Source::Service(query) if query.to_string() == target))
+        services.find(
+            |one| matches!(&one.source, Source::Service(query) if query.to_string() == target),
+        )
     }
 
     /// Returns why the registry provides no instance for the target with this label.
@@ -138,7 +153,8 @@ fn elapsed(at_ms: &AtomicU64) -> Option<Duration> {
 
 fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<FailingTarget> {
     let (outcomes, failures) = (&state.outcomes, state.failures.load(Relaxed));
-    let has_failed_within = |limit| elapsed(&outcomes.request_failed_ms).is_some_and(|ago| ago <= limit);
+    let has_failed_within =
+        |limit| elapsed(&outcomes.request_failed_ms).is_some_and(|ago| ago <= limit);
     let is_unhealthy = state.unhealthy.load(Relaxed);
     let is_failing = match is_ejected(state) {
         true => !is_last_resort || failures > 0 || has_failed_within(RECOVERED_AFTER),
@@ -148,7 +164,10 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
         return None;
     }
     let (fault, error) = find_fault(state);
-    let (served, passed) = (elapsed(&outcomes.request_succeeded_ms), elapsed(&outcomes.check_passed_ms));
+    let (served, passed) = (
+        elapsed(&outcomes.request_succeeded_ms),
+        elapsed(&outcomes.check_passed_ms),
+    );
     let worked_ago = match (fault, is_unhealthy) {
         (TargetFault::Response, true) => passed,
         (TargetFault::Response, false) => served,
@@ -168,13 +187,23 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
 
 /// Returns how the target fails, with the error of its connections if these are the cause.
 fn find_fault(state: &TargetState) -> (TargetFault, String) {
-    let problem = state.problem.load_full().map(|problem| problem.to_string()).unwrap_or_default();
-    let connect_failure = state.outcomes.connect_failure.load_full().filter(|failure| {
-        problem == FailureKind::Connect.description()
-            || (problem == FailureKind::InvalidResponse.description()
-                && failure.reason == Reason::WrongProtocol)
-    });
-    let Some(failure) = connect_failure else { return (TargetFault::Response, problem) };
+    let problem = state
+        .problem
+        .load_full()
+        .map(|problem| problem.to_string())
+        .unwrap_or_default();
+    let connect_failure = state
+        .outcomes
+        .connect_failure
+        .load_full()
+        .filter(|failure| {
+            problem == FailureKind::Connect.description()
+                || (problem == FailureKind::InvalidResponse.description()
+                    && failure.reason == Reason::WrongProtocol)
+        });
+    let Some(failure) = connect_failure else {
+        return (TargetFault::Response, problem);
+    };
     let fault = match failure.reason {
         _ if failure.is_expired => TargetFault::ExpiredCertificate,
         Reason::ConnectRefused | Reason::ConnectTimeout => TargetFault::Unreachable,
@@ -198,7 +227,10 @@ mod tests {
             record_failure(&state, &rule, "status 503", || false);
         }
         let found = diagnose("a:1/10.0.0.1:1", &state, false).unwrap();
-        assert_eq!((found.address(), found.error.as_str(), found.worked_ago), ("a:1", "status 503", None));
+        assert_eq!(
+            (found.address(), found.error.as_str(), found.worked_ago),
+            ("a:1", "status 503", None)
+        );
         record_success(&state, &rule);
         assert!(diagnose("a:1", &state, false).is_none());
     }

@@ -35,8 +35,10 @@ pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(
         if let Some(check) = &active.http {
             let mut request = http_request(check);
             add_headers(request.headers_mut(), to, &check.host);
-            check_response(to, request, async |response| check_status(check, response.status().as_u16()))
-                .await
+            check_response(to, request, async |response| {
+                check_status(check, response.status().as_u16())
+            })
+            .await
         } else if let Some(check) = &active.grpc {
             let mut request = grpc_request(check);
             add_headers(request.headers_mut(), to, "");
@@ -73,7 +75,9 @@ pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
     match attempt(to, &caller, Timeouts::default(), request, true).await {
         Ok(answer) => !matches!(answer.response.status().as_u16(), 502..=504),
         // A gRPC server may reset a request that is no call.
-        Err(failed) if failed.why == FailureKind::Reset => to.upstream.spec.protocol == Protocol::Http2,
+        Err(failed) if failed.why == FailureKind::Reset => {
+            to.upstream.spec.protocol == Protocol::Http2
+        }
         Err(failed) => !failed.why.is_target_fault(),
     }
 }
@@ -100,9 +104,15 @@ async fn check_response(
 
 async fn check_connection(to: Destination<'_>) -> Result<(), Option<CheckFailure>> {
     let pool = to.pool();
-    let reservation = to.upstream.transport.reservation(&HeaderMap::new(), &to.client.own_connection, None);
+    let reservation =
+        to.upstream
+            .transport
+            .reservation(&HeaderMap::new(), &to.client.own_connection, None);
     let connecting = connect(to, &pool, reservation, None, Offer::All);
-    connecting.await.map(drop).map_err(|reason| target_failure(FailureKind::from_reason(reason)))
+    connecting
+        .await
+        .map(drop)
+        .map_err(|reason| target_failure(FailureKind::from_reason(reason)))
 }
 
 /// Sets the headers that all checks of this target have. `host` is the check's own host, or empty.
@@ -131,9 +141,16 @@ fn check_status(check: &HttpCheck, status: u16) -> Result<(), CheckFailure> {
     let good = if check.statuses.is_empty() {
         (200..300).contains(&status)
     } else {
-        check.statuses.iter().any(|pattern| pattern.statuses().contains(&status))
+        check
+            .statuses
+            .iter()
+            .any(|pattern| pattern.statuses().contains(&status))
     };
-    if good { Ok(()) } else { Err(format!("the response has status {status}").into()) }
+    if good {
+        Ok(())
+    } else {
+        Err(format!("the response has status {status}").into())
+    }
 }
 
 /// Builds a `HealthCheckRequest` (grpc/doc/health-checking.md). Field 1 is the name of the service,
@@ -171,7 +188,9 @@ async fn check_grpc_response(answer: Response<RawBody>) -> Result<(), CheckFailu
     let body = Limited::new(body, GRPC_BYTES_MAX).collect().await;
     let body = body.map_err(|_| CheckFailure::from("the response is incomplete"))?;
     let trailers = body.trailers().cloned().unwrap_or_default();
-    let status = trailers.get("grpc-status").or_else(|| head.headers.get("grpc-status"));
+    let status = trailers
+        .get("grpc-status")
+        .or_else(|| head.headers.get("grpc-status"));
     match status.and_then(|status| status.to_str().ok()) {
         Some("0") => {}
         Some(status) => return Err(format!("the response has grpc-status {status}").into()),
@@ -202,7 +221,11 @@ mod tests {
 
     #[test]
     fn grpc_messages_are_encoded_correctly() {
-        let body = |service: &str| match grpc_request(&GrpcCheck { service: service.into() }).into_body() {
+        let body = |service: &str| match grpc_request(&GrpcCheck {
+            service: service.into(),
+        })
+        .into_body()
+        {
             RequestBody::Full(Some(bytes)) => bytes.to_vec(),
             other => panic!("{other:?}"),
         };
@@ -210,8 +233,14 @@ mod tests {
         assert_eq!(body("ab"), [0, 0, 0, 0, 4, 0x0A, 2, b'a', b'b']);
         let long = body(&"s".repeat(200));
         assert_eq!(long[..8], [0, 0, 0, 0, 203, 0x0A, 200, 1]);
-        assert_eq!(serving_status(&Bytes::from_static(&[0, 0, 0, 0, 2, 8, 1])), Some(1));
-        assert_eq!(serving_status(&Bytes::from_static(&[0, 0, 0, 0, 0])), Some(0));
+        assert_eq!(
+            serving_status(&Bytes::from_static(&[0, 0, 0, 0, 2, 8, 1])),
+            Some(1)
+        );
+        assert_eq!(
+            serving_status(&Bytes::from_static(&[0, 0, 0, 0, 0])),
+            Some(0)
+        );
         assert_eq!(serving_status(&Bytes::from_static(&[0, 0])), None);
     }
 
@@ -223,7 +252,10 @@ mod tests {
                 && check_status(&check, 301).is_err()
                 && check_status(&check, 503).is_err()
         );
-        let statuses = vec![model::StatusPattern::Exact(401), model::StatusPattern::Class(3)];
+        let statuses = vec![
+            model::StatusPattern::Exact(401),
+            model::StatusPattern::Class(3),
+        ];
         let check = HttpCheck { statuses, ..check };
         assert!(check_status(&check, 302).is_ok());
         assert!(check_status(&check, 401).is_ok() && check_status(&check, 200).is_err());

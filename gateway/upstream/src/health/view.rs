@@ -42,30 +42,73 @@ pub fn targets_health<'u>(
     let rows = rows.filter(|row| only.as_deref().is_none_or(|address| row.matches(address)));
     // Each state is read once, because it may change during the sort.
     let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
-    let (targets, out) = (rows.len(), rows.iter().filter(|(state, _)| *state != "in_use").count());
+    let (targets, out) = (
+        rows.len(),
+        rows.iter().filter(|(state, _)| *state != "in_use").count(),
+    );
     rows.sort_by(|(state, row), (other_state, other)| {
         (*state == "in_use", row.key()).cmp(&(*other_state == "in_use", other.key()))
     });
-    let items = rows.iter().take(LISTED_TARGETS_MAX).map(|(state, row)| row.describe(state)).collect();
-    empty.truncate(if only.is_some() { 0 } else { LISTED_TARGETS_MAX });
-    TargetHealthReport { targets, out, items, empty, silent: Vec::new() }
+    let items = rows
+        .iter()
+        .take(LISTED_TARGETS_MAX)
+        .map(|(state, row)| row.describe(state))
+        .collect();
+    empty.truncate(if only.is_some() {
+        0
+    } else {
+        LISTED_TARGETS_MAX
+    });
+    TargetHealthReport {
+        targets,
+        out,
+        items,
+        empty,
+        silent: Vec::new(),
+    }
 }
 
 /// Returns a row for each address, and for each DNS name or service without an answer. Adds the
 /// other sources without an address to `empty`.
 fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -> Vec<Row<'u>> {
-    let endpoints = || upstream.endpoints.all().iter().chain(upstream.drained.all());
+    let endpoints = || {
+        upstream
+            .endpoints
+            .all()
+            .iter()
+            .chain(upstream.drained.all())
+    };
     let resolved: HashSet<&str> = endpoints().map(Endpoint::target).collect();
-    let mut rows: Vec<_> =
-        endpoints().map(|one| Row { upstream, target: one.target().into(), endpoint: Some(one) }).collect();
-    for spec in upstream.spec.targets.iter().filter(|one| !resolved.contains(&*one.label())) {
+    let mut rows: Vec<_> = endpoints()
+        .map(|one| Row {
+            upstream,
+            target: one.target().into(),
+            endpoint: Some(one),
+        })
+        .collect();
+    for spec in upstream
+        .spec
+        .targets
+        .iter()
+        .filter(|one| !resolved.contains(&*one.label()))
+    {
         let target = spec.label();
-        let lacks_answer = upstream.service(&target).is_some_and(|one| !one.resolution().0.is_known());
+        let lacks_answer = upstream
+            .service(&target)
+            .is_some_and(|one| !one.resolution().0.is_known());
         if spec.address.is_some() || lacks_answer {
-            rows.push(Row { upstream, target, endpoint: None });
+            rows.push(Row {
+                upstream,
+                target,
+                endpoint: None,
+            });
         } else {
             let why = upstream.why_empty(&target);
-            empty.push(EmptySource { upstream: upstream.name.clone(), target: target.into_owned(), why });
+            empty.push(EmptySource {
+                upstream: upstream.name.clone(),
+                target: target.into_owned(),
+                why,
+            });
         }
     }
     rows
@@ -74,17 +117,25 @@ fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -
 impl<'u> Row<'u> {
     /// Returns the name of the upstream, and the label of the endpoint or else the DNS name.
     fn key(&self) -> (&str, &str) {
-        (self.upstream.name.as_str(), self.endpoint.map_or(&*self.target, |endpoint| &*endpoint.label))
+        (
+            self.upstream.name.as_str(),
+            self.endpoint
+                .map_or(&*self.target, |endpoint| &*endpoint.label),
+        )
     }
 
     fn address(&self) -> Option<SocketAddr> {
-        self.endpoint.filter(|endpoint| endpoint.tunnel.is_none()).map(|endpoint| endpoint.address)
+        self.endpoint
+            .filter(|endpoint| endpoint.tunnel.is_none())
+            .map(|endpoint| endpoint.address)
     }
 
     /// True if the row has this IP address and port, or this DNS name.
     fn matches(&self, address: &str) -> bool {
         self.target.eq_ignore_ascii_case(address)
-            || address.parse::<SocketAddr>().is_ok_and(|address| self.address() == Some(address))
+            || address
+                .parse::<SocketAddr>()
+                .is_ok_and(|address| self.address() == Some(address))
     }
 
     fn drain(&self) -> Option<&'u String> {
@@ -92,12 +143,21 @@ impl<'u> Row<'u> {
     }
 
     fn has_departed(&self) -> bool {
-        self.endpoint
-            .is_some_and(|own| self.upstream.drained.departed.iter().any(|one| one.label == own.label))
+        self.endpoint.is_some_and(|own| {
+            self.upstream
+                .drained
+                .departed
+                .iter()
+                .any(|one| one.label == own.label)
+        })
     }
 
     fn spec(&self) -> Option<&'u Target> {
-        self.upstream.spec.targets.iter().find(|target| target.label() == self.target)
+        self.upstream
+            .spec
+            .targets
+            .iter()
+            .find(|target| target.label() == self.target)
     }
 
     fn weight(&self) -> u32 {
@@ -121,7 +181,11 @@ impl<'u> Row<'u> {
     }
 
     fn source(&self) -> &'static str {
-        match (self.endpoint.and_then(|endpoint| endpoint.discovery.as_ref()), self.spec()) {
+        match (
+            self.endpoint
+                .and_then(|endpoint| endpoint.discovery.as_ref()),
+            self.spec(),
+        ) {
             (Some(discovery), _) => discovery.source,
             (None, Some(target)) if target.address.is_none() => source_name(target),
             _ if self.target.parse::<SocketAddr>().is_ok() => "config",
@@ -139,26 +203,39 @@ impl<'u> Row<'u> {
                 Some("its weight is 0, but sticky sessions still use it".to_owned())
             }
             "drained" if drain.is_none() => Some("its weight is 0".to_owned()),
-            "unresolved" if self.source() == "dns" => Some("the DNS has returned no address".to_owned()),
+            "unresolved" if self.source() == "dns" => {
+                Some("the DNS has returned no address".to_owned())
+            }
             "unresolved" => Some(match self.upstream.no_instance(&self.target) {
                 Some((_, why)) => format!("the registry has failed: {why}"),
                 None => "the registry has not answered".to_owned(),
             }),
-            "in_use" if self.endpoint.is_some_and(Endpoint::is_held) => {
-                Some(format!("it is held: {}", self.upstream.why_empty(&self.target)))
-            }
-            "unhealthy" | "ejected" => {
-                health.and_then(|one| one.problem.load_full()).map(|why| why.to_string())
-            }
-            "in_use" => health.and_then(last_failure).map(|why| format!("last failure: {why}")),
+            "in_use" if self.endpoint.is_some_and(Endpoint::is_held) => Some(format!(
+                "it is held: {}",
+                self.upstream.why_empty(&self.target)
+            )),
+            "unhealthy" | "ejected" => health
+                .and_then(|one| one.problem.load_full())
+                .map(|why| why.to_string()),
+            "in_use" => health
+                .and_then(last_failure)
+                .map(|why| format!("last failure: {why}")),
             _ => None,
         };
         let ejected = health.filter(|_| state == "ejected");
-        let is_ready = self.endpoint.is_some_and(|endpoint| endpoint.readiness() == Readiness::Ready);
-        let is_balanced =
-            is_ready && drain.is_none() && (self.weight() > 0 || self.upstream.spec.sticky.is_some());
-        let checked = self.endpoint.filter(|_| is_balanced && self.upstream.spec.health.active.is_some());
-        let zone = match self.endpoint.and_then(|endpoint| endpoint.discovery.as_ref()) {
+        let is_ready = self
+            .endpoint
+            .is_some_and(|endpoint| endpoint.readiness() == Readiness::Ready);
+        let is_balanced = is_ready
+            && drain.is_none()
+            && (self.weight() > 0 || self.upstream.spec.sticky.is_some());
+        let checked = self
+            .endpoint
+            .filter(|_| is_balanced && self.upstream.spec.health.active.is_some());
+        let zone = match self
+            .endpoint
+            .and_then(|endpoint| endpoint.discovery.as_ref())
+        {
             Some(discovery) => discovery.zone.clone(),
             None => self.spec().and_then(|target| target.zone.clone()),
         };
@@ -174,10 +251,16 @@ impl<'u> Row<'u> {
             why,
             drain: drain.cloned(),
             open_requests: health.map_or(0, |one| one.open_requests.count()),
-            back_in_ms: ejected.map(|one| one.ejected_until_ms.load(Relaxed).saturating_sub(timer::now_ms())),
+            back_in_ms: ejected.map(|one| {
+                one.ejected_until_ms
+                    .load(Relaxed)
+                    .saturating_sub(timer::now_ms())
+            }),
             failures: health.map_or(0, |one| one.failures.load(Relaxed)),
             checked: checked.is_some(),
-            found: checked.map(|endpoint| check_results(self.upstream, endpoint)).unwrap_or_default(),
+            found: checked
+                .map(|endpoint| check_results(self.upstream, endpoint))
+                .unwrap_or_default(),
             nodes: Vec::new(),
         }
     }
@@ -190,13 +273,19 @@ fn last_failure(target: &TargetState) -> Option<Arc<String>> {
     let failed_ms = outcomes.request_failed_ms.load(Relaxed);
     // An ejection can reset the count of failures, and the time of a success is not exact.
     let has_failed = target.failures.load(Relaxed) > 0
-        || (target.ejections.load(Relaxed) > 0 && failed_ms > outcomes.request_succeeded_ms.load(Relaxed));
-    target.problem.load_full().filter(|_| has_failed && failed_ms >= outcomes.check_passed_ms.load(Relaxed))
+        || (target.ejections.load(Relaxed) > 0
+            && failed_ms > outcomes.request_succeeded_ms.load(Relaxed));
+    target
+        .problem
+        .load_full()
+        .filter(|_| has_failed && failed_ms >= outcomes.check_passed_ms.load(Relaxed))
 }
 
 /// Returns the results of health checks that are still valid. The node 0 stands for this node.
 fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<TargetCheckResult> {
-    let Some(active) = &upstream.spec.health.active else { return Vec::new() };
+    let Some(active) = &upstream.spec.health.active else {
+        return Vec::new();
+    };
     let (result_ttl_ms, now_ms) = (result_ttl_ms(active), timer::now_ms());
     let results = endpoint.state.check_results.load();
     let results = results.iter().flat_map(|results| results.iter());
@@ -205,7 +294,9 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
         healthy: result.is_healthy,
         age_ms: now_ms.saturating_sub(result.at_ms),
     });
-    found.filter(|found| found.age_ms <= result_ttl_ms).collect()
+    found
+        .filter(|found| found.age_ms <= result_ttl_ms)
+        .collect()
 }
 
 #[cfg(test)]

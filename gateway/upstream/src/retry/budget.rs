@@ -31,7 +31,8 @@ impl Budget {
     /// Takes one retry from the budget. Returns `false` if the balance is too low. `requests` is
     /// the total number of requests so far.
     pub(crate) fn take(&self, config: &BudgetConfig, requests: u64, now_ms: u64) -> bool {
-        let new_requests = requests.saturating_sub(self.counted_requests.fetch_max(requests, Relaxed));
+        let new_requests =
+            requests.saturating_sub(self.counted_requests.fetch_max(requests, Relaxed));
         let now = now_ms & LOW_32_BITS;
         let mut is_taken = false;
         let update = |packed: u64| {
@@ -47,7 +48,10 @@ impl Budget {
             let by_requests = new_requests.saturating_mul(u64::from(config.percent) * 10);
             let by_requests = by_requests.saturating_mul(TOKEN_TTL_MS) / passed.max(TOKEN_TTL_MS);
             let by_time = u64::from(config.min_per_s) * recent;
-            let balance = kept.saturating_add(by_requests).saturating_add(by_time).min(LOW_32_BITS);
+            let balance = kept
+                .saturating_add(by_requests)
+                .saturating_add(by_time)
+                .min(LOW_32_BITS);
             let left = balance.checked_sub(RETRY_PRICE);
             is_taken = left.is_some();
             let at = if passed == 0 && packed != 0 { at } else { now };
@@ -66,31 +70,61 @@ mod tests {
 
     #[test]
     fn the_budget_is_a_minimum_plus_a_share_of_the_requests() {
-        let (budget, config) = (Budget::default(), BudgetConfig { percent: 20, min_per_s: 1 });
+        let (budget, config) = (
+            Budget::default(),
+            BudgetConfig {
+                percent: 20,
+                min_per_s: 1,
+            },
+        );
         let free = (0..100).filter(|_| budget.take(&config, 0, 5)).count();
         assert_eq!(free, 10, "ten seconds' worth");
-        let of_requests = (1..=1_000).filter(|requests| budget.take(&config, *requests, 5)).count();
+        let of_requests = (1..=1_000)
+            .filter(|requests| budget.take(&config, *requests, 5))
+            .count();
         assert_eq!(of_requests, 200);
-        assert!(budget.take(&config, 1_000, 1_005), "another second has passed");
+        assert!(
+            budget.take(&config, 1_000, 1_005),
+            "another second has passed"
+        );
         assert!(!budget.take(&config, 1_000, 1_005));
     }
 
     #[test]
     fn unused_tokens_expire() {
-        let (budget, config) = (Budget::default(), BudgetConfig { percent: 100, min_per_s: 0 });
+        let (budget, config) = (
+            Budget::default(),
+            BudgetConfig {
+                percent: 100,
+                min_per_s: 0,
+            },
+        );
         assert!(!budget.take(&config, 0, 1));
-        assert!(budget.take(&config, 100, 1), "100 requests allow 100 retries");
-        let later = (0..1_000).filter(|_| budget.take(&config, 100, 20_000)).count();
+        assert!(
+            budget.take(&config, 100, 1),
+            "100 requests allow 100 retries"
+        );
+        let later = (0..1_000)
+            .filter(|_| budget.take(&config, 100, 20_000))
+            .count();
         assert_eq!(later, 0);
         // A million requests in a hundred seconds: only the deposits of the last ten seconds are
         // left.
-        let recent = (0..1_000_000).filter(|_| budget.take(&config, 1_000_100, 120_000)).count();
+        let recent = (0..1_000_000)
+            .filter(|_| budget.take(&config, 1_000_100, 120_000))
+            .count();
         assert_eq!(recent, 100_000);
     }
 
     #[test]
     fn without_a_minimum_and_a_share_no_retry_is_allowed() {
-        let (budget, config) = (Budget::default(), BudgetConfig { percent: 0, min_per_s: 0 });
+        let (budget, config) = (
+            Budget::default(),
+            BudgetConfig {
+                percent: 0,
+                min_per_s: 0,
+            },
+        );
         assert!((0..100).all(|turn| !budget.take(&config, turn * 100, turn * 1_000)));
     }
 

@@ -10,12 +10,18 @@ pub type SourceAnswers = Vec<(Source, Resolution)>;
 impl Sources {
     /// Returns the result of each source that is in use, in any order.
     pub fn resolutions(&self) -> SourceAnswers {
-        self.entries().iter().map(|entry| (entry.source.clone(), entry.resolution().0)).collect()
+        self.entries()
+            .iter()
+            .map(|entry| (entry.source.clone(), entry.resolution().0))
+            .collect()
     }
 
     /// Returns the answers that have changed since the last call.
     pub fn take_unstored(&self) -> SourceAnswers {
-        let changed = self.entries().into_iter().filter(|entry| entry.is_unstored.swap(false, AcqRel));
+        let changed = self
+            .entries()
+            .into_iter()
+            .filter(|entry| entry.is_unstored.swap(false, AcqRel));
         let answers = changed.map(|entry| (entry.source.clone(), entry.resolution().0));
         answers.filter(|(_, answer)| answer.is_known()).collect()
     }
@@ -46,24 +52,39 @@ mod tests {
     }
 
     fn addresses(last: u8) -> Resolution {
-        Resolution::Resolved([ResolvedAddress { ip: [10, 0, 0, last].into(), record: None }].into())
+        Resolution::Resolved(
+            [ResolvedAddress {
+                ip: [10, 0, 0, last].into(),
+                record: None,
+            }]
+            .into(),
+        )
     }
 
     #[test]
     fn adopted_addresses_never_replace_known_ones() {
         let (sources, _queries) = Sources::new();
         let watched = sources.watch(host("a"));
-        sources.adopt(&vec![(host("a"), Resolution::Resolved(Vec::new().into())), (host("a"), addresses(1))]);
+        sources.adopt(&vec![
+            (host("a"), Resolution::Resolved(Vec::new().into())),
+            (host("a"), addresses(1)),
+        ]);
         sources.store(&watched, Resolution::Failed);
         assert_eq!(watched.resolution().0, addresses(1));
         sources.store(&watched, addresses(2));
-        sources.adopt(&vec![(host("a"), addresses(3)), (host("unused"), addresses(3))]);
+        sources.adopt(&vec![
+            (host("a"), addresses(3)),
+            (host("unused"), addresses(3)),
+        ]);
         assert_eq!(sources.resolutions(), [(host("a"), addresses(2))]);
     }
 
     #[test]
     fn the_stored_form_of_dns_answers_stays_readable() {
         let stored = r#"[[{"host":"a"},[{"ip":"10.0.0.1","record":null}]]]"#;
-        assert_eq!(serde_json::from_str::<SourceAnswers>(stored).unwrap(), [(host("a"), addresses(1))]);
+        assert_eq!(
+            serde_json::from_str::<SourceAnswers>(stored).unwrap(),
+            [(host("a"), addresses(1))]
+        );
     }
 }

@@ -33,7 +33,10 @@ impl WatchedSource {
         self.status.lock().running_since = Some(Instant::now());
         let result = lookup.await;
         let failure = result.as_ref().err().cloned();
-        *self.status.lock() = LookupStatus { running_since: None, failure };
+        *self.status.lock() = LookupStatus {
+            running_since: None,
+            failure,
+        };
         result
     }
 
@@ -41,7 +44,9 @@ impl WatchedSource {
     pub(crate) fn failure(&self) -> Option<(LookupFailure, bool)> {
         let has_addresses = matches!(self.resolution().0, Resolution::Resolved(_));
         let status = self.status.lock();
-        let is_late = status.running_since.is_some_and(|since| since.elapsed() > ANSWER_MAX);
+        let is_late = status
+            .running_since
+            .is_some_and(|since| since.elapsed() > ANSWER_MAX);
         let late = is_late.then(|| LookupFailure::Server("no answer".to_owned()));
         Some((status.failure.clone().or(late)?, has_addresses))
     }

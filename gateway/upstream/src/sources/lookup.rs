@@ -23,7 +23,10 @@ use super::{Resolution, Source, Sources, WatchedSource, query};
 /// changes some seconds after its server has stopped.
 const QUERIES_AFTER_FAILURE: u32 = 5;
 /// The backoff after a failure.
-const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    max: Duration::from_secs(30),
+};
 /// The maximum number of concurrent queries.
 const QUERIES_MAX: usize = 64;
 
@@ -40,9 +43,15 @@ impl DnsMetrics {
     pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let failures = "DNS queries for names of targets that failed.";
         let metrics = Self {
-            lookups: IntCounter::new("phalanx_dns_lookups_total", "DNS queries for names of targets.")?,
+            lookups: IntCounter::new(
+                "phalanx_dns_lookups_total",
+                "DNS queries for names of targets.",
+            )?,
             failures: IntCounter::new("phalanx_dns_failures_total", failures)?,
-            failing: IntGauge::new("phalanx_dns_failing", "Names of targets whose last DNS query failed.")?,
+            failing: IntGauge::new(
+                "phalanx_dns_failing",
+                "Names of targets whose last DNS query failed.",
+            )?,
         };
         registry.register(Box::new(metrics.lookups.clone()))?;
         registry.register(Box::new(metrics.failures.clone()))?;
@@ -60,8 +69,10 @@ pub fn start(
     metrics: DnsMetrics,
     mut ended: watch::Receiver<()>,
 ) -> Result<(), Error> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Worker)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(Error::Worker)?;
     let thread = std::thread::Builder::new().name("gateway-names".into());
     let work = move || {
         runtime.block_on(async {
@@ -90,8 +101,12 @@ async fn run(
     metrics: DnsMetrics,
 ) {
     let resolver = Resolver::preferring_ipv4(servers);
-    let resolving =
-        Rc::new(LookupContext { sources, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
+    let resolving = Rc::new(LookupContext {
+        sources,
+        resolver,
+        query_slots: Semaphore::new(QUERIES_MAX),
+        metrics,
+    });
     let mut watched = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -114,11 +129,24 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
             urgent_queries = QUERIES_AFTER_FAILURE;
         }
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
-        urgent_queries = if name.version() == version { urgent_queries.saturating_sub(1) } else { 0 };
+        urgent_queries = if name.version() == version {
+            urgent_queries.saturating_sub(1)
+        } else {
+            0
+        };
         let delay = resolved.unwrap_or(BACKOFF.max);
         // Holding the name during the backoff would keep it in use.
         drop(name);
-        schedule.wait(began, if urgent_queries > 0 { Duration::ZERO } else { delay }).await;
+        schedule
+            .wait(
+                began,
+                if urgent_queries > 0 {
+                    Duration::ZERO
+                } else {
+                    delay
+                },
+            )
+            .await;
     }
     resolving.sources.remove_unused();
     if failures > 0 {
@@ -127,20 +155,37 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
 }
 
 /// Resolves the name once. Returns the maximum time until the next query.
-async fn resolve(resolving: &LookupContext, watched: &WatchedSource, failures: &mut u32) -> Duration {
-    let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
+async fn resolve(
+    resolving: &LookupContext,
+    watched: &WatchedSource,
+    failures: &mut u32,
+) -> Duration {
+    let Ok(_slot) = resolving.query_slots.acquire().await else {
+        return BACKOFF.max;
+    };
     let (before, _) = watched.resolution();
-    let Source::Dns(question) = &watched.source else { return BACKOFF.max };
+    let Source::Dns(question) = &watched.source else {
+        return BACKOFF.max;
+    };
     let name = question.name();
     resolving.metrics.lookups.inc();
-    match watched.observe(Box::pin(query::resolve(&resolving.resolver, question, &before))).await {
+    match watched
+        .observe(Box::pin(query::resolve(
+            &resolving.resolver,
+            question,
+            &before,
+        )))
+        .await
+    {
         Ok(found) => {
             if *failures > 0 {
                 resolving.metrics.failing.dec();
                 tracing::info!(%name, "a target's name can be resolved again");
             }
             *failures = 0;
-            resolving.sources.store(watched, Resolution::Resolved(found.addresses));
+            resolving
+                .sources
+                .store(watched, Resolution::Resolved(found.addresses));
             found.ttl
         }
         Err(error) => {

@@ -29,12 +29,17 @@ impl Sources {
     pub(crate) fn subscribe(&self, source: Source, upstream: &Name) -> Subscription {
         let entry = self.watch(source);
         *entry.users.lock().entry(upstream.clone()).or_default() += 1;
-        Subscription { entry, upstream: upstream.clone() }
+        Subscription {
+            entry,
+            upstream: upstream.clone(),
+        }
     }
 
     /// Marks these upstreams as outdated, and notifies the receivers of [`Self::changes`].
     pub(crate) fn mark_outdated(&self, upstreams: impl IntoIterator<Item = Name>) {
-        self.outdated.lock().extend(upstreams.into_iter().map(|upstream| (0, upstream)));
+        self.outdated
+            .lock()
+            .extend(upstreams.into_iter().map(|upstream| (0, upstream)));
         self.changed.send_replace(());
     }
 
@@ -46,7 +51,9 @@ impl Sources {
     /// Returns the time until the next upstream is outdated, or `None` if none is marked.
     pub fn next_outdated_in(&self) -> Option<Duration> {
         let at_ms = self.outdated.lock().first()?.0;
-        Some(Duration::from_millis(at_ms.saturating_sub(clock::unix_ms())))
+        Some(Duration::from_millis(
+            at_ms.saturating_sub(clock::unix_ms()),
+        ))
     }
 
     /// Returns the upstreams that have become outdated since the last call.

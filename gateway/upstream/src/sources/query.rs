@@ -32,14 +32,22 @@ pub(super) async fn resolve(
     let (addresses, ttl) = match query {
         DnsQuery::Host(name) => {
             let (ips, ttl) = resolver.lookup_ips(name).await?;
-            (ips.into_iter().map(|ip| ResolvedAddress { ip, record: None }).collect::<BTreeSet<_>>(), ttl)
+            (
+                ips.into_iter()
+                    .map(|ip| ResolvedAddress { ip, record: None })
+                    .collect::<BTreeSet<_>>(),
+                ttl,
+            )
         }
         DnsQuery::Service(name) => resolve_service(resolver, name, before).await?,
     };
     if addresses.is_empty() {
         return Err(LookupFailure::NoAddress);
     }
-    Ok(Answer { addresses: addresses.into_iter().take(ADDRESSES_MAX).collect(), ttl })
+    Ok(Answer {
+        addresses: addresses.into_iter().take(ADDRESSES_MAX).collect(),
+        ttl,
+    })
 }
 
 async fn resolve_service(
@@ -48,7 +56,14 @@ async fn resolve_service(
     before: &Resolution,
 ) -> Result<(BTreeSet<ResolvedAddress>, Duration), LookupFailure> {
     let answers = resolver.lookup_records(name, RecordType::SRV).await?;
-    let mut ttl = Duration::from_secs(answers.iter().map(|answer| answer.ttl).min().unwrap_or(0).into());
+    let mut ttl = Duration::from_secs(
+        answers
+            .iter()
+            .map(|answer| answer.ttl)
+            .min()
+            .unwrap_or(0)
+            .into(),
+    );
     let mut addresses = BTreeSet::new();
     let mut failure = None;
     let services = answers.iter().filter_map(|answer| match &answer.data {
@@ -56,20 +71,34 @@ async fn resolve_service(
         RData::SRV(service) if !service.target.is_root() => Some(service),
         _ => None,
     });
-    for SRV { priority, weight, port, target, .. } in services.take(HOSTS_MAX) {
+    for SRV {
+        priority,
+        weight,
+        port,
+        target,
+        ..
+    } in services.take(HOSTS_MAX)
+    {
         let host = target.to_ascii();
-        let record =
-            SrvRecord { host: host.as_str().into(), port: *port, priority: *priority, weight: *weight };
+        let record = SrvRecord {
+            host: host.as_str().into(),
+            port: *port,
+            priority: *priority,
+            weight: *weight,
+        };
         match resolver.lookup_ips(&host).await {
             Ok((ips, host_ttl)) => {
                 ttl = ttl.min(host_ttl);
-                addresses
-                    .extend(ips.into_iter().map(|ip| ResolvedAddress { ip, record: Some(record.clone()) }));
+                addresses.extend(ips.into_iter().map(|ip| ResolvedAddress {
+                    ip,
+                    record: Some(record.clone()),
+                }));
             }
             Err(error) => {
                 tracing::debug!(service = %name, %host, %error, "can't resolve a host of a service");
                 if let Resolution::Resolved(known) = before {
-                    let is_same = |address: &&ResolvedAddress| address.record.as_ref() == Some(&record);
+                    let is_same =
+                        |address: &&ResolvedAddress| address.record.as_ref() == Some(&record);
                     addresses.extend(known.iter().filter(is_same).cloned());
                 }
                 failure = Some(error);

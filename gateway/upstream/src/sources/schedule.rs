@@ -48,11 +48,17 @@ impl Schedule {
 
     /// Limits the time between two queries to `interval`.
     pub(crate) fn limit_interval(&self, interval: Duration) -> IntervalLimit {
-        if self.interval_max().is_some_and(|current| interval < current) {
+        if self
+            .interval_max()
+            .is_some_and(|current| interval < current)
+        {
             self.wake.notify_one();
         }
         let mut limits = self.limits.lock();
-        let limit = limits.get(&interval).and_then(Weak::upgrade).unwrap_or_default();
+        let limit = limits
+            .get(&interval)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
         limits.insert(interval, Arc::downgrade(&limit));
         limit
     }
@@ -78,7 +84,8 @@ mod tests {
     #[test]
     fn the_shortest_interval_of_the_current_upstreams_counts() {
         let schedule = Schedule::default();
-        let [_long, short, same] = [60, 2, 2].map(|s| schedule.limit_interval(Duration::from_secs(s)));
+        let [_long, short, same] =
+            [60, 2, 2].map(|s| schedule.limit_interval(Duration::from_secs(s)));
         drop(short);
         assert_eq!(schedule.interval_max(), Some(Duration::from_secs(2)));
         drop(same);

@@ -55,7 +55,11 @@ impl Listing {
         instances.dedup_by_key(|instance| instance.address);
         instances.sort_by_key(|instance| instance.readiness);
         instances.truncate(INSTANCES_MAX);
-        Self { instances: instances.into(), vanished_ms: None, downtime_ms: 0 }
+        Self {
+            instances: instances.into(),
+            vanished_ms: None,
+            downtime_ms: 0,
+        }
     }
 
     /// Records that the node was down while this listing was stored.
@@ -67,10 +71,18 @@ impl Listing {
     /// towards the hold, because the instances may have left at its start. An outage of the registry
     /// does not count, because the node has used the instances meanwhile.
     fn vanish(&self) -> Self {
-        let ready = self.instances.iter().filter(|instance| instance.readiness == Readiness::Ready);
+        let ready = self
+            .instances
+            .iter()
+            .filter(|instance| instance.readiness == Readiness::Ready);
         let instances: Arc<[Instance]> = ready.cloned().collect();
-        let start_ms = (!instances.is_empty()).then(|| clock::unix_ms().saturating_sub(self.downtime_ms));
-        Self { instances, vanished_ms: self.vanished_ms.or(start_ms), downtime_ms: 0 }
+        let start_ms =
+            (!instances.is_empty()).then(|| clock::unix_ms().saturating_sub(self.downtime_ms));
+        Self {
+            instances,
+            vanished_ms: self.vanished_ms.or(start_ms),
+            downtime_ms: 0,
+        }
     }
 }
 
@@ -85,10 +97,15 @@ impl Sources {
     /// Returns the services that upstreams use, each with `true` if the registry has answered for
     /// this entry. Failures, and stored or adopted answers don't count.
     pub fn services(&self) -> Vec<(ServiceQuery, bool)> {
-        let services = self.entries().into_iter().filter_map(|entry| match &entry.source {
-            Source::Service(service) => Some((service.clone(), entry.is_published.load(Relaxed))),
-            Source::Dns(_) => None,
-        });
+        let services = self
+            .entries()
+            .into_iter()
+            .filter_map(|entry| match &entry.source {
+                Source::Service(service) => {
+                    Some((service.clone(), entry.is_published.load(Relaxed)))
+                }
+                Source::Dns(_) => None,
+            });
         services.collect()
     }
 
@@ -100,22 +117,37 @@ impl Sources {
 
     /// Returns the last known address of each host name among the instances of a service.
     pub fn host_addresses(&self, service: &ServiceQuery) -> HashMap<String, IpAddr> {
-        let answer = self.find(&Source::Service(service.clone())).map(|entry| entry.resolution().0);
-        let Some(Resolution::Listed(listing)) = answer else { return HashMap::new() };
-        listing.instances.iter().filter_map(|one| Some((one.host.clone()?, one.address.ip()))).collect()
+        let answer = self
+            .find(&Source::Service(service.clone()))
+            .map(|entry| entry.resolution().0);
+        let Some(Resolution::Listed(listing)) = answer else {
+            return HashMap::new();
+        };
+        listing
+            .instances
+            .iter()
+            .filter_map(|one| Some((one.host.clone()?, one.address.ip())))
+            .collect()
     }
 
     /// Stores an answer of a registry. It is ignored if no upstream uses the service.
     pub fn publish(&self, service: &ServiceQuery, answer: ServiceAnswer) {
-        let Some(entry) = self.find(&Source::Service(service.clone())) else { return };
+        let Some(entry) = self.find(&Source::Service(service.clone())) else {
+            return;
+        };
         let clean = |why: &str| shorten(why, REASON_CHARS_MAX).replace(char::is_control, " ");
-        *entry.no_instance.lock() = answer.as_ref().err().map(|(cause, why)| (*cause, clean(why)));
+        *entry.no_instance.lock() = answer
+            .as_ref()
+            .err()
+            .map(|(cause, why)| (*cause, clean(why)));
         if matches!(answer, Err((NoInstance::Failure, _))) {
             return self.store(&entry, Resolution::Failed);
         }
         let new = Listing::new(answer.unwrap_or_default());
         self.update(&entry, |old| match old {
-            Resolution::Listed(old) if new.instances.is_empty() => Some(Resolution::Listed(old.vanish())),
+            Resolution::Listed(old) if new.instances.is_empty() => {
+                Some(Resolution::Listed(old.vanish()))
+            }
             _ => Some(Resolution::Listed(new)),
         });
         entry.is_published.store(true, Relaxed);

@@ -33,11 +33,20 @@ const LOOPS: [(&str, LoopKind, usize, usize); 10] = [
 ];
 
 /// The other functions that the compiler treats in a special way.
-const SPECIAL: [&str; 6] = ["has", "cel.bind", "matches", "optFlatMap", "optMap", "secret"];
+const SPECIAL: [&str; 6] = [
+    "has",
+    "cel.bind",
+    "matches",
+    "optFlatMap",
+    "optMap",
+    "secret",
+];
 
 /// Returns the names of all functions of the language, such as `size` and `math.ceil`.
 pub fn function_names() -> impl Iterator<Item = &'static str> {
-    function::names().chain(LOOPS.iter().map(|(name, ..)| *name)).chain(SPECIAL)
+    function::names()
+        .chain(LOOPS.iter().map(|(name, ..)| *name))
+        .chain(SPECIAL)
 }
 
 impl<'c> Compiler<'c> {
@@ -49,7 +58,11 @@ impl<'c> Compiler<'c> {
         at: Span,
     ) -> Code {
         let Some(target) = target else {
-            return if name == "has" { self.has(arguments, at) } else { self.function(name, arguments, at) };
+            return if name == "has" {
+                self.has(arguments, at)
+            } else {
+                self.function(name, arguments, at)
+            };
         };
         // `math.ceil(x)` is a function, unless there is a variable or name `math`.
         if let Form::Name(space) = &target.form
@@ -92,11 +105,12 @@ impl<'c> Compiler<'c> {
             self.check_count(name, arguments.len(), function.counts, at);
             return Code::Call(function, codes, at);
         }
-        let message = if function::method(name).is_some() || LOOPS.iter().any(|(known, ..)| *known == name) {
-            format!("write `{name}` after the value: VALUE.{name}(…)")
-        } else {
-            unknown_function_message(name)
-        };
+        let message =
+            if function::method(name).is_some() || LOOPS.iter().any(|(known, ..)| *known == name) {
+                format!("write `{name}` after the value: VALUE.{name}(…)")
+            } else {
+                unknown_function_message(name)
+            };
         self.report_error(at, message)
     }
 
@@ -132,7 +146,10 @@ impl<'c> Compiler<'c> {
     /// Compiles `has(a.b)`.
     fn has(&mut self, arguments: &'c [Tree], at: Span) -> Code {
         if let [tree] = arguments
-            && matches!(tree.form, Form::Member { .. } | Form::Index { .. } | Form::Name(_))
+            && matches!(
+                tree.form,
+                Form::Member { .. } | Form::Index { .. } | Form::Name(_)
+            )
         {
             return Code::Has(self.boxed(tree));
         }
@@ -143,15 +160,25 @@ impl<'c> Compiler<'c> {
     fn matches(&mut self, target: &'c Tree, arguments: &'c [Tree], at: Span) -> Code {
         let target = self.code(target);
         let pattern = match arguments {
-            [Tree { form: Form::Literal(value), .. }] => value.as_text(),
+            [
+                Tree {
+                    form: Form::Literal(value),
+                    ..
+                },
+            ] => value.as_text(),
             _ => None,
         };
         let Some(pattern) = pattern else {
-            return self
-                .report_error(at, "`matches` needs one regular expression in quotes: matches('^a+$')");
+            return self.report_error(
+                at,
+                "`matches` needs one regular expression in quotes: matches('^a+$')",
+            );
         };
         let mut builder = RegexBuilder::new(&pattern);
-        builder.size_limit(REGEX_SIZE_MAX).dfa_size_limit(REGEX_SIZE_MAX).nest_limit(REGEX_LEVELS_MAX);
+        builder
+            .size_limit(REGEX_SIZE_MAX)
+            .dfa_size_limit(REGEX_SIZE_MAX)
+            .nest_limit(REGEX_LEVELS_MAX);
         match builder.build() {
             Ok(regex) => Code::Matches(Box::new((target, regex, ticks_for_16_bytes(&pattern))), at),
             Err(regex::Error::CompiledTooBig(_)) => {
@@ -160,8 +187,12 @@ impl<'c> Compiler<'c> {
             Err(error) => {
                 // The last line of the error has the reason. The others mark the position.
                 let reason = error.to_string();
-                let reason =
-                    reason.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
+                let reason = reason
+                    .lines()
+                    .last()
+                    .unwrap_or_default()
+                    .trim_start_matches("error: ")
+                    .to_owned();
                 self.report_error(at, format!("invalid regular expression: {reason}"))
             }
         }
@@ -182,7 +213,8 @@ impl<'c> Compiler<'c> {
     fn compile_with_variables(&mut self, variables: &[&'c str], tree: &'c Tree) -> Code {
         self.variables.extend(variables);
         let code = self.code(tree);
-        self.variables.truncate(self.variables.len() - variables.len());
+        self.variables
+            .truncate(self.variables.len() - variables.len());
         code
     }
 
@@ -213,7 +245,14 @@ impl<'c> Compiler<'c> {
             [] => (None, self.report_error(at, "the loop needs a result")),
         };
         self.loops -= 1;
-        Code::Loop(Box::new(Loop { purpose, over, has_pairs, condition, result, at }))
+        Code::Loop(Box::new(Loop {
+            purpose,
+            over,
+            has_pairs,
+            condition,
+            result,
+            at,
+        }))
     }
 
     /// Compiles `cel.bind(name, value, result)`.
@@ -222,16 +261,28 @@ impl<'c> Compiler<'c> {
             return self.report_error(at, "write cel.bind(NAME, VALUE, RESULT)");
         };
         let name = self.variable(name);
-        Code::Bind(Box::new((self.code(value), self.compile_with_variables(&[name], result))))
+        Code::Bind(Box::new((
+            self.code(value),
+            self.compile_with_variables(&[name], result),
+        )))
     }
 
     /// Compiles `optional.optMap(name, result)` and `optFlatMap`.
-    fn bind_optional(&mut self, target: &'c Tree, macro_name: &str, arguments: &'c [Tree], at: Span) -> Code {
+    fn bind_optional(
+        &mut self,
+        target: &'c Tree,
+        macro_name: &str,
+        arguments: &'c [Tree],
+        at: Span,
+    ) -> Code {
         let [name, result] = arguments else {
             return self.report_error(at, format!("write VALUE.{macro_name}(NAME, RESULT)"));
         };
         let name = self.variable(name);
-        let parts = (self.code(target), self.compile_with_variables(&[name], result));
+        let parts = (
+            self.code(target),
+            self.compile_with_variables(&[name], result),
+        );
         Code::BindOptional(Box::new(parts), macro_name == "optFlatMap", at)
     }
 }

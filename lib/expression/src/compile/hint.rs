@@ -15,13 +15,16 @@ impl Compiler<'_> {
         if let Some(object) = before[..start].strip_suffix('.')
             && word.contains('-')
         {
-            let object = &object[object.rfind(|own| !is_in_word(own) && own != '.').map_or(0, |at| at + 1)..];
+            let object = &object[object
+                .rfind(|own| !is_in_word(own) && own != '.')
+                .map_or(0, |at| at + 1)..];
             return format!("names with a hyphen need brackets: write {object}['{word}']");
         }
         let names = self.scope.names();
         let roots = names.iter().map(Name::root);
         // A bare `id` is more often a variable of the path than the id of the request.
-        let is_member = |full: &&str| full.rsplit('.').next() == Some(name) && *full != "request.id";
+        let is_member =
+            |full: &&str| full.rsplit('.').next() == Some(name) && *full != "request.id";
         let member = names.iter().map(Name::as_str).find(is_member);
         if let Some(meant) = nearest(name, self.variables.iter().copied().chain(roots)).or(member) {
             return format!("unknown name `{name}`; did you mean `{meant}`?");
@@ -46,7 +49,12 @@ impl Compiler<'_> {
     /// Lists the names that can be used here.
     fn known_names(&self) -> String {
         let mut known: Vec<&str> = Vec::new();
-        for name in self.variables.iter().copied().chain(self.scope.names().iter().map(Name::root)) {
+        for name in self
+            .variables
+            .iter()
+            .copied()
+            .chain(self.scope.names().iter().map(Name::root))
+        {
             if !known.contains(&name) {
                 known.push(name);
             }
@@ -66,9 +74,9 @@ fn is_in_word(character: char) -> bool {
 /// True if an expression looks like an unquoted string, such as `blue pen` or `application/json`.
 pub(crate) fn looks_like_unquoted_string(text: &str) -> bool {
     text.starts_with(char::is_alphabetic)
-        && text
-            .chars()
-            .all(|own| is_in_word(own) || matches!(own, ' ' | '.' | '/' | ':' | ',' | ';' | '+' | '@' | '!'))
+        && text.chars().all(|own| {
+            is_in_word(own) || matches!(own, ' ' | '.' | '/' | ':' | ',' | ';' | '+' | '@' | '!')
+        })
 }
 
 /// Returns a hint on how to quote a string. YAML strips the outer quotes.

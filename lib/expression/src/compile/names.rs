@@ -31,7 +31,11 @@ impl<'c> Compiler<'c> {
         match self.resolve(of) {
             Resolution::Lookup(index) => {
                 let key = self.boxed(key);
-                Code::Has(Box::new(Code::Entry(self.name(index, Some(&key)), key, of.at)))
+                Code::Has(Box::new(Code::Entry(
+                    self.name(index, Some(&key)),
+                    key,
+                    of.at,
+                )))
             }
             meaning => {
                 let of = self.value_of(meaning, of.at);
@@ -45,11 +49,17 @@ impl<'c> Compiler<'c> {
             Resolution::Value(code) => code,
             Resolution::Lookup(index) => {
                 let name = self.scope.names()[index].as_str();
-                self.report_error(at, format!("`{name}` is only for one entry at a time: {name}['NAME']"))
+                self.report_error(
+                    at,
+                    format!("`{name}` is only for one entry at a time: {name}['NAME']"),
+                )
             }
             Resolution::Group(name) => {
                 let members = self.members(&name).join(", ");
-                self.report_error(at, format!("`{name}` has no value; use one of its members: {members}"))
+                self.report_error(
+                    at,
+                    format!("`{name}` has no value; use one of its members: {members}"),
+                )
             }
         }
     }
@@ -58,29 +68,46 @@ impl<'c> Compiler<'c> {
         let at = tree.at;
         match &tree.form {
             Form::Name(name) => self.root(name, at),
-            Form::Member { of, name, is_optional } => match self.resolve(of) {
-                Resolution::Value(of) => {
-                    optional(Code::Member(Box::new(of), name.as_str().into(), at), *is_optional)
-                }
+            Form::Member {
+                of,
+                name,
+                is_optional,
+            } => match self.resolve(of) {
+                Resolution::Value(of) => optional(
+                    Code::Member(Box::new(of), name.as_str().into(), at),
+                    *is_optional,
+                ),
                 Resolution::Lookup(index) => {
                     let key = Code::Constant(name.as_str().into());
-                    optional(Code::Entry(self.name(index, Some(&key)), Box::new(key), at), *is_optional)
+                    optional(
+                        Code::Entry(self.name(index, Some(&key)), Box::new(key), at),
+                        *is_optional,
+                    )
                 }
                 Resolution::Group(group) => self.member_of_group(&group, name, *is_optional, at),
             },
-            Form::Index { of, key, is_optional } => match self.resolve(of) {
+            Form::Index {
+                of,
+                key,
+                is_optional,
+            } => match self.resolve(of) {
                 Resolution::Value(of) => {
                     let code = match self.code(key) {
-                        Code::Constant(value) if value.as_text().is_some() => {
-                            Code::Member(Box::new(of), value.as_text().unwrap_or_default().into(), at)
-                        }
+                        Code::Constant(value) if value.as_text().is_some() => Code::Member(
+                            Box::new(of),
+                            value.as_text().unwrap_or_default().into(),
+                            at,
+                        ),
                         key => Code::Index(Box::new((of, key)), at),
                     };
                     optional(code, *is_optional)
                 }
                 Resolution::Lookup(index) => {
                     let key = self.boxed(key);
-                    optional(Code::Entry(self.name(index, Some(&key)), key, at), *is_optional)
+                    optional(
+                        Code::Entry(self.name(index, Some(&key)), key, at),
+                        *is_optional,
+                    )
                 }
                 Resolution::Group(group) => match &key.form {
                     Form::Literal(value) if value.as_text().is_some() => {
@@ -88,7 +115,8 @@ impl<'c> Compiler<'c> {
                         self.member_of_group(&group, &name, *is_optional, at)
                     }
                     _ => {
-                        let message = format!("the members of `{group}` need fixed names: {group}.NAME");
+                        let message =
+                            format!("the members of `{group}` need fixed names: {group}.NAME");
                         Resolution::Value(self.report_error(at, message))
                     }
                 },
@@ -98,7 +126,11 @@ impl<'c> Compiler<'c> {
     }
 
     fn root(&mut self, name: &str, at: Span) -> Resolution {
-        if let Some(index) = self.variables.iter().rposition(|variable| *variable == name) {
+        if let Some(index) = self
+            .variables
+            .iter()
+            .rposition(|variable| *variable == name)
+        {
             return Resolution::Value(Code::Variable(index));
         }
         if let Some(meaning) = self.resolve_name(name, at) {
@@ -111,7 +143,13 @@ impl<'c> Compiler<'c> {
         Resolution::Value(self.report_error(at, message))
     }
 
-    fn member_of_group(&mut self, group: &str, name: &str, is_optional: bool, at: Span) -> Resolution {
+    fn member_of_group(
+        &mut self,
+        group: &str,
+        name: &str,
+        is_optional: bool,
+        at: Span,
+    ) -> Resolution {
         let full = format!("{group}.{name}");
         match self.resolve_name(&full, at) {
             Some(Resolution::Value(code)) => return optional(code, is_optional),
@@ -123,7 +161,9 @@ impl<'c> Compiler<'c> {
             Some(meant) => format!("did you mean `{group}.{meant}`?"),
             None => format!("its members are {}", members.join(", ")),
         };
-        Resolution::Value(self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")))
+        Resolution::Value(
+            self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")),
+        )
     }
 
     /// Resolves a full name, or a prefix of dotted names.
@@ -135,15 +175,24 @@ impl<'c> Compiler<'c> {
                 false => Resolution::Value(Code::Fact(self.name(name.index(), None), at)),
             });
         }
-        let is_group = |name: &str| name.strip_prefix(full).is_some_and(|rest| rest.starts_with('.'));
-        names.iter().any(|name| is_group(name.as_str())).then(|| Resolution::Group(full.to_owned()))
+        let is_group = |name: &str| {
+            name.strip_prefix(full)
+                .is_some_and(|rest| rest.starts_with('.'))
+        };
+        names
+            .iter()
+            .any(|name| is_group(name.as_str()))
+            .then(|| Resolution::Group(full.to_owned()))
     }
 
     /// Returns the members of a group, each once.
     fn members(&self, group: &str) -> Vec<&'c str> {
         let mut members = Vec::new();
         for name in self.scope.names() {
-            let rest = name.as_str().strip_prefix(group).and_then(|rest| rest.strip_prefix('.'));
+            let rest = name
+                .as_str()
+                .strip_prefix(group)
+                .and_then(|rest| rest.strip_prefix('.'));
             let member = rest.and_then(|rest| rest.split('.').next());
             members.extend(member.filter(|member| !members.contains(member)));
         }
@@ -166,5 +215,9 @@ impl<'c> Compiler<'c> {
 }
 
 fn optional(code: Code, is_optional: bool) -> Resolution {
-    Resolution::Value(if is_optional { Code::Optional(Box::new(code)) } else { code })
+    Resolution::Value(if is_optional {
+        Code::Optional(Box::new(code))
+    } else {
+        code
+    })
 }

@@ -9,7 +9,11 @@ const FEW_CHOICES: u64 = 8;
 /// `a.{200}b`, which tracks many partial matches at once, needs up to 10 ns per partial match.
 pub(super) fn ticks_for_16_bytes(pattern: &str) -> u64 {
     let choices = regex_syntax::parse(pattern).map_or(u64::MAX, |hir| choices(&hir));
-    if choices <= FEW_CHOICES { 4 } else { choices.saturating_mul(10) }
+    if choices <= FEW_CHOICES {
+        4
+    } else {
+        choices.saturating_mul(10)
+    }
 }
 
 /// Counts the points at which the pattern branches. A repetition counts once per possible
@@ -25,7 +29,9 @@ fn choices(hir: &Hir) -> u64 {
         HirKind::Repetition(repetition) => {
             let times = repetition.max.unwrap_or(repetition.min).max(1);
             let is_choice = u64::from(repetition.max != Some(repetition.min));
-            choices(&repetition.sub).max(is_choice).saturating_mul(times.into())
+            choices(&repetition.sub)
+                .max(is_choice)
+                .saturating_mul(times.into())
         }
     }
 }
@@ -36,14 +42,21 @@ mod tests {
 
     #[test]
     fn only_patterns_with_many_possible_matches_are_expensive() {
-        for pattern in
-            ["^/orders/[0-9]+$", "blue|red|green", r"^[\w.+-]+@[\w-]+\.[a-z]{2,}$", "a{500}", r"^\d{8}$"]
-        {
+        for pattern in [
+            "^/orders/[0-9]+$",
+            "blue|red|green",
+            r"^[\w.+-]+@[\w-]+\.[a-z]{2,}$",
+            "a{500}",
+            r"^\d{8}$",
+        ] {
             assert_eq!(ticks_for_16_bytes(pattern), 4, "{pattern}");
         }
-        for (pattern, least) in
-            [("a[ab]{40}c", 400), ("a(.{10}){20}", 2_000), ("(a?){100}", 1_000), ("a..........b", 100)]
-        {
+        for (pattern, least) in [
+            ("a[ab]{40}c", 400),
+            ("a(.{10}){20}", 2_000),
+            ("(a?){100}", 1_000),
+            ("a..........b", 100),
+        ] {
             assert!(ticks_for_16_bytes(pattern) >= least, "{pattern}");
         }
     }

@@ -19,9 +19,11 @@ impl<'c> Compiler<'c> {
         let mut codes = Vec::with_capacity(trees.len());
         for (position, tree) in trees.iter().enumerate() {
             codes.push(match &tree.form {
-                Form::Call { target: None, name, arguments }
-                    if name == "secret" && accepts_secret(function, position) =>
-                {
+                Form::Call {
+                    target: None,
+                    name,
+                    arguments,
+                } if name == "secret" && accepts_secret(function, position) => {
                     match self.secret_value(arguments) {
                         Ok(value) => Code::Constant(Bytes::from(value).into()),
                         Err(message) => self.report_error(tree.at, message),
@@ -35,17 +37,27 @@ impl<'c> Compiler<'c> {
 
     /// Reports a secret in any other place.
     pub(super) fn misplaced_secret(&mut self, at: Span) -> Code {
-        self.report_error(at, "a secret can only be the key of `hmac.*`, or an argument of `secureEquals`")
+        self.report_error(
+            at,
+            "a secret can only be the key of `hmac.*`, or an argument of `secureEquals`",
+        )
     }
 
     fn secret_value(&self, arguments: &[Tree]) -> Result<Vec<u8>, String> {
         let Some(store) = &self.scope.secrets else {
-            return Err("this field can't use secrets: they work in `authorize`, in the headers and \
+            return Err(
+                "this field can't use secrets: they work in `authorize`, in the headers and \
                         the query of a route's request, and in `request` of `transform`"
-                .to_owned());
+                    .to_owned(),
+            );
         };
         let name = match arguments {
-            [Tree { form: Form::Literal(value), .. }] => value.as_text(),
+            [
+                Tree {
+                    form: Form::Literal(value),
+                    ..
+                },
+            ] => value.as_text(),
             _ => None,
         };
         // Only these secrets are references in the config, which the rules for trials and freezes read.
@@ -54,8 +66,9 @@ impl<'c> Compiler<'c> {
         let Some(name) = name else {
             return Err("write secret('NAME'), with a fixed name and without spaces".to_owned());
         };
-        (store.0)(&name)
-            .ok_or_else(|| format!("there is no secret {name}: store it with `gwctl secret set {name}`"))
+        (store.0)(&name).ok_or_else(|| {
+            format!("there is no secret {name}: store it with `gwctl secret set {name}`")
+        })
     }
 }
 
@@ -71,7 +84,10 @@ mod tests {
     }
 
     fn problem(text: &str) -> String {
-        Program::compile(text, &scope()).unwrap_err().remove(0).message
+        Program::compile(text, &scope())
+            .unwrap_err()
+            .remove(0)
+            .message
     }
 
     #[test]
@@ -83,7 +99,11 @@ mod tests {
                'v0=' + hex.encode(hmac.sha256(secret('s'), bytes('v0:' + t + ':') + b'a'))))",
         ] {
             let program = Program::compile(text, &scope()).unwrap();
-            assert_eq!(program.run_condition(&Sample::default(), 1_000), Ok(true), "{text}");
+            assert_eq!(
+                program.run_condition(&Sample::default(), 1_000),
+                Ok(true),
+                "{text}"
+            );
         }
     }
 
@@ -104,7 +124,9 @@ mod tests {
         ] {
             let problems = Program::compile(text, &scope()).unwrap_err();
             assert!(
-                problems.iter().any(|problem| problem.message.starts_with("a secret can only")),
+                problems
+                    .iter()
+                    .any(|problem| problem.message.starts_with("a secret can only")),
                 "{text}"
             );
         }
@@ -124,9 +146,14 @@ mod tests {
             "secret(('s'))",
             "secret//\n('s')",
         ] {
-            assert!(problem(&format!("secureEquals({call}, 'a')")).starts_with("write secret("), "{call}");
+            assert!(
+                problem(&format!("secureEquals({call}, 'a')")).starts_with("write secret("),
+                "{call}"
+            );
         }
         assert!(problem("secureEquals(secret('t'), 'a')").starts_with("there is no secret t"));
-        assert!(evaluate("secureEquals(secret('s'), 'a')").contains("this field can't use secrets"));
+        assert!(
+            evaluate("secureEquals(secret('s'), 'a')").contains("this field can't use secrets")
+        );
     }
 }

@@ -44,7 +44,11 @@ struct Entry<'d> {
 
 impl<'d> Draft<'d> {
     pub(super) fn new(document: &'d Value) -> Self {
-        Self(document.view().map_or_else(|| Part::New(document.clone()), Part::Old))
+        Self(
+            document
+                .view()
+                .map_or_else(|| Part::New(document.clone()), Part::Old),
+        )
     }
 
     /// Removes the members at a path.
@@ -56,13 +60,22 @@ impl<'d> Draft<'d> {
     }
 
     /// Gives the members at a path a new name.
-    pub(super) fn rename(&mut self, path: &[Step], new: &str, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(super) fn rename(
+        &mut self,
+        path: &[Step],
+        new: &str,
+        cost: &mut Cost<'_>,
+    ) -> Result<(), Failure> {
         self.0.visit(path, cost, &mut |object, name, _| {
             if name == new || !object.entries.iter().any(|entry| entry.is_named(name)) {
                 return Ok(());
             }
             object.entries.retain(|entry| !entry.is_named(new));
-            for entry in object.entries.iter_mut().filter(|entry| entry.is_named(name)) {
+            for entry in object
+                .entries
+                .iter_mut()
+                .filter(|entry| entry.is_named(name))
+            {
                 entry.new_name = Some(new.into());
             }
             Ok(())
@@ -70,13 +83,22 @@ impl<'d> Draft<'d> {
     }
 
     /// Sets the members at a path. Creates missing objects.
-    pub(super) fn set(&mut self, path: &[Step], value: &Value, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(super) fn set(
+        &mut self,
+        path: &[Step],
+        value: &Value,
+        cost: &mut Cost<'_>,
+    ) -> Result<(), Failure> {
         let size = value.measure(cost)?;
         self.0.create(path, cost)?;
         self.0.visit(path, cost, &mut |object, name, cost| {
             cost.spend_memory(size)?;
             let mut is_new = true;
-            for entry in object.entries.iter_mut().filter(|entry| entry.is_named(name)) {
+            for entry in object
+                .entries
+                .iter_mut()
+                .filter(|entry| entry.is_named(name))
+            {
                 entry.value = Part::New(value.clone());
                 is_new = false;
             }
@@ -94,7 +116,8 @@ impl<'d> Draft<'d> {
 }
 
 /// A callback that edits the members with a given name in an object.
-type Change<'c, 'd> = dyn FnMut(&mut Container<'d>, &str, &mut Cost<'_>) -> Result<(), Failure> + 'c;
+type Change<'c, 'd> =
+    dyn FnMut(&mut Container<'d>, &str, &mut Cost<'_>) -> Result<(), Failure> + 'c;
 
 impl<'d> Part<'d> {
     /// Applies a change to each object that the path leads to. The last step is the member name.
@@ -104,15 +127,23 @@ impl<'d> Part<'d> {
         cost: &mut Cost<'_>,
         change: &mut Change<'_, 'd>,
     ) -> Result<(), Failure> {
-        let Some((step, rest)) = path.split_first() else { return Ok(()) };
-        let Some(container) = self.open(cost)? else { return Ok(()) };
+        let Some((step, rest)) = path.split_first() else {
+            return Ok(());
+        };
+        let Some(container) = self.open(cost)? else {
+            return Ok(());
+        };
         match step {
             Step::Member(name) if container.start == b'{' => {
                 cost.spend_search(container.entries.len())?;
                 if rest.is_empty() {
                     return change(container, name, cost);
                 }
-                for entry in container.entries.iter_mut().filter(|entry| entry.is_named(name)) {
+                for entry in container
+                    .entries
+                    .iter_mut()
+                    .filter(|entry| entry.is_named(name))
+                {
                     entry.value.visit(rest, cost, change)?;
                 }
             }
@@ -129,12 +160,18 @@ impl<'d> Part<'d> {
 
     /// Creates the objects that the path needs, except for its last step.
     fn create(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), Failure> {
-        let Some((step, rest)) = path.split_first() else { return Ok(()) };
+        let Some((step, rest)) = path.split_first() else {
+            return Ok(());
+        };
         let start = if *step == Step::Each { b'[' } else { b'{' };
-        let container = self.open(cost)?.filter(|container| container.start == start);
+        let container = self
+            .open(cost)?
+            .filter(|container| container.start == start);
         let Some(container) = container else {
             let needed = if start == b'[' { "a list" } else { "an object" };
-            return Err(Failure::invalid(format!("a value on the path to set is not {needed}")));
+            return Err(Failure::invalid(format!(
+                "a value on the path to set is not {needed}"
+            )));
         };
         match step {
             Step::Each => {
@@ -146,14 +183,20 @@ impl<'d> Part<'d> {
             // A missing list has no elements to change.
             Step::Member(name) if !rest.is_empty() => {
                 cost.spend_search(container.entries.len())?;
-                container.entries.retain(|entry| !(entry.is_named(name) && entry.value.is_null()));
+                container
+                    .entries
+                    .retain(|entry| !(entry.is_named(name) && entry.value.is_null()));
                 if !container.entries.iter().any(|entry| entry.is_named(name)) {
                     if rest.first() == Some(&Step::Each) {
                         return Ok(());
                     }
                     container.add(name, Part::New(Value::object::<&str>([])), cost)?;
                 }
-                for entry in container.entries.iter_mut().filter(|entry| entry.is_named(name)) {
+                for entry in container
+                    .entries
+                    .iter_mut()
+                    .filter(|entry| entry.is_named(name))
+                {
                     entry.value.create(rest, cost)?;
                 }
             }
@@ -175,7 +218,11 @@ impl<'d> Part<'d> {
             cost.spend_fixed_memory(size_of::<Container<'_>>())?;
             *self = Self::Opened(Box::new(opened));
         }
-        Ok(if let Self::Opened(container) = self { Some(container) } else { None })
+        Ok(if let Self::Opened(container) = self {
+            Some(container)
+        } else {
+            None
+        })
     }
 
     fn is_null(&self) -> bool {
@@ -229,13 +276,22 @@ impl<'d> Container<'d> {
             });
             last = end;
         }
-        Ok(Self { start, entries, space: &document[last..end - 1] })
+        Ok(Self {
+            start,
+            entries,
+            space: &document[last..end - 1],
+        })
     }
 
     fn from_value(value: &Value, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
         let (start, entries) = if let Some(elements) = value.list() {
             cost.spend_memory(elements.size() * size_of::<Entry<'_>>())?;
-            let entry = |value| Entry { before: b"", name: (0, 0), new_name: None, value: Part::New(value) };
+            let entry = |value| Entry {
+                before: b"",
+                name: (0, 0),
+                new_name: None,
+                value: Part::New(value),
+            };
             (b'[', elements.map(entry).collect())
         } else if let Some(members) = value.object_members() {
             cost.spend_memory(members.size() * size_of::<Entry<'_>>())?;
@@ -249,14 +305,22 @@ impl<'d> Container<'d> {
         } else {
             return Ok(None);
         };
-        Ok(Some(Self { start, entries, space: &[] }))
+        Ok(Some(Self {
+            start,
+            entries,
+            space: &[],
+        }))
     }
 
     /// Appends a member, indented like the first one.
     fn add(&mut self, name: &str, value: Part<'d>, cost: &mut Cost<'_>) -> Result<(), Failure> {
         let entry = Entry::new(name, value, self.entries.first());
         // The allocator reuses the old buffer of a short list, so that copy is free.
-        let copied = if self.entries.len() > SHORT_LIST_MAX { self.entries.len() } else { 0 };
+        let copied = if self.entries.len() > SHORT_LIST_MAX {
+            self.entries.len()
+        } else {
+            0
+        };
         cost.spend_fixed_memory((copied + 1) * size_of::<Entry<'_>>())?;
         cost.spend_memory(name.len() + entry.before.len())?;
         self.entries.reserve_exact(1);
@@ -269,7 +333,12 @@ impl<'d> Entry<'d> {
     /// Returns a new member, indented like `like`.
     fn new(name: &str, value: Part<'d>, like: Option<&Self>) -> Self {
         let (before, range) = like.map_or((&b":"[..], (0, 0)), |other| (other.before, other.name));
-        Self { before, name: range, new_name: Some(name.into()), value }
+        Self {
+            before,
+            name: range,
+            new_name: Some(name.into()),
+            value,
+        }
     }
 
     fn is_named(&self, name: &str) -> bool {
@@ -288,7 +357,11 @@ impl<'d> Entry<'d> {
         let (from, to) = (self.name.0 as usize, self.name.1 as usize);
         // Elements have no name, and only white space and a comma before them.
         let is_element = from == to && self.new_name.is_none();
-        let space = if is_element { self.before } else { &self.before[..from] };
+        let space = if is_element {
+            self.before
+        } else {
+            &self.before[..from]
+        };
         // Entries may have been removed or added before this one.
         match space.iter().position(|byte| *byte == b',') {
             Some(comma) if is_first => json.extend_from_slice(&space[comma + 1..]),

@@ -19,7 +19,10 @@ pub enum Step {
 pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
     let wrong = |rest: &str, message: &str| {
         let column = path[..path.len() - rest.len()].chars().count() + 1;
-        Err(Problem { column, message: message.to_owned() })
+        Err(Problem {
+            column,
+            message: message.to_owned(),
+        })
     };
     let mut steps = Vec::new();
     let mut rest = path;
@@ -53,7 +56,11 @@ pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
         steps.push(Step::Member(rest[..end].into()));
         rest = &rest[end..];
     }
-    if steps.is_empty() { wrong(rest, "the path is empty") } else { Ok(steps) }
+    if steps.is_empty() {
+        wrong(rest, "the path is empty")
+    } else {
+        Ok(steps)
+    }
 }
 
 #[cfg(test)]
@@ -63,9 +70,22 @@ mod tests {
     #[test]
     fn paths_consist_of_names_and_lists() {
         let member = |name: &str| Step::Member(name.into());
-        assert_eq!(parse("items[].price").unwrap(), [member("items"), Step::Each, member("price")]);
-        assert_eq!(parse("[]['a.b'].x-y").unwrap(), [Step::Each, member("a.b"), member("x-y")]);
-        for (path, column) in [("", 1), ("a.", 3), ("a..b", 3), ("a[0]", 2), ("a[]b", 4), ("é['x", 2)] {
+        assert_eq!(
+            parse("items[].price").unwrap(),
+            [member("items"), Step::Each, member("price")]
+        );
+        assert_eq!(
+            parse("[]['a.b'].x-y").unwrap(),
+            [Step::Each, member("a.b"), member("x-y")]
+        );
+        for (path, column) in [
+            ("", 1),
+            ("a.", 3),
+            ("a..b", 3),
+            ("a[0]", 2),
+            ("a[]b", 4),
+            ("é['x", 2),
+        ] {
             assert_eq!(parse(path).unwrap_err().column, column, "{path}");
         }
     }

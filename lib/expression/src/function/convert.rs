@@ -19,7 +19,9 @@ pub(super) const FUNCTIONS: [Function; 10] = [
     free_function("size", 1, 1, size),
     method_function("size", 0, 0, size),
     free_function("string", 1, 1, to_string),
-    free_function("type", 1, 1, |values, _| Ok(Value(Kind::Type(values[0].type_of())))),
+    free_function("type", 1, 1, |values, _| {
+        Ok(Value(Kind::Type(values[0].type_of())))
+    }),
 ];
 
 #[cold]
@@ -55,7 +57,9 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
             cost.spend_memory(text.len())?;
             // Some numbers with more than 19 digits are very slow to parse.
             cost.spend(if text.len() > 19 { 1_000 } else { 0 })?;
-            text.parse::<f64>().map(Value::from).map_err(|_| conversion_failure("a number"))
+            text.parse::<f64>()
+                .map(Value::from)
+                .map_err(|_| conversion_failure("a number"))
         }
         None => Ok(number(&values[0], cost)?.to_double().into()),
     }
@@ -64,24 +68,33 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     if let Some(text) = values[0].read_text(cost)? {
         cost.spend_memory(text.len())?;
-        return text.parse::<i64>().map(Value::from).map_err(|_| conversion_failure("an integer"));
+        return text
+            .parse::<i64>()
+            .map(Value::from)
+            .map_err(|_| conversion_failure("an integer"));
     }
     let number = match number(&values[0], cost)? {
         Number::Double(value) => Number::Double(value.trunc()),
         number => number,
     };
-    number.to_int().map(Value::from).ok_or_else(|| Failure::invalid("the number is too large or too small"))
+    number
+        .to_int()
+        .map(Value::from)
+        .ok_or_else(|| Failure::invalid("the number is too large or too small"))
 }
 
 fn to_uint(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let value = match values[0].read_text(cost)? {
         Some(text) => {
             cost.spend_memory(text.len())?;
-            text.parse().map_err(|_| conversion_failure("an unsigned integer"))?
+            text.parse()
+                .map_err(|_| conversion_failure("an unsigned integer"))?
         }
         None => {
             let number = number(&values[0], cost)?;
-            number.to_uint().ok_or_else(|| Failure::invalid("the number is negative or too large"))?
+            number
+                .to_uint()
+                .ok_or_else(|| Failure::invalid("the number is negative or too large"))?
         }
     };
     Ok(Number::Uint(value).into())

@@ -7,13 +7,25 @@ use super::{Function, binary, free_function};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
-    free_function("hmac.sha1", 2, 2, |values, cost| sign(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, values, cost)),
-    free_function("hmac.sha256", 2, 2, |values, cost| sign(hmac::HMAC_SHA256, values, cost)),
-    free_function("hmac.sha512", 2, 2, |values, cost| sign(hmac::HMAC_SHA512, values, cost)),
+    free_function("hmac.sha1", 2, 2, |values, cost| {
+        sign(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, values, cost)
+    }),
+    free_function("hmac.sha256", 2, 2, |values, cost| {
+        sign(hmac::HMAC_SHA256, values, cost)
+    }),
+    free_function("hmac.sha512", 2, 2, |values, cost| {
+        sign(hmac::HMAC_SHA512, values, cost)
+    }),
     free_function("secureEquals", 2, 2, secure_equals),
-    free_function("sha1", 1, 1, |values, cost| hash(&digest::SHA1_FOR_LEGACY_USE_ONLY, values, cost)),
-    free_function("sha256", 1, 1, |values, cost| hash(&digest::SHA256, values, cost)),
-    free_function("sha512", 1, 1, |values, cost| hash(&digest::SHA512, values, cost)),
+    free_function("sha1", 1, 1, |values, cost| {
+        hash(&digest::SHA1_FOR_LEGACY_USE_ONLY, values, cost)
+    }),
+    free_function("sha256", 1, 1, |values, cost| {
+        hash(&digest::SHA256, values, cost)
+    }),
+    free_function("sha512", 1, 1, |values, cost| {
+        hash(&digest::SHA512, values, cost)
+    }),
 ];
 
 /// The cost of starting and finishing a hash.
@@ -35,7 +47,11 @@ fn hash(
     Ok(Bytes::copy_from_slice(digest::digest(algorithm, &data).as_ref()).into())
 }
 
-fn sign(algorithm: hmac::Algorithm, values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn sign(
+    algorithm: hmac::Algorithm,
+    values: &[Value],
+    cost: &mut Cost<'_>,
+) -> Result<Value, Failure> {
     let (key, data) = (binary(&values[0], cost)?, binary(&values[1], cost)?);
     charge(4, key.len() + data.len(), cost)?;
     Ok(Bytes::copy_from_slice(hmac::sign(&hmac::Key::new(algorithm, &key), &data).as_ref()).into())
@@ -45,8 +61,13 @@ fn sign(algorithm: hmac::Algorithm, values: &[Value], cost: &mut Cost<'_>) -> Re
 fn secure_equals(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let (a, b) = (binary(&values[0], cost)?, binary(&values[1], cost)?);
     charge(2, a.len() + b.len(), cost)?;
-    let (a, b) = (digest::digest(&digest::SHA256, &a), digest::digest(&digest::SHA256, &b));
-    Ok(verify_slices_are_equal(a.as_ref(), b.as_ref()).is_ok().into())
+    let (a, b) = (
+        digest::digest(&digest::SHA256, &a),
+        digest::digest(&digest::SHA256, &b),
+    );
+    Ok(verify_slices_are_equal(a.as_ref(), b.as_ref())
+        .is_ok()
+        .into())
 }
 
 #[cfg(test)]
@@ -58,7 +79,10 @@ mod tests {
     fn published_vectors_match() {
         for (call, expected) in [
             ("sha1('abc')", "a9993e364706816aba3e25717850c26c9cd0d89d"),
-            ("sha256('abc')", "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"),
+            (
+                "sha256('abc')",
+                "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad",
+            ),
             (
                 "sha512('abc')",
                 "ddaf35a193617abacc417349ae20413112e6fa4e89a97ea20a9eeee64b55d39a2192992a274fc1a836ba3c23a3feebbd454d4423643ce80e2a9ac94fa54ca49f",
@@ -76,14 +100,26 @@ mod tests {
                 "164b7a7bfcf819e2e395fbe73b56e0a387bd64222e831fd610270cd7ea2505549758bf75c05a994a6d034f65f8f0e6fdcaeab1a34d4a6b4b636e070a38bce737",
             ),
         ] {
-            assert_eq!(evaluate(&format!("hex.encode({call})")), format!("\"{expected}\""), "{call}");
+            assert_eq!(
+                evaluate(&format!("hex.encode({call})")),
+                format!("\"{expected}\""),
+                "{call}"
+            );
         }
     }
 
     #[test]
     fn only_equal_texts_and_bytes_are_equal() {
-        assert_eq!(evaluate("[secureEquals('é', bytes('é')), secureEquals('', '')]"), "[true,true]");
-        assert_eq!(evaluate("[secureEquals('a', 'ab'), secureEquals('a', 'A')]"), "[false,false]");
-        assert!(evaluate("secureEquals(null, null)").ends_with("expected a text or bytes, not null"));
+        assert_eq!(
+            evaluate("[secureEquals('é', bytes('é')), secureEquals('', '')]"),
+            "[true,true]"
+        );
+        assert_eq!(
+            evaluate("[secureEquals('a', 'ab'), secureEquals('a', 'A')]"),
+            "[false,false]"
+        );
+        assert!(
+            evaluate("secureEquals(null, null)").ends_with("expected a text or bytes, not null")
+        );
     }
 }

@@ -32,7 +32,9 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         };
         rest = &rest[verb.len_utf8()..];
         let Some(argument) = arguments.next() else {
-            return Err(Failure::invalid("the list has too few values for this format"));
+            return Err(Failure::invalid(
+                "the list has too few values for this format",
+            ));
         };
         let formatted = format_value(verb, precision, &argument, cost)?;
         cost.spend_memory(formatted.len())?;
@@ -45,14 +47,24 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
 /// Reads the precision of `%.2f`.
 fn precision(rest: &mut &str) -> Result<usize, Failure> {
-    let Some(after) = rest.strip_prefix('.') else { return Ok(6) };
+    let Some(after) = rest.strip_prefix('.') else {
+        return Ok(6);
+    };
     let digits = after.bytes().take_while(u8::is_ascii_digit).count();
-    let precision = after[..digits].parse().ok().filter(|precision| *precision <= PRECISION_MAX);
+    let precision = after[..digits]
+        .parse()
+        .ok()
+        .filter(|precision| *precision <= PRECISION_MAX);
     *rest = &after[digits..];
     precision.ok_or_else(|| Failure::invalid("the precision must be a number from 0 to 100"))
 }
 
-fn format_value(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn format_value(
+    verb: char,
+    precision: usize,
+    value: &Value,
+    cost: &mut Cost<'_>,
+) -> Result<String, Failure> {
     Ok(match verb {
         's' => format_as_string(value, cost)?,
         'd' => format_integer(value, cost, |size| size.to_string())?,
@@ -65,7 +77,11 @@ fn format_value(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>
                 (None, Kind::Bytes(bytes)) => hex(bytes, cost)?,
                 _ => format_integer(value, cost, |size| format!("{size:x}"))?,
             };
-            if verb == 'X' { digits.to_ascii_uppercase() } else { digits }
+            if verb == 'X' {
+                digits.to_ascii_uppercase()
+            } else {
+                digits
+            }
         }
         'f' | 'e' => {
             let value = number(value, cost)?.to_double();
@@ -73,21 +89,39 @@ fn format_value(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>
                 return format_as_string(&value.into(), cost);
             }
             cost.spend(ticks_to_format(value, precision))?;
-            if verb == 'f' { format!("{value:.precision$}") } else { exponent(value, precision) }
+            if verb == 'f' {
+                format!("{value:.precision$}")
+            } else {
+                exponent(value, precision)
+            }
         }
-        _ => return Err(Failure::invalid("unknown verb; use %s, %d, %f, %e, %b, %o, %x or %X")),
+        _ => {
+            return Err(Failure::invalid(
+                "unknown verb; use %s, %d, %f, %e, %b, %o, %x or %X",
+            ));
+        }
     })
 }
 
 /// Returns the sign of an integer and the `digits` of its absolute value.
-fn format_integer(value: &Value, cost: &mut Cost<'_>, digits: fn(u64) -> String) -> Result<String, Failure> {
+fn format_integer(
+    value: &Value,
+    cost: &mut Cost<'_>,
+    digits: fn(u64) -> String,
+) -> Result<String, Failure> {
     let number = number(value, cost)?;
     if let Number::Uint(size) = number {
         return Ok(digits(size));
     }
-    let integer = number.to_int().ok_or_else(|| Failure::invalid("this verb needs an integer"))?;
+    let integer = number
+        .to_int()
+        .ok_or_else(|| Failure::invalid("this verb needs an integer"))?;
     let digits = digits(integer.unsigned_abs());
-    Ok(if integer < 0 { format!("-{digits}") } else { digits })
+    Ok(if integer < 0 {
+        format!("-{digits}")
+    } else {
+        digits
+    })
 }
 
 /// Returns the text for `%s`. Lists and objects are written as JSON.

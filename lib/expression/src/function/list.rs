@@ -9,7 +9,9 @@ use crate::{
 
 pub(super) const FUNCTIONS: [Function; 8] = [
     method_function("distinct", 0, 0, distinct),
-    method_function("first", 0, 0, |values, _| Ok(Value::optional(list(&values[0])?.next()))),
+    method_function("first", 0, 0, |values, _| {
+        Ok(Value::optional(list(&values[0])?.next()))
+    }),
     method_function("flatten", 0, 1, flatten),
     method_function("last", 0, 0, |values, cost| {
         cost.spend_search(list(&values[0])?.size())?;
@@ -39,8 +41,11 @@ fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let levels = values.get(1).map_or(Ok(1), |levels| to_integer(levels, cost))?;
-    let mut levels = u8::try_from(levels).map_err(|_| Failure::invalid("expected up to 255 levels"))?;
+    let levels = values
+        .get(1)
+        .map_or(Ok(1), |levels| to_integer(levels, cost))?;
+    let mut levels =
+        u8::try_from(levels).map_err(|_| Failure::invalid("expected up to 255 levels"))?;
     let mut elements = copy(&values[0], cost)?;
     while levels > 0 && elements.iter().any(|element| element.list().is_some()) {
         levels -= 1;
@@ -84,7 +89,10 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let elements = list(&values[0])?;
     let size = elements.size();
     cost.spend_search(size)?;
-    let (start, end) = (position(&values[1], size, cost)?, position(&values[2], size, cost)?);
+    let (start, end) = (
+        position(&values[1], size, cost)?,
+        position(&values[2], size, cost)?,
+    );
     let Some(count) = end.checked_sub(start) else {
         return Err(Failure::invalid("the start of the slice is after its end"));
     };
@@ -94,20 +102,33 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
 fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let elements = copy(&values[0], cost)?;
-    sort_by_keys(&elements.into_iter().map(|element| (element.clone(), element)).collect::<Vec<_>>(), cost)
+    sort_by_keys(
+        &elements
+            .into_iter()
+            .map(|element| (element.clone(), element))
+            .collect::<Vec<_>>(),
+        cost,
+    )
 }
 
 /// Returns the values in the order of their keys, which must all be numbers, strings or booleans.
-pub(crate) fn sort_by_keys(pairs: &[(Value, Value)], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+pub(crate) fn sort_by_keys(
+    pairs: &[(Value, Value)],
+    cost: &mut Cost<'_>,
+) -> Result<Value, Failure> {
     cost.spend_memory(pairs.len() * size_of::<(Sortable<'_>, &Value)>())?;
     let mut sorted: Vec<(Sortable<'_>, &Value)> = Vec::with_capacity(pairs.len());
     let mut bytes: usize = 0;
     for (key, value) in pairs {
-        let key = key
-            .sortable(cost)?
-            .filter(|key| sorted.first().is_none_or(|(first, _)| first.is_comparable(key)));
+        let key = key.sortable(cost)?.filter(|key| {
+            sorted
+                .first()
+                .is_none_or(|(first, _)| first.is_comparable(key))
+        });
         let Some(key) = key else {
-            return Err(Failure::invalid("only lists of numbers, of texts or of booleans can be sorted"));
+            return Err(Failure::invalid(
+                "only lists of numbers, of texts or of booleans can be sorted",
+            ));
         };
         bytes = bytes.saturating_add(key.work_to_order(&key));
         sorted.push((key, value));

@@ -11,33 +11,69 @@ use crate::{
 
 pub(super) const FUNCTIONS: [Function; 19] = [
     free_function("math.abs", 1, 1, absolute),
-    free_function("math.bitAnd", 2, 2, |values, cost| bits(values, cost, |a, b| a & b)),
-    free_function("math.bitNot", 1, 1, |values, cost| match number(&values[0], cost)? {
-        Number::Uint(value) => Ok(Number::Uint(!value).into()),
-        _ => Ok((!to_integer(&values[0], cost)?).into()),
+    free_function("math.bitAnd", 2, 2, |values, cost| {
+        bits(values, cost, |a, b| a & b)
     }),
-    free_function("math.bitOr", 2, 2, |values, cost| bits(values, cost, |a, b| a | b)),
-    free_function("math.bitShiftLeft", 2, 2, |values, cost| shift(values, cost, u64::checked_shl)),
-    free_function("math.bitShiftRight", 2, 2, |values, cost| shift(values, cost, u64::checked_shr)),
-    free_function("math.bitXor", 2, 2, |values, cost| bits(values, cost, |a, b| a ^ b)),
-    free_function("math.ceil", 1, 1, |values, cost| round(values, cost, f64::ceil)),
-    free_function("math.floor", 1, 1, |values, cost| round(values, cost, f64::floor)),
-    free_function("math.greatest", 1, usize::MAX, |values, cost| min_or_max(values, Ordering::Greater, cost)),
-    free_function("math.isFinite", 1, 1, |values, cost| classify(values, cost, f64::is_finite)),
-    free_function("math.isInf", 1, 1, |values, cost| classify(values, cost, f64::is_infinite)),
-    free_function("math.isNaN", 1, 1, |values, cost| classify(values, cost, f64::is_nan)),
-    free_function("math.least", 1, usize::MAX, |values, cost| min_or_max(values, Ordering::Less, cost)),
-    free_function("math.round", 1, 1, |values, cost| round(values, cost, f64::round)),
+    free_function("math.bitNot", 1, 1, |values, cost| {
+        match number(&values[0], cost)? {
+            Number::Uint(value) => Ok(Number::Uint(!value).into()),
+            _ => Ok((!to_integer(&values[0], cost)?).into()),
+        }
+    }),
+    free_function("math.bitOr", 2, 2, |values, cost| {
+        bits(values, cost, |a, b| a | b)
+    }),
+    free_function("math.bitShiftLeft", 2, 2, |values, cost| {
+        shift(values, cost, u64::checked_shl)
+    }),
+    free_function("math.bitShiftRight", 2, 2, |values, cost| {
+        shift(values, cost, u64::checked_shr)
+    }),
+    free_function("math.bitXor", 2, 2, |values, cost| {
+        bits(values, cost, |a, b| a ^ b)
+    }),
+    free_function("math.ceil", 1, 1, |values, cost| {
+        round(values, cost, f64::ceil)
+    }),
+    free_function("math.floor", 1, 1, |values, cost| {
+        round(values, cost, f64::floor)
+    }),
+    free_function("math.greatest", 1, usize::MAX, |values, cost| {
+        min_or_max(values, Ordering::Greater, cost)
+    }),
+    free_function("math.isFinite", 1, 1, |values, cost| {
+        classify(values, cost, f64::is_finite)
+    }),
+    free_function("math.isInf", 1, 1, |values, cost| {
+        classify(values, cost, f64::is_infinite)
+    }),
+    free_function("math.isNaN", 1, 1, |values, cost| {
+        classify(values, cost, f64::is_nan)
+    }),
+    free_function("math.least", 1, usize::MAX, |values, cost| {
+        min_or_max(values, Ordering::Less, cost)
+    }),
+    free_function("math.round", 1, 1, |values, cost| {
+        round(values, cost, f64::round)
+    }),
     free_function("math.sign", 1, 1, sign),
-    free_function("math.sqrt", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().sqrt().into())),
-    free_function("math.trunc", 1, 1, |values, cost| round(values, cost, f64::trunc)),
+    free_function("math.sqrt", 1, 1, |values, cost| {
+        Ok(number(&values[0], cost)?.to_double().sqrt().into())
+    }),
+    free_function("math.trunc", 1, 1, |values, cost| {
+        round(values, cost, f64::trunc)
+    }),
     method_function("sum", 0, 0, sum),
 ];
 
 fn absolute(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let number = number(&values[0], cost)?;
     let is_negative = number.compare(Number::Int(0)) == Some(Ordering::Less);
-    let number = if is_negative { number.negate().map_err(Failure::invalid)? } else { number };
+    let number = if is_negative {
+        number.negate().map_err(Failure::invalid)?
+    } else {
+        number
+    };
     Ok(number.into())
 }
 
@@ -56,7 +92,11 @@ fn sign(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     })
 }
 
-fn classify(values: &[Value], cost: &mut Cost<'_>, test: fn(f64) -> bool) -> Result<Value, Failure> {
+fn classify(
+    values: &[Value],
+    cost: &mut Cost<'_>,
+    test: fn(f64) -> bool,
+) -> Result<Value, Failure> {
     Ok(test(number(&values[0], cost)?.to_double()).into())
 }
 
@@ -68,12 +108,18 @@ fn round(values: &[Value], cost: &mut Cost<'_>, round: fn(f64) -> f64) -> Result
     })
 }
 
-fn bits(values: &[Value], cost: &mut Cost<'_>, operation: fn(u64, u64) -> u64) -> Result<Value, Failure> {
+fn bits(
+    values: &[Value],
+    cost: &mut Cost<'_>,
+    operation: fn(u64, u64) -> u64,
+) -> Result<Value, Failure> {
     if let (Value(Kind::Uint(a)), Value(Kind::Uint(b))) = (&values[0], &values[1]) {
         return Ok(Number::Uint(operation(*a, *b)).into());
     }
     let (a, b) = (to_integer(&values[0], cost)?, to_integer(&values[1], cost)?);
-    Ok(operation(a.cast_unsigned(), b.cast_unsigned()).cast_signed().into())
+    Ok(operation(a.cast_unsigned(), b.cast_unsigned())
+        .cast_signed()
+        .into())
 }
 
 fn shift(
@@ -82,7 +128,8 @@ fn shift(
     operation: fn(u64, u32) -> Option<u64>,
 ) -> Result<Value, Failure> {
     let by = to_integer(&values[1], cost)?;
-    let by = u32::try_from(by).map_err(|_| Failure::invalid("expected a positive number of bits"))?;
+    let by =
+        u32::try_from(by).map_err(|_| Failure::invalid("expected a positive number of bits"))?;
     if let Value(Kind::Uint(value)) = &values[0] {
         return Ok(Number::Uint(operation(*value, by).unwrap_or(0)).into());
     }
@@ -100,7 +147,10 @@ fn min_or_max(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result
     let consider = |value: Value| {
         cost.spend(1)?;
         let number = number(&value, cost)?;
-        if best.as_ref().is_none_or(|(best, _)| number.compare(*best) == Some(wanted)) {
+        if best
+            .as_ref()
+            .is_none_or(|(best, _)| number.compare(*best) == Some(wanted))
+        {
             best = Some((number, value));
         }
         Ok::<(), Failure>(())
@@ -109,7 +159,8 @@ fn min_or_max(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result
         Some(mut elements) => elements.try_for_each(consider)?,
         None => values.iter().cloned().try_for_each(consider)?,
     }
-    best.map(|(_, value)| value).ok_or_else(|| Failure::invalid("the list is empty"))
+    best.map(|(_, value)| value)
+        .ok_or_else(|| Failure::invalid("the list is empty"))
 }
 
 /// Adds the elements of a list. The sum of an empty list is 0.
@@ -117,7 +168,9 @@ fn sum(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let mut sum = Number::Int(0);
     for element in list(&values[0])? {
         cost.spend(1)?;
-        sum = sum.calculate(Operation::Add, number(&element, cost)?).map_err(Failure::invalid)?;
+        sum = sum
+            .calculate(Operation::Add, number(&element, cost)?)
+            .map_err(Failure::invalid)?;
     }
     Ok(sum.into())
 }

@@ -7,18 +7,27 @@ use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 5] = [
     method_function("merge", 1, 1, merge),
-    method_function("omit", 1, usize::MAX, |values, cost| filter(values, false, cost)),
+    method_function("omit", 1, usize::MAX, |values, cost| {
+        filter(values, false, cost)
+    }),
     method_function("parseJson", 0, 0, parse_json),
-    method_function("pick", 1, usize::MAX, |values, cost| filter(values, true, cost)),
+    method_function("pick", 1, usize::MAX, |values, cost| {
+        filter(values, true, cost)
+    }),
     method_function("toJson", 0, 0, to_json),
 ];
 
 fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let [left, right] = values else { return Err(Failure::missing()) };
+    let [left, right] = values else {
+        return Err(Failure::missing());
+    };
     if let Some(merged) = left.merge(right, cost)? {
         return Ok(merged);
     }
-    Err(wrong_type(if left.is_object() { right } else { left }, "an object"))
+    Err(wrong_type(
+        if left.is_object() { right } else { left },
+        "an object",
+    ))
 }
 
 fn filter(values: &[Value], is_kept: bool, cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -44,7 +53,11 @@ fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     cost.spend_memory(json.len().saturating_mul(2))?;
     cost.spend_memory(Value::json_memory(json.as_bytes()))?;
     let json = Bytes::copy_from_slice(json.as_bytes());
-    let parsed = if values[0].is_strict() { Value::from_strict_json(json) } else { Value::from_json(json) };
+    let parsed = if values[0].is_strict() {
+        Value::from_strict_json(json)
+    } else {
+        Value::from_json(json)
+    };
     parsed.map_err(|error| Failure::invalid(format!("this text is not JSON: {error}")))
 }
 

@@ -4,14 +4,24 @@ use super::{Function, free_function, method_function, wrong_type};
 use crate::{Failure, Value, cost::Cost, value::Kind};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
-    method_function("hasValue", 0, 0, |values, _| Ok(inner(&values[0])?.is_some().into())),
-    free_function("optional.none", 0, 0, |_, _| Ok(Value::optional(None))),
-    free_function("optional.of", 1, 1, |values, _| Ok(Value::optional(Some(values[0].clone())))),
-    free_function("optional.ofNonZeroValue", 1, 1, |values, cost| {
-        Ok(Value::optional((!is_empty(&values[0], cost)?).then(|| values[0].clone())))
+    method_function("hasValue", 0, 0, |values, _| {
+        Ok(inner(&values[0])?.is_some().into())
     }),
-    method_function("or", 1, 1, |values, _| Ok(values[usize::from(inner(&values[0])?.is_none())].clone())),
-    method_function("orValue", 1, 1, |values, _| Ok(inner(&values[0])?.unwrap_or(&values[1]).clone())),
+    free_function("optional.none", 0, 0, |_, _| Ok(Value::optional(None))),
+    free_function("optional.of", 1, 1, |values, _| {
+        Ok(Value::optional(Some(values[0].clone())))
+    }),
+    free_function("optional.ofNonZeroValue", 1, 1, |values, cost| {
+        Ok(Value::optional(
+            (!is_empty(&values[0], cost)?).then(|| values[0].clone()),
+        ))
+    }),
+    method_function("or", 1, 1, |values, _| {
+        Ok(values[usize::from(inner(&values[0])?.is_none())].clone())
+    }),
+    method_function("orValue", 1, 1, |values, _| {
+        Ok(inner(&values[0])?.unwrap_or(&values[1]).clone())
+    }),
     method_function("value", 0, 0, value),
 ];
 
@@ -37,8 +47,12 @@ fn is_empty(value: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
         Kind::Bytes(bytes) => bytes.is_empty(),
         _ => {
             value.raw_text().is_some_and(|text| text.size() == 0)
-                || value.list().is_some_and(|mut elements| elements.next().is_none())
-                || value.object_members().is_some_and(|mut members| members.next().is_none())
+                || value
+                    .list()
+                    .is_some_and(|mut elements| elements.next().is_none())
+                || value
+                    .object_members()
+                    .is_some_and(|mut members| members.next().is_none())
         }
     })
 }

@@ -17,10 +17,12 @@ fn format_time(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> 
     let seconds = number(&values[0], cost)?.to_double();
     let time = jiff::SignedDuration::try_from_secs_f64(seconds).ok();
     let time = time.and_then(|since| Timestamp::from_duration(since).ok());
-    let time = time.ok_or_else(|| Failure::invalid("the time is outside the years -9999 to 9999"))?;
+    let time =
+        time.ok_or_else(|| Failure::invalid("the time is outside the years -9999 to 9999"))?;
     let zone = match values.get(2) {
-        Some(name) => TimeZone::get(&text(name, cost)?)
-            .map_err(|_| Failure::invalid("unknown time zone; write a name such as Europe/Berlin"))?,
+        Some(name) => TimeZone::get(&text(name, cost)?).map_err(|_| {
+            Failure::invalid("unknown time zone; write a name such as Europe/Berlin")
+        })?,
         None => TimeZone::UTC,
     };
     let format = text(&values[1], cost)?;
@@ -30,5 +32,7 @@ fn format_time(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> 
     // A four-byte specifier such as `%99Y` can expand to 255 bytes.
     cost.spend_memory(format.len() * 64)?;
     let formatted = strtime::format(format.as_bytes(), &time.to_zoned(zone));
-    formatted.map(Value::from).map_err(|_| Failure::invalid("invalid format; write one such as %Y-%m-%d"))
+    formatted
+        .map(Value::from)
+        .map_err(|_| Failure::invalid("invalid format; write one such as %Y-%m-%d"))
 }

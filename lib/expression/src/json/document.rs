@@ -24,7 +24,11 @@ impl Document {
     /// Checks a document.
     pub(crate) fn parse(json: Bytes, is_strict: bool) -> Result<Arc<Self>, InvalidJson> {
         let tokens = scan(&json)?;
-        Ok(Arc::new(Self { json, tokens, is_strict }))
+        Ok(Arc::new(Self {
+            json,
+            tokens,
+            is_strict,
+        }))
     }
 }
 
@@ -114,7 +118,10 @@ impl<'d> View<'d> {
         let start = token.start as usize;
         // The scanner has checked the quotes.
         let end = start + (token.info & LENGTH) as usize - 1;
-        RawText::json(&self.document.json[start + 1..end], token.info & ESCAPED != 0)
+        RawText::json(
+            &self.document.json[start + 1..end],
+            token.info & ESCAPED != 0,
+        )
     }
 
     /// Returns the memory of the whole document, in bytes.
@@ -126,14 +133,25 @@ impl<'d> View<'d> {
     pub(crate) fn text(self) -> Cow<'d, str> {
         let raw = self.raw();
         // The scanner has checked the encoding and the quotes.
-        let inner = std::str::from_utf8(raw.get(1..raw.len() - 1).unwrap_or_default()).unwrap_or_default();
-        if self.token().info & ESCAPED == 0 { Cow::Borrowed(inner) } else { decode(inner).into() }
+        let inner =
+            std::str::from_utf8(raw.get(1..raw.len() - 1).unwrap_or_default()).unwrap_or_default();
+        if self.token().info & ESCAPED == 0 {
+            Cow::Borrowed(inner)
+        } else {
+            decode(inner).into()
+        }
     }
 
     /// Returns the elements of a list, or the alternating names and values of an object.
     #[inline]
     pub(crate) fn children(self) -> Children<'d> {
-        Children { next: Self { index: self.index + 1, ..self }, end: self.token().info.saturating_sub(1) }
+        Children {
+            next: Self {
+                index: self.index + 1,
+                ..self
+            },
+            end: self.token().info.saturating_sub(1),
+        }
     }
 
     /// Returns the last member of an object with this name, the number of members, and the number of

@@ -18,13 +18,19 @@ impl<'t> RawText<'t> {
     /// Returns a string without escapes.
     #[inline]
     pub(crate) fn plain(text: &'t [u8]) -> Self {
-        Self { bytes: text, has_escapes: false }
+        Self {
+            bytes: text,
+            has_escapes: false,
+        }
     }
 
     /// Wraps the content of a JSON string, without its quotes.
     #[inline]
     pub(crate) fn json(inner: &'t [u8], has_escapes: bool) -> Self {
-        Self { bytes: inner, has_escapes }
+        Self {
+            bytes: inner,
+            has_escapes,
+        }
     }
 
     /// Returns the encoded length in bytes, an upper bound for the decoded length.
@@ -52,14 +58,22 @@ impl<'t> RawText<'t> {
     /// weighted higher, because they are slower to compare.
     #[inline]
     pub(crate) fn work_to_equal(self, other: Self) -> usize {
-        if self.can_equal(other) { self.work_to_order(other) } else { 0 }
+        if self.can_equal(other) {
+            self.work_to_order(other)
+        } else {
+            0
+        }
     }
 
     /// Returns how many bytes `order` reads at most, as for `work_to_equal`.
     #[inline]
     pub(crate) fn work_to_order(self, other: Self) -> usize {
         let least = self.bytes.len().min(other.bytes.len());
-        if self.has_escapes || other.has_escapes { least.saturating_mul(4 * ESCAPE_MAX) } else { least }
+        if self.has_escapes || other.has_escapes {
+            least.saturating_mul(4 * ESCAPE_MAX)
+        } else {
+            least
+        }
     }
 
     #[inline]
@@ -81,11 +95,21 @@ impl<'t> RawText<'t> {
     /// Returns the decoded string.
     pub(crate) fn text(self) -> Cow<'t, str> {
         let text = String::from_utf8_lossy(self.bytes);
-        if self.has_escapes { decode(&text).into() } else { text }
+        if self.has_escapes {
+            decode(&text).into()
+        } else {
+            text
+        }
     }
 
     fn decoded(self) -> Decoded<'t> {
-        Decoded { rest: self.bytes, has_escapes: self.has_escapes, character: [0; 4], next: 0, end: 0 }
+        Decoded {
+            rest: self.bytes,
+            has_escapes: self.has_escapes,
+            character: [0; 4],
+            next: 0,
+            end: 0,
+        }
     }
 }
 
@@ -109,7 +133,9 @@ impl Iterator for Decoded<'_> {
             if *first != b'\\' || !self.has_escapes {
                 return Some(*first);
             }
-            self.end = escape(&mut self.rest).encode_utf8(&mut self.character).len();
+            self.end = escape(&mut self.rest)
+                .encode_utf8(&mut self.character)
+                .len();
             self.next = 0;
         }
         self.next += 1;
@@ -148,7 +174,9 @@ fn escape(rest: &mut &[u8]) -> char {
 /// Reads the digits after `\u`, and the second half of a surrogate pair.
 fn code_point(rest: &mut &[u8]) -> char {
     let unit = |text: &[u8]| {
-        let digits = text.get(..4).and_then(|digits| std::str::from_utf8(digits).ok());
+        let digits = text
+            .get(..4)
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         digits.and_then(|digits| u32::from_str_radix(digits, 16).ok())
     };
     let first = unit(rest).unwrap_or_default();
@@ -181,8 +209,21 @@ pub(crate) fn write_text(text: &[u8], json: &mut Vec<u8>) {
             b'\t' => json.extend_from_slice(b"\\t"),
             byte @ (b'"' | b'\\') => json.extend_from_slice(&[b'\\', byte]),
             byte => {
-                let digit = |value: u8| if value < 10 { b'0' + value } else { b'a' + value - 10 };
-                json.extend_from_slice(&[b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+                let digit = |value: u8| {
+                    if value < 10 {
+                        b'0' + value
+                    } else {
+                        b'a' + value - 10
+                    }
+                };
+                json.extend_from_slice(&[
+                    b'\\',
+                    b'u',
+                    b'0',
+                    b'0',
+                    digit(byte >> 4),
+                    digit(byte & 15),
+                ]);
             }
         }
         rest = &rest[at + 1..];
@@ -193,7 +234,10 @@ pub(crate) fn write_text(text: &[u8], json: &mut Vec<u8>) {
 
 /// Returns how many bytes [`write_text`] appends at most.
 pub(crate) fn text_size(text: &[u8]) -> usize {
-    let escaped = text.iter().filter(|byte| !IS_PLAIN[usize::from(**byte)]).count();
+    let escaped = text
+        .iter()
+        .filter(|byte| !IS_PLAIN[usize::from(**byte)])
+        .count();
     text.len() + 2 + escaped * (ESCAPE_MAX - 1)
 }
 
@@ -203,9 +247,15 @@ mod tests {
 
     #[test]
     fn escapes_are_decoded() {
-        assert_eq!(decode(r#"a\"\\\/\b\f\n\r\t\u00e9z"#), "a\"\\/\u{8}\u{c}\n\r\té\u{7a}");
+        assert_eq!(
+            decode(r#"a\"\\\/\b\f\n\r\t\u00e9z"#),
+            "a\"\\/\u{8}\u{c}\n\r\té\u{7a}"
+        );
         assert_eq!(decode(r"\ud83d\ude00"), "😀");
-        assert_eq!(decode(r"\ud83d \ude00 \ud83d\u0041"), "\u{fffd} \u{fffd} \u{fffd}A");
+        assert_eq!(
+            decode(r"\ud83d \ude00 \ud83d\u0041"),
+            "\u{fffd} \u{fffd} \u{fffd}A"
+        );
     }
 
     #[test]
@@ -239,6 +289,9 @@ mod tests {
         let mut json = Vec::new();
         write_text(text.as_bytes(), &mut json);
         assert_eq!(serde_json::from_slice::<String>(&json).unwrap(), text);
-        assert_eq!(decode(std::str::from_utf8(&json[1..json.len() - 1]).unwrap()), text);
+        assert_eq!(
+            decode(std::str::from_utf8(&json[1..json.len() - 1]).unwrap()),
+            text
+        );
     }
 }

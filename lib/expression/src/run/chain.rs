@@ -27,7 +27,9 @@ impl Run<'_, '_> {
         let mut sum = Accumulator::Value(self.value(first)?);
         for (operation, code) in rest {
             let right = self.value(code)?;
-            sum = self.join(sum, *operation, &right).map_err(|failure| failure.at(at))?;
+            sum = self
+                .join(sum, *operation, &right)
+                .map_err(|failure| failure.at(at))?;
         }
         Ok(match sum {
             Accumulator::Value(value) => value,
@@ -62,12 +64,15 @@ impl Run<'_, '_> {
                 return Ok(Accumulator::Text([&*a, &*b].concat()));
             }
             if let (Some(a), Some(b)) = (left.list(), right.list()) {
-                self.cost.spend_memory((a.size() + b.size()) * size_of::<Value>())?;
+                self.cost
+                    .spend_memory((a.size() + b.size()) * size_of::<Value>())?;
                 return Ok(Accumulator::Value(a.chain(b).collect()));
             }
             if let (Kind::Bytes(a), Kind::Bytes(b)) = (&left.0, &right.0) {
                 self.cost.spend_memory(a.len() + b.len())?;
-                return Ok(Accumulator::Value(Bytes::from([&a[..], &b[..]].concat()).into()));
+                return Ok(Accumulator::Value(
+                    Bytes::from([&a[..], &b[..]].concat()).into(),
+                ));
             }
         }
         let verb = match operation {
@@ -77,9 +82,16 @@ impl Run<'_, '_> {
             Operation::Divide | Operation::Remainder => "divided",
         };
         let has_text = left.raw_text().is_some() || right.raw_text().is_some();
-        let hint =
-            if has_text && operation == Operation::Add { "; write string(x) for a number" } else { "" };
-        let message = format!("{} and {} can't be {verb}{hint}", left.describe(), right.describe());
+        let hint = if has_text && operation == Operation::Add {
+            "; write string(x) for a number"
+        } else {
+            ""
+        };
+        let message = format!(
+            "{} and {} can't be {verb}{hint}",
+            left.describe(),
+            right.describe()
+        );
         Err(Failure::invalid(message))
     }
 }

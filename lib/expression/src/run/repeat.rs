@@ -36,12 +36,19 @@ impl Iterator for Items<'_> {
 
 fn items(over: &Value, has_pairs: bool) -> Result<Items<'_>, Failure> {
     if let Some(elements) = over.list() {
-        return Ok(if has_pairs { Items::Numbered(0, elements) } else { Items::Elements(elements) });
+        return Ok(if has_pairs {
+            Items::Numbered(0, elements)
+        } else {
+            Items::Elements(elements)
+        });
     }
     match over.object_members() {
         Some(members) if has_pairs => Ok(Items::Members(members)),
         Some(members) => Ok(Items::Keys(members)),
-        None => Err(Failure::invalid(format!("expected a list or an object, not {}", over.describe()))),
+        None => Err(Failure::invalid(format!(
+            "expected a list or an object, not {}",
+            over.describe()
+        ))),
     }
 }
 
@@ -72,14 +79,24 @@ impl<'r, 'f> Run<'r, 'f> {
         let over = self.value(&repeat.over)?;
         over.check_all_members(self.cost)?;
         let base = self.variables.len();
-        let needs_element = matches!(repeat.purpose, LoopKind::Filter | LoopKind::SortBy | LoopKind::Values);
+        let needs_element = matches!(
+            repeat.purpose,
+            LoopKind::Filter | LoopKind::SortBy | LoopKind::Values
+        );
         let mut result = Ok(None);
         for (first, second) in items(&over, repeat.has_pairs)? {
             self.variables.truncate(base);
-            let element = if needs_element { first.clone() } else { Value::null() };
+            let element = if needs_element {
+                first.clone()
+            } else {
+                Value::null()
+            };
             self.variables.push(first);
             self.variables.extend(second);
-            let is_wanted = repeat.condition.as_ref().map_or(Ok(true), |code| self.boolean(code, repeat.at));
+            let is_wanted = repeat
+                .condition
+                .as_ref()
+                .map_or(Ok(true), |code| self.boolean(code, repeat.at));
             result = match is_wanted {
                 Ok(true) => each(self, element),
                 Ok(false) => continue,
@@ -95,9 +112,9 @@ impl<'r, 'f> Run<'r, 'f> {
 
     pub(super) fn repeat(&mut self, repeat: &Loop) -> Result<Value, Failure> {
         let mut results = Results::default();
-        if let Some(decided) =
-            self.for_each(repeat, &mut |run, element| run.step(repeat, element, &mut results))?
-        {
+        if let Some(decided) = self.for_each(repeat, &mut |run, element| {
+            run.step(repeat, element, &mut results)
+        })? {
             return Ok(decided.into());
         }
         if let Some(failure) = results.failure {
@@ -152,14 +169,21 @@ impl<'r, 'f> Run<'r, 'f> {
                 self.cost.spend_memory(2 * size_of::<Value>())?;
                 let value = self.value(code)?;
                 let is_sort = repeat.purpose == LoopKind::SortBy;
-                results.members.push(if is_sort { (value, element) } else { (element, value) });
+                results.members.push(if is_sort {
+                    (value, element)
+                } else {
+                    (element, value)
+                });
             }
             LoopKind::Entries => {
                 let value = self.value(code)?;
                 let Some(members) = value.object_members() else {
-                    return Err(Failure::invalid("the result of `transformMapEntry` must be an object"));
+                    return Err(Failure::invalid(
+                        "the result of `transformMapEntry` must be an object",
+                    ));
                 };
-                self.cost.spend_memory(members.size() * 2 * size_of::<Value>())?;
+                self.cost
+                    .spend_memory(members.size() * 2 * size_of::<Value>())?;
                 for (key, value) in members {
                     if results.names.find(&key, self.cost)?.is_some() {
                         return Err(Failure::invalid("a member occurs twice"));

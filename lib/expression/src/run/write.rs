@@ -11,7 +11,11 @@ impl Run<'_, '_> {
     /// Appends the value of a part of an expression as JSON.
     pub(crate) fn write(&mut self, code: &Code, json: &mut Vec<u8>) -> Result<(), Failure> {
         match code {
-            Code::Object(members, at) if members.iter().all(|(key, ..)| matches!(key, Code::Constant(_))) => {
+            Code::Object(members, at)
+                if members
+                    .iter()
+                    .all(|(key, ..)| matches!(key, Code::Constant(_))) =>
+            {
                 self.cost.spend(1)?;
                 json.push(b'{');
                 for (key, code, is_optional) in members {

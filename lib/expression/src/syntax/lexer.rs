@@ -25,8 +25,8 @@ pub(super) enum Kind<'t> {
 }
 
 const SYMBOLS: [&str; 24] = [
-    "&&", "||", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",", "(", ")",
-    "[", "]", "{", "}",
+    "&&", "||", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",",
+    "(", ")", "[", "]", "{", "}",
 ];
 
 /// Reads one token after the other.
@@ -49,11 +49,13 @@ impl<'t> Lexer<'t> {
         let kind = match rest.bytes().next() {
             None => Kind::End,
             Some(b'0'..=b'9') => self.scan_number()?,
-            Some(b'.') if rest[1..].starts_with(|next: char| next.is_ascii_digit()) => self.scan_number()?,
+            Some(b'.') if rest[1..].starts_with(|next: char| next.is_ascii_digit()) => {
+                self.scan_number()?
+            }
             Some(b'`') => {
                 let name = rest[1..].split_once('`').map(|(name, _)| name);
-                let name =
-                    name.ok_or_else(|| SourceError::new(start, "the name has no closing backquote"))?;
+                let name = name
+                    .ok_or_else(|| SourceError::new(start, "the name has no closing backquote"))?;
                 self.at += name.len() + 2;
                 Kind::Quoted(name)
             }
@@ -68,7 +70,11 @@ impl<'t> Lexer<'t> {
                 }
             }
         };
-        Ok(Token { kind, start, end: self.at })
+        Ok(Token {
+            kind,
+            start,
+            end: self.at,
+        })
     }
 
     fn skip_space(&mut self) {
@@ -101,7 +107,10 @@ impl<'t> Lexer<'t> {
             _ => "",
         };
         let character = rest.chars().next().unwrap_or_default();
-        Err(SourceError::new(self.at, format!("unexpected `{}`{hint}", character.escape_debug())))
+        Err(SourceError::new(
+            self.at,
+            format!("unexpected `{}`{hint}", character.escape_debug()),
+        ))
     }
 
     fn scan_number(&mut self) -> Result<Kind<'t>, SourceError> {
@@ -109,35 +118,38 @@ impl<'t> Lexer<'t> {
         let rest = &self.text[start..];
         let wrong = |message: &str| Err(SourceError::new(start, message));
         let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
-        let (length, whole) = if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
-            let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
-            (count + 2, u64::from_str_radix(&hex[..count], 16))
-        } else {
-            let mut length = digits(rest);
-            let whole = rest[..length].parse();
-            let mut is_double = false;
-            if let Some(fraction) = rest[length..].strip_prefix('.')
-                && digits(fraction) > 0
-            {
-                length += 1 + digits(fraction);
-                is_double = true;
-            }
-            if let Some(exponent) = rest[length..].strip_prefix(['e', 'E']) {
-                let sign = usize::from(exponent.starts_with(['+', '-']));
-                if digits(&exponent[sign..]) > 0 {
-                    length += 1 + sign + digits(&exponent[sign..]);
+        let (length, whole) =
+            if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
+                let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
+                (count + 2, u64::from_str_radix(&hex[..count], 16))
+            } else {
+                let mut length = digits(rest);
+                let whole = rest[..length].parse();
+                let mut is_double = false;
+                if let Some(fraction) = rest[length..].strip_prefix('.')
+                    && digits(fraction) > 0
+                {
+                    length += 1 + digits(fraction);
                     is_double = true;
                 }
-            }
-            if is_double {
-                self.at += length;
-                self.end_of_number(start)?;
-                let value: f64 = rest[..length].parse().unwrap_or(f64::NAN);
-                return Ok(Kind::Literal(value.into()));
-            }
-            (length, whole)
+                if let Some(exponent) = rest[length..].strip_prefix(['e', 'E']) {
+                    let sign = usize::from(exponent.starts_with(['+', '-']));
+                    if digits(&exponent[sign..]) > 0 {
+                        length += 1 + sign + digits(&exponent[sign..]);
+                        is_double = true;
+                    }
+                }
+                if is_double {
+                    self.at += length;
+                    self.end_of_number(start)?;
+                    let value: f64 = rest[..length].parse().unwrap_or(f64::NAN);
+                    return Ok(Kind::Literal(value.into()));
+                }
+                (length, whole)
+            };
+        let Ok(whole) = whole else {
+            return wrong("this number is too large");
         };
-        let Ok(whole) = whole else { return wrong("this number is too large") };
         self.at += length;
         if self.text[self.at..].starts_with(['u', 'U']) {
             self.at += 1;
@@ -152,7 +164,10 @@ impl<'t> Lexer<'t> {
         if name_length(&self.text[self.at..]) == 0 {
             return Ok(());
         }
-        Err(SourceError::new(start, "a name can't begin with a digit; write a text in quotes"))
+        Err(SourceError::new(
+            start,
+            "a name can't begin with a digit; write a text in quotes",
+        ))
     }
 }
 
@@ -162,7 +177,9 @@ fn name_length(text: &str) -> usize {
         // Only after a number: `12ab` is not a number followed by a name.
         return text.bytes().take_while(u8::is_ascii_digit).count();
     }
-    text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count()
+    text.bytes()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+        .count()
 }
 
 /// Returns the position of the brace that ends an expression in a template. The text begins after

@@ -10,14 +10,21 @@ type LiteralError = (usize, &'static str);
 /// Parses the string or bytes literal at the start of `text`, such as `'a'`, `r"\d"` or `b'''…'''`.
 /// Returns its value and length, or `None` if there is no such literal.
 pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError> {
-    let prefix = text.bytes().take(2).take_while(|byte| matches!(byte, b'r' | b'R' | b'b' | b'B')).count();
+    let prefix = text
+        .bytes()
+        .take(2)
+        .take_while(|byte| matches!(byte, b'r' | b'R' | b'b' | b'B'))
+        .count();
     let is_raw = text[..prefix].contains(['r', 'R']);
     let is_bytes = text[..prefix].contains(['b', 'B']);
     if prefix == 2 && !(is_raw && is_bytes) {
         return Ok(None);
     }
     let rest = &text[prefix..];
-    let Some(quote) = ["'''", "\"\"\"", "'", "\""].into_iter().find(|quote| rest.starts_with(*quote)) else {
+    let Some(quote) = ["'''", "\"\"\"", "'", "\""]
+        .into_iter()
+        .find(|quote| rest.starts_with(*quote))
+    else {
         return Ok(None);
     };
     let start = prefix + quote.len();
@@ -44,7 +51,9 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
     let value = if is_bytes {
         Value::from(Bytes::from(content))
     } else {
-        String::from_utf8(content).map_err(|_| (0, "invalid text"))?.into()
+        String::from_utf8(content)
+            .map_err(|_| (0, "invalid text"))?
+            .into()
     };
     Ok(Some((value, at + quote.len())))
 }
@@ -74,7 +83,10 @@ fn escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'
         None => return Err(INVALID),
     };
     let digits = text.get(start..start + length).ok_or(INVALID)?;
-    if !digits.bytes().all(|digit| char::from(digit).is_digit(radix)) {
+    if !digits
+        .bytes()
+        .all(|digit| char::from(digit).is_digit(radix))
+    {
         return Err(INVALID);
     }
     let code = u32::from_str_radix(digits, radix).map_err(|_| INVALID)?;

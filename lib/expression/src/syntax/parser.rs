@@ -10,16 +10,28 @@ use crate::{LEVELS_MAX, TEXT_MAX, Value, failure::Span, value::Operation};
 /// Parses an expression.
 pub(crate) fn parse(text: &str) -> Result<Tree, SourceError> {
     if text.len() > TEXT_MAX {
-        return Err(SourceError::new(0, format!("an expression may have at most {} KiB", TEXT_MAX / 1024)));
+        return Err(SourceError::new(
+            0,
+            format!("an expression may have at most {} KiB", TEXT_MAX / 1024),
+        ));
     }
     let mut lexer = Lexer::new(text);
     let token = lexer.next()?;
     if token.kind == Kind::End {
         return Err(SourceError::new(0, "the expression is empty"));
     }
-    let mut parser = Parser { lexer, token, last_end: 0, levels: 0 };
+    let mut parser = Parser {
+        lexer,
+        token,
+        last_end: 0,
+        levels: 0,
+    };
     let tree = parser.expression()?;
-    if parser.token.kind == Kind::End { Ok(tree) } else { Err(parser.unexpected("the end or an operator")) }
+    if parser.token.kind == Kind::End {
+        Ok(tree)
+    } else {
+        Err(parser.unexpected("the end or an operator"))
+    }
 }
 
 struct Parser<'t> {
@@ -83,7 +95,11 @@ impl<'t> Parser<'t> {
     }
 
     fn expect(&mut self, symbol: &'static str) -> Result<(), SourceError> {
-        if self.skip(symbol)? { Ok(()) } else { Err(self.unexpected(&format!("`{symbol}`"))) }
+        if self.skip(symbol)? {
+            Ok(())
+        } else {
+            Err(self.unexpected(&format!("`{symbol}`")))
+        }
     }
 
     fn unexpected(&self, expected: &str) -> SourceError {
@@ -94,7 +110,10 @@ impl<'t> Parser<'t> {
             Kind::Whole(_) => "a number".to_owned(),
             Kind::Literal(value) => format!("a value of the type {}", value.type_of().name()),
         };
-        SourceError::new(self.token.start, format!("expected {expected}, not {found}"))
+        SourceError::new(
+            self.token.start,
+            format!("expected {expected}, not {found}"),
+        )
     }
 
     /// Returns a node that spans from `start` to the previous token. `below` is the depth of its
@@ -104,8 +123,15 @@ impl<'t> Parser<'t> {
             return Err(too_deep(start));
         }
         let position = |offset| u16::try_from(offset).unwrap_or(u16::MAX);
-        let at = Span { start: position(start), end: position(self.last_end) };
-        Ok(Tree { at, form, levels: below + 1 })
+        let at = Span {
+            start: position(start),
+            end: position(self.last_end),
+        };
+        Ok(Tree {
+            at,
+            form,
+            levels: below + 1,
+        })
     }
 
     fn expression(&mut self) -> Result<Tree, SourceError> {
@@ -130,7 +156,9 @@ impl<'t> Parser<'t> {
     fn binary(&mut self, lowest: u8) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let mut left = self.unary()?;
-        while let Some((operator, precedence)) = binary(&self.token.kind).filter(|(_, own)| *own >= lowest) {
+        while let Some((operator, precedence)) =
+            binary(&self.token.kind).filter(|(_, own)| *own >= lowest)
+        {
             self.advance()?;
             let right = self.binary(precedence + 1)?;
             left = self.join(start, operator, left, right)?;
@@ -139,7 +167,13 @@ impl<'t> Parser<'t> {
     }
 
     /// Joins two operands. Chains such as `a && b && c` become one level.
-    fn join(&self, start: usize, operator: Binary, left: Tree, right: Tree) -> Result<Tree, SourceError> {
+    fn join(
+        &self,
+        start: usize,
+        operator: Binary,
+        left: Tree,
+        right: Tree,
+    ) -> Result<Tree, SourceError> {
         let (left_levels, right_levels) = (left.levels, right.levels);
         let both = left_levels.max(right_levels);
         let chain = (left_levels - 1).max(right_levels);
@@ -153,7 +187,9 @@ impl<'t> Parser<'t> {
                 (chain, Form::All(parts))
             }
             (Binary::Calculate(operation), Form::Chain(first, mut rest))
-                if rest.first().is_some_and(|(other, _)| is_additive(*other) == is_additive(operation)) =>
+                if rest
+                    .first()
+                    .is_some_and(|(other, _)| is_additive(*other) == is_additive(operation)) =>
             {
                 rest.push((operation, right));
                 (chain, Form::Chain(first, rest))
@@ -164,7 +200,9 @@ impl<'t> Parser<'t> {
                     Binary::Any => Form::Any(vec![left, right]),
                     Binary::All => Form::All(vec![left, right]),
                     Binary::Compare(relation) => Form::Compare(relation, Box::new([left, right])),
-                    Binary::Calculate(operation) => Form::Chain(Box::new(left), vec![(operation, right)]),
+                    Binary::Calculate(operation) => {
+                        Form::Chain(Box::new(left), vec![(operation, right)])
+                    }
                 };
                 (both, form)
             }
@@ -195,7 +233,15 @@ impl<'t> Parser<'t> {
         self.levels -= 1;
         let below = operand.levels;
         let operand = Box::new(operand);
-        self.tree(start, below, if is_not { Form::Not(operand) } else { Form::Negative(operand) })
+        self.tree(
+            start,
+            below,
+            if is_not {
+                Form::Not(operand)
+            } else {
+                Form::Negative(operand)
+            },
+        )
     }
 
     /// Parses `.name`, `.name(…)` and `[key]` after a value.
@@ -211,10 +257,18 @@ impl<'t> Parser<'t> {
                 let below = tree.levels;
                 if !is_optional && self.skip("(")? {
                     let (arguments, levels) = self.arguments()?;
-                    let form = Form::Call { target: Some(Box::new(tree)), name, arguments };
+                    let form = Form::Call {
+                        target: Some(Box::new(tree)),
+                        name,
+                        arguments,
+                    };
                     tree = self.tree(start, below.max(levels), form)?;
                 } else {
-                    let form = Form::Member { of: Box::new(tree), name, is_optional };
+                    let form = Form::Member {
+                        of: Box::new(tree),
+                        name,
+                        is_optional,
+                    };
                     tree = self.tree(start, below, form)?;
                 }
             } else if self.skip("[")? {
@@ -222,7 +276,11 @@ impl<'t> Parser<'t> {
                 let key = self.expression()?;
                 self.expect("]")?;
                 let below = tree.levels.max(key.levels);
-                let form = Form::Index { of: Box::new(tree), key: Box::new(key), is_optional };
+                let form = Form::Index {
+                    of: Box::new(tree),
+                    key: Box::new(key),
+                    is_optional,
+                };
                 tree = self.tree(start, below, form)?;
             } else {
                 return Ok(tree);
@@ -238,8 +296,8 @@ impl<'t> Parser<'t> {
                 (0, Form::Literal(value))
             }
             Kind::Whole(value) => {
-                let value =
-                    i64::try_from(value).map_err(|_| SourceError::new(start, "this number is too large"))?;
+                let value = i64::try_from(value)
+                    .map_err(|_| SourceError::new(start, "this number is too large"))?;
                 self.advance()?;
                 (0, Form::Literal(value.into()))
             }
@@ -266,7 +324,14 @@ impl<'t> Parser<'t> {
             "null" => Value::null(),
             _ if self.skip("(")? => {
                 let (arguments, levels) = self.arguments()?;
-                return Ok((levels, Form::Call { target: None, name: name.to_owned(), arguments }));
+                return Ok((
+                    levels,
+                    Form::Call {
+                        target: None,
+                        name: name.to_owned(),
+                        arguments,
+                    },
+                ));
             }
             _ => return Ok((0, Form::Name(name.to_owned()))),
         };
@@ -323,5 +388,8 @@ impl<'t> Parser<'t> {
 
 #[cold]
 fn too_deep(offset: usize) -> SourceError {
-    SourceError::new(offset, format!("the expression has more than {LEVELS_MAX} levels"))
+    SourceError::new(
+        offset,
+        format!("the expression has more than {LEVELS_MAX} levels"),
+    )
 }

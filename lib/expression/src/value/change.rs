@@ -19,7 +19,9 @@ impl Value {
         for name in names {
             index.add(name, cost)?;
         }
-        let Some(elements) = self.list() else { return self.filter_own_members(&index, is_kept, cost) };
+        let Some(elements) = self.list() else {
+            return self.filter_own_members(&index, is_kept, cost);
+        };
         let mut filtered = Vec::new();
         for element in elements {
             cost.spend_memory(size_of::<Self>())?;
@@ -28,8 +30,15 @@ impl Value {
         Ok(filtered.into())
     }
 
-    fn filter_own_members(&self, names: &Index, is_kept: bool, cost: &mut Cost<'_>) -> Result<Self, Failure> {
-        let Some(members) = self.object_members() else { return Ok(self.clone()) };
+    fn filter_own_members(
+        &self,
+        names: &Index,
+        is_kept: bool,
+        cost: &mut Cost<'_>,
+    ) -> Result<Self, Failure> {
+        let Some(members) = self.object_members() else {
+            return Ok(self.clone());
+        };
         if self.has_strict_members() {
             for name in names.values().iter().filter_map(Self::raw_text) {
                 self.check_member(name, cost)?;
@@ -46,7 +55,11 @@ impl Value {
                 is_changed = true;
             }
         }
-        Ok(if is_changed { Self::from_members(kept) } else { self.clone() })
+        Ok(if is_changed {
+            Self::from_members(kept)
+        } else {
+            self.clone()
+        })
     }
 
     /// Returns an object with the members of both objects. Members of `other` replace members with

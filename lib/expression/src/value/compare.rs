@@ -100,7 +100,9 @@ impl Value {
             cost.spend(ticks)?;
             return Ok(found);
         }
-        let Kind::Object(members) = &self.0 else { return Ok(None) };
+        let Kind::Object(members) = &self.0 else {
+            return Ok(None);
+        };
         for (own, value) in members.iter() {
             cost.spend(1)?;
             if own.equals(key, cost)? {
@@ -164,7 +166,9 @@ impl Sortable<'_> {
 
     /// Orders comparable values. NaN is after all other numbers, so that any list can be sorted.
     pub(crate) fn total_order(&self, other: &Self) -> Ordering {
-        let is_nan = |value: &Self| matches!(value, Self::Number(number) if number.to_double().is_nan());
-        self.order(other).unwrap_or_else(|| is_nan(self).cmp(&is_nan(other)))
+        let is_nan =
+            |value: &Self| matches!(value, Self::Number(number) if number.to_double().is_nan());
+        self.order(other)
+            .unwrap_or_else(|| is_nan(self).cmp(&is_nan(other)))
     }
 }

@@ -24,7 +24,11 @@ const LINEAR_SEARCH_MAX: usize = 8;
 
 impl Index {
     /// Returns the position of an equal value.
-    pub(crate) fn find(&self, value: &Value, cost: &mut Cost<'_>) -> Result<Option<usize>, Failure> {
+    pub(crate) fn find(
+        &self,
+        value: &Value,
+        cost: &mut Cost<'_>,
+    ) -> Result<Option<usize>, Failure> {
         if self.values.len() <= LINEAR_SEARCH_MAX {
             for (position, own) in self.values.iter().enumerate() {
                 cost.spend(1)?;
@@ -34,7 +38,12 @@ impl Index {
             }
             return Ok(None);
         }
-        for position in self.positions.get(&self.hash(value, cost)?).into_iter().flatten() {
+        for position in self
+            .positions
+            .get(&self.hash(value, cost)?)
+            .into_iter()
+            .flatten()
+        {
             cost.spend(1)?;
             if self.values[*position].equals(value, cost)? {
                 return Ok(Some(*position));
@@ -78,7 +87,12 @@ impl Index {
             return Ok(self.state.hash_one(&*text));
         }
         // Adding 0 turns -0 into 0.
-        let bits = value.read_number(cost)?.map(|number| (number.to_double() + 0.0).to_bits());
-        Ok(bits.map_or_else(|| self.state.hash_one(value.type_of().name()), |bits| self.state.hash_one(bits)))
+        let bits = value
+            .read_number(cost)?
+            .map(|number| (number.to_double() + 0.0).to_bits());
+        Ok(bits.map_or_else(
+            || self.state.hash_one(value.type_of().name()),
+            |bits| self.state.hash_one(bits),
+        ))
     }
 }

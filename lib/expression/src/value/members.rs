@@ -84,7 +84,11 @@ impl Value {
     pub(crate) fn list(&self) -> Option<Elements<'_>> {
         match &self.0 {
             Kind::List(elements) => Some(Elements::Values(elements.iter())),
-            _ => Some(Elements::Json(self.view().filter(|view| view.first_byte() == b'[')?.children())),
+            _ => Some(Elements::Json(
+                self.view()
+                    .filter(|view| view.first_byte() == b'[')?
+                    .children(),
+            )),
         }
     }
 
@@ -92,13 +96,18 @@ impl Value {
     pub(crate) fn object_members(&self) -> Option<Members<'_>> {
         match &self.0 {
             Kind::Object(members) => Some(Members::Values(members.iter())),
-            _ => Some(Members::Json(self.view().filter(|view| view.first_byte() == b'{')?.children())),
+            _ => Some(Members::Json(
+                self.view()
+                    .filter(|view| view.first_byte() == b'{')?
+                    .children(),
+            )),
         }
     }
 
     /// Returns true for an object.
     pub(crate) fn is_object(&self) -> bool {
-        matches!(self.0, Kind::Object(_)) || self.view().is_some_and(|view| view.first_byte() == b'{')
+        matches!(self.0, Kind::Object(_))
+            || self.view().is_some_and(|view| view.first_byte() == b'{')
     }
 
     /// Returns the last member with this name, and how long the search took, in ticks.
@@ -106,11 +115,16 @@ impl Value {
         if let Kind::Object(members) = &self.0 {
             let mut compared = 0;
             let found = members.iter().find(|(key, _)| {
-                let Some(key) = key.raw_text() else { return false };
+                let Some(key) = key.raw_text() else {
+                    return false;
+                };
                 compared += key.work_to_equal(name);
                 key.equals(name)
             });
-            return (found.map(|(_, value)| value.clone()), search_ticks(members.len(), compared));
+            return (
+                found.map(|(_, value)| value.clone()),
+                search_ticks(members.len(), compared),
+            );
         }
         match self.view().filter(|view| view.first_byte() == b'{') {
             Some(view) => {

@@ -67,7 +67,10 @@ impl Number {
         match self {
             Self::Int(value) => Some(value),
             Self::Uint(value) => value.try_into().ok(),
-            Self::Double(value) => to_exact_integer(value).filter(|_| value.fract() == 0.0)?.try_into().ok(),
+            Self::Double(value) => to_exact_integer(value)
+                .filter(|_| value.fract() == 0.0)?
+                .try_into()
+                .ok(),
         }
     }
 
@@ -107,7 +110,9 @@ impl Number {
                 Operation::Add => a.checked_add(b),
                 Operation::Subtract => a.checked_sub(b),
                 Operation::Multiply => a.checked_mul(b),
-                Operation::Divide | Operation::Remainder if b == 0 => return Err("division by zero"),
+                Operation::Divide | Operation::Remainder if b == 0 => {
+                    return Err("division by zero");
+                }
                 Operation::Divide => a.checked_div(b),
                 Operation::Remainder => a.checked_rem(b),
             }
@@ -124,12 +129,17 @@ impl Number {
             }
             (a, b) => {
                 let are_unsigned = matches!((a, b), (Self::Uint(_), Self::Uint(_)));
-                let (a, b) = (a.as_whole().unwrap_or_default(), b.as_whole().unwrap_or_default());
+                let (a, b) = (
+                    a.as_whole().unwrap_or_default(),
+                    b.as_whole().unwrap_or_default(),
+                );
                 let result = match operation {
                     Operation::Add => a.checked_add(b),
                     Operation::Subtract => a.checked_sub(b),
                     Operation::Multiply => a.checked_mul(b),
-                    Operation::Divide | Operation::Remainder if b == 0 => return Err("division by zero"),
+                    Operation::Divide | Operation::Remainder if b == 0 => {
+                        return Err("division by zero");
+                    }
                     Operation::Divide => a.checked_div(b),
                     Operation::Remainder => a.checked_rem(b),
                 };
@@ -140,7 +150,11 @@ impl Number {
     }
 
     fn from_whole(value: i128, is_unsigned: bool) -> Option<Self> {
-        let signed = if is_unsigned { None } else { i64::try_from(value).ok().map(Self::Int) };
+        let signed = if is_unsigned {
+            None
+        } else {
+            i64::try_from(value).ok().map(Self::Int)
+        };
         signed.or_else(|| u64::try_from(value).ok().map(Self::Uint))
     }
 
@@ -156,8 +170,12 @@ impl Number {
     /// Appends the number as text, which is also its JSON, except for infinity and NaN.
     pub(crate) fn write(self, text: &mut Vec<u8>) {
         match self {
-            Self::Int(value) => text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes()),
-            Self::Uint(value) => text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes()),
+            Self::Int(value) => {
+                text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes())
+            }
+            Self::Uint(value) => {
+                text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes())
+            }
             Self::Double(value) => text.extend_from_slice(format_double(value).as_bytes()),
         }
     }
@@ -167,11 +185,21 @@ impl Number {
 /// times as long, and the result differs at most in the last bit.
 fn parse_long_number(raw: &[u8]) -> f64 {
     let (digits, exponent) = match raw.iter().position(|byte| matches!(byte, b'e' | b'E')) {
-        Some(at) => (&raw[..at], std::str::from_utf8(&raw[at + 1..]).unwrap_or_default()),
+        Some(at) => (
+            &raw[..at],
+            std::str::from_utf8(&raw[at + 1..]).unwrap_or_default(),
+        ),
         None => (raw, "0"),
     };
-    let limit = if exponent.starts_with('-') { i64::MIN / 4 } else { i64::MAX / 4 };
-    let mut exponent = exponent.parse().unwrap_or(limit).clamp(i64::MIN / 4, i64::MAX / 4);
+    let limit = if exponent.starts_with('-') {
+        i64::MIN / 4
+    } else {
+        i64::MAX / 4
+    };
+    let mut exponent = exponent
+        .parse()
+        .unwrap_or(limit)
+        .clamp(i64::MIN / 4, i64::MAX / 4);
     let (mut first_digits, mut count, mut is_fraction) = (0_u64, 0, false);
     for byte in digits {
         match byte {
@@ -186,7 +214,9 @@ fn parse_long_number(raw: &[u8]) -> f64 {
             _ => {}
         }
     }
-    let size: f64 = format!("{first_digits}e{exponent}").parse().unwrap_or(f64::NAN);
+    let size: f64 = format!("{first_digits}e{exponent}")
+        .parse()
+        .unwrap_or(f64::NAN);
     if raw.starts_with(b"-") { -size } else { size }
 }
 
@@ -196,7 +226,11 @@ fn format_double(value: f64) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();
     }
-    if size != 0.0 && !(1e-5..1e17).contains(&size) { format!("{value:e}") } else { format!("{value}") }
+    if size != 0.0 && !(1e-5..1e17).contains(&size) {
+        format!("{value:e}")
+    } else {
+        format!("{value}")
+    }
 }
 
 /// Returns a double without its fraction, or `None` if it is not finite or has more than 127 bits.
@@ -210,9 +244,16 @@ fn compare_whole(a: i128, b: f64) -> Option<Ordering> {
         return None;
     }
     let Some(whole) = to_exact_integer(b) else {
-        return Some(if b > 0.0 { Ordering::Less } else { Ordering::Greater });
+        return Some(if b > 0.0 {
+            Ordering::Less
+        } else {
+            Ordering::Greater
+        });
     };
-    Some(a.cmp(&whole).then_with(|| 0.0_f64.total_cmp(&(b.fract() + 0.0))))
+    Some(
+        a.cmp(&whole)
+            .then_with(|| 0.0_f64.total_cmp(&(b.fract() + 0.0))),
+    )
 }
 
 #[cfg(test)]
@@ -232,11 +273,26 @@ mod tests {
             Number::Int(big).compare(Number::Double(9_007_199_254_740_992.0)),
             Some(Ordering::Greater)
         );
-        assert_eq!(Number::Uint(u64::MAX).compare(Number::Int(-1)), Some(Ordering::Greater));
-        assert_eq!(Number::Int(1).compare(Number::Double(1.5)), Some(Ordering::Less));
-        assert_eq!(Number::Int(-1).compare(Number::Double(-1.5)), Some(Ordering::Greater));
-        assert_eq!(Number::Int(0).compare(Number::Double(-0.0)), Some(Ordering::Equal));
-        assert_eq!(Number::Double(f64::INFINITY).compare(Number::Int(i64::MAX)), Some(Ordering::Greater));
+        assert_eq!(
+            Number::Uint(u64::MAX).compare(Number::Int(-1)),
+            Some(Ordering::Greater)
+        );
+        assert_eq!(
+            Number::Int(1).compare(Number::Double(1.5)),
+            Some(Ordering::Less)
+        );
+        assert_eq!(
+            Number::Int(-1).compare(Number::Double(-1.5)),
+            Some(Ordering::Greater)
+        );
+        assert_eq!(
+            Number::Int(0).compare(Number::Double(-0.0)),
+            Some(Ordering::Equal)
+        );
+        assert_eq!(
+            Number::Double(f64::INFINITY).compare(Number::Int(i64::MAX)),
+            Some(Ordering::Greater)
+        );
         assert_eq!(Number::Int(0).compare(Number::Double(f64::NAN)), None);
     }
 
@@ -261,8 +317,14 @@ mod tests {
                 "{text}"
             );
         }
-        assert!(matches!(Number::from_json(b"-9223372036854775808"), Number::Int(i64::MIN)));
-        assert!(matches!(Number::from_json(b"18446744073709551615"), Number::Uint(u64::MAX)));
+        assert!(matches!(
+            Number::from_json(b"-9223372036854775808"),
+            Number::Int(i64::MIN)
+        ));
+        assert!(matches!(
+            Number::from_json(b"18446744073709551615"),
+            Number::Uint(u64::MAX)
+        ));
     }
 
     #[test]
@@ -276,17 +338,28 @@ mod tests {
             (Number::Uint(u64::MAX), Operation::Multiply, Number::Int(-1)),
         ];
         for (a, operation, b) in wrong {
-            assert!(a.calculate(operation, b).is_err(), "{a:?} {operation:?} {b:?}");
+            assert!(
+                a.calculate(operation, b).is_err(),
+                "{a:?} {operation:?} {b:?}"
+            );
         }
         assert!(Number::Int(i64::MIN).negate().is_err());
     }
 
     #[test]
     fn doubles_are_written_in_their_shortest_form() {
-        for (value, expected) in [(3.0, "3"), (0.1, "0.1"), (1e21, "1e21"), (-2.5e-7, "-2.5e-7"), (0.0, "0")]
-        {
+        for (value, expected) in [
+            (3.0, "3"),
+            (0.1, "0.1"),
+            (1e21, "1e21"),
+            (-2.5e-7, "-2.5e-7"),
+            (0.0, "0"),
+        ] {
             assert_eq!(text(Number::Double(value)), expected);
         }
-        assert_eq!(text(Number::from_json(b"123456789012345678901")), "1.2345678901234568e20");
+        assert_eq!(
+            text(Number::from_json(b"123456789012345678901")),
+            "1.2345678901234568e20"
+        );
     }
 }

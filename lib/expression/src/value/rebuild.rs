@@ -25,7 +25,9 @@ impl Value {
     }
 
     fn write_picked(&self, names: &[impl AsRef<str>], json: &mut Vec<u8>) {
-        let Some(members) = self.object_members() else { return self.write_json(json) };
+        let Some(members) = self.object_members() else {
+            return self.write_json(json);
+        };
         json.push(b'{');
         for (key, value) in members {
             if names.iter().any(|name| is_named(&key, name.as_ref())) {
@@ -38,7 +40,9 @@ impl Value {
     /// Appends an object as JSON, with one member set to `value`. For other types, returns `false`
     /// and appends nothing.
     pub fn write_with_member(&self, name: &str, value: &Self, json: &mut Vec<u8>) -> bool {
-        let Some(members) = self.object_members() else { return false };
+        let Some(members) = self.object_members() else {
+            return false;
+        };
         json.push(b'{');
         let mut is_written = false;
         for (key, old) in members {
@@ -61,14 +65,18 @@ impl Value {
         match &self.0 {
             Kind::Json(index, document) => View::new(document, *index).document_memory(),
             Kind::Long(text) => text.len(),
-            Kind::List(elements) => elements.iter().map(Self::memory).fold(0, usize::saturating_add),
+            Kind::List(elements) => elements
+                .iter()
+                .map(Self::memory)
+                .fold(0, usize::saturating_add),
             _ => 0,
         }
     }
 }
 
 fn is_named(key: &Value, name: &str) -> bool {
-    key.raw_text().is_some_and(|key| key.equals(RawText::plain(name.as_bytes())))
+    key.raw_text()
+        .is_some_and(|key| key.equals(RawText::plain(name.as_bytes())))
 }
 
 fn write_member(key: &Value, value: &Value, json: &mut Vec<u8>) {
@@ -91,12 +99,18 @@ mod tests {
     #[test]
     fn only_the_picked_members_are_written() {
         for (json, want) in [
-            (r#"{"a": 1.0, "b": [2], "\u0063": {"a": 1}}"#, r#"{"a":1.0,"\u0063":{"a": 1}}"#),
+            (
+                r#"{"a": 1.0, "b": [2], "\u0063": {"a": 1}}"#,
+                r#"{"a":1.0,"\u0063":{"a": 1}}"#,
+            ),
             (r#"[{"b": 1}, {"a": 1}, 7, {}]"#, r#"[{},{"a":1},7,{}]"#),
             ("7.0", "7.0"),
             ("[]", "[]"),
         ] {
-            assert_eq!(String::from_utf8(value(json).pick_json(&["a", "c"])).unwrap(), want);
+            assert_eq!(
+                String::from_utf8(value(json).pick_json(&["a", "c"])).unwrap(),
+                want
+            );
         }
     }
 
@@ -119,7 +133,12 @@ mod tests {
         let memory = value("[0,0,0,0]").memory();
         assert!(memory >= 9 + 5 * 8);
         assert_eq!(
-            Value::from(vec![value("[0,0,0,0]"), "x".repeat(100).into(), Value::null()]).memory(),
+            Value::from(vec![
+                value("[0,0,0,0]"),
+                "x".repeat(100).into(),
+                Value::null()
+            ])
+            .memory(),
             memory + 100
         );
     }

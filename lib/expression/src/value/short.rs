@@ -15,8 +15,13 @@ impl Short {
     /// Returns `None` if the text is too long.
     pub(crate) fn new(text: &str) -> Option<Self> {
         let mut bytes = [0; LENGTH_MAX];
-        bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
-        Some(Self { length: u8::try_from(text.len()).ok()?, bytes })
+        bytes
+            .get_mut(..text.len())?
+            .copy_from_slice(text.as_bytes());
+        Some(Self {
+            length: u8::try_from(text.len()).ok()?,
+            bytes,
+        })
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {

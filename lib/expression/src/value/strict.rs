@@ -38,11 +38,16 @@ impl Value {
     /// True for the name of a member of a strict document, as a loop over an object has it.
     #[inline]
     pub(super) fn is_strict_name(&self) -> bool {
-        self.view().is_some_and(|view| view.is_strict() && view.is_name())
+        self.view()
+            .is_some_and(|view| view.is_strict() && view.is_name())
     }
 
     /// Fails if two unequal texts are the same name in another case.
-    pub(super) fn check_other_name(&self, other: &Self, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(super) fn check_other_name(
+        &self,
+        other: &Self,
+        cost: &mut Cost<'_>,
+    ) -> Result<(), Failure> {
         match (self.read_text(cost)?, other.read_text(cost)?) {
             (Some(a), Some(b)) if is_same_name(&a, &b, cost)? => Err(Failure::ambiguous()),
             _ => Ok(()),
@@ -60,19 +65,35 @@ impl Value {
 
     /// Fails if a strict object has this member twice, or in another case.
     #[inline]
-    pub(crate) fn check_member(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
-        if self.has_strict_members() { self.check_spellings(name, cost) } else { Ok(()) }
+    pub(crate) fn check_member(
+        &self,
+        name: RawText<'_>,
+        cost: &mut Cost<'_>,
+    ) -> Result<(), Failure> {
+        if self.has_strict_members() {
+            self.check_spellings(name, cost)
+        } else {
+            Ok(())
+        }
     }
 
     /// Like [`check_member`](Self::check_member), also for an object that is not strict.
-    pub(super) fn check_spellings(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(super) fn check_spellings(
+        &self,
+        name: RawText<'_>,
+        cost: &mut Cost<'_>,
+    ) -> Result<(), Failure> {
         cost.spend(2 + name.size() as u64 / 4)?;
-        let Some(members) = self.object_members() else { return Ok(()) };
+        let Some(members) = self.object_members() else {
+            return Ok(());
+        };
         let wanted = name.text();
         let mut is_found = false;
         for (key, _) in members {
             cost.spend(2)?;
-            let Some(sent) = key.read_text(cost)? else { continue };
+            let Some(sent) = key.read_text(cost)? else {
+                continue;
+            };
             if is_same_name(&sent, &wanted, cost)? {
                 if is_found || sent != wanted {
                     return Err(Failure::ambiguous());
@@ -86,12 +107,20 @@ impl Value {
     /// Fails if two members of a strict object have the same name, regardless of case.
     pub(crate) fn check_all_members(&self, cost: &mut Cost<'_>) -> Result<(), Failure> {
         let members = self.object_members().filter(|_| self.has_strict_members());
-        let Some(members) = members else { return Ok(()) };
+        let Some(members) = members else {
+            return Ok(());
+        };
         let mut names = HashSet::new();
         for (key, _) in members {
-            let Some(name) = key.read_text(cost)? else { continue };
+            let Some(name) = key.read_text(cost)? else {
+                continue;
+            };
             // Folding other letters than ASCII searches the tables of Unicode.
-            let ticks = if name.is_ascii() { name.len() / 4 } else { name.len() * 2 };
+            let ticks = if name.is_ascii() {
+                name.len() / 4
+            } else {
+                name.len() * 2
+            };
             cost.spend(8 + ticks as u64)?;
             cost.spend_memory(size_of::<String>() + name.len())?;
             if !names.insert(folded(&name).collect::<String>()) {
@@ -142,7 +171,10 @@ mod tests {
 
     fn run(text: &str, body: Value) -> Result<(), Reason> {
         let program = Program::compile(text, &Scope::new().value("body")).unwrap();
-        program.run(&Body(body), 10_000).map(drop).map_err(|failure| failure.reason())
+        program
+            .run(&Body(body), 10_000)
+            .map(drop)
+            .map_err(|failure| failure.reason())
     }
 
     fn strict(json: &'static str) -> Value {
@@ -178,10 +210,21 @@ mod tests {
                 r#"{"a": {"task\u0000x": 1}}"#,
                 r#"{"a": {"task\ud800": 1}}"#,
             ] {
-                assert_eq!(run(text, strict(json)), Err(Reason::Ambiguous), "{text} with {json}");
-                assert_ne!(run(text, Value::from_json(json).unwrap()), Err(Reason::Ambiguous));
+                assert_eq!(
+                    run(text, strict(json)),
+                    Err(Reason::Ambiguous),
+                    "{text} with {json}"
+                );
+                assert_ne!(
+                    run(text, Value::from_json(json).unwrap()),
+                    Err(Reason::Ambiguous)
+                );
             }
-            assert_eq!(run(text, strict(r#"{"a": {"t\u0061sk": 1, "tasks": 2}}"#)), Ok(()), "{text}");
+            assert_eq!(
+                run(text, strict(r#"{"a": {"t\u0061sk": 1, "tasks": 2}}"#)),
+                Ok(()),
+                "{text}"
+            );
         }
     }
 
@@ -189,24 +232,41 @@ mod tests {
     fn only_the_members_that_are_used_are_checked() {
         let body = || strict(r#"{"a": 1, "b": 2, "B": 3}"#);
         assert_eq!(run("body.a", body()), Ok(()));
-        assert_eq!(run("body.exists(name, name == 'a')", body()), Err(Reason::Ambiguous));
+        assert_eq!(
+            run("body.exists(name, name == 'a')", body()),
+            Err(Reason::Ambiguous)
+        );
         assert_eq!(run("body.size()", body()), Err(Reason::Ambiguous));
     }
 
     #[test]
     fn a_search_in_an_empty_object_has_a_cost() {
         let (items, names) = (["{}"; 500].join(","), [r#""a""#; 200].join(","));
-        let body = Value::from_strict_json(format!(r#"{{"items": [{items}], "names": [{names}]}}"#).into());
-        assert_eq!(run("body.items.pick(body.names)", body.unwrap()), Err(Reason::Cost));
+        let body = Value::from_strict_json(
+            format!(r#"{{"items": [{items}], "names": [{names}]}}"#).into(),
+        );
+        assert_eq!(
+            run("body.items.pick(body.names)", body.unwrap()),
+            Err(Reason::Cost)
+        );
     }
 
     #[test]
     fn values_may_differ_in_case() {
-        assert_eq!(run("body.exists(name, value, value == 'b')", strict(r#"{"a": "B"}"#)), Ok(()));
+        assert_eq!(
+            run(
+                "body.exists(name, value, value == 'b')",
+                strict(r#"{"a": "B"}"#)
+            ),
+            Ok(())
+        );
     }
 
     #[test]
     fn json_in_a_text_of_a_strict_document_is_strict() {
-        assert_eq!(run("body.a.parseJson().b", strict(r#"{"a": "{\"B\": 1}"}"#)), Err(Reason::Ambiguous));
+        assert_eq!(
+            run("body.a.parseJson().b", strict(r#"{"a": "{\"B\": 1}"}"#)),
+            Err(Reason::Ambiguous)
+        );
     }
 }

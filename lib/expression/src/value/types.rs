@@ -3,7 +3,10 @@
 /// The type of a value, which is a value as well: `type(x) == string`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
-#[expect(clippy::enum_variant_names, reason = "types are values, so they have a type")]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "types are values, so they have a type"
+)]
 pub(crate) enum Type {
     Bool,
     Bytes,
@@ -46,7 +49,10 @@ impl Type {
 
     /// Returns the type with this name in expressions.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        TYPES.into_iter().find(|(_, known, _)| *known == name).map(|(known, ..)| known)
+        TYPES
+            .into_iter()
+            .find(|(_, known, _)| *known == name)
+            .map(|(known, ..)| known)
     }
 }
 

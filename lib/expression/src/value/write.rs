@@ -45,7 +45,9 @@ impl Value {
                 }
                 json.push(b'}');
             }
-            Kind::Json(index, document) => json.extend_from_slice(View::new(document, *index).raw()),
+            Kind::Json(index, document) => {
+                json.extend_from_slice(View::new(document, *index).raw())
+            }
             Kind::Optional(Some(value)) => value.write_json(json),
         }
     }
@@ -84,7 +86,9 @@ impl Value {
             Kind::List(elements) => {
                 let mut size: usize = 2;
                 for element in elements.iter() {
-                    size = size.saturating_add(element.measure(cost)?).saturating_add(1);
+                    size = size
+                        .saturating_add(element.measure(cost)?)
+                        .saturating_add(1);
                 }
                 size
             }

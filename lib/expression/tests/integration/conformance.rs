@@ -21,15 +21,29 @@ impl Facts for Body {
 /// Returns the value as JSON.
 fn evaluate(text: &str) -> String {
     let body = r#"{"list": [1, 2, 3], "map": {"a": 1, "b": null}, "text": "abc", "number": 1.50}"#;
-    let Ok(program) = Program::compile(text, &Scope::new().value("body")) else { return FAILS.to_owned() };
-    let json = program.run_json(&Body(Value::from_json(body).expect("the body is JSON")), 100_000);
-    json.map_or_else(|_| FAILS.to_owned(), |json| String::from_utf8(json).expect("JSON is text"))
+    let Ok(program) = Program::compile(text, &Scope::new().value("body")) else {
+        return FAILS.to_owned();
+    };
+    let json = program.run_json(
+        &Body(Value::from_json(body).expect("the body is JSON")),
+        100_000,
+    );
+    json.map_or_else(
+        |_| FAILS.to_owned(),
+        |json| String::from_utf8(json).expect("JSON is text"),
+    )
 }
 
 #[track_caller]
 fn check(cases: &[(&str, &str)]) {
-    let found: Vec<(&str, String)> = cases.iter().map(|(text, _)| (*text, evaluate(text))).collect();
-    let wanted: Vec<(&str, String)> = cases.iter().map(|(text, json)| (*text, (*json).to_owned())).collect();
+    let found: Vec<(&str, String)> = cases
+        .iter()
+        .map(|(text, _)| (*text, evaluate(text)))
+        .collect();
+    let wanted: Vec<(&str, String)> = cases
+        .iter()
+        .map(|(text, json)| (*text, (*json).to_owned()))
+        .collect();
     assert_eq!(found, wanted);
 }
 
@@ -133,7 +147,10 @@ fn values_of_all_types_can_be_compared_for_equality() {
         ("[1, 2] == [2, 1]", "false"),
         ("{'a': 1, 'b': [2]} == {'b': [2.0], 'a': 1}", "true"),
         ("{'a': 1} == {'a': 1, 'b': null}", "false"),
-        ("body.number == 1.5 && body.map == {'b': null, 'a': 1}", "true"),
+        (
+            "body.number == 1.5 && body.map == {'b': null, 'a': 1}",
+            "true",
+        ),
         ("'e\\u0301' == 'é'", "false"),
     ]);
 }
@@ -179,7 +196,10 @@ fn lists_and_objects_are_read_by_position_and_name() {
 #[test]
 fn has_asks_for_a_member() {
     check(&[
-        ("has(body.map.a) && has(body.map.b) && !has(body.map.c)", "true"),
+        (
+            "has(body.map.a) && has(body.map.b) && !has(body.map.c)",
+            "true",
+        ),
         ("has({'a': 1}.a)", "true"),
         ("has({}.a)", "false"),
         ("has(1 + 1)", FAILS),
@@ -223,7 +243,10 @@ fn texts_are_counted_in_characters() {
         ("'a-b-c'.replace('-', '+', 1)", "\"a+b-c\""),
         ("'a-b-c'.split('-', 2)", "[\"a\",\"b-c\"]"),
         ("'abc'.split('')", "[\"a\",\"b\",\"c\"]"),
-        ("'abc'.contains('') && 'abc'.startsWith('') && 'abc'.endsWith('')", "true"),
+        (
+            "'abc'.contains('') && 'abc'.startsWith('') && 'abc'.endsWith('')",
+            "true",
+        ),
         ("'AbÉ'.lowerAscii()", "\"abÉ\""),
         ("'hubba'.matches('ubb') && !'hubba'.matches('^ubb')", "true"),
         ("'a' + 'b'", "\"ab\""),
@@ -234,7 +257,10 @@ fn texts_are_counted_in_characters() {
 #[test]
 fn conversions_refuse_values_that_do_not_fit() {
     check(&[
-        ("int(2.9) == 2 && int(-2.9) == -2 && int('-7') == -7", "true"),
+        (
+            "int(2.9) == 2 && int(-2.9) == -2 && int('-7') == -7",
+            "true",
+        ),
         ("int(1e20)", FAILS),
         ("int('7.5')", FAILS),
         ("int(18446744073709551615u)", FAILS),
@@ -246,8 +272,14 @@ fn conversions_refuse_values_that_do_not_fit() {
         ("string(b'\\xff')", FAILS),
         ("bool('true') && !bool('f') && bool('1')", "true"),
         ("bool('yes')", FAILS),
-        ("type(1) == int && type(1u) == uint && type(1.0) == double && type(null) == null_type", "true"),
-        ("type([]) == list && type({}) == map && type('') == string && type(b'') == bytes", "true"),
+        (
+            "type(1) == int && type(1u) == uint && type(1.0) == double && type(null) == null_type",
+            "true",
+        ),
+        (
+            "type([]) == list && type({}) == map && type('') == string && type(b'') == bytes",
+            "true",
+        ),
         ("type(type(1)) == type", "true"),
         ("dyn(1) == 1", "true"),
     ]);
@@ -262,7 +294,10 @@ fn optional_values_are_chained() {
         ("[1][?5].orValue(7)", "7"),
         ("optional.of(1) == optional.of(1.0)", "true"),
         ("optional.none() == optional.of(null)", "false"),
-        ("optional.ofNonZeroValue([]).hasValue() || optional.ofNonZeroValue(0).hasValue()", "false"),
+        (
+            "optional.ofNonZeroValue([]).hasValue() || optional.ofNonZeroValue(0).hasValue()",
+            "false",
+        ),
         ("optional.none().or(optional.of(2)).value()", "2"),
         ("optional.none().value()", FAILS),
         ("optional.of(2).optMap(n, n + 1).value()", "3"),
@@ -306,8 +341,17 @@ fn the_parts_of_a_token_budget_work_together() {
               .filter(n, type(n) == int && n > 0).sort().last().orValue(4096)",
             "3",
         ),
-        ("[?body.?none].filter(n, type(n) == int && n > 0).sort().last().orValue(4096)", "4096"),
-        ("type(body) == map && body.?method.orValue('') != 'tools/call'", "true"),
-        ("has(body.total) ? body.total : body.map.a + body.?cached.orValue(0)", "1"),
+        (
+            "[?body.?none].filter(n, type(n) == int && n > 0).sort().last().orValue(4096)",
+            "4096",
+        ),
+        (
+            "type(body) == map && body.?method.orValue('') != 'tools/call'",
+            "true",
+        ),
+        (
+            "has(body.total) ? body.total : body.map.a + body.?cached.orValue(0)",
+            "1",
+        ),
     ]);
 }

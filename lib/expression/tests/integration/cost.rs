@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 
-use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Facts, Failure, Name, Program, Reason, Scope, Value};
+use expression::{
+    COST_ON_HELPER, COST_ON_WORKER, Edit, Facts, Failure, Name, Program, Reason, Scope, Value,
+};
 
 struct Message(Value);
 
@@ -16,7 +18,11 @@ impl Facts for Message {
     }
 
     fn search_size(&self, name: &Name) -> usize {
-        if name.as_str() == "request.query" { SIZE } else { 0 }
+        if name.as_str() == "request.query" {
+            SIZE
+        } else {
+            0
+        }
     }
 }
 
@@ -92,14 +98,23 @@ fn reading_long_texts_and_numbers_again_and_again_is_stopped() {
 fn a_long_member_name_with_an_escape_does_not_slow_down_the_search_for_others() {
     let long = format!("{{\"\\u0061{}\":1,\"b\":2}}", "a".repeat(SIZE));
     assert!(!is_stopped("body.x.b", &body(&long, "1")));
-    assert!(is_stopped("body.x[body.y]", &body(&long, &format!("\"{}\"", "a".repeat(SIZE + 1)))));
+    assert!(is_stopped(
+        "body.x[body.y]",
+        &body(&long, &format!("\"{}\"", "a".repeat(SIZE + 1)))
+    ));
 }
 
 #[test]
 fn regular_expressions_with_many_possible_matches_cost_more() {
     let text = format!("\"{}\"", "ab".repeat(400));
-    assert!(is_stopped("body.x.matches('a[ab]{200}c')", &body(&text, "1")));
-    assert!(!is_stopped("body.x.matches('^[a-c]+c$')", &body("\"ababab\"", "1")));
+    assert!(is_stopped(
+        "body.x.matches('a[ab]{200}c')",
+        &body(&text, "1")
+    ));
+    assert!(!is_stopped(
+        "body.x.matches('^[a-c]+c$')",
+        &body("\"ababab\"", "1")
+    ));
 }
 
 #[test]
@@ -110,7 +125,9 @@ fn lookups_count_what_they_search() {
 #[test]
 fn objects_with_many_members_are_merged_and_picked_in_one_pass() {
     let object = |prefix: &str| {
-        let members: Vec<String> = (0..20_000).map(|index| format!("\"{prefix}{index}\":{index}")).collect();
+        let members: Vec<String> = (0..20_000)
+            .map(|index| format!("\"{prefix}{index}\":{index}"))
+            .collect();
         format!("{{{}}}", members.join(","))
     };
     let message = body(&object("a"), &object("b"));
@@ -118,20 +135,33 @@ fn objects_with_many_members_are_merged_and_picked_in_one_pass() {
         ("body.x.merge(body.y).size()", 40_000),
         ("body.y.merge(body.y).size()", 20_000),
         ("body.x.omit(body.y.map(name, name)).size()", 20_000),
-        ("body.x.transformMapEntry(name, value, {name: value}).size()", 20_000),
+        (
+            "body.x.transformMapEntry(name, value, {name: value}).size()",
+            20_000,
+        ),
         ("body.x.map(name, name).distinct().size()", 20_000),
     ] {
-        assert_eq!(compile(text).run(&message, COST_ON_HELPER).unwrap().as_int(), Some(size), "{text}");
+        assert_eq!(
+            compile(text)
+                .run(&message, COST_ON_HELPER)
+                .unwrap()
+                .as_int(),
+            Some(size),
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn a_failure_by_cost_is_not_hidden_by_other_failures() {
     let expensive = "lists.range(9000).all(i, lists.range(9).all(j, j < 9))";
-    for text in
-        [format!("body.none == 1 || !{expensive}"), format!("[1].exists(i, body.none == i || !{expensive})")]
-    {
-        let failure = compile(&text).run(&body("1", "1"), COST_ON_WORKER).unwrap_err();
+    for text in [
+        format!("body.none == 1 || !{expensive}"),
+        format!("[1].exists(i, body.none == i || !{expensive})"),
+    ] {
+        let failure = compile(&text)
+            .run(&body("1", "1"), COST_ON_WORKER)
+            .unwrap_err();
         assert_eq!(failure.reason(), Reason::Cost, "{text}");
     }
 }
@@ -154,12 +184,18 @@ impl Facts for DisconnectingClient {
 fn a_long_run_ends_soon_after_it_is_cancelled() {
     let program = compile("lists.range(9000).exists(i, lists.range(90).exists(j, i < j && j < i))");
     let client = DisconnectingClient(Cell::default());
-    assert_eq!(program.run(&client, COST_ON_HELPER).unwrap_err().reason(), Reason::Cancelled);
+    assert_eq!(
+        program.run(&client, COST_ON_HELPER).unwrap_err().reason(),
+        Reason::Cancelled
+    );
     assert_eq!(client.0.get(), 3);
     let mut edit = Edit::default();
     edit.set("a", program).unwrap();
-    let failure =
-        edit.apply(&Value::from_json("{}").unwrap(), &DisconnectingClient(Cell::default()), COST_ON_HELPER);
+    let failure = edit.apply(
+        &Value::from_json("{}").unwrap(),
+        &DisconnectingClient(Cell::default()),
+        COST_ON_HELPER,
+    );
     assert_eq!(failure.unwrap_err().reason(), Reason::Cancelled);
 }
 
@@ -172,7 +208,11 @@ impl Facts for Limited {
     }
 
     fn reserve(&self, bytes: usize) -> bool {
-        self.1.get().checked_sub(bytes).inspect(|left| self.1.set(*left)).is_some()
+        self.1
+            .get()
+            .checked_sub(bytes)
+            .inspect(|left| self.1.set(*left))
+            .is_some()
     }
 }
 
@@ -182,13 +222,24 @@ fn a_run_ends_when_it_gets_no_more_memory() {
     let limited = |bytes| Limited(body(&list, "1"), Cell::new(bytes));
     let program = compile("body.x.map(i, [i, i]).size() > 0 || true");
     assert!(program.run(&limited(32 << 20), COST_ON_HELPER).is_ok());
-    assert_eq!(program.run(&limited(100_000), COST_ON_HELPER).unwrap_err().reason(), Reason::Cost);
+    assert_eq!(
+        program
+            .run(&limited(100_000), COST_ON_HELPER)
+            .unwrap_err()
+            .reason(),
+        Reason::Cost
+    );
 
     let mut edit = Edit::default();
     edit.set("a", compile("1")).unwrap();
     // A new member gets the white space of the first one.
     let spaces = Value::from_json(format!("{{{}\"b\":1}}", " ".repeat(100_000))).unwrap();
-    assert_eq!(edit.apply(&spaces, &limited(100_000), COST_ON_HELPER).unwrap_err().reason(), Reason::Cost);
+    assert_eq!(
+        edit.apply(&spaces, &limited(100_000), COST_ON_HELPER)
+            .unwrap_err()
+            .reason(),
+        Reason::Cost
+    );
 }
 
 #[test]
@@ -197,7 +248,11 @@ fn the_memory_of_a_large_document_is_known_before_it_is_read() {
         let json = format!("[{}]", vec![element; 40_000].join(","));
         let expected = json.len() + Value::json_memory(json.as_bytes());
         assert!(expected <= 9 * json.len());
-        assert_eq!(Value::from_json(json).unwrap().memory(), expected, "{element}");
+        assert_eq!(
+            Value::from_json(json).unwrap().memory(),
+            expected,
+            "{element}"
+        );
     }
 }
 
@@ -205,10 +260,19 @@ fn the_memory_of_a_large_document_is_known_before_it_is_read() {
 fn names_count_as_memory_and_an_edit_of_usual_items_needs_little() {
     let limited = |x: &str, bytes| Limited(body(x, "1"), Cell::new(bytes));
     let program = compile(&format!("body.x.map(i, {{'{}': i}})", "n".repeat(1_000)));
-    assert!(program.run_json(&limited(&format!("{:?}", [0; 1_000]), 1 << 20), COST_ON_HELPER).is_err());
+    assert!(
+        program
+            .run_json(
+                &limited(&format!("{:?}", [0; 1_000]), 1 << 20),
+                COST_ON_HELPER
+            )
+            .is_err()
+    );
 
-    let items =
-        format!("[{}]", vec![r#"{"id":7,"name":"product number 7","price":7.5,"n":1}"#; 2_000].join(","));
+    let items = format!(
+        "[{}]",
+        vec![r#"{"id":7,"name":"product number 7","price":7.5,"n":1}"#; 2_000].join(",")
+    );
     let (facts, mut edit) = (limited(&items, 12 * items.len()), Edit::default());
     edit.set("x[].tax", compile("1")).unwrap();
     assert!(edit.apply(&facts.0.0, &facts, COST_ON_HELPER).is_ok());

@@ -38,15 +38,19 @@ fn json() -> impl Strategy<Value = String> {
         "{ }",
     ];
     const NAMES: &[&str] = &["a", "b", "\\u0061", "x-y", ""];
-    select(SCALARS).prop_map(str::to_owned).prop_recursive(4, 40, 5, move |inner| {
-        let members = vec((select(NAMES), inner.clone()), 0..5).prop_map(|members| {
-            let members: Vec<String> =
-                members.into_iter().map(|(name, value)| format!(" \"{name}\" :{value}")).collect();
-            format!("{{{}\n}}", members.join(" ,"))
-        });
-        let list = vec(inner, 0..5).prop_map(|elements| format!("[{}]", elements.join(", ")));
-        prop_oneof![members, list]
-    })
+    select(SCALARS)
+        .prop_map(str::to_owned)
+        .prop_recursive(4, 40, 5, move |inner| {
+            let members = vec((select(NAMES), inner.clone()), 0..5).prop_map(|members| {
+                let members: Vec<String> = members
+                    .into_iter()
+                    .map(|(name, value)| format!(" \"{name}\" :{value}"))
+                    .collect();
+                format!("{{{}\n}}", members.join(" ,"))
+            });
+            let list = vec(inner, 0..5).prop_map(|elements| format!("[{}]", elements.join(", ")));
+            prop_oneof![members, list]
+        })
 }
 
 /// Parts of random expressions.
@@ -113,7 +117,9 @@ const CALLS: &[&str] = &[
     "optMap(x, x)",
     "sortBy(x, x)",
 ];
-const OPERATORS: &[&str] = &["+", "-", "*", "/", "%", "==", "!=", "<", ">=", "in", "&&", "||"];
+const OPERATORS: &[&str] = &[
+    "+", "-", "*", "/", "%", "==", "!=", "<", ">=", "in", "&&", "||",
+];
 const FUNCTIONS: &[&str] = &[
     "int",
     "uint",
@@ -139,23 +145,30 @@ const LOOPS: &[&str] = &["all", "exists", "existsOne", "map", "filter", "sortBy"
 
 /// Returns expressions, most of which compile.
 fn expression() -> impl Strategy<Value = String> {
-    select(LEAVES).prop_map(str::to_owned).prop_recursive(5, 30, 3, move |inner| {
-        prop_oneof![
-            (inner.clone(), select(CALLS)).prop_map(|(value, call)| format!("({value}).{call}")),
-            (inner.clone(), select(OPERATORS), inner.clone())
-                .prop_map(|(left, operator, right)| format!("({left} {operator} {right})")),
-            (select(FUNCTIONS), inner.clone()).prop_map(|(name, value)| format!("{name}({value})")),
-            (inner.clone(), select(LOOPS), inner.clone())
-                .prop_map(|(over, name, result)| format!("({over}).{name}(x, {result})")),
-            (inner.clone(), inner.clone())
-                .prop_map(|(over, result)| format!("({over}).transformMap(x, y, [x, y, {result}])")),
-            (inner.clone(), inner.clone(), inner.clone()).prop_map(|(a, b, c)| format!("({a} ? {b} : {c})")),
-            (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("{{'k': {a}, ?'o': optional.of({b})}}")),
-            (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("[{a}, {b}]")),
-            (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("({a})[{b}]")),
-            (inner.clone(), inner).prop_map(|(a, b)| format!("({a}).merge({b})")),
-        ]
-    })
+    select(LEAVES)
+        .prop_map(str::to_owned)
+        .prop_recursive(5, 30, 3, move |inner| {
+            prop_oneof![
+                (inner.clone(), select(CALLS))
+                    .prop_map(|(value, call)| format!("({value}).{call}")),
+                (inner.clone(), select(OPERATORS), inner.clone())
+                    .prop_map(|(left, operator, right)| format!("({left} {operator} {right})")),
+                (select(FUNCTIONS), inner.clone())
+                    .prop_map(|(name, value)| format!("{name}({value})")),
+                (inner.clone(), select(LOOPS), inner.clone())
+                    .prop_map(|(over, name, result)| format!("({over}).{name}(x, {result})")),
+                (inner.clone(), inner.clone()).prop_map(|(over, result)| format!(
+                    "({over}).transformMap(x, y, [x, y, {result}])"
+                )),
+                (inner.clone(), inner.clone(), inner.clone())
+                    .prop_map(|(a, b, c)| format!("({a} ? {b} : {c})")),
+                (inner.clone(), inner.clone())
+                    .prop_map(|(a, b)| format!("{{'k': {a}, ?'o': optional.of({b})}}")),
+                (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("[{a}, {b}]")),
+                (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("({a})[{b}]")),
+                (inner.clone(), inner).prop_map(|(a, b)| format!("({a}).merge({b})")),
+            ]
+        })
 }
 
 proptest! {

@@ -18,48 +18,76 @@ impl Facts for Example {
 
 /// Returns the code in a cell of a table, or `None` if it contains other text.
 fn code(cell: &str) -> Option<&str> {
-    cell.trim().strip_prefix('`')?.strip_suffix('`').filter(|code| !code.contains('`'))
+    cell.trim()
+        .strip_prefix('`')?
+        .strip_suffix('`')
+        .filter(|code| !code.contains('`'))
 }
 
 /// Returns the cells of the rows of all tables that begin with this head.
 fn rows(head: &str) -> Vec<Vec<&'static str>> {
     let tables = PAGE.split(head).skip(1);
     tables
-        .flat_map(|table| table.lines().skip(2).take_while(|line| line.starts_with('|')))
+        .flat_map(|table| {
+            table
+                .lines()
+                .skip(2)
+                .take_while(|line| line.starts_with('|'))
+        })
         .map(|line| line.trim_matches('|').split(" | ").collect())
         .collect()
 }
 
 #[test]
 fn every_example_of_a_function_gives_the_result_on_the_page() {
-    let body = PAGE.split("```json\n").nth(1).and_then(|rest| rest.split("\n```").next()).unwrap();
+    let body = PAGE
+        .split("```json\n")
+        .nth(1)
+        .and_then(|rest| rest.split("\n```").next())
+        .unwrap();
     let facts = Example(Value::from_json(body).unwrap());
-    let scope = Scope::new().value("body").secrets(|_| Some(b"hush".to_vec()));
+    let scope = Scope::new()
+        .value("body")
+        .secrets(|_| Some(b"hush".to_vec()));
     let rows = rows("| function | example | result |");
     assert!(rows.len() > 70, "only {} examples were found", rows.len());
     for row in rows {
-        let [_, example, result] = &*row else { panic!("{row:?} has not three cells") };
+        let [_, example, result] = &*row else {
+            panic!("{row:?} has not three cells")
+        };
         let (example, result) = (code(example).unwrap(), code(result).unwrap());
-        let program =
-            Program::compile(example, &scope).unwrap_or_else(|problems| panic!("{example}: {problems:?}"));
-        let json =
-            program.run_json(&facts, COST_ON_WORKER).unwrap_or_else(|failure| panic!("{example}: {failure}"));
+        let program = Program::compile(example, &scope)
+            .unwrap_or_else(|problems| panic!("{example}: {problems:?}"));
+        let json = program
+            .run_json(&facts, COST_ON_WORKER)
+            .unwrap_or_else(|failure| panic!("{example}: {failure}"));
         assert_eq!(String::from_utf8(json).unwrap(), result, "{example}");
     }
 }
 
 #[test]
 fn every_function_has_an_example() {
-    let names: Vec<&str> = rows("| function | example | result |").iter().map(|row| row[0]).collect();
+    let names: Vec<&str> = rows("| function | example | result |")
+        .iter()
+        .map(|row| row[0])
+        .collect();
     for function in expression::function_names() {
         let quoted = format!("`{function}`");
-        assert!(names.iter().any(|name| name.contains(&quoted)), "`{function}` has no example");
+        assert!(
+            names.iter().any(|name| name.contains(&quoted)),
+            "`{function}` has no example"
+        );
     }
 }
 
 #[test]
 fn the_frequent_expressions_compile() {
-    let scope = Scope::new().request().response().value("body").value("now").value("caller.groups");
+    let scope = Scope::new()
+        .request()
+        .response()
+        .value("body")
+        .value("now")
+        .value("caller.groups");
     let rows = rows("| to | write |");
     assert!(rows.len() > 10);
     for row in rows {

@@ -17,7 +17,9 @@ pub fn declared_encoding(xml: &[u8]) -> Result<Option<&'static Encoding>, super:
     let Some(declaration) = xml[..xml.len().min(DECLARATION_MAX)].strip_prefix(b"<?xml") else {
         return Ok(None);
     };
-    let Some(label) = pseudo_attribute(declaration, b"encoding") else { return Ok(None) };
+    let Some(label) = pseudo_attribute(declaration, b"encoding") else {
+        return Ok(None);
+    };
     match Encoding::for_label(label) {
         // A declaration that reads as ASCII can't be UTF-16. Many .NET programs mislabel UTF-8 so.
         Some(encoding) if encoding == UTF_16LE || encoding == UTF_16BE => Ok(Some(UTF_8)),
@@ -30,7 +32,10 @@ pub fn declared_encoding(xml: &[u8]) -> Result<Option<&'static Encoding>, super:
 fn pseudo_attribute<'d>(declaration: &'d [u8], name: &[u8]) -> Option<&'d [u8]> {
     let end = memchr::memmem::find(declaration, b"?>")?;
     let at = memchr::memmem::find(&declaration[..end], name)? + name.len();
-    let value = declaration[at..end].trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start();
+    let value = declaration[at..end]
+        .trim_ascii_start()
+        .strip_prefix(b"=")?
+        .trim_ascii_start();
     let (quote, value) = value.split_first()?;
     let end = value.iter().position(|byte| byte == quote)?;
     matches!(quote, b'"' | b'\'').then(|| &value[..end])
@@ -43,8 +48,14 @@ mod tests {
     #[test]
     fn the_declaration_names_the_encoding() {
         for (xml, name) in [
-            ("<?xml version='1.0' encoding='ISO-8859-1'?><a/>", Some("windows-1252")),
-            ("<?xml version=\"1.0\" encoding = \"Shift_JIS\" ?><a/>", Some("Shift_JIS")),
+            (
+                "<?xml version='1.0' encoding='ISO-8859-1'?><a/>",
+                Some("windows-1252"),
+            ),
+            (
+                "<?xml version=\"1.0\" encoding = \"Shift_JIS\" ?><a/>",
+                Some("Shift_JIS"),
+            ),
             ("<?xml version='1.0' encoding='utf-16'?><a/>", Some("UTF-8")),
             ("<?xml version='1.0'?><a encoding='latin1'/>", None),
             ("<a>encoding='latin1'</a>", None),

@@ -15,14 +15,19 @@ pub struct InvalidXml {
 
 impl InvalidXml {
     pub(super) fn new(message: &'static str) -> Self {
-        Self { message, position: None }
+        Self {
+            message,
+            position: None,
+        }
     }
 }
 
 impl fmt::Display for InvalidXml {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.message)?;
-        self.position.map_or(Ok(()), |(line, column)| write!(f, " at line {line}, column {column}"))
+        self.position.map_or(Ok(()), |(line, column)| {
+            write!(f, " at line {line}, column {column}")
+        })
     }
 }
 
@@ -31,19 +36,28 @@ impl std::error::Error for InvalidXml {}
 impl From<Error> for InvalidXml {
     fn from(error: Error) -> Self {
         let message = match error {
-            Error::DtdDetected => return Self::new("it has a DTD (<!DOCTYPE …>), which is not allowed"),
+            Error::DtdDetected => {
+                return Self::new("it has a DTD (<!DOCTYPE …>), which is not allowed");
+            }
             Error::NodesLimitReached => return Self::new("it has too many elements"),
             Error::NoRootNode => return Self::new("it has no element"),
-            Error::UnclosedRootNode | Error::UnexpectedEndOfStream => return Self::new("it is incomplete"),
+            Error::UnclosedRootNode | Error::UnexpectedEndOfStream => {
+                return Self::new("it is incomplete");
+            }
             Error::UnexpectedCloseTag(..) => "the end tag doesn't match the start tag",
             Error::UnknownNamespace(..) => "a prefix is not declared",
-            Error::DuplicatedAttribute(..) | Error::DuplicatedNamespace(..) => "an attribute occurs twice",
+            Error::DuplicatedAttribute(..) | Error::DuplicatedNamespace(..) => {
+                "an attribute occurs twice"
+            }
             Error::UnknownEntityReference(..) => "an entity is unknown",
             Error::MalformedEntityReference(_) => "`&` begins no entity",
             Error::NonXmlChar(..) => "a character is not allowed",
             _ => "the syntax is wrong",
         };
         let TextPos { row, col } = error.pos();
-        Self { message, position: Some((row, col)) }
+        Self {
+            message,
+            position: Some((row, col)),
+        }
     }
 }

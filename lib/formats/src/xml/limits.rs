@@ -33,7 +33,11 @@ struct OpenElement<'x> {
 
 impl<'x> OpenElement<'x> {
     fn add_child(&mut self, name: &'x [u8]) {
-        self.bytes += if self.child == name { VALUE_BYTES } else { NAME_BYTES };
+        self.bytes += if self.child == name {
+            VALUE_BYTES
+        } else {
+            NAME_BYTES
+        };
         self.child = name;
     }
 
@@ -76,7 +80,8 @@ pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
                     return Err(InvalidXml::new("it has too many namespaces"));
                 }
                 attributes += tag.attributes + tag.namespaces;
-                let mut words = markup[..tag.length].split(|byte| matches!(byte, 0..=b' ' | b'/' | b'>'));
+                let mut words =
+                    markup[..tag.length].split(|byte| matches!(byte, 0..=b' ' | b'/' | b'>'));
                 current.add_child(words.next().unwrap_or_default());
                 let child = OpenElement {
                     namespaces: declared,
@@ -125,7 +130,12 @@ struct Tag {
 
 impl Tag {
     fn scan(markup: &[u8]) -> Self {
-        let mut tag = Self { attributes: 0, namespaces: 0, is_empty: false, length: markup.len() };
+        let mut tag = Self {
+            attributes: 0,
+            namespaces: 0,
+            is_empty: false,
+            length: markup.len(),
+        };
         // The part of the tag before the next quote.
         let mut start = 0;
         let mut at = 1;
@@ -141,8 +151,11 @@ impl Tag {
                     // The first attribute follows the name of the element.
                     let mut words = markup[start..at].split(u8::is_ascii_whitespace);
                     let name = words.find(|word| !word.is_empty() && !word.starts_with(b"<"));
-                    tag.namespaces += usize::from(name.is_some_and(|name| name.starts_with(b"xmlns")));
-                    let Some(length) = memchr(*byte, &markup[at + 1..]) else { return tag };
+                    tag.namespaces +=
+                        usize::from(name.is_some_and(|name| name.starts_with(b"xmlns")));
+                    let Some(length) = memchr(*byte, &markup[at + 1..]) else {
+                        return tag;
+                    };
                     at += length + 1;
                     start = at + 1;
                 }
@@ -161,21 +174,30 @@ mod tests {
     #[test]
     fn the_parts_of_a_tag_are_counted() {
         let scan = |tag: &str| {
-            let Tag { attributes, namespaces, is_empty, length } = Tag::scan(tag.as_bytes());
+            let Tag {
+                attributes,
+                namespaces,
+                is_empty,
+                length,
+            } = Tag::scan(tag.as_bytes());
             assert_eq!(length, tag.len() - 1);
             (attributes, namespaces, is_empty)
         };
         assert_eq!(scan("<a>x"), (0, 0, false));
         assert_eq!(scan("<a/>x"), (0, 0, true));
-        assert_eq!(scan("<a b = '/>' xmlns=\"'\"\n xmlns:c = 'd' >x"), (3, 2, false));
+        assert_eq!(
+            scan("<a b = '/>' xmlns=\"'\"\n xmlns:c = 'd' >x"),
+            (3, 2, false)
+        );
         assert_eq!(scan("<xmlns xmlns='a'/>x"), (1, 1, true));
         assert_eq!(scan("<a\n\txmlns:b='>'>x"), (1, 1, false));
     }
 
     #[test]
     fn the_memory_grows_with_nodes_and_with_different_names() {
-        let bytes =
-            |content: &str| check(format!("<r>{}</r>", content.repeat(1_000)).as_bytes()).unwrap() / 1_000;
+        let bytes = |content: &str| {
+            check(format!("<r>{}</r>", content.repeat(1_000)).as_bytes()).unwrap() / 1_000
+        };
         assert_eq!(bytes("<a/>"), NODE_BYTES + VALUE_BYTES);
         assert_eq!(bytes("<a/>x"), 3 * NODE_BYTES + VALUE_BYTES);
         assert_eq!(bytes("<a/><b/>"), 2 * (NODE_BYTES + NAME_BYTES));
@@ -187,8 +209,17 @@ mod tests {
     fn markup_in_texts_is_skipped() {
         let check = |xml: &str| check(xml.as_bytes()).map(drop);
         let nested = "<a>".repeat(200);
-        for (start, end) in [("<!--", "-->"), ("<![CDATA[", "]]>"), ("<?p ", "?>"), ("<a b='", "'/>")] {
-            assert_eq!(check(&format!("<r>{start}{nested}{end}</r>")), Ok(()), "{start}");
+        for (start, end) in [
+            ("<!--", "-->"),
+            ("<![CDATA[", "]]>"),
+            ("<?p ", "?>"),
+            ("<a b='", "'/>"),
+        ] {
+            assert_eq!(
+                check(&format!("<r>{start}{nested}{end}</r>")),
+                Ok(()),
+                "{start}"
+            );
         }
         assert!(check(&format!("<!---->{nested}")).is_err());
         assert_eq!(check(&"<a></a>".repeat(200)), Ok(()));

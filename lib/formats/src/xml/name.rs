@@ -39,7 +39,9 @@ fn escape(text: &str) -> Option<(char, usize)> {
 /// Decodes an XML name to a JSON member name.
 pub(super) fn decode(name: &str) -> Cow<'_, str> {
     // Most names have no underscore.
-    let Some(first) = memchr(b'_', name.as_bytes()) else { return Cow::Borrowed(name) };
+    let Some(first) = memchr(b'_', name.as_bytes()) else {
+        return Cow::Borrowed(name);
+    };
     let mut decoded = String::with_capacity(name.len());
     decoded.push_str(&name[..first]);
     let mut rest = &name[first..];
@@ -58,7 +60,11 @@ fn encode(name: &str, xml: &mut Vec<u8>) {
         return;
     }
     for (at, character) in name.char_indices() {
-        let is_allowed = if at == 0 { is_start(character) } else { is_inner(character) };
+        let is_allowed = if at == 0 {
+            is_start(character)
+        } else {
+            is_inner(character)
+        };
         if is_allowed && (character != '_' || escape(&name[at..]).is_none()) {
             xml.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         } else if u32::from(character) > 0xffff {
@@ -74,7 +80,11 @@ impl Xml {
     pub(super) fn member_name<'n>(&self, namespace: Option<&str>, local: &'n str) -> Cow<'n, str> {
         let prefix = namespace.map_or("", |namespace| self.prefix(namespace));
         let local = decode(local);
-        if prefix.is_empty() { local } else { Cow::Owned(format!("{prefix}:{local}")) }
+        if prefix.is_empty() {
+            local
+        } else {
+            Cow::Owned(format!("{prefix}:{local}"))
+        }
     }
 
     /// Appends the XML name for a member. Only configured prefixes count as namespace prefixes.

@@ -28,7 +28,11 @@ enum Part<'x> {
 pub(super) fn parse(xml: &[u8]) -> Result<Document<'_>, InvalidXml> {
     let text = std::str::from_utf8(xml).map_err(|_| InvalidXml::new("it is not UTF-8"))?;
     limits::check(xml)?;
-    let options = ParsingOptions { nodes_limit: NODES_MAX, allow_dtd: false, ..ParsingOptions::default() };
+    let options = ParsingOptions {
+        nodes_limit: NODES_MAX,
+        allow_dtd: false,
+        ..ParsingOptions::default()
+    };
     Ok(Document::parse_with_options(text, options)?)
 }
 
@@ -64,7 +68,11 @@ impl Xml {
     /// Returns the content of an element as JSON.
     pub(super) fn convert(&self, element: Node<'_, '_>) -> Result<Vec<u8>, InvalidXml> {
         let mut json = Vec::with_capacity(512);
-        Converter { xml: self, levels: 0 }.write_element(element, &self.shape, &mut json)?;
+        Converter {
+            xml: self,
+            levels: 0,
+        }
+        .write_element(element, &self.shape, &mut json)?;
         Ok(json)
     }
 }
@@ -125,23 +133,37 @@ impl Converter<'_> {
         let has_elements = element.first_element_child().is_some();
         let mut text = text(element, has_elements);
         // `xsi` attributes, such as types and schema locations, are not content.
-        let is_kept = |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
-        let mut attributes =
-            element.attributes().filter(|attribute| is_kept(attribute.namespace())).peekable();
+        let is_kept =
+            |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
+        let mut attributes = element
+            .attributes()
+            .filter(|attribute| is_kept(attribute.namespace()))
+            .peekable();
         if !has_elements && attributes.peek().is_none() {
             return Content::Text(text);
         }
         let mut members = Members::new();
         for attribute in attributes {
-            let name = self.xml.member_name(attribute.namespace(), attribute.name());
-            members.add(Cow::Owned(["@", &name].concat()), Part::Attribute(attribute.value()));
+            let name = self
+                .xml
+                .member_name(attribute.namespace(), attribute.name());
+            members.add(
+                Cow::Owned(["@", &name].concat()),
+                Part::Attribute(attribute.value()),
+            );
         }
         for child in element.children() {
             if child.is_element() {
                 let name = child.tag_name();
-                members.add(self.xml.member_name(name.namespace(), name.name()), Part::Element(child));
+                members.add(
+                    self.xml.member_name(name.namespace(), name.name()),
+                    Part::Element(child),
+                );
             } else if !text.is_empty() && is_text(child, has_elements) {
-                members.add(Cow::Borrowed("#text"), Part::Text(std::mem::take(&mut text)));
+                members.add(
+                    Cow::Borrowed("#text"),
+                    Part::Text(std::mem::take(&mut text)),
+                );
             }
         }
         Content::Members(members)
@@ -150,7 +172,9 @@ impl Converter<'_> {
 
 /// Returns the text of an element without its children.
 fn text<'x>(element: Node<'x, 'x>, has_elements: bool) -> Cow<'x, str> {
-    let texts = element.children().filter(|child| is_text(*child, has_elements));
+    let texts = element
+        .children()
+        .filter(|child| is_text(*child, has_elements));
     let mut texts = texts.filter_map(|child| child.text());
     let first = texts.next().unwrap_or_default();
     match texts.next() {

@@ -46,7 +46,9 @@ impl SoapVersion {
     }
 
     fn from_namespace(namespace: Option<&str>) -> Option<Self> {
-        [Self::V1_1, Self::V1_2].into_iter().find(|version| Some(version.namespace()) == namespace)
+        [Self::V1_1, Self::V1_2]
+            .into_iter()
+            .find(|version| Some(version.namespace()) == namespace)
     }
 
     /// Returns the `Content-Type` of a request. Version 1.2 has the action in it; version 1.1 needs a
@@ -78,7 +80,10 @@ impl Xml {
         }
         let mut writer = Writer::new(self, bytes_max);
         writer.start(|bytes| bytes.extend_from_slice(format!("{prefix}:Envelope").as_bytes()));
-        writer.push(&format!(" xmlns:{prefix}=\"{}\"><{prefix}:Body>", version.namespace()));
+        writer.push(&format!(
+            " xmlns:{prefix}=\"{}\"><{prefix}:Body>",
+            version.namespace()
+        ));
         writer.write_content(body)?;
         writer.push(&format!("</{prefix}:Body></{prefix}:Envelope>"));
         writer.finish()
@@ -117,12 +122,16 @@ impl Xml {
             ),
         };
         let text = |node: Option<Node<'_, '_>>| {
-            node.and_then(|node| node.text()).unwrap_or_default().trim().to_owned()
+            node.and_then(|node| node.text())
+                .unwrap_or_default()
+                .trim()
+                .to_owned()
         };
         let full_code = text(code);
         let (prefix, local) = full_code.split_once(':').unwrap_or(("", &full_code));
-        let namespace =
-            code.and_then(|code| code.lookup_namespace_uri(Some(prefix).filter(|prefix| !prefix.is_empty())));
+        let namespace = code.and_then(|code| {
+            code.lookup_namespace_uri(Some(prefix).filter(|prefix| !prefix.is_empty()))
+        });
         // Many services forget the prefix of a standard code.
         let is_standard = prefix.is_empty() || namespace == Some(version.namespace());
         // In version 1.1, a code can have several parts: `Client.Authentication`.
@@ -138,5 +147,7 @@ impl Xml {
 
 /// Returns the first child element of SOAP with this name.
 fn child<'x>(element: Node<'x, 'x>, version: SoapVersion, name: &str) -> Option<Node<'x, 'x>> {
-    element.children().find(|child| child.has_tag_name((version.namespace(), name)))
+    element
+        .children()
+        .find(|child| child.has_tag_name((version.namespace(), name)))
 }

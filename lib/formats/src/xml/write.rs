@@ -27,7 +27,12 @@ impl Xml {
     /// # Errors
     ///
     /// As for [`write`](Self::write).
-    pub fn write_named(&self, root: &str, value: &Value, bytes_max: usize) -> Result<Vec<u8>, TooLarge> {
+    pub fn write_named(
+        &self,
+        root: &str,
+        value: &Value,
+        bytes_max: usize,
+    ) -> Result<Vec<u8>, TooLarge> {
         let mut writer = Writer::new(self, bytes_max);
         writer.write_element(root, value)?;
         writer.finish()
@@ -48,7 +53,13 @@ impl<'w> Writer<'w> {
     pub(super) fn new(xml: &'w Xml, bytes_max: usize) -> Self {
         let mut bytes = Vec::with_capacity(512);
         bytes.extend_from_slice(DECLARATION);
-        Self { xml, bytes, bytes_max, root_end: None, has_null: false }
+        Self {
+            xml,
+            bytes,
+            bytes_max,
+            root_end: None,
+            has_null: false,
+        }
     }
 
     /// Begins a start tag. `write_name` appends the name of the element.
@@ -89,7 +100,9 @@ impl<'w> Writer<'w> {
     }
 
     fn write_attributes(&mut self, value: &Value) -> Result<(), TooLarge> {
-        let Some(members) = value.iter_members() else { return Ok(()) };
+        let Some(members) = value.iter_members() else {
+            return Ok(());
+        };
         let (mut attributes, mut left) = (Members::new(), ATTRIBUTES_MAX);
         for (name, value) in members {
             let name = name.to_text().unwrap_or_default();
@@ -148,7 +161,11 @@ impl<'w> Writer<'w> {
     pub(super) fn finish(mut self) -> Result<Vec<u8>, TooLarge> {
         let mut declarations = Vec::new();
         let mut declare = |prefix: &str, namespace: &str| {
-            declarations.extend_from_slice(if prefix.is_empty() { b" xmlns" } else { b" xmlns:" });
+            declarations.extend_from_slice(if prefix.is_empty() {
+                b" xmlns"
+            } else {
+                b" xmlns:"
+            });
             declarations.extend_from_slice(prefix.as_bytes());
             declarations.extend_from_slice(b"=\"");
             escape(namespace, true, &mut declarations);
@@ -162,15 +179,22 @@ impl<'w> Writer<'w> {
         }
         let at = self.root_end.unwrap_or(self.bytes.len());
         self.bytes.splice(at..at, declarations);
-        if self.bytes.len() > self.bytes_max { Err(TooLarge) } else { Ok(self.bytes) }
+        if self.bytes.len() > self.bytes_max {
+            Err(TooLarge)
+        } else {
+            Ok(self.bytes)
+        }
     }
 }
 
 /// Returns the name of the attribute that a member becomes, or `None` if it becomes an element.
 /// Attributes can't have lists, objects or null.
 fn attribute_name<'n>(name: &'n str, value: &Value) -> Option<&'n str> {
-    let name = name.strip_prefix('@').filter(|name| !name.is_empty() && *name != "xmlns")?;
-    let is_scalar = !value.is_null() && value.iter_elements().is_none() && value.iter_members().is_none();
+    let name = name
+        .strip_prefix('@')
+        .filter(|name| !name.is_empty() && *name != "xmlns")?;
+    let is_scalar =
+        !value.is_null() && value.iter_elements().is_none() && value.iter_members().is_none();
     is_scalar.then_some(name)
 }
 

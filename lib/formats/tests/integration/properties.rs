@@ -18,15 +18,38 @@ fn quoted(text: &str) -> String {
 /// Returns documents that XML can express: objects have members, lists have at least two elements, and
 /// there are only texts and null.
 fn json() -> impl Strategy<Value = String> {
-    let names = ["a", "b-1", "first name", "1st", "a:b", "é", "😀", "_x0020_", "_x", "@id", "@x y", "item"];
-    let scalar = prop_oneof![text().prop_map(|text| quoted(&text)), Just("null".to_owned())];
+    let names = [
+        "a",
+        "b-1",
+        "first name",
+        "1st",
+        "a:b",
+        "é",
+        "😀",
+        "_x0020_",
+        "_x",
+        "@id",
+        "@x y",
+        "item",
+    ];
+    let scalar = prop_oneof![
+        text().prop_map(|text| quoted(&text)),
+        Just("null".to_owned())
+    ];
     scalar.prop_recursive(4, 40, 5, move |inner| {
-        let list = vec(inner.clone().prop_filter("no list", |json| !json.starts_with('[')), 2..4)
-            .prop_map(|elements| format!("[{}]", elements.join(",")));
+        let list = vec(
+            inner
+                .clone()
+                .prop_filter("no list", |json| !json.starts_with('[')),
+            2..4,
+        )
+        .prop_map(|elements| format!("[{}]", elements.join(",")));
         let value = prop_oneof![3 => inner, 1 => list];
         vec(value, 1..5).prop_flat_map(move |values| {
             let count = values.len();
-            let names = Just(names.to_vec()).prop_shuffle().prop_map(move |names| names[..count].to_vec());
+            let names = Just(names.to_vec())
+                .prop_shuffle()
+                .prop_map(move |names| names[..count].to_vec());
             names.prop_map(move |names| {
                 // Attributes are read before elements.
                 let (attributes, others): (Vec<_>, Vec<_>) = names
@@ -34,8 +57,9 @@ fn json() -> impl Strategy<Value = String> {
                     .zip(&values)
                     .partition(|(name, value)| name.starts_with('@') && value.starts_with('"'));
                 let members = attributes.into_iter().chain(others);
-                let members: Vec<String> =
-                    members.map(|(name, value)| format!("{}:{value}", quoted(name))).collect();
+                let members: Vec<String> = members
+                    .map(|(name, value)| format!("{}:{value}", quoted(name)))
+                    .collect();
                 format!("{{{}}}", members.join(","))
             })
         })

@@ -30,18 +30,32 @@ fn a_request_gets_an_envelope() {
         );
         assert_eq!(String::from_utf8(envelope.clone()).unwrap(), expected);
         let read = xml().read_envelope(&envelope).unwrap();
-        assert_eq!(read, Envelope::Body(br#"{"n:ToWords":{"n:number":"7"}}"#.to_vec()));
+        assert_eq!(
+            read,
+            Envelope::Body(br#"{"n:ToWords":{"n:number":"7"}}"#.to_vec())
+        );
     }
     assert!(xml().write_envelope(SoapVersion::V1_1, &body, 100).is_err());
-    assert_eq!(SoapVersion::V1_1.content_type("urn:a"), "text/xml; charset=utf-8");
-    assert!(SoapVersion::V1_2.content_type("urn:a").ends_with("; action=\"urn:a\""));
+    assert_eq!(
+        SoapVersion::V1_1.content_type("urn:a"),
+        "text/xml; charset=utf-8"
+    );
+    assert!(
+        SoapVersion::V1_2
+            .content_type("urn:a")
+            .ends_with("; action=\"urn:a\"")
+    );
 }
 
 #[test]
 fn another_prefix_is_used_if_the_config_has_soap() {
     let mut xml = xml();
     xml.namespace("soap", "urn:other").unwrap();
-    let envelope = xml.write_envelope(SoapVersion::V1_1, &Value::from_json("{\"soap:a\":1}").unwrap(), 1_000);
+    let envelope = xml.write_envelope(
+        SoapVersion::V1_1,
+        &Value::from_json("{\"soap:a\":1}").unwrap(),
+        1_000,
+    );
     let read = xml.read_envelope(&envelope.unwrap()).unwrap();
     assert_eq!(read, Envelope::Body(br#"{"soap:a":"1"}"#.to_vec()));
 }
@@ -64,9 +78,13 @@ fn faults_say_who_is_to_blame() {
             detail: Some(br#"{"n:id":"7"}"#.to_vec()),
         }
     );
-    for (code, blames_client) in
-        [("Client", true), ("e:Server", false), ("x:Client", false), ("e:MustUnderstand", false), ("", false)]
-    {
+    for (code, blames_client) in [
+        ("Client", true),
+        ("e:Server", false),
+        ("x:Client", false),
+        ("e:MustUnderstand", false),
+        ("", false),
+    ] {
         assert_eq!(v1_1(code).blames_client, blames_client, "{code}");
     }
     let v1_2 = |code: &str| {
@@ -77,13 +95,24 @@ fn faults_say_who_is_to_blame() {
         ))
     };
     let sender = v1_2("e:Sender");
-    assert_eq!((sender.blames_client, &*sender.reason, sender.detail), (true, "Wrong", None));
+    assert_eq!(
+        (sender.blames_client, &*sender.reason, sender.detail),
+        (true, "Wrong", None)
+    );
     assert!(!v1_2("e:Receiver").blames_client);
 }
 
 #[test]
 fn other_documents_are_no_envelopes() {
-    for document in ["<a/>", "<Envelope/>", &format!("<Envelope xmlns='{V1_1}'/>"), "<"] {
-        assert!(xml().read_envelope(document.as_bytes()).is_err(), "{document}");
+    for document in [
+        "<a/>",
+        "<Envelope/>",
+        &format!("<Envelope xmlns='{V1_1}'/>"),
+        "<",
+    ] {
+        assert!(
+            xml().read_envelope(document.as_bytes()).is_err(),
+            "{document}"
+        );
     }
 }

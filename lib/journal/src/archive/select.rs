@@ -26,7 +26,11 @@ struct OpenSegment {
 }
 
 impl SeriesStore {
-    pub(super) fn select(&self, files: &dyn Files, times_s: Range<u64>) -> Result<Selection, Error> {
+    pub(super) fn select(
+        &self,
+        files: &dyn Files,
+        times_s: Range<u64>,
+    ) -> Result<Selection, Error> {
         let late_s = self.series.late_s;
         let mut segments = Vec::new();
         for (at, segment) in self.segments.iter().enumerate() {
@@ -35,8 +39,15 @@ impl SeriesStore {
             let is_older = self.end_s(at).is_some_and(|end_s| end_s < times_s.start);
             if !is_newer && !is_older {
                 let path = segment::path(&self.folder, segment.number);
-                let file = files.open(&path).map_err(|error| Error::io(&path, &error))?;
-                segments.push(OpenSegment { number: segment.number, path, file, is_newest: next.is_none() });
+                let file = files
+                    .open(&path)
+                    .map_err(|error| Error::io(&path, &error))?;
+                segments.push(OpenSegment {
+                    number: segment.number,
+                    path,
+                    file,
+                    is_newest: next.is_none(),
+                });
             }
         }
         Ok(Selection { segments, times_s })
@@ -47,11 +58,23 @@ impl Selection {
     /// Calls `each` with the time and content of each record, in storage order. Returns an error
     /// for each file that can't be read to its end; the rest of such a file is skipped.
     pub fn read(&self, mut each: impl FnMut(u64, &[u8])) -> Vec<Error> {
-        self.segments.iter().filter_map(|segment| self.read_segment(segment, &mut each)).collect()
+        self.segments
+            .iter()
+            .filter_map(|segment| self.read_segment(segment, &mut each))
+            .collect()
     }
 
-    fn read_segment(&self, segment: &OpenSegment, each: &mut impl FnMut(u64, &[u8])) -> Option<Error> {
-        let OpenSegment { number, path, file, is_newest } = segment;
+    fn read_segment(
+        &self,
+        segment: &OpenSegment,
+        each: &mut impl FnMut(u64, &[u8]),
+    ) -> Option<Error> {
+        let OpenSegment {
+            number,
+            path,
+            file,
+            is_newest,
+        } = segment;
         let mut bytes = Vec::new();
         if let Err(error) = Sequential::new(file.clone()).read_to_end(&mut bytes) {
             return Some(Error::io(path, &error));
@@ -62,7 +85,9 @@ impl Selection {
                 Ok(found) => found,
                 // The last record is being written, or its write was interrupted.
                 Err(Stop::Torn(_)) if *is_newest => return None,
-                Err(Stop::Torn(reason)) => return Some(Error::damaged(path, format!("byte {at}"), reason)),
+                Err(Stop::Torn(reason)) => {
+                    return Some(Error::damaged(path, format!("byte {at}"), reason));
+                }
                 Err(Stop::End) => return None,
             };
             at += position.bytes as u64;

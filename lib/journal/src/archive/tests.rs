@@ -5,8 +5,16 @@ use proptest::prelude::*;
 use super::*;
 use crate::files::SystemFiles;
 
-const MINUTES: Series = Series { name: "minutes", keep_s: 10_000, late_s: 0 };
-const DAYS: Series = Series { name: "days", keep_s: u64::MAX, late_s: 100 };
+const MINUTES: Series = Series {
+    name: "minutes",
+    keep_s: 10_000,
+    late_s: 0,
+};
+const DAYS: Series = Series {
+    name: "days",
+    keep_s: u64::MAX,
+    late_s: 100,
+};
 const BYTES_MAX: u64 = 32 << 10;
 
 fn open(dir: &Path) -> Archive {
@@ -21,16 +29,22 @@ fn record(time_s: u64) -> Vec<u8> {
 /// The times of the records in a series. Checks their content.
 fn times(archive: &Archive, series: usize, range: Range<u64>) -> Vec<u64> {
     let mut times = Vec::new();
-    let errors = archive.select(series, range).unwrap().read(|time_s, content| {
-        assert_eq!(content, record(time_s));
-        times.push(time_s);
-    });
+    let errors = archive
+        .select(series, range)
+        .unwrap()
+        .read(|time_s, content| {
+            assert_eq!(content, record(time_s));
+            times.push(time_s);
+        });
     assert_eq!(errors, []);
     times
 }
 
 fn segments(folder: &Path) -> Vec<PathBuf> {
-    let mut segments: Vec<PathBuf> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    let mut segments: Vec<PathBuf> = fs::read_dir(folder)
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
     segments.sort();
     segments
 }
@@ -41,7 +55,9 @@ fn records_are_found_by_their_time_after_a_restart() {
     let mut archive = open(dir.path());
     (0..60).for_each(|time_s| archive.append(0, time_s, &record(time_s)).unwrap());
     // The last day arrives late.
-    [1_000, 1_300, 1_200].iter().for_each(|time_s| archive.append(1, *time_s, &record(*time_s)).unwrap());
+    [1_000, 1_300, 1_200]
+        .iter()
+        .for_each(|time_s| archive.append(1, *time_s, &record(*time_s)).unwrap());
     assert!(segments(&dir.path().join("minutes")).len() > 4);
     for mut archive in [archive, open(dir.path())] {
         assert_eq!(times(&archive, 0, 7..33), (7..33).collect::<Vec<_>>());
@@ -65,7 +81,9 @@ fn a_late_record_is_found_behind_a_newer_segment() {
 fn records_are_found_after_a_wrong_clock_was_corrected() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    [10, 1_000_000, 11, 12].iter().for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
+    [10, 1_000_000, 11, 12]
+        .iter()
+        .for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
     assert_eq!(times(&archive, 0, 0..100), [10, 11, 12]);
 }
 
@@ -73,9 +91,14 @@ fn records_are_found_after_a_wrong_clock_was_corrected() {
 fn a_clock_that_was_behind_neither_hides_nor_deletes_earlier_records() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
-    [1_000_000, 5, 1_000_001].iter().for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
+    [1_000_000, 5, 1_000_001]
+        .iter()
+        .for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
     archive.remove_expired(1_000_002).unwrap();
-    assert_eq!(times(&archive, 0, 1_000_000..1_000_002), [1_000_000, 1_000_001]);
+    assert_eq!(
+        times(&archive, 0, 1_000_000..1_000_002),
+        [1_000_000, 1_000_001]
+    );
 }
 
 #[test]
@@ -87,18 +110,29 @@ fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
         if time_s % 20 == 0 {
             archive.append(1, time_s, &record(time_s)).unwrap();
         }
-        let files =
-            segments(&dir.path().join("minutes")).into_iter().chain(segments(&dir.path().join("days")));
-        let bytes = files.map(|file| fs::metadata(file).unwrap().len()).sum::<u64>();
-        assert!(bytes == archive.bytes() && bytes <= BYTES_MAX, "{bytes} bytes at {time_s}");
+        let files = segments(&dir.path().join("minutes"))
+            .into_iter()
+            .chain(segments(&dir.path().join("days")));
+        let bytes = files
+            .map(|file| fs::metadata(file).unwrap().len())
+            .sum::<u64>();
+        assert!(
+            bytes == archive.bytes() && bytes <= BYTES_MAX,
+            "{bytes} bytes at {time_s}"
+        );
     }
     let minutes = times(&archive, 0, 0..1_000);
-    assert!(minutes.len() > 50 && minutes.iter().copied().eq(minutes[0]..1_000), "{minutes:?}");
+    assert!(
+        minutes.len() > 50 && minutes.iter().copied().eq(minutes[0]..1_000),
+        "{minutes:?}"
+    );
     assert_eq!(times(&archive, 1, 0..1_000).len(), 50);
     // Then the days fill the archive, but each series keeps its newest segment.
     (1_000..2_000).for_each(|time_s| archive.append(1, time_s, &record(time_s)).unwrap());
     assert!(times(&archive, 0, 0..1_000).contains(&999) && archive.bytes() <= BYTES_MAX);
-    let refused = archive.append(0, 1_000, &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()]).unwrap_err();
+    let refused = archive
+        .append(0, 1_000, &vec![0; usize::try_from(BYTES_MAX / 16).unwrap()])
+        .unwrap_err();
     assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
 }
 
@@ -108,7 +142,11 @@ fn expired_records_are_deleted() {
     let mut archive = open(dir.path());
     (0..60).for_each(|time_s| archive.append(0, time_s, &record(time_s)).unwrap());
     archive.append(0, 20_000, &record(20_000)).unwrap();
-    assert_eq!(times(&archive, 0, 0..60).len(), 60, "the time of a record may be wrong");
+    assert_eq!(
+        times(&archive, 0, 0..60).len(),
+        60,
+        "the time of a record may be wrong"
+    );
     archive.remove_expired(20_000).unwrap();
     // The newest segment also has some of the old records.
     assert_eq!(segments(&dir.path().join("minutes")).len(), 1);
@@ -126,8 +164,14 @@ fn damage_costs_only_the_records_behind_it_in_the_same_segment() {
     bytes[middle] ^= 1;
     fs::write(&damaged, bytes).unwrap();
     let mut found = Vec::new();
-    let errors = open(dir.path()).select(0, 0..30).unwrap().read(|time_s, _| found.push(time_s));
-    assert!(matches!(&errors[..], [Error::Damaged { file, .. }] if *file == damaged), "{errors:?}");
+    let errors = open(dir.path())
+        .select(0, 0..30)
+        .unwrap()
+        .read(|time_s, _| found.push(time_s));
+    assert!(
+        matches!(&errors[..], [Error::Damaged { file, .. }] if *file == damaged),
+        "{errors:?}"
+    );
     assert!(
         (22..30).contains(&found.len()) && found.starts_with(&[0]) && found.ends_with(&[29]),
         "{found:?}"

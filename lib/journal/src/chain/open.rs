@@ -36,14 +36,21 @@ impl Chain {
         };
         let mut linked = chain.open_linked(&numbers)?.into_iter().peekable();
         if let Some((first, head)) = linked.peek() {
-            replay.begin(&head.state).map_err(|reason| damaged(first, &reason))?;
+            replay
+                .begin(&head.state)
+                .map_err(|reason| damaged(first, &reason))?;
         }
         while let Some((mut segment, _)) = linked.next() {
-            let end = linked.peek().and_then(|(_, next)| Some(next.previous.as_ref()?.at));
+            let end = linked
+                .peek()
+                .and_then(|(_, next)| Some(next.previous.as_ref()?.at));
             chain.replay_segment(&mut segment, replay, end)?;
             chain.segments.insert(segment.number, segment);
         }
-        chain.leftovers = numbers.into_iter().filter(|number| !chain.segments.contains_key(number)).collect();
+        chain.leftovers = numbers
+            .into_iter()
+            .filter(|number| !chain.segments.contains_key(number))
+            .collect();
         Ok(chain)
     }
 
@@ -61,12 +68,20 @@ impl Chain {
                 }
                 // The process ended while it created this segment, before it wrote any records to
                 // it.
-                Err(reason) => self.torn = Some(Torn { file: segment.path, at: 0, reason }),
+                Err(reason) => {
+                    self.torn = Some(Torn {
+                        file: segment.path,
+                        at: 0,
+                        reason,
+                    })
+                }
             }
         }
         while let Some(number) = next.filter(|number| numbers.contains(number)) {
             let segment = Segment::open(&*self.files, &self.folder, number)?;
-            let head = segment.head()?.map_err(|reason| damaged(&segment, &reason))?;
+            let head = segment
+                .head()?
+                .map_err(|reason| damaged(&segment, &reason))?;
             next = before(&segment, &head)?;
             chain.push((segment, head));
         }
@@ -90,7 +105,9 @@ impl Chain {
                     if payload.first() != Some(&HEAD) {
                         // The frame is complete, but its record is invalid. A crash can't cause
                         // that.
-                        replay.record(payload, position).map_err(|reason| damaged(segment, &reason))?;
+                        replay
+                            .record(payload, position)
+                            .map_err(|reason| damaged(segment, &reason))?;
                     }
                     segment.end += position.bytes as u64;
                     continue;
@@ -100,7 +117,8 @@ impl Chain {
             return match (stop, end) {
                 (Stop::Torn(reason), Some(_)) => Err(damaged(segment, &reason)),
                 (Stop::End, Some(end)) => {
-                    let reason = format!("the segment ends here, but it had records up to byte {end}");
+                    let reason =
+                        format!("the segment ends here, but it had records up to byte {end}");
                     Err(damaged(segment, &reason))
                 }
                 (Stop::Torn(reason), None) => {
@@ -120,7 +138,10 @@ impl Chain {
 fn before(segment: &Segment, head: &Head) -> Result<Option<u64>, Error> {
     let before = head.previous.as_ref().map(|end| end.segment);
     match before.filter(|before| *before >= segment.number) {
-        Some(before) => Err(damaged(segment, &format!("its header says that it follows segment {before}"))),
+        Some(before) => Err(damaged(
+            segment,
+            &format!("its header says that it follows segment {before}"),
+        )),
         None => Ok(before),
     }
 }

@@ -58,7 +58,10 @@ fn records(dir: &Path) -> Vec<Vec<u8>> {
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
-    let mut segments: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
+    let mut segments: Vec<PathBuf> = fs::read_dir(dir)
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
     segments.sort();
     segments
 }
@@ -72,12 +75,28 @@ fn the_state_replaces_the_records_of_removed_segments() {
     }
     let all = segments(dir.path()).len();
     assert!(all > 4);
-    let second = open_in(dir.path()).unwrap().0.segments.keys().nth(2).copied().unwrap();
+    let second = open_in(dir.path())
+        .unwrap()
+        .0
+        .segments
+        .keys()
+        .nth(2)
+        .copied()
+        .unwrap();
     chain.remove_oldest(|segment| segment < second).unwrap();
     assert_eq!(segments(dir.path()).len(), all - 2);
     let (_, read) = open_in(dir.path()).unwrap();
-    assert!(read.state.ends_with(&state(120 - read.records.len())), "{:?}", read.state);
-    assert_eq!(read.records, (120 - read.records.len()..120).map(record).collect::<Vec<_>>());
+    assert!(
+        read.state.ends_with(&state(120 - read.records.len())),
+        "{:?}",
+        read.state
+    );
+    assert_eq!(
+        read.records,
+        (120 - read.records.len()..120)
+            .map(record)
+            .collect::<Vec<_>>()
+    );
     chain.remove_oldest(|_| true).unwrap();
     assert_eq!(segments(dir.path()).len(), 1);
 }
@@ -96,7 +115,14 @@ fn bytes_after_an_incomplete_frame_are_never_read_as_records() {
     fs::write(&segment, bytes).unwrap();
     let (mut chain, found) = open_in(dir.path()).unwrap();
     assert_eq!(found.records, [record(0)]);
-    assert!(chain.end().1.contains("there are unknown bytes after the last record"), "{:?}", chain.end());
+    assert!(
+        chain
+            .end()
+            .1
+            .contains("there are unknown bytes after the last record"),
+        "{:?}",
+        chain.end()
+    );
     chain.begin(|| state(1)).unwrap();
     append(&mut chain, 3);
     drop(chain);
@@ -144,10 +170,15 @@ fn errors_name_damaged_segments() {
 #[test]
 fn a_segment_that_follows_itself_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let head = Head { previous: Some(End { segment: 4, at: 0 }), state: Vec::new() };
+    let head = Head {
+        previous: Some(End { segment: 4, at: 0 }),
+        state: Vec::new(),
+    };
     Segment::create(&SystemFiles, dir.path(), 4, &head).unwrap();
     match open_in(dir.path()) {
-        Err(Error::Damaged { reason, .. }) => assert!(reason.contains("follows segment 4"), "{reason}"),
+        Err(Error::Damaged { reason, .. }) => {
+            assert!(reason.contains("follows segment 4"), "{reason}")
+        }
         other => panic!("{:?}", other.err()),
     }
 }
@@ -156,7 +187,12 @@ fn a_segment_that_follows_itself_is_rejected() {
 fn segment_numbers_do_not_overflow() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(segment::path(dir.path(), u64::MAX), b"half a head").unwrap();
-    let refused = open_in(dir.path()).unwrap().0.begin(Vec::new).unwrap_err().to_string();
+    let refused = open_in(dir.path())
+        .unwrap()
+        .0
+        .begin(Vec::new)
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("no number is left"), "{refused}");
 }
 

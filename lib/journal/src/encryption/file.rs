@@ -49,12 +49,23 @@ pub(super) struct Extent {
 impl Extent {
     fn head(&self) -> Vec<u8> {
         let (length, message_bytes) = (self.length.to_be_bytes(), self.message_bytes.to_be_bytes());
-        [MAGIC, &self.at.to_be_bytes()[..], &length[..], &message_bytes[..]].concat()
+        [
+            MAGIC,
+            &self.at.to_be_bytes()[..],
+            &length[..],
+            &message_bytes[..],
+        ]
+        .concat()
     }
 
     /// What the tag covers besides the message. A wrong size of the message fails by itself.
     fn context(&self) -> Vec<u8> {
-        [&self.after.tag[..], &self.at.to_be_bytes()[..], &self.length.to_be_bytes()[..]].concat()
+        [
+            &self.after.tag[..],
+            &self.at.to_be_bytes()[..],
+            &self.length.to_be_bytes()[..],
+        ]
+        .concat()
     }
 
     fn end(&self) -> u64 {
@@ -87,8 +98,16 @@ impl Tail {
             let room = BLOCK_BYTES - at % BLOCK_BYTES;
             let length = u16::try_from(room.min(bytes.len() as u64)).map_err(io::Error::other)?;
             let (part, rest) = bytes.split_at(length.into());
-            let used = part.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            let mut extent = Extent { at, length, message_bytes: 0, after: *self };
+            let used = part
+                .iter()
+                .rposition(|byte| *byte != 0)
+                .map_or(0, |last| last + 1);
+            let mut extent = Extent {
+                at,
+                length,
+                message_bytes: 0,
+                after: *self,
+            };
             let message = cipher.encrypt(&extent.context(), &part[..used]);
             extent.message_bytes = u16::try_from(message.len()).map_err(io::Error::other)?;
             stored.extend_from_slice(&extent.head());
@@ -106,7 +125,12 @@ impl Tail {
         let at = u64::from_be_bytes(take(input)?);
         let length = u16::from_be_bytes(take(input)?);
         let message_bytes = u16::from_be_bytes(take(input)?);
-        let extent = Extent { at, length, message_bytes, after: *self };
+        let extent = Extent {
+            at,
+            length,
+            message_bytes,
+            after: *self,
+        };
         let mut message = vec![0; usize::from(message_bytes)];
         input.read_exact(&mut message)?;
         if cipher.decrypt(&extent.context(), &message).is_none() {
@@ -135,13 +159,21 @@ struct Index {
 impl Index {
     fn add(&mut self, extent: Extent) {
         self.length = self.length.max(extent.end());
-        self.blocks.entry(extent.at / BLOCK_BYTES).or_default().push(extent);
+        self.blocks
+            .entry(extent.at / BLOCK_BYTES)
+            .or_default()
+            .push(extent);
     }
 
     /// Returns the extents with bytes from offset `from` up to, but not including, `to`.
     fn overlapping(&self, from: u64, to: u64) -> Vec<Extent> {
-        let near = self.blocks.range(from / BLOCK_BYTES..=to / BLOCK_BYTES).flat_map(|(_, extents)| extents);
-        near.filter(|extent| extent.at < to && extent.end() > from).copied().collect()
+        let near = self
+            .blocks
+            .range(from / BLOCK_BYTES..=to / BLOCK_BYTES)
+            .flat_map(|(_, extents)| extents);
+        near.filter(|extent| extent.at < to && extent.end() > from)
+            .copied()
+            .collect()
     }
 }
 
@@ -166,7 +198,12 @@ impl EncryptedFile {
                 Ok(None) | Err(_) => break,
             }
         }
-        Ok(Self { stored, cipher, tail: Mutex::new(tail), index: Mutex::new(index) })
+        Ok(Self {
+            stored,
+            cipher,
+            tail: Mutex::new(tail),
+            index: Mutex::new(index),
+        })
     }
 
     /// Returns the bytes of an extent. If it was damaged since the file was opened, they are zeros.
@@ -174,7 +211,10 @@ impl EncryptedFile {
     fn read_extent(&self, extent: &Extent) -> io::Result<Vec<u8>> {
         let position = extent.after.position + HEAD_BYTES;
         let message = segment::read(&*self.stored, position, extent.message_bytes.into())?;
-        let mut plain = self.cipher.decrypt(&extent.context(), &message).unwrap_or_default();
+        let mut plain = self
+            .cipher
+            .decrypt(&extent.context(), &message)
+            .unwrap_or_default();
         plain.resize(extent.length.into(), 0);
         Ok(plain)
     }
@@ -183,7 +223,10 @@ impl EncryptedFile {
 impl OpenFile for EncryptedFile {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
         let offset = |distance: u64| usize::try_from(distance).map_err(io::Error::other);
-        let end = at.saturating_add(bytes.len() as u64).min(self.length()?).max(at);
+        let end = at
+            .saturating_add(bytes.len() as u64)
+            .min(self.length()?)
+            .max(at);
         let bytes = &mut bytes[..offset(end - at)?];
         bytes.fill(0);
         let extents = self.index.lock().overlapping(at, end);

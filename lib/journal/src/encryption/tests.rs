@@ -43,7 +43,10 @@ fn a_message_needs_its_key_and_context_and_never_repeats() {
     let message = cipher().encrypt(b"here", b"hush");
     assert_eq!(cipher().decrypt(b"here", &message).unwrap(), b"hush");
     assert_eq!(cipher().decrypt(b"there", &message), None);
-    assert_eq!(Cipher::new(&[8; KEY_BYTES]).decrypt(b"here", &message), None);
+    assert_eq!(
+        Cipher::new(&[8; KEY_BYTES]).decrypt(b"here", &message),
+        None
+    );
     assert_ne!(cipher().encrypt(b"here", b"hush"), message);
     for cut in 0..message.len() {
         assert_eq!(cipher().decrypt(b"here", &message[..cut]), None);

@@ -29,7 +29,10 @@ fn a_full_spool_takes_records_again_after_others_are_confirmed() {
     let mut spool = open(&files);
     let next = fill(&mut spool, 0);
     assert!(next > 30 && spool.bytes() <= BYTES_MAX, "{next}");
-    assert_eq!(spool.read(usize::MAX).unwrap().records, (0..next).map(record).collect::<Vec<_>>());
+    assert_eq!(
+        spool.read(usize::MAX).unwrap().records,
+        (0..next).map(record).collect::<Vec<_>>()
+    );
     assert_eq!(fill(&mut spool, next), next);
     spool.confirm().unwrap();
     assert!(spool.is_empty() && spool.bytes() < BYTES_MAX / 8);
@@ -46,7 +49,13 @@ fn damage_costs_only_the_rest_of_its_segment() {
     files.put(&Path::new("spool").join(CONFIRMED), b"no position");
     let Unconfirmed { records, damage } = open(&files).read(usize::MAX).unwrap();
     // A segment has three records.
-    assert_eq!(records, (0..next).filter(|number| *number != 2).map(record).collect::<Vec<_>>());
+    assert_eq!(
+        records,
+        (0..next)
+            .filter(|number| *number != 2)
+            .map(record)
+            .collect::<Vec<_>>()
+    );
     assert_eq!(damage.len(), 1);
 }
 

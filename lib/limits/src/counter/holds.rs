@@ -88,7 +88,12 @@ impl Counter {
 
     /// Returns the holds of all nodes.
     pub(crate) fn holds(&self) -> Vec<Entry> {
-        self.log.entries().iter().filter(|entry| entry.is_hold()).copied().collect()
+        self.log
+            .entries()
+            .iter()
+            .filter(|entry| entry.is_hold())
+            .copied()
+            .collect()
     }
 
     /// Returns the least that was in use at the moment when `holds` were read. All peers must have
@@ -109,6 +114,7 @@ impl Counter {
 
     /// Removes the selected holds of peers.
     pub(crate) fn forget_holds(&mut self, is_ended: impl Fn(&Entry) -> bool) {
-        self.log.retain(|entry| entry.is_local() || !entry.is_hold() || !is_ended(entry));
+        self.log
+            .retain(|entry| entry.is_local() || !entry.is_hold() || !is_ended(entry));
     }
 }

@@ -99,7 +99,11 @@ impl Counter {
         let nodes = u64::from(context.nodes);
         let remaining = u64::from(self.remaining());
         let is_far_below = remaining >= (u64::from(self.rule.limit()) * 3 / 4).max(2 * nodes);
-        let unpushed_min = if is_far_below && context.nodes > FEW_NODES_MAX { 2 } else { 1 };
+        let unpushed_min = if is_far_below && context.nodes > FEW_NODES_MAX {
+            2
+        } else {
+            1
+        };
         unpushed >= unpushed_min && unpushed * PUSH_DIVISOR * nodes >= remaining
     }
 

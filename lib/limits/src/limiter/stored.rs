@@ -12,14 +12,20 @@ use crate::{
 impl Limiter {
     /// Replaces the store by a newer version, in which the keys in `changed` differ. A higher
     /// number of resets clears the counts of a key.
-    pub fn set_store(&self, store: impl UsageStore + 'static, changed: impl IntoIterator<Item = Key>) {
+    pub fn set_store(
+        &self,
+        store: impl UsageStore + 'static,
+        changed: impl IntoIterator<Item = Key>,
+    ) {
         let previous = self.store.write().replace(Box::new(store));
         drop(previous);
 
         for key in changed {
             let mut locked = self.table.lock(key);
             let shard = &mut *locked;
-            let Some(counter) = shard.counters.get_mut(&key) else { continue };
+            let Some(counter) = shard.counters.get_mut(&key) else {
+                continue;
+            };
             let room_before = table::room(counter);
             self.stored(key).unwrap_or_default().apply_to(counter);
             shard.used_room += table::room(counter).saturating_sub(room_before);
@@ -45,14 +51,22 @@ impl Limiter {
             if found.len() >= keys_max {
                 break;
             }
-            let Shard { counters, unstored, .. } = &mut *shard.lock();
+            let Shard {
+                counters, unstored, ..
+            } = &mut *shard.lock();
             unstored.retain(|key| {
                 let counter = counters.get(key);
-                let Some(mut one) = counter.and_then(|counter| self.find_unstored(*key, counter, now)) else {
+                let Some(mut one) =
+                    counter.and_then(|counter| self.find_unstored(*key, counter, now))
+                else {
                     return false;
                 };
-                one.usage.counts.retain(|count| count.process == Process::LOCAL || is_silent(count.process));
-                if !one.usage.counts.is_empty() && (one.name.is_some() || self.stored(*key).is_some()) {
+                one.usage
+                    .counts
+                    .retain(|count| count.process == Process::LOCAL || is_silent(count.process));
+                if !one.usage.counts.is_empty()
+                    && (one.name.is_some() || self.stored(*key).is_some())
+                {
                     found.push(one);
                 }
                 true
@@ -65,21 +79,42 @@ impl Limiter {
     fn find_unstored(&self, key: Key, counter: &Counter, now: Timestamp) -> Option<UnstoredUsage> {
         let period = counter.rule().period()?;
         let stored = self.stored(key);
-        let is_full = self.store.read().as_ref().is_some_and(|store| store.is_full());
+        let is_full = self
+            .store
+            .read()
+            .as_ref()
+            .is_some_and(|store| store.is_full());
         if stored.is_none() && (is_full || period.is_over(now)) {
             return None;
         }
 
         let stored = stored.unwrap_or_default();
         let mut counts = Vec::new();
-        for entry in counter.log.entries().iter().filter(|entry| !entry.is_hold() && stored.lacks(entry)) {
-            counts.push(ProcessCount { process: entry.process(), used: entry.cost, refunds: entry.refunds });
+        for entry in counter
+            .log
+            .entries()
+            .iter()
+            .filter(|entry| !entry.is_hold() && stored.lacks(entry))
+        {
+            counts.push(ProcessCount {
+                process: entry.process(),
+                used: entry.cost,
+                refunds: entry.refunds,
+            });
         }
         if counts.is_empty() {
             return None;
         }
-        let usage = StoredUsage { resets: counter.resets, counts };
-        Some(UnstoredUsage { key, rule: counter.rule(), name: counter.name.clone(), usage })
+        let usage = StoredUsage {
+            resets: counter.resets,
+            counts,
+        };
+        Some(UnstoredUsage {
+            key,
+            rule: counter.rule(),
+            name: counter.name.clone(),
+            usage,
+        })
     }
 
     /// Creates the counter of a key that enters the table.

@@ -35,7 +35,10 @@ pub(super) struct Exchanges {
 impl Exchanges {
     /// The seed keeps a new process from accepting the replies to its predecessor.
     pub(super) fn new(seed: u64) -> Self {
-        Self { by_key: BTreeMap::new(), last_number: (seed >> 32) as u32 }
+        Self {
+            by_key: BTreeMap::new(),
+            last_number: (seed >> 32) as u32,
+        }
     }
 }
 
@@ -72,7 +75,12 @@ impl Pusher {
     pub(super) fn advance_exchanges(&mut self, context: Context) -> Option<Timestamp> {
         let arrived = std::mem::take(&mut self.limiter.queues.lock().waiting);
         for waiting in arrived {
-            self.exchanges.by_key.entry(waiting.request.key).or_default().requests.push(waiting);
+            self.exchanges
+                .by_key
+                .entry(waiting.request.key)
+                .or_default()
+                .requests
+                .push(waiting);
         }
 
         let mut queues = std::mem::take(&mut self.exchanges.by_key);
@@ -81,19 +89,31 @@ impl Pusher {
             !queue.requests.is_empty()
         });
         self.exchanges.by_key = queues;
-        self.exchanges.by_key.values().map(|queue| queue.due_at).min()
+        self.exchanges
+            .by_key
+            .values()
+            .map(|queue| queue.due_at)
+            .min()
     }
 
     fn advance(&mut self, queue: &mut WaitQueue, context: Context) {
-        queue.requests.retain(|waiting| !waiting.waiter.is_cancelled());
-        let Some(latest) = queue.requests.last().map(|waiting| waiting.request) else { return };
+        queue
+            .requests
+            .retain(|waiting| !waiting.waiter.is_cancelled());
+        let Some(latest) = queue.requests.last().map(|waiting| waiting.request) else {
+            return;
+        };
         let is_due = queue.due_at <= context.now;
         if queue.exchange.is_none() && is_due {
             queue.exchange = Some(self.begin(latest, &queue.requests, context));
         }
-        let Some(mut exchange) = queue.exchange.take() else { return };
+        let Some(mut exchange) = queue.exchange.take() else {
+            return;
+        };
 
-        exchange.silent.retain(|node| self.peers.is_reachable(*node));
+        exchange
+            .silent
+            .retain(|node| self.peers.is_reachable(*node));
         let ends_at = exchange.began_at + EXCHANGE_TIMEOUT;
         if exchange.silent.is_empty() || ends_at <= context.now {
             self.finish(latest, &exchange, &mut queue.requests, context);
@@ -103,7 +123,8 @@ impl Pusher {
 
         if is_due {
             for node in &exchange.silent {
-                self.outbox.push(Datagram::new(Some(*node), &Message::Query(exchange.query)));
+                self.outbox
+                    .push(Datagram::new(Some(*node), &Message::Query(exchange.query)));
             }
             queue.due_at = ends_at.min(context.now + QUERY_INTERVAL);
         }
@@ -112,7 +133,12 @@ impl Pusher {
 
     /// Claims the costs of the waiting requests that may fit, and an even share of the remainder.
     /// `latest` is the last of the requests, which has the newest rule.
-    fn begin(&mut self, latest: Request, requests: &[WaitingRequest], context: Context) -> Exchange {
+    fn begin(
+        &mut self,
+        latest: Request,
+        requests: &[WaitingRequest],
+        context: Context,
+    ) -> Exchange {
         self.exchanges.last_number = self.exchanges.last_number.wrapping_add(1);
         self.limiter.update_refreshed(latest, context, |counter| {
             let room = u64::from(latest.rule.limit()).saturating_sub(counter.certain_usage());
@@ -126,12 +152,21 @@ impl Pusher {
             let share = counter.remaining().saturating_sub(need) / context.nodes;
             counter.allowance = 0;
             Exchange {
-                query: Query { key: latest.key, number: self.exchanges.last_number, share },
+                query: Query {
+                    key: latest.key,
+                    number: self.exchanges.last_number,
+                    share,
+                },
                 began_at: context.now,
                 claim: need + share,
                 need,
                 holds: counter.holds(),
-                silent: self.peers.reachable.iter().map(|process| process.node).collect(),
+                silent: self
+                    .peers
+                    .reachable
+                    .iter()
+                    .map(|process| process.node)
+                    .collect(),
                 replied: Vec::new(),
                 peer_allowances: 0,
                 peer_permits: 0,
@@ -142,12 +177,22 @@ impl Pusher {
     /// Lowers this node's allowance as the node `from` asks, and replies.
     pub(super) fn reply(&mut self, from: Node, query: Query, context: Context) {
         let Query { key, number, share } = query;
-        let mut reply =
-            Reply { key, number, allowance: 0, sent_at: context.clock, record: None, is_complete: true };
+        let mut reply = Reply {
+            key,
+            number,
+            allowance: 0,
+            sent_at: context.clock,
+            record: None,
+            is_complete: true,
+        };
 
         let queue = self.exchanges.by_key.get_mut(&key);
         if let Some(exchange) = queue.and_then(|queue| queue.exchange.as_mut()) {
-            let kept_need = if self.peers.me < from { exchange.need } else { 0 };
+            let kept_need = if self.peers.me < from {
+                exchange.need
+            } else {
+                0
+            };
             exchange.claim = exchange.claim.min(kept_need.saturating_add(share));
             reply.allowance = exchange.claim;
         }
@@ -170,12 +215,15 @@ impl Pusher {
                 self.limiter.queue_push(key, counter, Priority::Urgent);
             }
         }
-        self.outbox.push(Datagram::new(Some(from), &Message::Reply(reply)));
+        self.outbox
+            .push(Datagram::new(Some(from), &Message::Reply(reply)));
     }
 
     pub(super) fn receive_reply(&mut self, from: Process, reply: &Reply, context: Context) {
         let queue = self.exchanges.by_key.get_mut(&reply.key);
-        let Some(exchange) = queue.and_then(|queue| queue.exchange.as_mut()) else { return };
+        let Some(exchange) = queue.and_then(|queue| queue.exchange.as_mut()) else {
+            return;
+        };
         if exchange.query.number != reply.number || !exchange.silent.contains(&from.node) {
             return;
         }
@@ -190,9 +238,17 @@ impl Pusher {
             self.merge(from, record, reply.sent_at, context);
         }
         if reply.is_complete
-            && let Some(counter) = self.limiter.table.lock(reply.key).counters.get_mut(&reply.key)
+            && let Some(counter) = self
+                .limiter
+                .table
+                .lock(reply.key)
+                .counters
+                .get_mut(&reply.key)
         {
-            let reported = reply.record.as_ref().map_or(&[][..], |record| &record.entries);
+            let reported = reply
+                .record
+                .as_ref()
+                .map_or(&[][..], |record| &record.entries);
             let is_reported = |hold: &Entry| reported.iter().any(|entry| entry.id == hold.id);
             counter.forget_holds(|hold| hold.node == from.node && !is_reported(hold));
         }
@@ -210,12 +266,20 @@ impl Pusher {
         let mut decided = Vec::new();
         self.limiter.update_refreshed(latest, context, |counter| {
             counter.forget_holds(|hold| !exchange.replied.contains(&hold.node));
-            let used = counter.log.used().max(counter.certain_usage() + exchange.peer_permits);
-            let remaining = latest.rule.limit().saturating_sub(u32::try_from(used).unwrap_or(u32::MAX));
+            let used = counter
+                .log
+                .used()
+                .max(counter.certain_usage() + exchange.peer_permits);
+            let remaining = latest
+                .rule
+                .limit()
+                .saturating_sub(u32::try_from(used).unwrap_or(u32::MAX));
             let free = remaining.saturating_sub(exchange.peer_allowances);
             counter.allowance = counter.allowance.saturating_add(exchange.claim).min(free);
 
-            let waited = requests.iter().filter(|waiting| waiting.arrived_at <= exchange.began_at);
+            let waited = requests
+                .iter()
+                .filter(|waiting| waiting.arrived_at <= exchange.began_at);
             let demand: u64 = waited.map(|waiting| u64::from(waiting.request.cost)).sum();
             let wanted = counter.proven_usage(&exchange.holds) + demand;
             let is_exceeded = wanted > latest.rule.limit().into();
@@ -254,6 +318,9 @@ fn decide(
     let is_allowed = fits && request.cost <= counter.allowance;
     let is_late = waiting.arrived_at + EXCHANGE_TIMEOUT <= context.now;
     // The request counts from its arrival. Otherwise its wait would take room in the next window.
-    let on_arrival = Context { now: waiting.arrived_at, ..context };
+    let on_arrival = Context {
+        now: waiting.arrived_at,
+        ..context
+    };
     (is_allowed || is_late).then(|| counter.admit(request, Kind::Hold, on_arrival))
 }

@@ -21,8 +21,11 @@ use crate::{
 const HISTORY_MAX: u64 = 4_096;
 /// A receiver can't see that the last push was lost. So a node announces its position this long
 /// after its last push.
-const ANNOUNCEMENT_DELAYS: [Duration; 3] =
-    [Duration::from_millis(100), Duration::from_millis(500), Duration::from_millis(2_500)];
+const ANNOUNCEMENT_DELAYS: [Duration; 3] = [
+    Duration::from_millis(100),
+    Duration::from_millis(500),
+    Duration::from_millis(2_500),
+];
 /// How long a receiver waits for a push that may only have been overtaken.
 const REORDER_DELAY: Duration = Duration::from_millis(3);
 /// The time between two requests for missing pushes.
@@ -66,16 +69,24 @@ impl History {
     pub(super) fn announce_position(&mut self, now: Timestamp) {
         if self.position.next > 0 {
             self.announce_at.clear();
-            self.announce_at.extend(ANNOUNCEMENT_DELAYS.iter().rev().map(|delay| now + *delay));
+            self.announce_at
+                .extend(ANNOUNCEMENT_DELAYS.iter().rev().map(|delay| now + *delay));
         }
     }
 
     /// Returns a copy of a push to send now, or `None` if it is no longer kept.
     fn repeat(&self, number: u64, now: Timestamp) -> Option<Message> {
         let oldest = self.position.next - self.pushes.len() as u64;
-        let sent = self.pushes.get(usize::try_from(number.checked_sub(oldest)?).ok()?)?;
-        let Ok(Some(Message::Push(push))) = Message::decode(&sent.body) else { return None };
-        Some(Message::Push(Push { resent_after_us: micros(now.since(sent.sent_at)), ..push }))
+        let sent = self
+            .pushes
+            .get(usize::try_from(number.checked_sub(oldest)?).ok()?)?;
+        let Ok(Some(Message::Push(push))) = Message::decode(&sent.body) else {
+            return None;
+        };
+        Some(Message::Push(Push {
+            resent_after_us: micros(now.since(sent.sent_at)),
+            ..push
+        }))
     }
 }
 
@@ -92,7 +103,12 @@ pub(super) struct Gaps {
 
 impl Gaps {
     fn new(process: Process) -> Self {
-        Self { process, next: 0, missing: BTreeSet::new(), ask_at: Timestamp::EPOCH }
+        Self {
+            process,
+            next: 0,
+            missing: BTreeSet::new(),
+            ask_at: Timestamp::EPOCH,
+        }
     }
 
     pub(super) fn record_push(&mut self, number: u64, now: Timestamp) {
@@ -130,7 +146,10 @@ impl Gaps {
 impl Pusher {
     /// Returns the gaps of a peer. A new process numbers its pushes from 0 again.
     pub(super) fn gaps_of(&mut self, process: Process) -> &mut Gaps {
-        let gaps = self.gaps.entry(process.node).or_insert_with(|| Gaps::new(process));
+        let gaps = self
+            .gaps
+            .entry(process.node)
+            .or_insert_with(|| Gaps::new(process));
         if gaps.process != process {
             *gaps = Gaps::new(process);
         }
@@ -140,7 +159,10 @@ impl Pusher {
     /// Asks for missing pushes, and announces this node's position. Returns when more is due.
     pub(super) fn repair(&mut self, now: Timestamp) -> Option<Timestamp> {
         if self.history.announce_at.pop_if(|at| *at <= now).is_some() {
-            self.outbox.push(Datagram::new(None, &Message::Position(self.history.position)));
+            self.outbox.push(Datagram::new(
+                None,
+                &Message::Position(self.history.position),
+            ));
         }
         let mut due_at = self.history.announce_at.last().copied();
 
@@ -150,7 +172,8 @@ impl Pusher {
             }
             if gaps.ask_at <= now {
                 let numbers = gaps.missing.iter().copied().take(ASKED_MAX).collect();
-                self.outbox.push(Datagram::new(Some(*node), &Message::Resend(numbers)));
+                self.outbox
+                    .push(Datagram::new(Some(*node), &Message::Resend(numbers)));
                 gaps.ask_at = now + ASK_INTERVAL;
             }
             due_at = Some(due_at.map_or(gaps.ask_at, |at| at.min(gaps.ask_at)));
@@ -162,7 +185,11 @@ impl Pusher {
     pub(super) fn resend(&mut self, to: Node, numbers: &[u64], now: Timestamp) {
         let Position { first, next } = self.history.position;
         let mut needs_position = false;
-        for &number in numbers.iter().take(ASKED_MAX).filter(|number| **number < next) {
+        for &number in numbers
+            .iter()
+            .take(ASKED_MAX)
+            .filter(|number| **number < next)
+        {
             if number < first {
                 needs_position = true;
             } else if let Some(push) = self.history.repeat(number, now) {
@@ -175,7 +202,10 @@ impl Pusher {
             }
         }
         if needs_position {
-            self.outbox.push(Datagram::new(Some(to), &Message::Position(self.history.position)));
+            self.outbox.push(Datagram::new(
+                Some(to),
+                &Message::Position(self.history.position),
+            ));
         }
     }
 }

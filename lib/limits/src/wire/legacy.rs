@@ -30,12 +30,17 @@ const REACHABLE_BIT: u32 = 1 << 31;
 const NODE_SCOPE_BIT: u32 = 1 << 27;
 
 /// Decodes the records after the [`HEADER`], with their ages at the time `now`.
-pub(crate) fn decode(bytes: &[u8], now: Timestamp) -> Result<impl Iterator<Item = Record>, Malformed> {
+pub(crate) fn decode(
+    bytes: &[u8],
+    now: Timestamp,
+) -> Result<impl Iterator<Item = Record>, Malformed> {
     let (records, rest) = bytes.as_chunks::<RECORD_BYTES>();
     if !rest.is_empty() {
         return Err(Malformed);
     }
-    Ok(records.iter().filter_map(move |record| decode_record(record, now)))
+    Ok(records
+        .iter()
+        .filter_map(move |record| decode_record(record, now)))
 }
 
 fn decode_record(bytes: &[u8; RECORD_BYTES], now: Timestamp) -> Option<Record> {
@@ -43,10 +48,18 @@ fn decode_record(bytes: &[u8; RECORD_BYTES], now: Timestamp) -> Option<Record> {
     let word = |index: usize| u32::from_be_bytes(words[index]);
     let key = Key::new(u64::from(word(0)) << 32 | u64::from(word(1)))?;
 
-    let scope = if word(WINDOW_MS_WORD) & NODE_SCOPE_BIT == 0 { Scope::Cluster } else { Scope::Node };
+    let scope = if word(WINDOW_MS_WORD) & NODE_SCOPE_BIT == 0 {
+        Scope::Cluster
+    } else {
+        Scope::Node
+    };
     let length_ms = word(WINDOW_MS_WORD) & !NODE_SCOPE_BIT;
     let limit = word(LIMIT_WORD) & !REACHABLE_BIT;
-    let rule = Rule::new(limit, Span::Window { length_ms, scope }, PolicyId::default())?;
+    let rule = Rule::new(
+        limit,
+        Span::Window { length_ms, scope },
+        PolicyId::default(),
+    )?;
 
     let started_at = Timestamp::EPOCH + rule.window()?.saturating_mul(word(WINDOW_NUMBER_WORD));
     let entry = SentEntry {
@@ -55,5 +68,10 @@ fn decode_record(bytes: &[u8; RECORD_BYTES], now: Timestamp) -> Option<Record> {
         cost: word(COUNT_WORD),
         refunds: 0,
     };
-    Some(Record { key, rule, resets: word(RESETS_WORD), entries: vec![entry] })
+    Some(Record {
+        key,
+        rule,
+        resets: word(RESETS_WORD),
+        entries: vec![entry],
+    })
 }

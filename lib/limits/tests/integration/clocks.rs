@@ -13,7 +13,12 @@ fn step_clock(cluster: &mut Cluster, to: Timestamp) {
 
 #[test]
 fn requests_keep_their_age_when_the_clock_steps() {
-    for to in [START - HOUR, START - SECOND, START + 30 * SECOND, START + HOUR] {
+    for to in [
+        START - HOUR,
+        START - SECOND,
+        START + 30 * SECOND,
+        START + HOUR,
+    ] {
         let mut cluster = Cluster::new(1);
         let receipt = cluster.admit(0, rate(10, MINUTE).with_cost(3));
         cluster.exhaust(0, rate(10, MINUTE));
@@ -32,7 +37,10 @@ fn requests_count_for_at_most_one_window_after_an_unreported_step_back() {
     let mut cluster = Cluster::new(1);
     cluster.exhaust(0, rate(10, MINUTE));
     cluster.nodes[0].clock = START - HOUR;
-    assert_eq!(cluster.acquire(0, rate(10, MINUTE)).refill_after, Some(MINUTE));
+    assert_eq!(
+        cluster.acquire(0, rate(10, MINUTE)).refill_after,
+        Some(MINUTE)
+    );
     cluster.advance(MINUTE);
     assert_eq!(cluster.exhaust(0, rate(10, MINUTE)), 10);
 }

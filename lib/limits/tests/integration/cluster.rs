@@ -7,8 +7,8 @@ use std::{
 };
 
 use limits::{
-    Decision, EXCHANGE_TIMEOUT, Key, Limiter, Node, Peers, Period, PolicyId, Process, ProcessCount, Pusher,
-    Receipt, Request, Rule, Scope, Settings, Span, StoredUsage, Timestamp, UsageStore,
+    Decision, EXCHANGE_TIMEOUT, Key, Limiter, Node, Peers, Period, PolicyId, Process, ProcessCount,
+    Pusher, Receipt, Request, Rule, Scope, Settings, Span, StoredUsage, Timestamp, UsageStore,
 };
 
 pub(crate) const MICROSECOND: Duration = Duration::from_micros(1);
@@ -20,17 +20,27 @@ pub(crate) const HOUR: Duration = Duration::from_hours(1);
 /// The time at which each test begins: the start of an hour, and of [`PERIOD`].
 pub(crate) const START: Timestamp = Timestamp::from_micros(500_000 * 3_600_000_000);
 /// One day.
-pub(crate) const PERIOD: Period = Period { number: 500_000, ends_at_minute: 500_024 * 60 };
+pub(crate) const PERIOD: Period = Period {
+    number: 500_000,
+    ends_at_minute: 500_024 * 60,
+};
 pub(crate) const KEY: Key = Key::MIN;
 
 /// Returns a request for [`KEY`] with the cost 1.
 pub(crate) fn request(limit: u32, span: Span) -> Request {
     let rule = Rule::new(limit, span, PolicyId::from_name("api")).unwrap();
-    Request { key: KEY, rule, cost: 1 }
+    Request {
+        key: KEY,
+        rule,
+        cost: 1,
+    }
 }
 
 pub(crate) fn window(length: Duration, scope: Scope) -> Span {
-    Span::Window { length_ms: length.as_millis().try_into().unwrap(), scope }
+    Span::Window {
+        length_ms: length.as_millis().try_into().unwrap(),
+        scope,
+    }
 }
 
 pub(crate) fn rate(limit: u32, per: Duration) -> Request {
@@ -61,7 +71,10 @@ impl RequestExt for Request {
     }
 
     fn with_key(self, number: u64) -> Request {
-        Request { key: key(number), ..self }
+        Request {
+            key: key(number),
+            ..self
+        }
     }
 }
 
@@ -75,8 +88,14 @@ pub(crate) struct Store {
 impl Store {
     /// Returns a store that has only [`KEY`].
     pub(crate) fn new(resets: u32, counts: &[ProcessCount]) -> Self {
-        let usage = StoredUsage { resets, counts: counts.to_vec() };
-        Self { keys: BTreeMap::from([(KEY, usage)]), is_full: false }
+        let usage = StoredUsage {
+            resets,
+            counts: counts.to_vec(),
+        };
+        Self {
+            keys: BTreeMap::from([(KEY, usage)]),
+            is_full: false,
+        }
     }
 }
 
@@ -113,7 +132,16 @@ impl Member {
         let seed = (node.id() ^ clock.as_micros()).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let limiter = Limiter::new(Settings { keys, seed }, || {});
         let pusher = Pusher::new(Arc::clone(&limiter));
-        Self { limiter, pusher, process: Process { node, started_at: clock }, clock, is_silent: false }
+        Self {
+            limiter,
+            pusher,
+            process: Process {
+                node,
+                started_at: clock,
+            },
+            clock,
+            is_silent: false,
+        }
     }
 }
 
@@ -130,7 +158,9 @@ impl Cluster {
 
     pub(crate) fn with_keys(size: usize, keys: usize) -> Self {
         let ids = 1..=size as u64;
-        let nodes = ids.map(|id| Member::new(Node::from_id(id), keys, START)).collect();
+        let nodes = ids
+            .map(|id| Member::new(Node::from_id(id), keys, START))
+            .collect();
         let mut cluster = Self { nodes, keys };
         cluster.detect_failures();
         cluster
@@ -146,7 +176,12 @@ impl Cluster {
             let mut reachable = heard.clone();
             reachable.retain(|process| *process != member.process && !member.is_silent);
             let is_isolated = reachable.len() < size / 2;
-            let peers = Peers { me: member.process.node, reachable, has_members: size > 1, is_isolated };
+            let peers = Peers {
+                me: member.process.node,
+                reachable,
+                has_members: size > 1,
+                is_isolated,
+            };
             member.pusher.set_peers(peers, member.clock);
         }
     }
@@ -166,7 +201,9 @@ impl Cluster {
     }
 
     pub(crate) fn set_store(&self, node: usize, store: &Store) {
-        self.nodes[node].limiter.set_store(store.clone(), store.keys.keys().copied());
+        self.nodes[node]
+            .limiter
+            .set_store(store.clone(), store.keys.keys().copied());
     }
 
     pub(crate) fn acquire(&self, node: usize, request: Request) -> Decision {
@@ -177,7 +214,10 @@ impl Cluster {
     /// Sends a request that must be admitted.
     #[track_caller]
     pub(crate) fn admit(&self, node: usize, request: Request) -> Receipt {
-        self.acquire(node, request).admission.expect("the request is admitted").receipt
+        self.acquire(node, request)
+            .admission
+            .expect("the request is admitted")
+            .receipt
     }
 
     /// Sends a request until it is refused. Returns how often it was admitted.
@@ -185,7 +225,10 @@ impl Cluster {
         let mut admitted = 0;
         while self.acquire(node, request).admission.is_some() {
             admitted += 1;
-            assert!(admitted <= request.rule.limit(), "the node exceeds the limit");
+            assert!(
+                admitted <= request.rule.limit(),
+                "the node exceeds the limit"
+            );
         }
         admitted
     }
@@ -231,7 +274,10 @@ impl Cluster {
     /// Returns the usage of a key, as far as the node knows.
     pub(crate) fn used(&self, node: usize, key: Key) -> u64 {
         let member = &self.nodes[node];
-        member.limiter.usage(key, member.clock).map_or(0, |usage| usage.used)
+        member
+            .limiter
+            .usage(key, member.clock)
+            .map_or(0, |usage| usage.used)
     }
 
     /// Moves all clocks, and polls no node.
@@ -250,7 +296,10 @@ impl Cluster {
 
     pub(crate) fn deliver(&mut self, packet: &Packet) {
         let member = &mut self.nodes[packet.to];
-        member.pusher.receive(packet.from, &packet.body, member.clock).unwrap();
+        member
+            .pusher
+            .receive(packet.from, &packet.body, member.clock)
+            .unwrap();
     }
 
     /// Delivers all datagrams that are due now, and their answers. Returns them.
@@ -277,7 +326,10 @@ impl Cluster {
             }
 
             let step = wait.unwrap_or(left).min(left);
-            assert!(!step.is_zero(), "a pusher asks for a poll at once, and has nothing to send");
+            assert!(
+                !step.is_zero(),
+                "a pusher asks for a poll at once, and has nothing to send"
+            );
             self.advance(step);
             left -= step;
         }
@@ -296,16 +348,27 @@ impl Cluster {
         let mut sent = Vec::new();
         for member in self.nodes.iter_mut().filter(|member| !member.is_silent) {
             let from = member.process;
-            waits.extend(member.pusher.poll(member.clock, |datagram| sent.push((from, datagram))));
+            waits.extend(
+                member
+                    .pusher
+                    .poll(member.clock, |datagram| sent.push((from, datagram))),
+            );
         }
 
         for (from, datagram) in sent {
             assert!(datagram.body.len() <= 1_176);
             for (to, member) in self.nodes.iter().enumerate() {
                 let node = member.process.node;
-                let is_receiver = datagram.to.map_or(node != from.node, |receiver| receiver == node);
+                let is_receiver = datagram
+                    .to
+                    .map_or(node != from.node, |receiver| receiver == node);
                 if is_receiver && !member.is_silent {
-                    packets.push(Packet { from, to, body: datagram.body.clone(), records: datagram.records });
+                    packets.push(Packet {
+                        from,
+                        to,
+                        body: datagram.body.clone(),
+                        records: datagram.records,
+                    });
                 }
             }
         }

@@ -40,7 +40,11 @@ fn receive_and_continue(bodies: &[Vec<u8>]) {
         let _ = receive(&mut cluster, body);
     }
 
-    for request in [rate(10, MINUTE), quota(10).with_key(2), concurrency(1).with_key(3)] {
+    for request in [
+        rate(10, MINUTE),
+        quota(10).with_key(2),
+        concurrency(1).with_key(3),
+    ] {
         cluster.acquire(1, request);
         if let Some(receipt) = cluster.reserve(1, request) {
             cluster.settle(1, receipt, 2);
@@ -89,7 +93,10 @@ fn the_largest_numbers_in_any_field_never_cause_a_panic() {
             let (before, after) = sample.body.split_at(offset);
             let mut bodies = Vec::new();
             // The field that is replaced has one of these sizes.
-            for rest in [1, 3, 5, 9].into_iter().filter_map(|size| after.get(size..)) {
+            for rest in [1, 3, 5, 9]
+                .into_iter()
+                .filter_map(|size| after.get(size..))
+            {
                 bodies.push([before, &u32_max, rest].concat());
                 bodies.push([before, &u64_max, rest].concat());
             }
@@ -134,7 +141,10 @@ fn pushes_are_rare_far_below_a_limit() {
         cluster.admit(0, rate(10_000, HOUR));
         packets.extend(cluster.run(MILLISECOND));
     }
-    let pushes = packets.iter().filter(|packet| packet.to == 1 && packet.records > 0).count();
+    let pushes = packets
+        .iter()
+        .filter(|packet| packet.to == 1 && packet.records > 0)
+        .count();
     assert!((1..=6).contains(&pushes));
 }
 
@@ -146,7 +156,12 @@ fn a_large_cluster_pushes_no_single_request_far_below_a_limit_and_keeps_to_the_l
 
     let mut admitted = 1;
     for number in 0..300 {
-        admitted += u32::from(cluster.acquire(number % 25, rate(100, HOUR)).admission.is_some());
+        admitted += u32::from(
+            cluster
+                .acquire(number % 25, rate(100, HOUR))
+                .admission
+                .is_some(),
+        );
         cluster.run(MILLISECOND);
     }
     assert!((100..=105).contains(&admitted));
@@ -188,7 +203,13 @@ fn the_pusher_is_woken_once_for_the_keys_of_a_round() {
         counter.fetch_add(1, Relaxed);
     });
     let mut pusher = Pusher::new(Arc::clone(&limiter));
-    pusher.set_peers(Peers { has_members: true, ..Peers::default() }, START);
+    pusher.set_peers(
+        Peers {
+            has_members: true,
+            ..Peers::default()
+        },
+        START,
+    );
 
     for round in 1..=2 {
         limiter.acquire(rate(5, HOUR), START);

@@ -98,7 +98,8 @@ fn a_full_table_refuses_no_permit_and_survives_the_release_of_evicted_ones() {
 #[test]
 fn a_refund_keeps_the_time_of_the_last_eviction() {
     let cluster = Cluster::with_keys(1, 16);
-    let receipts = Vec::from_iter((1..=200).map(|number| cluster.admit(0, quota(1).with_key(number))));
+    let receipts =
+        Vec::from_iter((1..=200).map(|number| cluster.admit(0, quota(1).with_key(number))));
     for receipt in receipts {
         cluster.refund(0, receipt);
     }

@@ -85,7 +85,8 @@ fn threads_never_hold_more_permits_than_the_limit() {
     let in_flight = AtomicU32::new(0);
     let work = || {
         for _ in 0..2_000 {
-            let decision = limiter.hold(concurrency(2), START, || unreachable!("there are no peers"));
+            let decision =
+                limiter.hold(concurrency(2), START, || unreachable!("there are no peers"));
             if let Some(admission) = decision.unwrap().admission {
                 assert!(in_flight.fetch_add(1, SeqCst) < 2);
                 in_flight.fetch_sub(1, SeqCst);
@@ -151,7 +152,12 @@ fn a_request_whose_client_has_left_takes_no_room() {
 
     let mut cluster = Cluster::new(2);
     let request = quota(100).with_cost(60);
-    assert_eq!(cluster.nodes[0].limiter.reserve(request, START, || Box::new(Cancelled)), None);
+    assert_eq!(
+        cluster.nodes[0]
+            .limiter
+            .reserve(request, START, || Box::new(Cancelled)),
+        None
+    );
     cluster.reserve(0, request).unwrap();
 }
 
@@ -168,7 +174,13 @@ fn requests_that_waited_for_a_silent_peer_stay_within_the_limit_of_their_node() 
 
     cluster.advance(2 * EXCHANGE_TIMEOUT);
     cluster.sync();
-    assert_eq!(decisions.iter().filter_map(|decision| decision.try_recv().unwrap().admission).count(), 1);
+    assert_eq!(
+        decisions
+            .iter()
+            .filter_map(|decision| decision.try_recv().unwrap().admission)
+            .count(),
+        1
+    );
 }
 
 #[test]
@@ -176,7 +188,9 @@ fn small_holds_far_below_a_quota_cause_no_datagrams() {
     let mut cluster = Cluster::new(3);
     for _ in 0..100 {
         let limiter = cluster.nodes[0].limiter.clone();
-        let decision = limiter.hold(quota(1_000_000), START, || unreachable!("the quota has room"));
+        let decision = limiter.hold(quota(1_000_000), START, || {
+            unreachable!("the quota has room")
+        });
         assert!(cluster.sync().is_empty());
         limiter.confirm(decision.unwrap().admission.unwrap().receipt);
     }
@@ -187,7 +201,9 @@ fn small_holds_far_below_a_quota_cause_no_datagrams() {
 #[test]
 fn a_late_push_does_not_bring_back_a_hold_that_was_released_before_a_partition() {
     let mut cluster = Cluster::new(2);
-    let decision = cluster.nodes[1].limiter.hold(quota(1), START, || unreachable!("the quota has room"));
+    let decision = cluster.nodes[1]
+        .limiter
+        .hold(quota(1), START, || unreachable!("the quota has room"));
     let late = cluster.poll();
     cluster.refund(1, decision.unwrap().admission.unwrap().receipt);
     cluster.sync();
@@ -212,8 +228,18 @@ fn a_node_with_a_stalled_pusher_counts_only_its_own_permits() {
     let mut cluster = Cluster::new(2);
     cluster.reserve(1, concurrency(1)).unwrap();
     let limiter = &cluster.nodes[0].limiter;
-    assert!(limiter.hold_alone(concurrency(1), START).admission.is_some());
-    assert!(limiter.hold_alone(concurrency(1), START).admission.is_none());
+    assert!(
+        limiter
+            .hold_alone(concurrency(1), START)
+            .admission
+            .is_some()
+    );
+    assert!(
+        limiter
+            .hold_alone(concurrency(1), START)
+            .admission
+            .is_none()
+    );
 }
 
 #[test]

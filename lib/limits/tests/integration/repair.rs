@@ -19,7 +19,9 @@ fn push_keys(cluster: &mut Cluster, keys: u64) -> Vec<Packet> {
 
 /// Returns how many of the keys from 1 to `keys` a node counts.
 fn known_keys(cluster: &Cluster, node: usize, keys: u64) -> u64 {
-    (1..=keys).map(|number| cluster.used(node, key(number))).sum()
+    (1..=keys)
+        .map(|number| cluster.used(node, key(number)))
+        .sum()
 }
 
 fn count_records(packets: &[Packet]) -> usize {

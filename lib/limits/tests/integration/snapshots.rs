@@ -8,7 +8,9 @@ use crate::cluster::*;
 /// Returns the snapshot of a node's own charges.
 fn snapshot(cluster: &Cluster, node: usize) -> Vec<u8> {
     let member = &cluster.nodes[node];
-    member.limiter.snapshot(Node::LOCAL, usize::MAX, member.clock)
+    member
+        .limiter
+        .snapshot(Node::LOCAL, usize::MAX, member.clock)
 }
 
 /// Gives node 0 a snapshot with the charges of `owner`.
@@ -21,7 +23,22 @@ fn restore(cluster: &Cluster, owner: Node, bytes: &[u8]) -> Result<(), Malformed
 fn old_record(key: u32, window_number: u32, packed_rule: [u32; 2]) -> Vec<u8> {
     let [limit, window_ms] = packed_rule;
     let rates = 0x3F80_4000;
-    let words = [0, key, window_number, 60, 30, rates, limit, window_ms, 0, 2, 1, 2, 3, 4];
+    let words = [
+        0,
+        key,
+        window_number,
+        60,
+        30,
+        rates,
+        limit,
+        window_ms,
+        0,
+        2,
+        1,
+        2,
+        3,
+        4,
+    ];
     words.into_iter().flat_map(u32::to_be_bytes).collect()
 }
 
@@ -53,7 +70,9 @@ fn charges_from_the_own_snapshot_and_from_a_peer_count_once_on_all_nodes() {
     let mut cluster = Cluster::new(2);
     cluster.admit(0, rate(10, MINUTE).with_cost(3));
     cluster.run(SECOND);
-    let from_peer = cluster.nodes[1].limiter.snapshot(Node::from_id(1), usize::MAX, START + SECOND);
+    let from_peer = cluster.nodes[1]
+        .limiter
+        .snapshot(Node::from_id(1), usize::MAX, START + SECOND);
     cluster.admit(0, rate(10, MINUTE).with_cost(2));
     let own = snapshot(&cluster, 0);
 
@@ -142,8 +161,14 @@ fn the_records_before_the_damage_are_restored() {
     let bytes = snapshot(&cluster, 0);
 
     cluster.restart(0);
-    assert_eq!(restore(&cluster, Node::LOCAL, b"no snapshot"), Err(Malformed));
-    assert_eq!(restore(&cluster, Node::LOCAL, &bytes[..bytes.len() - 1]), Err(Malformed));
+    assert_eq!(
+        restore(&cluster, Node::LOCAL, b"no snapshot"),
+        Err(Malformed)
+    );
+    assert_eq!(
+        restore(&cluster, Node::LOCAL, &bytes[..bytes.len() - 1]),
+        Err(Malformed)
+    );
     assert_eq!([cluster.used(0, KEY), cluster.used(0, key(2))], [9, 0]);
 }
 
@@ -165,12 +190,22 @@ fn a_snapshot_of_version_0_2_0_counts_until_the_end_of_its_window() {
 
     let mut cluster = Cluster::new(1);
     cluster.advance(20 * MINUTE);
-    assert_eq!(restore_saved(&cluster, &bytes[..bytes.len() - 1]), Err(Malformed));
-    assert_eq!(restore(&cluster, Node::from_id(2), &bytes), Err(Malformed), "a peer may refund");
+    assert_eq!(
+        restore_saved(&cluster, &bytes[..bytes.len() - 1]),
+        Err(Malformed)
+    );
+    assert_eq!(
+        restore(&cluster, Node::from_id(2), &bytes),
+        Err(Malformed),
+        "a peer may refund"
+    );
     for _ in 0..2 {
         restore_saved(&cluster, &bytes).unwrap();
     }
-    assert_eq!([1, 2, 3, 4, 5, 6].map(|number| cluster.used(0, key(number))), [60, 60, 60, 0, 0, 0]);
+    assert_eq!(
+        [1, 2, 3, 4, 5, 6].map(|number| cluster.used(0, key(number))),
+        [60, 60, 60, 0, 0, 0]
+    );
     assert_eq!(cluster.exhaust(0, rate(100, HOUR)), 40);
 
     cluster.advance(40 * MINUTE);

@@ -7,20 +7,35 @@ use limits::{KeyName, LimitName, Node, Process, ProcessCount, Request, Timestamp
 use crate::cluster::*;
 
 fn count(process: Process, used: u32) -> ProcessCount {
-    ProcessCount { process, used, refunds: 0 }
+    ProcessCount {
+        process,
+        used,
+        refunds: 0,
+    }
 }
 
 /// Admits a request at node 0, and names its key, as a worker does.
 fn admit_and_name(cluster: &Cluster, request: Request) {
     cluster.admit(0, request);
-    let limit = Arc::new(LimitName { policy: "api".into(), limit: None });
-    cluster.nodes[0].limiter.set_name(request.key, KeyName { limit, by: "consumer acme".into() });
+    let limit = Arc::new(LimitName {
+        policy: "api".into(),
+        limit: None,
+    });
+    cluster.nodes[0].limiter.set_name(
+        request.key,
+        KeyName {
+            limit,
+            by: "consumer acme".into(),
+        },
+    );
 }
 
 /// Returns the unstored usage of node 0, while no peer is silent.
 fn unstored(cluster: &Cluster) -> Vec<UnstoredUsage> {
     let member = &cluster.nodes[0];
-    member.limiter.unstored_usage(usize::MAX, |_| false, member.clock)
+    member
+        .limiter
+        .unstored_usage(usize::MAX, |_| false, member.clock)
 }
 
 #[test]
@@ -55,7 +70,13 @@ fn stored_usage_is_loaded_by_the_first_request() {
 fn eviction_loses_no_stored_usage() {
     let cluster = Cluster::with_keys(2, 100);
     cluster.admit(0, quota(10).with_cost(2));
-    cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 2), count(cluster.nodes[1].process, 3)]));
+    cluster.set_store(
+        0,
+        &Store::new(
+            0,
+            &[count(Process::LOCAL, 2), count(cluster.nodes[1].process, 3)],
+        ),
+    );
     for number in 2..1_000 {
         cluster.admit(0, quota(1).with_key(number));
     }
@@ -96,7 +117,13 @@ fn stored_usage_from_before_a_refund_changes_nothing() {
     cluster.refund(0, receipt);
     cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 8)]));
     assert_eq!(cluster.used(0, KEY), 0);
-    assert_eq!(unstored(&cluster)[0].usage.counts, [ProcessCount { refunds: 1, ..count(Process::LOCAL, 0) }]);
+    assert_eq!(
+        unstored(&cluster)[0].usage.counts,
+        [ProcessCount {
+            refunds: 1,
+            ..count(Process::LOCAL, 0)
+        }]
+    );
 }
 
 #[test]
@@ -110,10 +137,16 @@ fn the_usage_of_old_processes_counts_once_after_it_is_summed() {
     assert_eq!(cluster.used(0, KEY), 12);
 
     let latest = cluster.nodes[1].process;
-    let sum = Process { started_at: Timestamp::EPOCH, ..latest };
+    let sum = Process {
+        started_at: Timestamp::EPOCH,
+        ..latest
+    };
     cluster.set_store(0, &Store::new(0, &[count(sum, 8), count(latest, 4)]));
     assert_eq!(cluster.used(0, KEY), 12);
-    assert_eq!(cluster.nodes[0].limiter.unstored_usage(10, |_| true, START), []);
+    assert_eq!(
+        cluster.nodes[0].limiter.unstored_usage(10, |_| true, START),
+        []
+    );
 }
 
 #[test]
@@ -130,7 +163,10 @@ fn usage_is_reported_until_it_is_stored() {
     cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 3)]));
     assert_eq!(unstored(&cluster), []);
     cluster.admit(0, quota(10));
-    assert_eq!(unstored(&cluster)[0].usage.counts, [count(Process::LOCAL, 4)]);
+    assert_eq!(
+        unstored(&cluster)[0].usage.counts,
+        [count(Process::LOCAL, 4)]
+    );
 }
 
 #[test]
@@ -142,14 +178,22 @@ fn the_usage_of_a_peer_is_reported_only_while_the_peer_is_silent() {
     assert_eq!(unstored(&cluster), []);
 
     let is_silent = |process: Process| process.node == Node::from_id(2);
-    let found = cluster.nodes[0].limiter.unstored_usage(10, is_silent, START);
+    let found = cluster.nodes[0]
+        .limiter
+        .unstored_usage(10, is_silent, START);
     assert_eq!(found[0].usage.counts, [count(cluster.nodes[1].process, 3)]);
 }
 
 #[test]
 fn a_full_store_gets_only_its_own_keys_and_other_keys_are_still_limited() {
     let cluster = Cluster::new(1);
-    cluster.set_store(0, &Store { is_full: true, ..Store::new(0, &[]) });
+    cluster.set_store(
+        0,
+        &Store {
+            is_full: true,
+            ..Store::new(0, &[])
+        },
+    );
     admit_and_name(&cluster, quota(10));
     admit_and_name(&cluster, quota(10).with_key(2));
 
@@ -167,9 +211,13 @@ fn more_keys_than_one_report_takes_are_stored_in_turn() {
 
     let mut store = Store::default();
     while store.keys.len() < 1_000 {
-        let found = cluster.nodes[0].limiter.unstored_usage(100, |_| false, START);
+        let found = cluster.nodes[0]
+            .limiter
+            .unstored_usage(100, |_| false, START);
         assert!((1..300).contains(&found.len()));
-        store.keys.extend(found.into_iter().map(|one| (one.key, one.usage)));
+        store
+            .keys
+            .extend(found.into_iter().map(|one| (one.key, one.usage)));
         cluster.set_store(0, &store);
     }
     assert_eq!(unstored(&cluster), []);

@@ -13,7 +13,11 @@ struct ExactLog(Vec<(Timestamp, u32)>);
 
 impl ExactLog {
     fn used(&self, window: Duration, now: Timestamp) -> u32 {
-        self.0.iter().filter(|(at, _)| now < *at + window).map(|(_, cost)| cost).sum()
+        self.0
+            .iter()
+            .filter(|(at, _)| now < *at + window)
+            .map(|(_, cost)| cost)
+            .sum()
     }
 }
 
@@ -31,7 +35,8 @@ fn steps(nodes: usize) -> impl Strategy<Value = Vec<Step>> {
     let limits = prop_oneof![1_u32..20, 20_u32..2_000, Just(1_000_000)];
     let windows = prop::sample::select(vec![100 * MILLISECOND, SECOND, MINUTE, 24 * HOUR]);
     (limits, windows).prop_flat_map(move |(limit, window)| {
-        let thousandths = prop_oneof![8 => Just(0_u32), 16 => 0_u32..20, 1 => Just(1_000), 1 => 0_u32..1_000];
+        let thousandths =
+            prop_oneof![8 => Just(0_u32), 16 => 0_u32..20, 1 => Just(1_000), 1 => 0_u32..1_000];
         let costs = prop_oneof![4 => Just(1), 4 => 0..=limit / 20, 1 => 0..=limit];
         let step = (thousandths, 0..nodes, costs).prop_map(move |(thousandths, node, cost)| Step {
             pause: window * thousandths / 1_000,
@@ -43,9 +48,18 @@ fn steps(nodes: usize) -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Sends only the requests for which the exact log has room. `after_each` handles the datagrams.
-fn serve_client_within_limit(mut cluster: Cluster, steps: &[Step], mut after_each: impl FnMut(&mut Cluster)) {
+fn serve_client_within_limit(
+    mut cluster: Cluster,
+    steps: &[Step],
+    mut after_each: impl FnMut(&mut Cluster),
+) {
     let mut exact = ExactLog::default();
-    for &Step { pause, node, request } in steps {
+    for &Step {
+        pause,
+        node,
+        request,
+    } in steps
+    {
         cluster.advance(pause);
         let now = cluster.nodes[node].clock;
         let used = exact.used(request.rule.window().unwrap(), now);
@@ -62,7 +76,12 @@ fn serve_client_within_limit(mut cluster: Cluster, steps: &[Step], mut after_eac
 fn serve_greedy_client(mut cluster: Cluster, steps: &[Step]) -> u32 {
     let mut exact = ExactLog::default();
     let mut used_max = 0;
-    for &Step { pause, node, request } in steps {
+    for &Step {
+        pause,
+        node,
+        request,
+    } in steps
+    {
         cluster.run(pause);
         let now = cluster.nodes[node].clock;
         if cluster.acquire(node, request).admission.is_some() {
@@ -192,7 +211,12 @@ fn a_request_counts_for_exactly_one_window_at_a_peer() {
 #[test]
 fn a_cost_above_the_limit_is_refused_and_uses_nothing() {
     let cluster = Cluster::new(1);
-    assert_eq!(cluster.acquire(0, rate(10, MINUTE).with_cost(u32::MAX)).admission, None);
+    assert_eq!(
+        cluster
+            .acquire(0, rate(10, MINUTE).with_cost(u32::MAX))
+            .admission,
+        None
+    );
     assert_eq!(cluster.exhaust(0, rate(10, MINUTE)), 10);
 }
 
@@ -200,14 +224,23 @@ fn a_cost_above_the_limit_is_refused_and_uses_nothing() {
 fn threads_with_different_clocks_get_exactly_the_limit() {
     let cluster = Cluster::new(3);
     let limiter = &cluster.nodes[0].limiter;
-    for request in [rate(5, MINUTE), rate(5_000, MINUTE).with_key(2), quota(5_000).with_key(3)] {
+    for request in [
+        rate(5, MINUTE),
+        rate(5_000, MINUTE).with_key(2),
+        quota(5_000).with_key(3),
+    ] {
         let send_all = |lag: Duration| {
             let times = (0..2_000).map(|number| START + number * MILLISECOND - lag);
-            times.filter(|now| limiter.acquire(request, *now).admission.is_some()).count()
+            times
+                .filter(|now| limiter.acquire(request, *now).admission.is_some())
+                .count()
         };
         let admitted: usize = thread::scope(|scope| {
             let threads = [0, 1, 2, 3].map(|lag| scope.spawn(move || send_all(lag * SECOND)));
-            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .sum()
         });
         assert_eq!(admitted, request.rule.limit() as usize);
     }
@@ -234,7 +267,10 @@ fn the_old_limit_of_a_peer_does_not_replace_a_new_one() {
 fn a_limit_for_each_node_is_not_pushed() {
     let mut cluster = Cluster::new(2);
     for node in 0..2 {
-        assert_eq!(cluster.exhaust(node, request(10, window(MINUTE, Scope::Node))), 10);
+        assert_eq!(
+            cluster.exhaust(node, request(10, window(MINUTE, Scope::Node))),
+            10
+        );
         assert!(cluster.is_idle());
     }
 }
@@ -245,7 +281,10 @@ fn a_changed_scope_decides_whether_the_requests_of_peers_count() {
     cluster.admit(0, rate(10, MINUTE).with_cost(4));
     cluster.admit(1, rate(10, MINUTE).with_cost(3));
     cluster.sync();
-    assert_eq!(cluster.exhaust(0, request(10, window(MINUTE, Scope::Node))), 6);
+    assert_eq!(
+        cluster.exhaust(0, request(10, window(MINUTE, Scope::Node))),
+        6
+    );
 
     cluster.admit(0, rate(20, MINUTE));
     cluster.sync();
@@ -274,7 +313,10 @@ fn usage_shows_each_node_the_refusals_and_the_excess() {
     let member = &cluster.nodes[0];
     let usage = member.limiter.usage(KEY, START).unwrap();
     assert_eq!((usage.used, usage.remaining(), usage.refused), (14, 0, 1));
-    assert_eq!(Vec::from_iter(member.limiter.usage_by_node(KEY).into_values()), [10, 4]);
+    assert_eq!(
+        Vec::from_iter(member.limiter.usage_by_node(KEY).into_values()),
+        [10, 4]
+    );
     let totals = member.pusher.totals();
     assert_eq!((totals.admitted, totals.excess), (14, 4));
 }

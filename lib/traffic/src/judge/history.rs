@@ -79,7 +79,10 @@ struct UsualLatency {
 impl History {
     /// Takes the stored statistics of `seconds` as the baseline of the routes that have none.
     pub fn restore(&mut self, counts: &Counts, seconds: u64, now_s: u64) {
-        for (name, series) in stored::responses(counts, seconds, None).into_iter().take(ROUTES_MAX) {
+        for (name, series) in stored::responses(counts, seconds, None)
+            .into_iter()
+            .take(ROUTES_MAX)
+        {
             self.routes.entry(name.into()).or_insert(RouteHistory {
                 series,
                 last_s: now_s,
@@ -93,30 +96,50 @@ impl History {
         if now_s / SLICE_S != self.open_s / SLICE_S {
             self.flush();
             self.open_s = now_s / SLICE_S * SLICE_S;
-            let idle_max_s = if self.routes.len() < ROUTES_MAX { IDLE_MAX_S } else { HALF_LIFE_S };
-            self.routes.retain(|_, route| route.last_s + idle_max_s >= now_s);
+            let idle_max_s = if self.routes.len() < ROUTES_MAX {
+                IDLE_MAX_S
+            } else {
+                HALF_LIFE_S
+            };
+            self.routes
+                .retain(|_, route| route.last_s + idle_max_s >= now_s);
         }
         let Some(batch) = batch else { return };
         for record in batch.requests() {
-            let Some(name) = batch.names.routes.get(record.route) else { continue };
+            let Some(name) = batch.names.routes.get(record.route) else {
+                continue;
+            };
             if let Some(route) = self.routes.get_mut(name) {
                 route.count(self.open_s, record, batch);
             } else if self.routes.len() < ROUTES_MAX {
-                self.routes.entry(name.clone()).or_default().count(self.open_s, record, batch);
+                self.routes
+                    .entry(name.clone())
+                    .or_default()
+                    .count(self.open_s, record, batch);
             }
         }
     }
 
     /// Makes the requests of the unfinished slice visible.
     pub fn flush(&mut self) {
-        for (name, route) in self.routes.iter_mut().filter(|(_, route)| !route.open.is_empty()) {
-            let mut slice =
-                Responses { rows: std::mem::take(&mut route.open).into_iter().collect(), seconds: 0 };
+        for (name, route) in self
+            .routes
+            .iter_mut()
+            .filter(|(_, route)| !route.open.is_empty())
+        {
+            let mut slice = Responses {
+                rows: std::mem::take(&mut route.open).into_iter().collect(),
+                seconds: 0,
+            };
             slice.keep_busiest(SLICE_ADDRESSES_MAX, CONSUMERS_MAX);
             if !(self.open_s + 1..=self.open_s + 2 * SLICE_S).contains(&route.undone_s) {
                 route.push(self.open_s, &slice);
             }
-            for trial in self.trials.iter_mut().filter_map(|trials| trials.get_mut(&**name)) {
+            for trial in self
+                .trials
+                .iter_mut()
+                .filter_map(|trials| trials.get_mut(&**name))
+            {
                 trial.push(self.open_s, &slice);
             }
         }
@@ -124,17 +147,27 @@ impl History {
 
     /// Returns the routes with requests since `from_s`. [`NONE`] stands for requests without a route.
     pub fn routes(&self, from_s: u64) -> impl Iterator<Item = &str> {
-        self.routes.iter().filter(move |(_, route)| route.last_s >= from_s).map(|(name, _)| &**name)
+        self.routes
+            .iter()
+            .filter(move |(_, route)| route.last_s >= from_s)
+            .map(|(name, _)| &**name)
     }
 
     /// Returns the routes that may just have become worse, by the traffic of this node alone. Those with most
     /// errors come first, and then the busiest.
     pub fn suspects(&self, now_s: u64) -> impl Iterator<Item = &str> {
         let mut found = Vec::new();
-        for (name, route) in self.routes.iter().filter(|(_, route)| route.last_bad_s + 3 * SLICE_S > now_s) {
+        for (name, route) in self
+            .routes
+            .iter()
+            .filter(|(_, route)| route.last_bad_s + 3 * SLICE_S > now_s)
+        {
             if &**name == NONE || is_suspect(&route.series) {
                 let recent = route.series.last(20).sum();
-                found.push((Reverse((recent.bad(Symptom::Errors), recent.requests())), &**name));
+                found.push((
+                    Reverse((recent.bad(Symptom::Errors), recent.requests())),
+                    &**name,
+                ));
             }
         }
         found.sort_unstable();
@@ -162,7 +195,11 @@ impl History {
         if let Some(route) = self.routes.get_mut(route) {
             let mut series = route.series.last(4);
             series.age(u64::MAX, &[]);
-            *route = RouteHistory { series, last_s: route.last_s, ..RouteHistory::default() };
+            *route = RouteHistory {
+                series,
+                last_s: route.last_s,
+                ..RouteHistory::default()
+            };
         }
     }
 
@@ -171,14 +208,21 @@ impl History {
         self.flush();
         for name in routes {
             let mut before = Responses::default();
-            if let Some(RouteHistory { series, excluded_s, .. }) = self.routes.get(name) {
+            if let Some(RouteHistory {
+                series, excluded_s, ..
+            }) = self.routes.get(name)
+            {
                 before.clone_from(series);
                 // An incident that has ended would excuse the change.
                 if excluded_s.end + 3 * SLICE_S < self.open_s {
                     before.remove(excluded_s);
                 }
             }
-            let trial = Trial { before, after: Responses::default(), from_s: self.open_s + SLICE_S };
+            let trial = Trial {
+                before,
+                after: Responses::default(),
+                from_s: self.open_s + SLICE_S,
+            };
             self.trials[watcher as usize].insert(name.to_owned(), trial);
         }
     }
@@ -193,7 +237,9 @@ impl History {
     ) {
         self.flush();
         for name in routes {
-            let trial = self.trials[watcher as usize].remove(name).filter(|_| is_undone);
+            let trial = self.trials[watcher as usize]
+                .remove(name)
+                .filter(|_| is_undone);
             if let Some((trial, route)) = trial.zip(self.routes.get_mut(name)) {
                 route.series.remove(&(trial.from_s - SLICE_S..u64::MAX));
                 route.undone_s = self.open_s + 2 * SLICE_S;
@@ -204,7 +250,9 @@ impl History {
     /// Returns the sum of the trials of these routes, with only the consumers that a comparison may name.
     pub fn trial<'r>(&self, watcher: Watcher, routes: impl Iterator<Item = &'r str>) -> Trial {
         let mut sum = Trial::default();
-        routes.filter_map(|name| self.trials[watcher as usize].get(name)).for_each(|trial| sum.merge(trial));
+        routes
+            .filter_map(|name| self.trials[watcher as usize].get(name))
+            .for_each(|trial| sum.merge(trial));
         let mut consumers = sum.after.notable_consumers();
         consumers.extend(sum.before.notable_consumers());
         sum.before.keep_consumers(&consumers);
@@ -229,19 +277,33 @@ impl RouteHistory {
             upstream: name(&batch.names.keys, record.upstream),
             is_unreachable: record.fault == Some(Fault::Unreachable),
         });
-        let (address, consumer) = (record.address, name(&batch.names.consumers, record.consumer));
+        let (address, consumer) = (
+            record.address,
+            name(&batch.names.consumers, record.consumer),
+        );
         let Record { side, revision, .. } = *record;
-        let key = Key { at_s, address, consumer, side, symptom, failure: failure.map(Arc::new), revision };
+        let key = Key {
+            at_s,
+            address,
+            consumer,
+            side,
+            symptom,
+            failure: failure.map(Arc::new),
+            revision,
+        };
         *self.open.entry(key).or_default() += 1;
     }
 
     fn push(&mut self, at_s: u64, slice: &Responses) {
-        if at_s / HALF_LIFE_S != self.last_s / HALF_LIFE_S && at_s > self.excluded_s.end + HALF_LIFE_S {
+        if at_s / HALF_LIFE_S != self.last_s / HALF_LIFE_S
+            && at_s > self.excluded_s.end + HALF_LIFE_S
+        {
             self.series.fade();
         }
         self.series.push(at_s, slice);
         if let Some(end_s) = self.series.find_aged() {
-            self.series.remove(&(self.excluded_s.start..self.excluded_s.end.min(end_s)));
+            self.series
+                .remove(&(self.excluded_s.start..self.excluded_s.end.min(end_s)));
             self.series.age(end_s, &[]);
         }
         self.last_s = at_s;
@@ -267,7 +329,10 @@ pub(super) fn slow_bucket(usual: &Histogram) -> Option<usize> {
 impl UsualLatency {
     /// Counts the duration of a success. A slow canary must not raise its own limit.
     fn is_slow(&mut self, record: &Record) -> bool {
-        let (bucket, is_forwarded) = (histogram::bucket(record.duration_us), record.upstream != NONE_ID);
+        let (bucket, is_forwarded) = (
+            histogram::bucket(record.duration_us),
+            record.upstream != NONE_ID,
+        );
         self.has_upstream |= is_forwarded;
         if is_forwarded == self.has_upstream && record.side != Variant::Canary {
             self.durations[0].add(bucket, 1);
@@ -293,7 +358,10 @@ impl UsualLatency {
             return;
         }
         // One client must not lower the limit with many fast requests.
-        let found = std::mem::take(&mut self.durations).iter().filter_map(slow_bucket).max();
+        let found = std::mem::take(&mut self.durations)
+            .iter()
+            .filter_map(slow_bucket)
+            .max();
         self.busiest.1 = self.busiest.1.min(100);
         self.slow_from = match self.slow_from {
             Some(old) if incident_s > self.learning_s => Some(old),
@@ -309,6 +377,11 @@ impl History {
     /// Adds many equal responses to the unfinished slice, for simulations.
     pub(super) fn add_row(&mut self, route: &str, key: Key, count: u32) {
         let open = &mut self.routes.entry(route.into()).or_default().open;
-        *open.entry(Key { at_s: self.open_s, ..key }).or_default() += count;
+        *open
+            .entry(Key {
+                at_s: self.open_s,
+                ..key
+            })
+            .or_default() += count;
     }
 }

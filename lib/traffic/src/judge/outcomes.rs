@@ -20,7 +20,12 @@ pub enum Symptom {
 }
 
 impl Symptom {
-    pub(super) const ALL: [Self; 4] = [Self::Errors, Self::ClientErrors, Self::Redirects, Self::Slow];
+    pub(super) const ALL: [Self; 4] = [
+        Self::Errors,
+        Self::ClientErrors,
+        Self::Redirects,
+        Self::Slow,
+    ];
 
     /// The minimum rise above a `usual` share that is reported. It is a part of the good responses.
     pub(super) fn margin(self, usual: f64) -> f64 {
@@ -65,30 +70,43 @@ impl Outcomes {
     #[must_use]
     pub fn good(self, symptom: Symptom) -> u64 {
         match symptom {
-            Symptom::Errors | Symptom::ClientErrors => self.successes() + self.bad(Symptom::Redirects),
+            Symptom::Errors | Symptom::ClientErrors => {
+                self.successes() + self.bad(Symptom::Redirects)
+            }
             Symptom::Redirects => self.successes(),
             Symptom::Slow => self.0[Self::FAST],
         }
     }
 
     pub(super) fn part(self, symptom: Symptom) -> Proportion {
-        Proportion { bad: self.bad(symptom), all: self.bad(symptom) + self.good(symptom) }
+        Proportion {
+            bad: self.bad(symptom),
+            all: self.bad(symptom) + self.good(symptom),
+        }
     }
 
     /// True if clearly more of these requests are served than of the `other` requests.
     pub(super) fn is_better_than(self, other: Self) -> bool {
         const Z_SCORE_MIN: f64 = 2.0;
         // Redirects count as served only if there is nothing better.
-        let symptom =
-            if self.successes() + other.successes() == 0 { Symptom::Errors } else { Symptom::Redirects };
-        let unserved =
-            |one: Self| Proportion { bad: one.requests() - one.good(symptom), all: one.requests() };
+        let symptom = if self.successes() + other.successes() == 0 {
+            Symptom::Errors
+        } else {
+            Symptom::Redirects
+        };
+        let unserved = |one: Self| Proportion {
+            bad: one.requests() - one.good(symptom),
+            all: one.requests(),
+        };
         unserved(other).has_risen(Symptom::ClientErrors, unserved(self), Z_SCORE_MIN)
     }
 }
 
 impl AddAssign for Outcomes {
     fn add_assign(&mut self, other: Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(sum, count)| *sum += count);
+        self.0
+            .iter_mut()
+            .zip(other.0)
+            .for_each(|(sum, count)| *sum += count);
     }
 }

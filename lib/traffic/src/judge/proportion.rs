@@ -11,7 +11,11 @@ pub(super) struct Proportion {
 
 /// Returns the term of a cell in the G-test.
 fn g_test_term(seen: f64, expected: f64) -> f64 {
-    if seen > 0.0 { seen * (seen / expected).ln() } else { 0.0 }
+    if seen > 0.0 {
+        seen * (seen / expected).ln()
+    } else {
+        0.0
+    }
 }
 
 /// Returns by how many standard deviations `count` differs from the `expected` share of `all` events.
@@ -25,7 +29,11 @@ pub(super) fn z_score_of_count(count: u64, all: u64, expected: f64) -> f64 {
 impl Proportion {
     /// Returns the fraction of bad requests, or 0 if there were no requests.
     pub(super) fn share(self) -> f64 {
-        if self.all == 0 { 0.0 } else { self.bad as f64 / self.all as f64 }
+        if self.all == 0 {
+            0.0
+        } else {
+            self.bad as f64 / self.all as f64
+        }
     }
 
     /// True if the share is above the `usual` share by the symptom's margin, and by `z_score_min` standard
@@ -51,9 +59,12 @@ impl Proportion {
             return 0.0;
         }
         let share = (bad + earlier_bad) / (all + earlier_all);
-        let one =
-            |bad: f64, all: f64| g_test_term(bad, share * all) + g_test_term(all - bad, (1.0 - share) * all);
-        (2.0 * (one(bad, all) + one(earlier_bad, earlier_all))).max(0.0).sqrt()
+        let one = |bad: f64, all: f64| {
+            g_test_term(bad, share * all) + g_test_term(all - bad, (1.0 - share) * all)
+        };
+        (2.0 * (one(bad, all) + one(earlier_bad, earlier_all)))
+            .max(0.0)
+            .sqrt()
     }
 }
 
@@ -63,11 +74,17 @@ mod tests {
 
     #[test]
     fn many_errors_give_the_usual_number_of_standard_deviations() {
-        let earlier = Proportion { bad: 100_000_000, all: 1_000_000_000 };
+        let earlier = Proportion {
+            bad: 100_000_000,
+            all: 1_000_000_000,
+        };
         // The standard deviation of 10 % of 10,000 requests is 30 requests.
         for (bad, expected) in [(1_060, 2.0), (1_150, 5.0), (1_000, 0.0), (900, 0.0)] {
             let found = Proportion { bad, all: 10_000 }.z_score_above(earlier);
-            assert!((found - expected).abs() < 0.15, "{bad}: {found} instead of {expected}");
+            assert!(
+                (found - expected).abs() < 0.15,
+                "{bad}: {found} instead of {expected}"
+            );
         }
     }
 
@@ -76,6 +93,9 @@ mod tests {
         let hour = Proportion { bad: 0, all: 3_600 };
         assert!(Proportion { bad: 5, all: 300 }.z_score_above(hour) < 5.0);
         assert!(Proportion { bad: 6, all: 300 }.z_score_above(hour) > 5.0);
-        assert_eq!(Proportion { bad: 6, all: 300 }.z_score_above(Proportion::default()), 0.0);
+        assert_eq!(
+            Proportion { bad: 6, all: 300 }.z_score_above(Proportion::default()),
+            0.0
+        );
     }
 }

@@ -35,7 +35,9 @@ impl Regression {
     pub fn find(series: &Responses, now_s: u64, earlier: &[Range<u64>]) -> Option<Self> {
         let mut ended = series.during(&(0..now_s / SLICE_S * SLICE_S));
         earlier.iter().for_each(|times_s| ended.remove(times_s));
-        let windows = WINDOWS.into_iter().filter_map(|window| ended.last_periods(window));
+        let windows = WINDOWS
+            .into_iter()
+            .filter_map(|window| ended.last_periods(window));
         let found = windows.filter_map(|periods| Self::find_in(&ended, &periods));
         let mut found = found.min_by_key(|one| (one.harm.consumer.is_some(), one.harm.symptom))?;
         found.update(series, now_s);
@@ -44,17 +46,35 @@ impl Regression {
 
     fn find_in(series: &Responses, periods: &[Range<u64>]) -> Option<Self> {
         let from_s = periods.first()?.start;
-        let (before, window) = (series.during(&(0..from_s)), series.during(&(from_s..u64::MAX)));
+        let (before, window) = (
+            series.during(&(0..from_s)),
+            series.during(&(from_s..u64::MAX)),
+        );
         let harms = compare((&before, Baseline::Earlier), &window, periods, Z_SCORE_MIN);
         let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
         let (series, window) = (harm.select(series), harm.select(&window));
         let find_start = || find_start(&series.slices(), harm.symptom, harm.slice_limit());
         let since_s = is_lasting(&harm.find_in_slices(&window)).then(find_start)?;
         // The regression may have begun before the window.
-        let usual = series.during(&(0..since_s.min(from_s))).sum().part(harm.symptom);
-        let (worst, has_baseline) = (window.sum().part(harm.symptom), usual.all >= BASELINE_REQUESTS_MIN);
-        let harm = Harm { usual: if has_baseline { usual.share() } else { 0.0 }, ..harm };
-        Some(Self { harm, since_s, ended_s: None, has_baseline, worst })
+        let usual = series
+            .during(&(0..since_s.min(from_s)))
+            .sum()
+            .part(harm.symptom);
+        let (worst, has_baseline) = (
+            window.sum().part(harm.symptom),
+            usual.all >= BASELINE_REQUESTS_MIN,
+        );
+        let harm = Harm {
+            usual: if has_baseline { usual.share() } else { 0.0 },
+            ..harm
+        };
+        Some(Self {
+            harm,
+            since_s,
+            ended_s: None,
+            has_baseline,
+            worst,
+        })
     }
 
     /// The highest share so far.
@@ -71,21 +91,34 @@ impl Regression {
         let (series, symptom) = (self.harm.select(series), self.harm.symptom);
         let since = series.during(&(self.since_s..now_s / SLICE_S * SLICE_S));
         let last = |count| since.last(count).sum().part(symptom);
-        if let Some(now) = [3, 4, 6, 9, 27].into_iter().map(last).find(|now| now.all >= REQUESTS_MIN) {
+        if let Some(now) = [3, 4, 6, 9, 27]
+            .into_iter()
+            .map(last)
+            .find(|now| now.all >= REQUESTS_MIN)
+        {
             self.harm.share = now.share();
             if now.share() > self.peak() {
                 self.worst = now;
             }
         }
         if self.harm.share * 2.0 >= self.peak() + self.harm.usual
-            && let Some(failure) = find_failure(&series.during(&(0..self.since_s)), &since.last(9), symptom)
+            && let Some(failure) =
+                find_failure(&series.during(&(0..self.since_s)), &since.last(9), symptom)
         {
             self.harm.failure = failure;
         }
         // One client can't keep the regression open by failures of its own.
-        let failing = since.last(4).with_symptom(symptom).busiest(1, |key| key.address);
-        let others = failing.into_iter().map(|address| since.without(&Client::Address(address)));
-        self.ended_s = [since.clone()].into_iter().chain(others).find_map(|part| self.find_end(&part));
+        let failing = since
+            .last(4)
+            .with_symptom(symptom)
+            .busiest(1, |key| key.address);
+        let others = failing
+            .into_iter()
+            .map(|address| since.without(&Client::Address(address)));
+        self.ended_s = [since.clone()]
+            .into_iter()
+            .chain(others)
+            .find_map(|part| self.find_end(&part));
     }
 
     fn find_end(&self, since: &Responses) -> Option<u64> {
@@ -97,7 +130,9 @@ impl Regression {
         };
         [4, 9, 27].into_iter().any(is_recovered).then(|| {
             let slices = since.slices();
-            let last_bad = slices.iter().rfind(|(_, sum)| sum.part(symptom).share() >= limit);
+            let last_bad = slices
+                .iter()
+                .rfind(|(_, sum)| sum.part(symptom).share() >= limit);
             last_bad.map_or(since.start_of_last(usize::MAX), |(at_s, _)| at_s + SLICE_S)
         })
     }
@@ -107,7 +142,9 @@ impl Regression {
 /// five slices must be bad without a good slice after the first, or else most slices and at least seven.
 fn is_lasting(slices: &[bool]) -> bool {
     let from_first = slices.iter().copied().skip_while(|is_bad| !is_bad);
-    let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| (bad + u32::from(is_bad), all + 1));
+    let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| {
+        (bad + u32::from(is_bad), all + 1)
+    });
     (bad > 6 && bad * 2 > all) || (bad >= 5 && bad == all)
 }
 
@@ -131,7 +168,12 @@ pub(super) fn is_suspect(series: &Responses) -> bool {
     [5, 27].into_iter().any(|slices| {
         let before = series.during(&(0..series.start_of_last(slices)));
         before.sum().requests() < BASELINE_REQUESTS_MIN
-            || !compare((&before, Baseline::Shares), &series.last(slices), &[], Z_SCORE_OF_SUSPECTS)
-                .is_empty()
+            || !compare(
+                (&before, Baseline::Shares),
+                &series.last(slices),
+                &[],
+                Z_SCORE_OF_SUSPECTS,
+            )
+            .is_empty()
     })
 }

@@ -3,7 +3,9 @@
 //! Attackers can invent any number of addresses. So a table names only the clients with the most responses
 //! of each outcome, and adds up the other clients.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt, hash::Hash, net::IpAddr, ops::Range, sync::Arc};
+use std::{
+    cmp::Reverse, collections::BTreeMap, fmt, hash::Hash, net::IpAddr, ops::Range, sync::Arc,
+};
 
 use ahash::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
@@ -98,8 +100,15 @@ pub struct Responses {
 
 /// Returns the seconds from the start of the first of these slices to the end of the last, without pauses.
 fn span_s(times_s: &[u64]) -> u64 {
-    let gaps_s: u64 = times_s.windows(2).map(|pair| pair[1].abs_diff(pair[0]).min(GAP_MAX_S)).sum();
-    if times_s.is_empty() { 0 } else { gaps_s + SLICE_S }
+    let gaps_s: u64 = times_s
+        .windows(2)
+        .map(|pair| pair[1].abs_diff(pair[0]).min(GAP_MAX_S))
+        .sum();
+    if times_s.is_empty() {
+        0
+    } else {
+        gaps_s + SLICE_S
+    }
 }
 
 impl Responses {
@@ -108,7 +117,10 @@ impl Responses {
         let [own, added] =
             [&*self, other].map(|one| (one.sum().requests() as f64, one.seconds.max(1) as f64));
         let seconds = (own.0 + added.0) / (own.0 / own.1 + added.0 / added.1);
-        #[expect(clippy::cast_possible_truncation, reason = "it lies between the two lengths")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "it lies between the two lengths"
+        )]
         let seconds = seconds.round() as u64;
         self.seconds = seconds;
         self.rows.extend_from_slice(&other.rows);
@@ -119,7 +131,9 @@ impl Responses {
     #[must_use]
     pub fn sum(&self) -> Outcomes {
         let mut sum = Outcomes::default();
-        self.rows.iter().for_each(|(key, count)| sum.add(key.symptom, *count));
+        self.rows
+            .iter()
+            .for_each(|(key, count)| sum.add(key.symptom, *count));
         sum
     }
 
@@ -129,9 +143,9 @@ impl Responses {
         let mut part = self.select(|key| times_s.contains(&key.at_s));
         let all_s = self.times_s();
         part.seconds = match times_s.start {
-            0 => self
-                .seconds
-                .saturating_sub(span_s(&all_s[all_s.partition_point(|at_s| *at_s < times_s.end)..])),
+            0 => self.seconds.saturating_sub(span_s(
+                &all_s[all_s.partition_point(|at_s| *at_s < times_s.end)..],
+            )),
             _ => span_s(&part.times_s()),
         };
         part
@@ -158,22 +172,36 @@ impl Responses {
     /// True if most requests get an error. One address can't cause that, unless it is the only one.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        let worst = self.with_symptom(Symptom::Errors).busiest(1, |key| key.address);
-        let others = worst.into_iter().map(|address| self.without(&Client::Address(address)));
-        let mut parts = [self.clone()].into_iter().chain(others).map(|part| part.sum().part(Symptom::Errors));
-        parts.all(|errors| errors.all == 0 || errors.share() > 0.5) && self.sum().bad(Symptom::Errors) > 0
+        let worst = self
+            .with_symptom(Symptom::Errors)
+            .busiest(1, |key| key.address);
+        let others = worst
+            .into_iter()
+            .map(|address| self.without(&Client::Address(address)));
+        let mut parts = [self.clone()]
+            .into_iter()
+            .chain(others)
+            .map(|part| part.sum().part(Symptom::Errors));
+        parts.all(|errors| errors.all == 0 || errors.share() > 0.5)
+            && self.sum().bad(Symptom::Errors) > 0
     }
 
     /// Returns the failure of each row that has one, with the number of its responses.
     pub fn failures(&self) -> impl Iterator<Item = (&Failure, u32)> {
-        self.rows.iter().filter_map(|(key, count)| Some((key.failure.as_deref()?, *count)))
+        self.rows
+            .iter()
+            .filter_map(|(key, count)| Some((key.failure.as_deref()?, *count)))
     }
 
     /// Returns the start of each recent slice with requests.
     #[must_use]
     pub fn times_s(&self) -> Vec<u64> {
-        let mut times_s: Vec<u64> =
-            self.rows.iter().map(|(key, _)| key.at_s).filter(|at_s| *at_s > 0).collect();
+        let mut times_s: Vec<u64> = self
+            .rows
+            .iter()
+            .map(|(key, _)| key.at_s)
+            .filter(|at_s| *at_s > 0)
+            .collect();
         times_s.dedup();
         times_s
     }
@@ -181,7 +209,10 @@ impl Responses {
     /// Returns the time from which there are this many slices with requests, or all if there are fewer.
     pub(super) fn start_of_last(&self, slices: usize) -> u64 {
         let times_s = self.times_s();
-        times_s.get(times_s.len().saturating_sub(slices)).copied().unwrap_or(1)
+        times_s
+            .get(times_s.len().saturating_sub(slices))
+            .copied()
+            .unwrap_or(1)
     }
 
     /// Returns the last slices with requests.
@@ -194,7 +225,12 @@ impl Responses {
     pub(super) fn last_periods(&self, (length, count): (usize, usize)) -> Option<Vec<Range<u64>>> {
         let times_s = self.times_s();
         let window = &times_s[times_s.len().checked_sub(length * count)?..];
-        Some(window.chunks(length).map(|period| period[0]..period[length - 1] + 1).collect())
+        Some(
+            window
+                .chunks(length)
+                .map(|period| period[0]..period[length - 1] + 1)
+                .collect(),
+        )
     }
 
     /// Returns the sum of each recent slice, by its start.
@@ -208,7 +244,12 @@ impl Responses {
 
     pub(super) fn select(&self, is_wanted: impl Fn(&Key) -> bool) -> Self {
         Self {
-            rows: self.rows.iter().filter(|(key, _)| is_wanted(key)).cloned().collect(),
+            rows: self
+                .rows
+                .iter()
+                .filter(|(key, _)| is_wanted(key))
+                .cloned()
+                .collect(),
             seconds: self.seconds,
         }
     }
@@ -227,7 +268,9 @@ impl Responses {
         }
         let mut found = Vec::new();
         for outcome in 0..=Symptom::ALL.len() {
-            let counts = sums.iter().map(|(value, sum)| (Reverse(sum.0[outcome]), value));
+            let counts = sums
+                .iter()
+                .map(|(value, sum)| (Reverse(sum.0[outcome]), value));
             let mut ranked: Vec<_> = counts.filter(|(Reverse(count), _)| *count > 0).collect();
             ranked.sort_unstable();
             found.extend(ranked.into_iter().take(top).map(|(_, value)| value.clone()));
@@ -242,10 +285,20 @@ impl Responses {
         let addresses = self.busiest(addresses_max, |key| key.address);
         let revisions = self.busiest(REVISIONS_MAX, |key| Some(key.revision));
         for (key, _) in &mut self.rows {
-            key.revision = if revisions.contains(&key.revision) { key.revision } else { 0 };
-            key.address.take_if(|address| addresses.binary_search(address).is_err());
+            key.revision = if revisions.contains(&key.revision) {
+                key.revision
+            } else {
+                0
+            };
+            key.address
+                .take_if(|address| addresses.binary_search(address).is_err());
         }
-        self.keep_consumers(&self.busiest(consumers_max, |key| key.consumer.clone()).into_iter().collect());
+        self.keep_consumers(
+            &self
+                .busiest(consumers_max, |key| key.consumer.clone())
+                .into_iter()
+                .collect(),
+        );
     }
 
     /// Adds up all consumers except these.
@@ -259,8 +312,12 @@ impl Responses {
     /// Returns the consumers that a comparison with these responses may name.
     pub(super) fn notable_consumers(&self) -> HashSet<Arc<str>> {
         let parts = [self.last(4), self.last(RECENT_SLICES), self.clone()];
-        let notable =
-            |part: &Self| [part.most_refused(), part.busiest(CLIENTS_MAX, |key| key.consumer.clone())];
+        let notable = |part: &Self| {
+            [
+                part.most_refused(),
+                part.busiest(CLIENTS_MAX, |key| key.consumer.clone()),
+            ]
+        };
         parts.iter().flat_map(notable).flatten().collect()
     }
 
@@ -270,13 +327,16 @@ impl Responses {
             key.symptom == Some(Symptom::ClientErrors)
                 && key.failure.as_ref().is_some_and(|one| one.policy.is_some())
         };
-        self.busiest(CLIENTS_MAX, |key| key.consumer.clone().filter(|_| is_refusal(key)))
+        self.busiest(CLIENTS_MAX, |key| {
+            key.consumer.clone().filter(|_| is_refusal(key))
+        })
     }
 
     /// Appends the responses of the slice that begins at `at_s`. If the clock was set back, later slices are
     /// removed.
     pub(super) fn push(&mut self, at_s: u64, slice: &Self) {
-        self.rows.truncate(self.rows.partition_point(|(key, _)| key.at_s <= at_s));
+        self.rows
+            .truncate(self.rows.partition_point(|(key, _)| key.at_s <= at_s));
         let last_s = self.rows.last().map(|(key, _)| key.at_s);
         self.seconds += last_s.map_or(SLICE_S, |last_s| (at_s - last_s).min(GAP_MAX_S));
         self.rows.reserve_exact(slice.rows.len());
@@ -297,9 +357,22 @@ impl Responses {
 
     /// Adds the slices before `end_s` to the older responses, except the slices that begin at `kept_s`.
     pub(super) fn age(&mut self, end_s: u64, kept_s: &[u64]) {
-        let aged = self.rows.extract_if(.., |(key, _)| key.at_s < end_s && !kept_s.contains(&key.at_s));
+        let aged = self.rows.extract_if(.., |(key, _)| {
+            key.at_s < end_s && !kept_s.contains(&key.at_s)
+        });
         let mut older = Self {
-            rows: aged.map(|(key, count)| (Key { at_s: 0, revision: 0, ..key }, count)).collect(),
+            rows: aged
+                .map(|(key, count)| {
+                    (
+                        Key {
+                            at_s: 0,
+                            revision: 0,
+                            ..key
+                        },
+                        count,
+                    )
+                })
+                .collect(),
             seconds: 0,
         };
         older.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
@@ -312,7 +385,10 @@ impl Responses {
         let older = self.during(&(0..1));
         if older.sum().requests() >= REQUESTS_MIN {
             self.seconds -= older.seconds / 2;
-            self.rows.iter_mut().filter(|(key, _)| key.at_s == 0).for_each(|(_, count)| *count /= 2);
+            self.rows
+                .iter_mut()
+                .filter(|(key, _)| key.at_s == 0)
+                .for_each(|(_, count)| *count /= 2);
             self.rows.retain(|(_, count)| *count > 0);
         }
     }

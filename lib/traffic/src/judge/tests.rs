@@ -46,7 +46,10 @@ impl Load {
     }
 
     const fn by(self, consumer: &'static str) -> Self {
-        Self { consumer: Some(consumer), ..self }
+        Self {
+            consumer: Some(consumer),
+            ..self
+        }
     }
 
     const fn taking(self, ms: u64) -> Self {
@@ -59,7 +62,13 @@ impl Load {
             502 => (2, Some(Fault::Unreachable)),
             _ => (0, None),
         };
-        let Self { status, side, is_preflight, revision, .. } = self;
+        let Self {
+            status,
+            side,
+            is_preflight,
+            revision,
+            ..
+        } = self;
         let (duration_us, address) = (self.ms * 1_000, Some(address(self.address)));
         Record {
             route,
@@ -87,7 +96,10 @@ struct Route {
 
 impl Route {
     fn new() -> Self {
-        Self { history: History::default(), now_s: START_S }
+        Self {
+            history: History::default(),
+            now_s: START_S,
+        }
     }
 
     fn serve(&mut self, seconds: u64, loads: &[Load]) -> &mut Self {
@@ -95,8 +107,15 @@ impl Route {
         for _ in 0..seconds {
             for load in loads {
                 let consumer = load.consumer.map_or(0, |name| recorder.consumer_id(name));
-                let policy = if matches!(load.status, 401 | 403 | 429) { recorder.key_id("keys") } else { 0 };
-                let record = Record { policy, ..load.record(recorder.route_id(ROUTE), consumer) };
+                let policy = if matches!(load.status, 401 | 403 | 429) {
+                    recorder.key_id("keys")
+                } else {
+                    0
+                };
+                let record = Record {
+                    policy,
+                    ..load.record(recorder.route_id(ROUTE), consumer)
+                };
                 (0..load.count).for_each(|_| recorder.record(recorder.epoch(), record));
             }
             self.history.add(self.now_s, Some(&recorder.take()));
@@ -149,10 +168,24 @@ fn whatever_replaces_the_successes_is_found_within_18_seconds() {
 
 #[test]
 fn a_scanner_and_a_steady_share_of_client_errors_are_harmless() {
-    assert_eq!(Route::new().serve(60, GOOD).serve(30, &[load(10, 200), load(90, 401)]).judge(), None);
-    assert_eq!(Route::new().serve(90, &[load(5, 200), load(5, 404)]).judge(), None);
     assert_eq!(
-        Route::new().serve(60, GOOD).serve(30, &[load(10, 200), load(7, 401).taking(300)]).judge(),
+        Route::new()
+            .serve(60, GOOD)
+            .serve(30, &[load(10, 200), load(90, 401)])
+            .judge(),
+        None
+    );
+    assert_eq!(
+        Route::new()
+            .serve(90, &[load(5, 200), load(5, 404)])
+            .judge(),
+        None
+    );
+    assert_eq!(
+        Route::new()
+            .serve(60, GOOD)
+            .serve(30, &[load(10, 200), load(7, 401).taking(300)])
+            .judge(),
         None
     );
 }
@@ -160,37 +193,66 @@ fn a_scanner_and_a_steady_share_of_client_errors_are_harmless() {
 #[test]
 fn scanners_fake_no_lockout_while_the_clients_pause() {
     let scanners = [load(5, 401).from(2), load(5, 401).from(3)];
-    assert_eq!(Route::new().serve(60, &[GOOD, &scanners].concat()).serve(90, &scanners).judge(), None);
-    assert_eq!(Route::new().serve(60, GOOD).serve(90, &[load(15, 404).from(2)]).judge(), None);
+    assert_eq!(
+        Route::new()
+            .serve(60, &[GOOD, &scanners].concat())
+            .serve(90, &scanners)
+            .judge(),
+        None
+    );
+    assert_eq!(
+        Route::new()
+            .serve(60, GOOD)
+            .serve(90, &[load(15, 404).from(2)])
+            .judge(),
+        None
+    );
 }
 
 #[test]
 fn a_scanner_hides_neither_a_lockout_nor_its_end() {
     let scanner = load(990, 401).from(2);
     let mut route = Route::new();
-    let mut found =
-        route.serve(60, &[load(10, 200), scanner]).serve(18, &[load(10, 401), scanner]).judge().unwrap();
-    assert_eq!((found.harm.symptom, found.since_s), (Symptom::ClientErrors, START_S + 60));
+    let mut found = route
+        .serve(60, &[load(10, 200), scanner])
+        .serve(18, &[load(10, 401), scanner])
+        .judge()
+        .unwrap();
+    assert_eq!(
+        (found.harm.symptom, found.since_s),
+        (Symptom::ClientErrors, START_S + 60)
+    );
     route.watch(&mut found, 15, &[load(10, 200), load(2_000, 401).from(3)]);
     assert_eq!(found.ended_s, Some(START_S + 78));
 }
 
 #[test]
 fn a_route_that_fails_from_its_start_is_found() {
-    let found = Route::new().serve(15, &[load(5, 200), load(5, 500)]).judge().unwrap();
+    let found = Route::new()
+        .serve(15, &[load(5, 200), load(5, 500)])
+        .judge()
+        .unwrap();
     assert_eq!((found.has_baseline, found.harm.share), (false, 0.5));
 }
 
 #[test]
 fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
-    for (bad, reason) in [(&[load(10, 401)], Some("refused")), (&[load(10, 200).taking(400)], None)] {
+    for (bad, reason) in [
+        (&[load(10, 401)], Some("refused")),
+        (&[load(10, 200).taking(400)], None),
+    ] {
         let mut route = Route::new();
         let mut found = route.serve(60, GOOD).serve(15, bad).judge().unwrap();
         assert_eq!(found.harm.failure.reason.as_deref(), reason);
-        route.watch(&mut found, 7_200, bad).watch(&mut found, 600, &[]);
+        route
+            .watch(&mut found, 7_200, bad)
+            .watch(&mut found, 600, &[]);
         assert_eq!((found.harm.share, found.ended_s), (1.0, None));
         route.watch(&mut found, 15, GOOD);
-        assert_eq!((found.harm.share, found.peak(), found.ended_s), (0.0, 1.0, Some(START_S + 7_275)));
+        assert_eq!(
+            (found.harm.share, found.peak(), found.ended_s),
+            (0.0, 1.0, Some(START_S + 7_275))
+        );
         route.history.exclude(ROUTE, found.since_s..START_S + 7_275);
         route.serve(15, bad);
         let earlier = found.since_s..START_S + 7_275;
@@ -201,16 +263,27 @@ fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
 
 #[test]
 fn accepted_traffic_is_the_new_baseline() {
-    for bad in [&[load(10, 500)], &[load(10, 401)], &[load(10, 200).taking(400)]] {
+    for bad in [
+        &[load(10, 500)],
+        &[load(10, 401)],
+        &[load(10, 200).taking(400)],
+    ] {
         let mut route = Route::new();
         route.serve(60, GOOD).serve(15, bad).history.accept(ROUTE);
-        assert!((0..40).all(|_| route.serve(3, bad).judge().is_none()), "{bad:?}");
+        assert!(
+            (0..40).all(|_| route.serve(3, bad).judge().is_none()),
+            "{bad:?}"
+        );
     }
 }
 
 #[test]
 fn a_quiet_night_keeps_the_baseline() {
-    let found = Route::new().serve(60, GOOD).serve(8 * 3_600, &[]).serve(18, &[load(10, 401)]).judge();
+    let found = Route::new()
+        .serve(60, GOOD)
+        .serve(8 * 3_600, &[])
+        .serve(18, &[load(10, 401)])
+        .judge();
     assert_eq!(found.unwrap().harm.symptom, Symptom::ClientErrors);
 }
 
@@ -221,7 +294,10 @@ fn a_creeping_latency_is_found() {
     let found = (0..120).find(|number| {
         #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
         let ms = (50.0 * 1.5_f64.powf(f64::from(*number) / 20.0)) as u64;
-        route.serve(3, &[load(10, 200).taking(ms)]).judge().is_some()
+        route
+            .serve(3, &[load(10, 200).taking(ms)])
+            .judge()
+            .is_some()
     });
     assert!(found.is_some_and(|slices| slices < 60), "{found:?}");
 }
@@ -230,16 +306,27 @@ fn a_creeping_latency_is_found() {
 fn a_locked_out_consumer_is_named() {
     let others = load(40, 200).by("big");
     let mut route = Route::new();
-    let found =
-        route.serve(60, &[others, load(1, 200).by("small")]).serve(27, &[others, load(1, 403).by("small")]);
+    let found = route
+        .serve(60, &[others, load(1, 200).by("small")])
+        .serve(27, &[others, load(1, 403).by("small")]);
     let harm = found.judge().unwrap().harm;
-    assert_eq!((harm.consumer.as_deref(), harm.is_minor, harm.share), (Some("small"), true, 1.0));
+    assert_eq!(
+        (harm.consumer.as_deref(), harm.is_minor, harm.share),
+        (Some("small"), true, 1.0)
+    );
 }
 
 fn stored(seconds: u32, loads: &[Load]) -> Counts {
     let mut counts = Counts::new(&["refused", "connect_refused"]);
     for load in loads {
-        let record = load.record(counts.route_id(if load.status == 410 { crate::NONE } else { ROUTE }), 0);
+        let record = load.record(
+            counts.route_id(if load.status == 410 {
+                crate::NONE
+            } else {
+                ROUTE
+            }),
+            0,
+        );
         (0..load.count * seconds).for_each(|_| counts.count(&record));
     }
     counts
@@ -249,7 +336,15 @@ fn stored(seconds: u32, loads: &[Load]) -> Counts {
 fn stored_statistics_are_the_baseline_after_a_restart() {
     let mut route = Route::new();
     route.history.restore(&stored(600, GOOD), 600, START_S);
-    assert_eq!(route.serve(18, &[load(10, 401)]).judge().unwrap().harm.symptom, Symptom::ClientErrors);
+    assert_eq!(
+        route
+            .serve(18, &[load(10, 401)])
+            .judge()
+            .unwrap()
+            .harm
+            .symptom,
+        Symptom::ClientErrors
+    );
 }
 
 #[test]
@@ -260,16 +355,24 @@ fn stored_statistics_are_compared_by_the_same_rules() {
     };
     assert_eq!(worse(&[load(9, 200), load(1, 502)]), Some(Symptom::Errors));
     assert_eq!(worse(&[load(10, 401)]), Some(Symptom::ClientErrors));
-    assert_eq!(worse(&[load(10, 410)]), Some(Symptom::ClientErrors), "the route was deleted");
+    assert_eq!(
+        worse(&[load(10, 410)]),
+        Some(Symptom::ClientErrors),
+        "the route was deleted"
+    );
     assert_eq!(worse(&[load(10, 308)]), Some(Symptom::Redirects));
     assert_eq!(worse(&[load(10, 200).taking(400)]), Some(Symptom::Slow));
-    assert_eq!([worse(&[load(10, 200), load(10, 401)]), worse(&[])], [None, None]);
+    assert_eq!(
+        [worse(&[load(10, 200), load(10, 401)]), worse(&[])],
+        [None, None]
+    );
 }
 
 #[test]
 fn many_addresses_take_little_memory() {
-    let loads: Vec<Load> =
-        (0..=255).flat_map(|number| [200, 404].map(|status| load(1, status).from(number))).collect();
+    let loads: Vec<Load> = (0..=255)
+        .flat_map(|number| [200, 404].map(|status| load(1, status).from(number)))
+        .collect();
     let series = Route::new().serve(900, &loads).series();
     assert!(series.rows.len() < 250, "{} rows", series.rows.len());
     let rate = series.sum().requests() / series.seconds;

@@ -42,21 +42,33 @@ struct View {
 }
 
 impl View {
-    fn compare(&self, (baseline, relation): (&Responses, Baseline), candidate: &Responses) -> Vec<Harm> {
+    fn compare(
+        &self,
+        (baseline, relation): (&Responses, Baseline),
+        candidate: &Responses,
+    ) -> Vec<Harm> {
         let concurrent = (relation == Baseline::Concurrent).then(|| baseline.during(&self.times_s));
-        let (baseline, candidate) =
-            (concurrent.as_ref().unwrap_or(baseline), candidate.during(&self.times_s));
+        let (baseline, candidate) = (
+            concurrent.as_ref().unwrap_or(baseline),
+            candidate.during(&self.times_s),
+        );
         if !self.periods.is_empty() {
             let mut harms = compare((baseline, relation), &candidate, &self.periods, Z_SCORE_MIN);
             harms.retain(|harm| is_in_most_slices(harm, &candidate));
             return harms;
         }
         let mut harms = compare((baseline, relation), &candidate, &[], Z_SCORE_OF_TOTALS);
-        for harm in harms.iter_mut().filter(|harm| harm.doubt.is_none() && harm.consumer.is_none()) {
+        for harm in harms
+            .iter_mut()
+            .filter(|harm| harm.doubt.is_none() && harm.consumer.is_none())
+        {
             // A job may have had no other requests.
             let rest = without_bursts(&candidate, harm.symptom);
             if rest.sum().successes() >= BASELINE_REQUESTS_MIN
-                && !confirms(&compare((baseline, relation), &rest, &[], Z_SCORE_MIN), harm.symptom)
+                && !confirms(
+                    &compare((baseline, relation), &rest, &[], Z_SCORE_MIN),
+                    harm.symptom,
+                )
             {
                 harm.doubt = Some(Doubt::Burst);
             }
@@ -66,7 +78,9 @@ impl View {
 }
 
 fn confirms(harms: &[Harm], symptom: Symptom) -> bool {
-    harms.iter().any(|harm| harm.doubt.is_none() && harm.symptom == symptom)
+    harms
+        .iter()
+        .any(|harm| harm.doubt.is_none() && harm.symptom == symptom)
 }
 
 /// Leaves out the slices with the most responses of a symptom, but at most half of the slices.
@@ -75,7 +89,9 @@ fn without_bursts(responses: &Responses, symptom: Symptom) -> Responses {
     slices.sort_by_key(|(_, sum)| Reverse(sum.bad(symptom)));
     slices.truncate(BURST_SLICES_MAX.min(slices.len() / 2));
     let mut rest = responses.clone();
-    slices.iter().for_each(|(at_s, _)| rest.remove(&(*at_s..at_s + 1)));
+    slices
+        .iter()
+        .for_each(|(at_s, _)| rest.remove(&(*at_s..at_s + 1)));
     rest
 }
 
@@ -84,8 +100,16 @@ impl Trial {
     pub(super) fn push(&mut self, at_s: u64, slice: &Responses) {
         self.after.push(at_s, slice);
         if let Some(end_s) = self.after.find_aged() {
-            let bursts_s = self.after.busiest(BURST_SLICES_MAX, |key| key.symptom.and(Some(key.at_s)));
-            self.after.age(end_s, &bursts_s.into_iter().filter(|at_s| *at_s > 0).collect::<Vec<_>>());
+            let bursts_s = self
+                .after
+                .busiest(BURST_SLICES_MAX, |key| key.symptom.and(Some(key.at_s)));
+            self.after.age(
+                end_s,
+                &bursts_s
+                    .into_iter()
+                    .filter(|at_s| *at_s > 0)
+                    .collect::<Vec<_>>(),
+            );
         }
     }
 
@@ -98,12 +122,23 @@ impl Trial {
 
     /// Returns the newest windows of the slices that have ended at `now_s`, or else the totals.
     fn views(&self, candidate: &Responses, now_s: Option<u64>) -> Vec<View> {
-        let Some(now_s) = now_s else { return vec![View { times_s: 0..u64::MAX, periods: Vec::new() }] };
+        let Some(now_s) = now_s else {
+            return vec![View {
+                times_s: 0..u64::MAX,
+                periods: Vec::new(),
+            }];
+        };
         let whole = candidate.during(&(self.from_s.max(1)..now_s / SLICE_S * SLICE_S));
         let view = |periods: Vec<Range<u64>>| {
-            Some(View { times_s: periods.first()?.start..periods.last()?.end, periods })
+            Some(View {
+                times_s: periods.first()?.start..periods.last()?.end,
+                periods,
+            })
         };
-        WINDOWS.into_iter().filter_map(|window| view(whole.last_periods(window)?)).collect()
+        WINDOWS
+            .into_iter()
+            .filter_map(|window| view(whole.last_periods(window)?))
+            .collect()
     }
 
     /// Returns the harm since a change, the worst first. `control` is the trial of the nodes that don't serve
@@ -117,17 +152,25 @@ impl Trial {
     /// the last step that side has no requests, so its responses in the step before count.
     #[must_use]
     pub fn judge_canary(&self, is_last_step: bool, now_s: Option<u64>) -> Vec<Harm> {
-        let (stable, canary) = (self.after.of_side(Variant::Stable), self.after.of_side(Variant::Canary));
+        let (stable, canary) = (
+            self.after.of_side(Variant::Stable),
+            self.after.of_side(Variant::Canary),
+        );
         if is_last_step {
             // If there was no step before, the earlier requests have no side.
-            let mut sides =
-                [Variant::Stable, Variant::None].into_iter().map(|side| self.before.of_side(side));
-            let before = sides.find(|side| side.sum().requests() > 0).unwrap_or_default();
+            let mut sides = [Variant::Stable, Variant::None]
+                .into_iter()
+                .map(|side| self.before.of_side(side));
+            let before = sides
+                .find(|side| side.sum().requests() > 0)
+                .unwrap_or_default();
             return self.judge_against(&before, Baseline::Shares, &canary, None, now_s);
         }
         let views = self.views(&canary, now_s);
-        let mut harms: Vec<Harm> =
-            views.iter().flat_map(|view| view.compare((&stable, Baseline::Concurrent), &canary)).collect();
+        let mut harms: Vec<Harm> = views
+            .iter()
+            .flat_map(|view| view.compare((&stable, Baseline::Concurrent), &canary))
+            .collect();
         // The stable side may have failed just now.
         for slices in OUTAGE_SLICES {
             let is_excused =
@@ -159,8 +202,11 @@ impl Trial {
             for slices in OUTAGE_SLICES {
                 let end = before.last(slices);
                 let outage = find_lasting(&end, &before.during(&(0..before.start_of_last(slices))));
-                let is_lockout =
-                    |harm: &Harm| outage.as_ref().is_some_and(|outage| is_new_lockout(harm, outage, &end));
+                let is_lockout = |harm: &Harm| {
+                    outage
+                        .as_ref()
+                        .is_some_and(|outage| is_new_lockout(harm, outage, &end))
+                };
                 if outage.is_some() || slices > 2 {
                     let is_repair = is_lesser_evil(&candidate, &end);
                     found.retain(|harm| is_lockout(harm) || !is_repair(harm));
@@ -169,8 +215,9 @@ impl Trial {
                 let Some(outage) = &outage else { continue };
                 let worse = view.compare((&end, relation), after);
                 for harm in &mut found {
-                    let is_worse =
-                        outage.symptom == Symptom::Slow || is_lockout(harm) || confirms(&worse, harm.symptom);
+                    let is_worse = outage.symptom == Symptom::Slow
+                        || is_lockout(harm)
+                        || confirms(&worse, harm.symptom);
                     if harm.symptom == Symptom::Slow || !is_worse {
                         harm.doubt.get_or_insert(Doubt::Earlier);
                     }
@@ -189,8 +236,16 @@ impl Trial {
 
     /// True if this trial has the harm too, and `other` does not have clearly more of it.
     fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
-        let (own, other) = (self.after.during(&view.times_s), other.during(&view.times_s));
-        let found = compare((&self.before, Baseline::Shares), &own, &[], Z_SCORE_OF_DOUBTS);
+        let (own, other) = (
+            self.after.during(&view.times_s),
+            other.during(&view.times_s),
+        );
+        let found = compare(
+            (&self.before, Baseline::Shares),
+            &own,
+            &[],
+            Z_SCORE_OF_DOUBTS,
+        );
         // The only client that these nodes have now is evidence too.
         let counts = |alike: &&Harm| match &alike.doubt {
             Some(Doubt::OneClient(client)) => {
@@ -198,18 +253,31 @@ impl Trial {
             }
             _ => true,
         };
-        let mut alike = found.iter().filter(|alike| alike.symptom == harm.symptom).filter(counts);
+        let mut alike = found
+            .iter()
+            .filter(|alike| alike.symptom == harm.symptom)
+            .filter(counts);
         alike.any(|alike| {
             alike.share * 2.0 >= harm.usual + harm.share
-                || !confirms(&compare((&own, Baseline::Shares), &other, &[], Z_SCORE_OF_TOTALS), harm.symptom)
+                || !confirms(
+                    &compare((&own, Baseline::Shares), &other, &[], Z_SCORE_OF_TOTALS),
+                    harm.symptom,
+                )
         })
     }
 }
 
 /// Returns the worst harm that most slices of `responses` seem to have more often than the baseline.
 fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Harm> {
-    let found = compare((baseline, Baseline::Shares), responses, &[], Z_SCORE_OF_DOUBTS);
-    let mut certain = found.into_iter().filter(|harm| harm.doubt.is_none() && !harm.is_minor);
+    let found = compare(
+        (baseline, Baseline::Shares),
+        responses,
+        &[],
+        Z_SCORE_OF_DOUBTS,
+    );
+    let mut certain = found
+        .into_iter()
+        .filter(|harm| harm.doubt.is_none() && !harm.is_minor);
     certain.find(|harm| is_in_most_slices(harm, responses))
 }
 
@@ -229,8 +297,9 @@ fn is_new_lockout(harm: &Harm, earlier: &Harm, end: &Responses) -> bool {
 
 /// Returns a test whether a harm of `candidate` is no worse than the failures that `other` has instead.
 fn is_lesser_evil(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
-    let failing =
-        find_lasting(other, candidate).map(|harm| harm.symptom).filter(|symptom| *symptom != Symptom::Slow);
+    let failing = find_lasting(other, candidate)
+        .map(|harm| harm.symptom)
+        .filter(|symptom| *symptom != Symptom::Slow);
     let is_better = candidate.sum().is_better_than(other.sum());
     move |harm| failing.is_some_and(|symptom| is_better || symptom <= harm.symptom)
 }

@@ -76,8 +76,11 @@ impl FromStr for By {
     type Err = QueryError;
 
     fn from_str(text: &str) -> Result<Self, QueryError> {
-        let label =
-            |text: &str| text.strip_prefix("label:").filter(|name| !name.is_empty()).map(str::to_owned);
+        let label = |text: &str| {
+            text.strip_prefix("label:")
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
+        };
         let by = match text {
             "route" => Some(Self::Route),
             "consumer" => Some(Self::Consumer),
@@ -105,8 +108,14 @@ mod tests {
 
     #[test]
     fn a_grouping_is_shown_as_it_is_written() {
-        for text in ["route", "label:team", "route,consumer", "label:team,consumer", "reason,policy", "path"]
-        {
+        for text in [
+            "route",
+            "label:team",
+            "route,consumer",
+            "label:team,consumer",
+            "reason,policy",
+            "path",
+        ] {
             assert_eq!(text.parse::<By>().unwrap().to_string(), text);
         }
     }

@@ -36,9 +36,24 @@ fn add_up<'a, K: Ord>(rows: impl Iterator<Item = (K, &'a Timed)>) -> BTreeMap<K,
 }
 
 fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
-    let Tally { requests, client_errors, errors, cost, .. } = *tally;
-    let columns = Columns::Part { client_errors, errors, times: Quantiles::from_durations(times) };
-    Row { keys: keys.iter().copied().map(str::to_owned).collect(), requests, cost, columns }
+    let Tally {
+        requests,
+        client_errors,
+        errors,
+        cost,
+        ..
+    } = *tally;
+    let columns = Columns::Part {
+        client_errors,
+        errors,
+        times: Quantiles::from_durations(times),
+    };
+    Row {
+        keys: keys.iter().copied().map(str::to_owned).collect(),
+        requests,
+        cost,
+        columns,
+    }
 }
 
 /// Returns a row for each name, and one for all other requests.
@@ -51,13 +66,22 @@ pub(super) fn frequent(frequent: &Frequent) -> Vec<Row> {
 /// Returns a row for each key, with the name that `name` returns.
 fn count_rows<K>(counts: impl Iterator<Item = (K, u64)>, name: impl Fn(K) -> String) -> Vec<Row> {
     counts
-        .map(|(key, requests)| Row { keys: vec![name(key)], requests, cost: 0, columns: Columns::Count })
+        .map(|(key, requests)| Row {
+            keys: vec![name(key)],
+            requests,
+            cost: 0,
+            columns: Columns::Count,
+        })
         .collect()
 }
 
 impl Query {
     /// Returns the group of a route. `None` if the query excludes the route.
-    fn group<'a>(&self, route: &'a str, label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
+    fn group<'a>(
+        &self,
+        route: &'a str,
+        label: impl Fn(&str) -> Option<&'a str>,
+    ) -> Option<&'a str> {
         if !passes(self.route.as_deref(), route) {
             return None;
         }
@@ -67,9 +91,17 @@ impl Query {
         })
     }
 
-    pub(super) fn routes<'a>(&self, counts: &'a Counts, label: impl Fn(&str) -> Option<&'a str>) -> Vec<Row> {
+    pub(super) fn routes<'a>(
+        &self,
+        counts: &'a Counts,
+        label: impl Fn(&str) -> Option<&'a str>,
+    ) -> Vec<Row> {
         let mut groups = BTreeMap::<&str, RequestStats>::new();
-        for (route, stats) in counts.routes.iter().filter(|(_, stats)| stats.tally.requests > 0) {
+        for (route, stats) in counts
+            .routes
+            .iter()
+            .filter(|(_, stats)| stats.tally.requests > 0)
+        {
             if let Some(group) = self.group(route, &label) {
                 groups.entry(group).or_default().merge(stats);
             }
@@ -87,23 +119,33 @@ impl Query {
         let mut busiest = HashMap::<&str, (u64, &str)>::default();
         for ((group, consumer), requests) in callers {
             let caller = (requests, counts.consumers.name(consumer));
-            busiest.entry(group).and_modify(|first| *first = caller.max(*first)).or_insert(caller);
+            busiest
+                .entry(group)
+                .and_modify(|first| *first = caller.max(*first))
+                .or_insert(caller);
         }
-        let rows = groups.into_iter().map(|(group, RequestStats { tally, durations, .. })| Row {
-            keys: vec![group.to_owned()],
-            requests: tally.requests,
-            cost: tally.cost,
-            columns: Columns::Route {
-                client_errors: tally.client_errors,
-                errors: tally.errors,
-                bytes: tally.bytes,
-                durations: Quantiles::from_durations(&durations),
-                busiest: busiest.get(group).map(|(requests, consumer)| Busiest {
-                    consumer: (*consumer).to_owned(),
-                    requests: *requests,
-                }),
+        let rows = groups.into_iter().map(
+            |(
+                group,
+                RequestStats {
+                    tally, durations, ..
+                },
+            )| Row {
+                keys: vec![group.to_owned()],
+                requests: tally.requests,
+                cost: tally.cost,
+                columns: Columns::Route {
+                    client_errors: tally.client_errors,
+                    errors: tally.errors,
+                    bytes: tally.bytes,
+                    durations: Quantiles::from_durations(&durations),
+                    busiest: busiest.get(group).map(|(requests, consumer)| Busiest {
+                        consumer: (*consumer).to_owned(),
+                        requests: *requests,
+                    }),
+                },
             },
-        });
+        );
         rows.collect()
     }
 
@@ -118,7 +160,9 @@ impl Query {
             if !passes(self.consumer.as_deref(), consumer) {
                 continue;
             }
-            let Some(group) = self.group(counts.routes.names.name(*route), &label) else { continue };
+            let Some(group) = self.group(counts.routes.names.name(*route), &label) else {
+                continue;
+            };
             let key = match &self.by {
                 By::Consumer => ("", consumer),
                 By::Route | By::Label(_) => (group, ""),
@@ -126,20 +170,29 @@ impl Query {
             };
             groups.entry(key).or_default().merge(caller);
         }
-        let rows = groups.into_iter().map(|((group, consumer), Caller { tally, last_s })| Row {
-            keys: [group, consumer].into_iter().filter(|key| !key.is_empty()).map(str::to_owned).collect(),
-            requests: tally.requests,
-            cost: tally.cost,
-            columns: Columns::Consumer {
-                client_errors: tally.client_errors,
-                errors: tally.errors,
-                refused: tally.refused,
-                failed: tally.failed,
-                bytes: tally.bytes,
-                average_us: tally.duration_us.checked_div(tally.requests).unwrap_or_default(),
-                last_s,
-            },
-        });
+        let rows = groups
+            .into_iter()
+            .map(|((group, consumer), Caller { tally, last_s })| Row {
+                keys: [group, consumer]
+                    .into_iter()
+                    .filter(|key| !key.is_empty())
+                    .map(str::to_owned)
+                    .collect(),
+                requests: tally.requests,
+                cost: tally.cost,
+                columns: Columns::Consumer {
+                    client_errors: tally.client_errors,
+                    errors: tally.errors,
+                    refused: tally.refused,
+                    failed: tally.failed,
+                    bytes: tally.bytes,
+                    average_us: tally
+                        .duration_us
+                        .checked_div(tally.requests)
+                        .unwrap_or_default(),
+                    last_s,
+                },
+            });
         rows.collect()
     }
 
@@ -150,22 +203,43 @@ impl Query {
 
     /// Returns a row for each upstream, or for each route of the upstream in the filter.
     pub(super) fn upstreams(&self, counts: &Counts) -> Vec<Row> {
-        let rows = counts.upstreams.iter(&counts.keys).filter_map(|([route, upstream], row)| {
-            self.selects(route, upstream)
-                .then_some((if self.by == By::Route { route } else { upstream }, row))
-        });
-        add_up(rows).into_iter().map(|(name, row)| part_row(&[name], &row)).collect()
+        let rows = counts
+            .upstreams
+            .iter(&counts.keys)
+            .filter_map(|([route, upstream], row)| {
+                self.selects(route, upstream).then_some((
+                    if self.by == By::Route {
+                        route
+                    } else {
+                        upstream
+                    },
+                    row,
+                ))
+            });
+        add_up(rows)
+            .into_iter()
+            .map(|(name, row)| part_row(&[name], &row))
+            .collect()
     }
 
     pub(super) fn targets(&self, counts: &Counts) -> Vec<Row> {
-        let rows = counts.targets.iter(&counts.keys).filter_map(|([route, upstream, target], row)| {
-            self.selects(route, upstream).then_some(([target, upstream], row))
-        });
-        add_up(rows).into_iter().map(|(keys, row)| part_row(&keys, &row)).collect()
+        let rows =
+            counts
+                .targets
+                .iter(&counts.keys)
+                .filter_map(|([route, upstream, target], row)| {
+                    self.selects(route, upstream)
+                        .then_some(([target, upstream], row))
+                });
+        add_up(rows)
+            .into_iter()
+            .map(|(keys, row)| part_row(&keys, &row))
+            .collect()
     }
 
     pub(super) fn nodes(&self, nodes: &BTreeMap<String, Vec<Summary>>) -> Vec<Row> {
-        let is_filtered = self.route.is_some() || self.consumer.is_some() || self.upstream.is_some();
+        let is_filtered =
+            self.route.is_some() || self.consumer.is_some() || self.upstream.is_some();
         let rows = nodes.iter().map(|(name, summaries)| {
             let mut counts = Counts::default();
             summaries.iter().for_each(|summary| counts.add(summary));
@@ -208,7 +282,8 @@ impl Query {
         if let Some(only) = self.consumer.as_deref() {
             for ((route, consumer), caller) in &counts.callers {
                 let route = counts.routes.names.name(*route);
-                if counts.consumers.name(*consumer) == only && passes(self.route.as_deref(), route) {
+                if counts.consumers.name(*consumer) == only && passes(self.route.as_deref(), route)
+                {
                     sum.tally.merge(&caller.tally);
                 }
             }
@@ -219,7 +294,10 @@ impl Query {
                 }
             }
         } else if let Some(stats) = self.stats(counts) {
-            sum = Timed { tally: stats.tally, times: stats.durations.clone() };
+            sum = Timed {
+                tally: stats.tally,
+                times: stats.durations.clone(),
+            };
         }
         sum
     }
@@ -229,18 +307,29 @@ impl Query {
             OTHERS_ID => OTHERS.to_owned(),
             status => status.to_string(),
         };
-        self.stats(counts).map(|stats| count_rows(stats.statuses.iter(), name)).unwrap_or_default()
+        self.stats(counts)
+            .map(|stats| count_rows(stats.statuses.iter(), name))
+            .unwrap_or_default()
     }
 
     pub(super) fn reasons(&self, counts: &Counts) -> Vec<Row> {
-        let rows = counts.failures.iter(&counts.keys).filter_map(|([route, code, policy, consumer], row)| {
-            let reason = if code == NONE { TARGET_ERROR } else { code };
-            let is_selected =
-                passes(self.route.as_deref(), route) && passes(self.consumer.as_deref(), consumer);
-            is_selected.then_some(((reason, (self.by == By::ReasonPolicy).then_some(policy)), row))
-        });
+        let rows = counts.failures.iter(&counts.keys).filter_map(
+            |([route, code, policy, consumer], row)| {
+                let reason = if code == NONE { TARGET_ERROR } else { code };
+                let is_selected = passes(self.route.as_deref(), route)
+                    && passes(self.consumer.as_deref(), consumer);
+                is_selected.then_some((
+                    (reason, (self.by == By::ReasonPolicy).then_some(policy)),
+                    row,
+                ))
+            },
+        );
         let rows = add_up(rows).into_iter().map(|((reason, policy), row)| Row {
-            keys: [reason].into_iter().chain(policy).map(str::to_owned).collect(),
+            keys: [reason]
+                .into_iter()
+                .chain(policy)
+                .map(str::to_owned)
+                .collect(),
             requests: row.tally.requests,
             cost: row.tally.cost,
             columns: Columns::Count,

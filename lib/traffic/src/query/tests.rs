@@ -12,8 +12,16 @@ fn sum() -> Sum {
             ("search", "shop", "b:80", 8),
             ("", "", "", 1),
         ] {
-            let route = if route.is_empty() { 0 } else { counts.route_id(route) };
-            let consumer = if consumer.is_empty() { 0 } else { counts.consumer_id(consumer) };
+            let route = if route.is_empty() {
+                0
+            } else {
+                counts.route_id(route)
+            };
+            let consumer = if consumer.is_empty() {
+                0
+            } else {
+                counts.consumer_id(consumer)
+            };
             for number in 0..requests {
                 let (status, code) = match number {
                     _ if route == 0 => (404, 0),
@@ -54,11 +62,19 @@ fn ask(by: &str, change: impl FnOnce(&mut Query)) -> Result<Answer, QueryError> 
 
 /// The keys and the number of requests of each row.
 fn rows(by: &str, change: impl FnOnce(&mut Query)) -> Vec<(String, u64)> {
-    ask(by, change).unwrap().rows.iter().map(|row| (row.keys.join(" "), row.requests)).collect()
+    ask(by, change)
+        .unwrap()
+        .rows
+        .iter()
+        .map(|row| (row.keys.join(" "), row.requests))
+        .collect()
 }
 
 fn pairs(expected: &[(&str, u64)]) -> Vec<(String, u64)> {
-    expected.iter().map(|(keys, requests)| ((*keys).to_owned(), *requests)).collect()
+    expected
+        .iter()
+        .map(|(keys, requests)| ((*keys).to_owned(), *requests))
+        .collect()
 }
 
 #[test]
@@ -69,9 +85,17 @@ fn each_grouping_has_its_rows() {
         ("consumer", &[("shop", 24), ("acme", 20), (NONE, 2)]),
         (
             "route,consumer",
-            &[("orders acme", 20), ("search shop", 16), ("orders shop", 8), ("(none) (none)", 2)],
+            &[
+                ("orders acme", 20),
+                ("search shop", 16),
+                ("orders shop", 8),
+                ("(none) (none)", 2),
+            ],
         ),
-        ("label:team,consumer", &[("shop shop", 24), ("shop acme", 20), ("(none) (none)", 2)]),
+        (
+            "label:team,consumer",
+            &[("shop shop", 24), ("shop acme", 20), ("(none) (none)", 2)],
+        ),
         ("target", &[("a:80 u", 28), ("b:80 u", 16)]),
         ("node", &[("node-1", 23), ("node-2", 23)]),
         ("status", &[("200", 32), ("500", 6), ("504", 6), ("404", 2)]),
@@ -88,13 +112,27 @@ fn each_grouping_has_its_rows() {
 fn filters_and_the_number_of_rows_apply() {
     let orders = |query: &mut Query| query.route = Some("orders".into());
     let shop = |query: &mut Query| query.consumer = Some("shop".into());
-    assert_eq!(rows("consumer", orders), pairs(&[("acme", 20), ("shop", 8)]));
-    assert_eq!(rows("code", orders), pairs(&[(TARGET_ERROR, 4), ("timeout", 4)]));
+    assert_eq!(
+        rows("consumer", orders),
+        pairs(&[("acme", 20), ("shop", 8)])
+    );
+    assert_eq!(
+        rows("code", orders),
+        pairs(&[(TARGET_ERROR, 4), ("timeout", 4)])
+    );
     assert_eq!(rows("route", shop), pairs(&[("search", 16), ("orders", 8)]));
-    assert_eq!(rows("status", |query| query.route = Some("unknown".into())), []);
+    assert_eq!(
+        rows("status", |query| query.route = Some("unknown".into())),
+        []
+    );
     let answer = ask("route", |query| query.top = 1).unwrap();
     assert_eq!((answer.rows.len(), answer.more), (1, 2));
-    assert!(ask("address", orders).unwrap_err().to_string().contains("not counted for each route"));
+    assert!(
+        ask("address", orders)
+            .unwrap_err()
+            .to_string()
+            .contains("not counted for each route")
+    );
     assert!(ask("status", shop).is_err() && ask("target", shop).is_err());
     assert!("label:".parse::<By>().is_err() && "host".parse::<By>().is_err());
 }
@@ -103,7 +141,12 @@ fn filters_and_the_number_of_rows_apply() {
 fn the_total_has_only_the_requests_that_pass_the_filters() {
     let total = |route: Option<&str>, consumer: Option<&str>| {
         let (route, consumer) = (route.map(str::to_owned), consumer.map(str::to_owned));
-        let (tally, durations) = Query { route, consumer, ..Query::new(By::Route) }.total(sum().counts());
+        let (tally, durations) = Query {
+            route,
+            consumer,
+            ..Query::new(By::Route)
+        }
+        .total(sum().counts());
         (tally.requests, durations.is_some())
     };
     assert_eq!(total(None, None), (46, true));
@@ -124,25 +167,53 @@ fn costs_are_added_up_over_nodes() {
         ("reason", &[28, 28]),
         ("target", &[0, 0]),
     ] {
-        let costs: Vec<u64> = ask(by, |_| {}).unwrap().rows.iter().map(|row| row.cost).collect();
+        let costs: Vec<u64> = ask(by, |_| {})
+            .unwrap()
+            .rows
+            .iter()
+            .map(|row| row.cost)
+            .collect();
         assert_eq!(costs, expected, "{by}");
     }
-    let query = Query { consumer: Some("shop".into()), ..Query::new(By::Route) };
+    let query = Query {
+        consumer: Some("shop".into()),
+        ..Query::new(By::Route)
+    };
     assert_eq!(query.total(sum().counts()).0.cost, 56);
 }
 
 #[test]
 fn rows_have_the_columns_of_their_kind() {
     let first = |by| ask(by, |_| {}).unwrap().rows.remove(0).columns;
-    let Columns::Route { errors, bytes, durations, busiest, client_errors } = first("route") else {
+    let Columns::Route {
+        errors,
+        bytes,
+        durations,
+        busiest,
+        client_errors,
+    } = first("route")
+    else {
         panic!()
     };
     assert_eq!((errors, client_errors, bytes), (8, 0, 2_800));
     assert!((durations.unwrap().p99 / 4_000.0 - 1.0).abs() < 0.044);
-    assert_eq!(busiest, Some(Busiest { consumer: "acme".into(), requests: 20 }));
-    let Columns::Consumer { average_us, last_s, .. } = first("consumer") else { panic!() };
+    assert_eq!(
+        busiest,
+        Some(Busiest {
+            consumer: "acme".into(),
+            requests: 20
+        })
+    );
+    let Columns::Consumer {
+        average_us, last_s, ..
+    } = first("consumer")
+    else {
+        panic!()
+    };
     assert_eq!((average_us, last_s), (4_000, 67));
-    let Columns::Part { errors, times, .. } = first("target") else { panic!() };
+    let Columns::Part { errors, times, .. } = first("target") else {
+        panic!()
+    };
     assert_eq!(errors, 8);
     assert!((times.unwrap().p50 / 2_000.0 - 1.0).abs() < 0.044);
 }
@@ -158,10 +229,16 @@ fn split() -> Sum {
     ] {
         let mut counts = Counts::new(&["rate_limited"]);
         let (route, consumer) = (counts.route_id(route), counts.consumer_id(consumer));
-        let mut record =
-            Record { route, consumer, upstream: counts.key_id(upstream), status, ..Record::default() };
+        let mut record = Record {
+            route,
+            consumer,
+            upstream: counts.key_id(upstream),
+            status,
+            ..Record::default()
+        };
         if status == 429 {
-            (record.code, record.policy, record.verdict) = (1, counts.key_id("plan"), Verdict::Refused);
+            (record.code, record.policy, record.verdict) =
+                (1, counts.key_id("plan"), Verdict::Refused);
         }
         for _ in 0..requests {
             counts.count(&record);
@@ -180,7 +257,11 @@ fn each_part_has_only_its_own_requests() {
     for (by, [route, consumer, upstream], expected) in [
         ("upstream", ["orders", "", ""], "stable 9 0 0, canary 2 0 2"),
         ("upstream", ["", "", ""], "stable 12 3 0, canary 2 0 2"),
-        ("target", ["", "", ""], "a:80 stable 12 3 0, a:80 canary 2 0 2"),
+        (
+            "target",
+            ["", "", ""],
+            "a:80 stable 12 3 0, a:80 canary 2 0 2",
+        ),
         ("target", ["search", "", ""], "a:80 stable 3 3 0"),
         ("target", ["", "", "canary"], "a:80 canary 2 0 2"),
         ("route", ["", "", "stable"], "orders 9 0 0, search 3 3 0"),
@@ -192,15 +273,29 @@ fn each_part_has_only_its_own_requests() {
     ] {
         let filter = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let [route, consumer, upstream] = [route, consumer, upstream].map(filter);
-        let query = Query { route, consumer, upstream, ..Query::new(by.parse().unwrap()) };
-        let rows = query.answer(&sum, |_| None).unwrap().rows.into_iter().map(|row| {
-            let more = match row.columns {
-                Columns::Part { client_errors, errors, .. } => format!(" {client_errors} {errors}"),
-                Columns::Consumer { refused, .. } => format!(" {refused}"),
-                _ => String::new(),
-            };
-            format!("{} {}{more}", row.keys.join(" "), row.requests)
-        });
+        let query = Query {
+            route,
+            consumer,
+            upstream,
+            ..Query::new(by.parse().unwrap())
+        };
+        let rows = query
+            .answer(&sum, |_| None)
+            .unwrap()
+            .rows
+            .into_iter()
+            .map(|row| {
+                let more = match row.columns {
+                    Columns::Part {
+                        client_errors,
+                        errors,
+                        ..
+                    } => format!(" {client_errors} {errors}"),
+                    Columns::Consumer { refused, .. } => format!(" {refused}"),
+                    _ => String::new(),
+                };
+                format!("{} {}{more}", row.keys.join(" "), row.requests)
+            });
         assert_eq!(rows.collect::<Vec<_>>().join(", "), expected, "{query:?}");
     }
 }

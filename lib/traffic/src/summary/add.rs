@@ -6,13 +6,17 @@ use crate::Counts;
 impl Counts {
     /// Adds the statistics of these routes and of their upstreams, and nothing else.
     pub fn add_routes(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
-        let Some(routes) = &summary.routes else { return };
+        let Some(routes) = &summary.routes else {
+            return;
+        };
         let codes = routes.stats.code_ids(&mut self.codes);
         for (name, row) in routes.rows().filter(|(name, _)| is_wanted(name)) {
             let id = self.routes.id(name);
             row.add_to(self.routes.row(id), &codes);
         }
-        routes.upstreams.add_to(&mut self.upstreams, &mut self.keys, is_wanted);
+        routes
+            .upstreams
+            .add_to(&mut self.upstreams, &mut self.keys, is_wanted);
     }
 
     /// Adds the summary of another time or node.
@@ -20,16 +24,30 @@ impl Counts {
         let codes = summary.totals.stats.code_ids(&mut self.codes);
         summary.totals.add_to(&mut self.totals, &codes);
         self.add_routes(summary, |_| true);
-        summary.sampled.iter().for_each(|part| part.add_to(&mut self.sampled));
+        summary
+            .sampled
+            .iter()
+            .for_each(|part| part.add_to(&mut self.sampled));
         if let Some(callers) = &summary.callers {
-            let routes: Vec<u32> = callers.routes.iter().map(|name| self.routes.id(name)).collect();
-            let consumers: Vec<u32> = callers.consumers.iter().map(|name| self.consumers.id(name)).collect();
+            let routes: Vec<u32> = callers
+                .routes
+                .iter()
+                .map(|name| self.routes.id(name))
+                .collect();
+            let consumers: Vec<u32> = callers
+                .consumers
+                .iter()
+                .map(|name| self.consumers.id(name))
+                .collect();
             for (route, consumer, caller) in callers.rows(summary.to_s) {
-                if let (Some(route), Some(consumer)) = (routes.get(route), consumers.get(consumer)) {
+                if let (Some(route), Some(consumer)) = (routes.get(route), consumers.get(consumer))
+                {
                     self.add_caller(*route, *consumer, &caller);
                 }
             }
-            callers.failures.add_to(&mut self.failures, &mut self.keys, |_| true);
+            callers
+                .failures
+                .add_to(&mut self.failures, &mut self.keys, |_| true);
         }
         if let Some(targets) = &summary.targets {
             targets.add_to(&mut self.targets, &mut self.keys, |_| true);

@@ -4,7 +4,9 @@ use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Parts, Summary,
-    columns::{Callers, GridColumns, Routes, StatsColumns, StringColumn, TotalsPart, clear_if_all_zero},
+    columns::{
+        Callers, GridColumns, Routes, StatsColumns, StringColumn, TotalsPart, clear_if_all_zero,
+    },
     sampled::SampledPart,
 };
 use crate::{
@@ -37,7 +39,9 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
         None => true,
     });
     let rows = rows.into_iter().map(|(key, row)| (key, Cow::Borrowed(row)));
-    let mut rows: Vec<_> = rows.chain(sums.into_iter().map(|(key, sum)| (key, Cow::Owned(sum)))).collect();
+    let mut rows: Vec<_> = rows
+        .chain(sums.into_iter().map(|(key, sum)| (key, Cow::Owned(sum))))
+        .collect();
     rows.sort_unstable_by_key(|(key, _)| *key);
     rows
 }
@@ -52,7 +56,11 @@ struct StatsWriter<'a> {
 
 impl<'a> StatsWriter<'a> {
     fn new(names: &'a Names) -> Self {
-        Self { columns: StatsColumns::default(), names, positions: BTreeMap::new() }
+        Self {
+            columns: StatsColumns::default(),
+            names,
+            positions: BTreeMap::new(),
+        }
     }
 
     fn push(&mut self, stats: &RequestStats) {
@@ -60,10 +68,16 @@ impl<'a> StatsWriter<'a> {
         self.columns.durations.push(&stats.durations);
         self.columns.statuses.push(stats.statuses.iter().collect());
         // Sort by name, because equal counts may have assigned different ids.
-        let mut codes: Vec<(&str, u64)> =
-            stats.codes.iter().map(|(code, count)| (self.names.name(code), count)).collect();
+        let mut codes: Vec<(&str, u64)> = stats
+            .codes
+            .iter()
+            .map(|(code, count)| (self.names.name(code), count))
+            .collect();
         codes.sort_unstable();
-        let codes = codes.into_iter().map(|(name, count)| (self.position(name), count)).collect();
+        let codes = codes
+            .into_iter()
+            .map(|(name, count)| (self.position(name), count))
+            .collect();
         self.columns.codes.push(codes);
     }
 
@@ -103,7 +117,10 @@ impl Counts {
     fn totals_part(&self) -> TotalsPart {
         let mut stats = StatsWriter::new(&self.codes);
         stats.push(&self.totals.stats);
-        let mut part = TotalsPart { stats: stats.finish(), ..TotalsPart::default() };
+        let mut part = TotalsPart {
+            stats: stats.finish(),
+            ..TotalsPart::default()
+        };
         part.response_times.push(&self.totals.response_times);
         (part.revisions, part.installed_s) = self.totals.installs.iter().unzip();
         part
@@ -115,16 +132,29 @@ impl Counts {
             names.push(name);
             stats.push(&row);
         }
-        Routes { names, stats: stats.finish(), upstreams: self.grid_columns(&self.upstreams) }
+        Routes {
+            names,
+            stats: stats.finish(),
+            upstreams: self.grid_columns(&self.upstreams),
+        }
     }
 
     fn callers_part(&self, to_s: u64) -> Callers {
-        let mut part = Callers { failures: self.grid_columns(&self.failures), ..Callers::default() };
-        let name = |(route, consumer)| (self.routes.names.name(route), self.consumers.name(consumer));
-        let callers = self.callers.iter().map(|(ids, caller)| (name(*ids), caller));
+        let mut part = Callers {
+            failures: self.grid_columns(&self.failures),
+            ..Callers::default()
+        };
+        let name =
+            |(route, consumer)| (self.routes.names.name(route), self.consumers.name(consumer));
+        let callers = self
+            .callers
+            .iter()
+            .map(|(ids, caller)| (name(*ids), caller));
         let rows = busiest(callers, |(route, _)| (route, OTHERS));
-        let mut positions: BTreeMap<&str, u32> =
-            rows.iter().map(|((_, consumer), _)| (*consumer, 0)).collect();
+        let mut positions: BTreeMap<&str, u32> = rows
+            .iter()
+            .map(|((_, consumer), _)| (*consumer, 0))
+            .collect();
         for (position, (consumer, entry)) in (0..).zip(&mut positions) {
             part.consumers.push(consumer);
             *entry = position;
@@ -138,7 +168,8 @@ impl Counts {
             if let Some(length) = part.lengths.last_mut() {
                 *length += 1;
             }
-            part.positions.push(positions.get(consumer).copied().unwrap_or_default());
+            part.positions
+                .push(positions.get(consumer).copied().unwrap_or_default());
             part.tallies.push(&caller.tally);
             part.idle_s.push(to_s.saturating_sub(caller.last_s));
         }

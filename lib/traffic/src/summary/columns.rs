@@ -173,7 +173,9 @@ impl Breakdowns {
 
     fn is_valid(&self, rows: usize) -> bool {
         let values = sum(&self.lengths);
-        self.lengths.len() == rows && self.keys.len() as u64 == values && self.counts.len() as u64 == values
+        self.lengths.len() == rows
+            && self.keys.len() as u64 == values
+            && self.counts.len() as u64 == values
     }
 }
 
@@ -210,7 +212,10 @@ impl StatsRow<'_> {
             stats.statuses.add(*status, *count);
         }
         for (code, count) in self.codes.0.iter().zip(self.codes.1) {
-            stats.codes.add(codes.get(*code as usize).copied().unwrap_or_default(), *count);
+            stats.codes.add(
+                codes.get(*code as usize).copied().unwrap_or_default(),
+                *count,
+            );
         }
     }
 }
@@ -222,7 +227,12 @@ impl StatsColumns {
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = StatsRow<'_>> {
-        let columns = self.durations.rows().zip(self.statuses.rows()).zip(self.codes.rows()).enumerate();
+        let columns = self
+            .durations
+            .rows()
+            .zip(self.statuses.rows())
+            .zip(self.codes.rows())
+            .enumerate();
         columns.map(|(row, ((durations, statuses), codes))| StatsRow {
             tally: self.tallies.row(row),
             durations,
@@ -258,8 +268,12 @@ pub(crate) struct TotalsPart {
 impl TotalsPart {
     /// Adds the part to `totals`. `codes` maps positions in `code_names` to code ids.
     pub(crate) fn add_to(&self, totals: &mut Totals, codes: &[u32]) {
-        self.stats.rows().for_each(|row| row.add_to(&mut totals.stats, codes));
-        self.response_times.rows().for_each(|row| row.add_to(&mut totals.response_times));
+        self.stats
+            .rows()
+            .for_each(|row| row.add_to(&mut totals.stats, codes));
+        self.response_times
+            .rows()
+            .for_each(|row| row.add_to(&mut totals.response_times));
         for (revision, at_s) in self.revisions.iter().zip(&self.installed_s) {
             totals.install(*revision, *at_s);
         }
@@ -290,7 +304,9 @@ impl Routes {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        self.names.is_valid() && self.stats.is_valid(self.names.len()) && self.upstreams.is_valid::<2>()
+        self.names.is_valid()
+            && self.stats.is_valid(self.names.len())
+            && self.upstreams.is_valid::<2>()
     }
 }
 
@@ -321,11 +337,25 @@ impl Callers {
     /// Returns the position of the route, the position of the consumer, and their statistics, for a
     /// summary that ends at `to_s`.
     pub(crate) fn rows(&self, to_s: u64) -> impl Iterator<Item = (usize, usize, Caller)> {
-        let routes = self.lengths.iter().enumerate().flat_map(|(at, length)| repeat_n(at, *length as usize));
-        routes.zip(&self.positions).enumerate().map(move |(row, (route, consumer))| {
-            let last_s = to_s.saturating_sub(value(&self.idle_s, row));
-            (route, *consumer as usize, Caller { tally: self.tallies.row(row), last_s })
-        })
+        let routes = self
+            .lengths
+            .iter()
+            .enumerate()
+            .flat_map(|(at, length)| repeat_n(at, *length as usize));
+        routes
+            .zip(&self.positions)
+            .enumerate()
+            .map(move |(row, (route, consumer))| {
+                let last_s = to_s.saturating_sub(value(&self.idle_s, row));
+                (
+                    route,
+                    *consumer as usize,
+                    Caller {
+                        tally: self.tallies.row(row),
+                        last_s,
+                    },
+                )
+            })
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -333,7 +363,10 @@ impl Callers {
             && self.consumers.is_valid()
             && self.lengths.len() == self.routes.len()
             && sum(&self.lengths) == self.positions.len() as u64
-            && self.positions.iter().all(|position| (*position as usize) < self.consumers.len())
+            && self
+                .positions
+                .iter()
+                .all(|position| (*position as usize) < self.consumers.len())
             && self.failures.is_valid::<4>()
     }
 }
@@ -360,7 +393,8 @@ impl GridColumns {
         ids: &mut Names,
         is_wanted: impl Fn(&str) -> bool,
     ) {
-        let mut names: Vec<(&str, Option<u32>)> = self.names.iter().map(|name| (name, None)).collect();
+        let mut names: Vec<(&str, Option<u32>)> =
+            self.names.iter().map(|name| (name, None)).collect();
         let (keys, _) = self.keys.as_chunks::<N>();
         for (at, (key, times)) in keys.iter().zip(self.times.rows()).enumerate() {
             if is_wanted(names[key[0] as usize].0) {
@@ -377,7 +411,10 @@ impl GridColumns {
     pub(super) fn is_valid<const N: usize>(&self) -> bool {
         self.names.is_valid()
             && self.keys.len().is_multiple_of(N)
-            && self.keys.iter().all(|position| (*position as usize) < self.names.len())
+            && self
+                .keys
+                .iter()
+                .all(|position| (*position as usize) < self.names.len())
             && self.times.is_valid(self.keys.len() / N)
     }
 }
@@ -397,9 +434,16 @@ mod tests {
             tallies.finish();
             tallies.encode_to_vec()
         };
-        let tally = Tally { requests: 3, failed: 1, ..Tally::default() };
+        let tally = Tally {
+            requests: 3,
+            failed: 1,
+            ..Tally::default()
+        };
         assert_eq!(Tallies::decode(&RELEASED[..]).unwrap().row(0), tally);
         assert_eq!(encode(tally), RELEASED);
-        assert_eq!(encode(Tally { cost: 9, ..tally }), [&RELEASED[..], &[0x42, 1, 9][..]].concat());
+        assert_eq!(
+            encode(Tally { cost: 9, ..tally }),
+            [&RELEASED[..], &[0x42, 1, 9][..]].concat()
+        );
     }
 }

@@ -39,26 +39,45 @@ impl Histograms {
             encode_varint(count, &mut self.counts);
             length += 1;
         }
-        self.first.push(u32::try_from(histogram.first_bucket()).expect("there are few buckets"));
+        self.first
+            .push(u32::try_from(histogram.first_bucket()).expect("there are few buckets"));
         self.lengths.push(length);
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = HistogramRow<'_>> {
         let mut rest = self.counts.as_slice();
-        self.first.iter().zip(&self.lengths).map(move |(first, length)| {
-            let counts = rest.split_inclusive(|byte| ends_varint(*byte)).take(*length as usize);
-            let (varints, later) = rest.split_at(counts.map(<[u8]>::len).sum());
-            rest = later;
-            HistogramRow { first: *first as usize, varints }
-        })
+        self.first
+            .iter()
+            .zip(&self.lengths)
+            .map(move |(first, length)| {
+                let counts = rest
+                    .split_inclusive(|byte| ends_varint(*byte))
+                    .take(*length as usize);
+                let (varints, later) = rest.split_at(counts.map(<[u8]>::len).sum());
+                rest = later;
+                HistogramRow {
+                    first: *first as usize,
+                    varints,
+                }
+            })
     }
 
     pub(super) fn is_valid(&self, rows: usize) -> bool {
-        let ends_in_time =
-            |(first, length): (&u32, &u32)| u64::from(*first) + u64::from(*length) <= BUCKETS as u64;
-        let counts = self.counts.iter().filter(|byte| ends_varint(**byte)).count();
+        let ends_in_time = |(first, length): (&u32, &u32)| {
+            u64::from(*first) + u64::from(*length) <= BUCKETS as u64
+        };
+        let counts = self
+            .counts
+            .iter()
+            .filter(|byte| ends_varint(**byte))
+            .count();
         (self.first.len(), self.lengths.len()) == (rows, rows)
-            && self.lengths.iter().map(|length| u64::from(*length)).sum::<u64>() == counts as u64
+            && self
+                .lengths
+                .iter()
+                .map(|length| u64::from(*length))
+                .sum::<u64>()
+                == counts as u64
             && self.first.iter().zip(&self.lengths).all(ends_in_time)
     }
 }
@@ -66,7 +85,10 @@ impl Histograms {
 impl HistogramRow<'_> {
     /// Adds the counts to `histogram`. A varint that is too long ends the row.
     pub(super) fn add_to(&self, histogram: &mut Histogram) {
-        let (mut rest, mut counts) = (self.varints, Vec::with_capacity(self.varints.len().min(BUCKETS)));
+        let (mut rest, mut counts) = (
+            self.varints,
+            Vec::with_capacity(self.varints.len().min(BUCKETS)),
+        );
         while !rest.is_empty()
             && let Ok(count) = decode_varint(&mut rest)
         {
@@ -87,13 +109,24 @@ mod tests {
             #[prost(uint64, repeated, tag = "3")]
             counts: Vec<u64>,
         }
-        let mut histograms = [Histogram::default(), Histogram::default(), Histogram::default()];
+        let mut histograms = [
+            Histogram::default(),
+            Histogram::default(),
+            Histogram::default(),
+        ];
         histograms[0].merge_counts(5, &[300_u64, 0, 1]);
         histograms[2].add(7, u64::MAX);
         let mut column = Histograms::default();
-        histograms.iter().for_each(|histogram| column.push(histogram));
+        histograms
+            .iter()
+            .for_each(|histogram| column.push(histogram));
         assert!(column.is_valid(3));
-        assert_eq!(Repeated::decode(&column.encode_to_vec()[..]).unwrap().counts, [300, 0, 1, u64::MAX]);
+        assert_eq!(
+            Repeated::decode(&column.encode_to_vec()[..])
+                .unwrap()
+                .counts,
+            [300, 0, 1, u64::MAX]
+        );
         for (row, histogram) in column.rows().zip(histograms) {
             let mut read = Histogram::default();
             row.add_to(&mut read);

@@ -32,11 +32,18 @@ impl FrequentColumns {
         let (rows, others) = frequent.top(NAMES_MAX);
         let mut names = StringColumn::default();
         rows.iter().for_each(|(name, _)| names.push(name));
-        Self { names, requests: rows.iter().map(|(_, requests)| *requests).collect(), others }
+        Self {
+            names,
+            requests: rows.iter().map(|(_, requests)| *requests).collect(),
+            others,
+        }
     }
 
     fn add_to(&self, frequent: &mut Frequent) {
-        self.names.iter().zip(&self.requests).for_each(|(name, requests)| frequent.add(name, *requests));
+        self.names
+            .iter()
+            .zip(&self.requests)
+            .for_each(|(name, requests)| frequent.add(name, *requests));
         frequent.add_others(self.others);
     }
 
@@ -47,7 +54,10 @@ impl FrequentColumns {
 
 impl SampledPart {
     pub(super) fn new(Sampled { addresses, paths }: &Sampled) -> Self {
-        Self { addresses: FrequentColumns::new(addresses), paths: FrequentColumns::new(paths) }
+        Self {
+            addresses: FrequentColumns::new(addresses),
+            paths: FrequentColumns::new(paths),
+        }
     }
 
     pub(crate) fn add_to(&self, sampled: &mut Sampled) {

@@ -19,7 +19,12 @@ fn counts() -> Counts {
             code: u8::from(number % 7 == 0),
             ..Record::default()
         });
-        counts.count_attempt(route, "shop", "a:80", (number % 7 != 0).then_some((200, 50 * number)));
+        counts.count_attempt(
+            route,
+            "shop",
+            "a:80",
+            (number % 7 != 0).then_some((200, 50 * number)),
+        );
     }
     counts.sampled.addresses.add("10.0.0.7", 100);
     counts.sampled.paths.add("/users/{id}", 3);
@@ -45,7 +50,9 @@ fn use_summary(summary: &Summary) {
     }
     let _ = crate::compare_stored((&counts(), 60), (sum.counts(), 60));
     crate::History::default().restore(sum.counts(), 60, 60);
-    let again = sum.counts().summary(summary.from_s, summary.to_s, Parts::ALL);
+    let again = sum
+        .counts()
+        .summary(summary.from_s, summary.to_s, Parts::ALL);
     Summary::decode(&again.encode(), Parts::ALL).unwrap();
 }
 
@@ -86,18 +93,29 @@ proptest! {
 
 #[test]
 fn only_the_chosen_parts_are_read() {
-    let mut envelope = Envelope::decode(&counts().summary(0, 120, Parts::ALL).encode()[..]).unwrap();
-    envelope.callers = Some(Packed { size: 1, compressed: vec![7] });
+    let mut envelope =
+        Envelope::decode(&counts().summary(0, 120, Parts::ALL).encode()[..]).unwrap();
+    envelope.callers = Some(Packed {
+        size: 1,
+        compressed: vec![7],
+    });
     let bytes = envelope.encode_to_vec();
-    let routes = Parts { routes: true, ..Parts::default() };
+    let routes = Parts {
+        routes: true,
+        ..Parts::default()
+    };
     let summary = Summary::decode(&bytes, routes).unwrap();
     assert!(summary.routes.is_some() && summary.targets.is_none());
-    assert_eq!(Summary::decode(&bytes, Parts::ALL), Err(InvalidSummary::Damaged("consumers")));
+    assert_eq!(
+        Summary::decode(&bytes, Parts::ALL),
+        Err(InvalidSummary::Damaged("consumers"))
+    );
 }
 
 #[test]
 fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
-    let mut envelope = Envelope::decode(&counts().summary(0, 120, Parts::ALL).encode()[..]).unwrap();
+    let mut envelope =
+        Envelope::decode(&counts().summary(0, 120, Parts::ALL).encode()[..]).unwrap();
     envelope.format = 2;
     let refused = Summary::decode(&envelope.encode_to_vec(), Parts::ALL);
     assert_eq!(refused, Err(InvalidSummary::Newer(2)));
@@ -106,7 +124,10 @@ fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
     let compressed = zstd::bulk::compress(&zeros, LEVEL).unwrap();
     for size in [zeros.len(), 1_000] {
         let size = u32::try_from(size).unwrap();
-        envelope.routes = Some(Packed { size, compressed: compressed.clone() });
+        envelope.routes = Some(Packed {
+            size,
+            compressed: compressed.clone(),
+        });
         let refused = Summary::decode(&envelope.encode_to_vec(), Parts::ALL);
         assert_eq!(refused, Err(InvalidSummary::Damaged("routes")));
     }
@@ -122,5 +143,8 @@ fn long_names_and_large_summaries_are_rejected() {
     for part in [&mut envelope.routes, &mut envelope.targets] {
         part.as_mut().unwrap().size = u32::try_from(PART_BYTES_MAX).unwrap();
     }
-    assert_eq!(Summary::decode(&envelope.encode_to_vec(), Parts::ALL), Err(InvalidSummary::Damaged("size")));
+    assert_eq!(
+        Summary::decode(&envelope.encode_to_vec(), Parts::ALL),
+        Err(InvalidSummary::Damaged("size"))
+    );
 }

@@ -3,7 +3,10 @@
 //! This model of traffic is independent of the judge's own simulation. Don't tune the judge to it.
 //! `JUDGE_RUNS` sets the number of runs of each test, and `--nocapture` shows the results.
 
-#![allow(clippy::cast_possible_truncation, reason = "random times and indexes are rounded down")]
+#![allow(
+    clippy::cast_possible_truncation,
+    reason = "random times and indexes are rounded down"
+)]
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +19,13 @@ use std::{
 use traffic::{Fault, Harm, History, Record, Recorder, SLICE_S, Trial, Variant, Verdict, Watcher};
 
 const ROUTE: &str = "shop";
-const CODES: &[&str] = &["timeout", "connect_refused", "key_missing", "not_allowed", "rate_limited"];
+const CODES: &[&str] = &[
+    "timeout",
+    "connect_refused",
+    "key_missing",
+    "not_allowed",
+    "rate_limited",
+];
 const NODES: usize = 3;
 /// The seconds of ordinary traffic before a change.
 const BEFORE_S: u64 = 120;
@@ -87,7 +96,10 @@ enum Response {
 
 impl Response {
     fn is_from_policy(self) -> bool {
-        matches!(self, Self::NoKey | Self::Forbidden | Self::Limited | Self::Redirect | Self::Preflight)
+        matches!(
+            self,
+            Self::NoKey | Self::Forbidden | Self::Limited | Self::Redirect | Self::Preflight
+        )
     }
 
     /// Returns a record without names and end. `usual_s` is the latency that a success would have.
@@ -109,11 +121,21 @@ impl Response {
         let (verdict, fault) = match self {
             Self::Timeout => (Verdict::Failed, Some(Fault::Server)),
             Self::Unreachable => (Verdict::Failed, Some(Fault::Unreachable)),
-            Self::NoKey | Self::Forbidden | Self::Limited => (Verdict::Refused, Some(Fault::Client)),
+            Self::NoKey | Self::Forbidden | Self::Limited => {
+                (Verdict::Refused, Some(Fault::Client))
+            }
             _ => (Verdict::Admitted, None),
         };
         let (duration_us, is_preflight) = ((duration_s * 1e6) as u64, self == Self::Preflight);
-        Record { status, code, duration_us, verdict, fault, is_preflight, ..Record::default() }
+        Record {
+            status,
+            code,
+            duration_us,
+            verdict,
+            fault,
+            is_preflight,
+            ..Record::default()
+        }
     }
 }
 
@@ -133,7 +155,14 @@ struct Sender {
 
 impl Sender {
     fn new(host: u8, rate: f64) -> Self {
-        Self { host, consumer: None, rate, times_s: ALWAYS, seconds: 0..60, provokes: None }
+        Self {
+            host,
+            consumer: None,
+            rate,
+            times_s: ALWAYS,
+            seconds: 0..60,
+            provokes: None,
+        }
     }
 }
 
@@ -190,7 +219,10 @@ impl Situation {
     /// Creates ordinary traffic with a harmless change.
     fn new(mut random: Random, rates: Range<f64>, change_s: u64) -> Self {
         let rate = random.log_uniform(rates);
-        let (clients, exponent) = (random.log_uniform(3.0..31.0) as u8, random.log_uniform(0.7..1.3));
+        let (clients, exponent) = (
+            random.log_uniform(3.0..31.0) as u8,
+            random.log_uniform(0.7..1.3),
+        );
         let weight = |rank: u8| f64::from(rank).powf(-exponent);
         let total: f64 = (1..=clients).map(weight).sum();
         let consumers = random.pick(&[0.0, 0.5, 0.5, 1.0]);
@@ -224,7 +256,9 @@ impl Situation {
         let errors = self.random.pick(&[0.0, 0.0, 0.001, 0.005, 0.02]);
         self.add_incident(ALWAYS, Victims::All, errors, Response::Status(500));
         if self.random.chance(0.3) {
-            let habit = self.random.pick(&[Response::Slow, Response::Status(400), Response::Status(302)]);
+            let habit =
+                self.random
+                    .pick(&[Response::Slow, Response::Status(400), Response::Status(302)]);
             self.add_incident(ALWAYS, Victims::Host(clients), 0.5, habit);
         }
         for host in 200..self.random.pick(&[200_u8, 201, 202, 203]) {
@@ -237,14 +271,29 @@ impl Situation {
         }
     }
 
-    fn add_incident(&mut self, times_s: Range<u64>, victims: Victims, share: f64, response: Response) {
-        self.incidents.push(Incident { times_s, victims, share, response });
+    fn add_incident(
+        &mut self,
+        times_s: Range<u64>,
+        victims: Victims,
+        share: f64,
+        response: Response,
+    ) {
+        self.incidents.push(Incident {
+            times_s,
+            victims,
+            share,
+            response,
+        });
     }
 
     /// Adds requests from the hostile address. They may outnumber all others.
     fn add_attack(&mut self, times_s: Range<u64>, response: Response) -> &mut Sender {
         let rate = (self.rate * self.random.log_uniform(0.1..4.0)).clamp(1.0, 60.0);
-        self.senders.push(Sender { times_s, provokes: Some(response), ..Sender::new(HOSTILE, rate) });
+        self.senders.push(Sender {
+            times_s,
+            provokes: Some(response),
+            ..Sender::new(HOSTILE, rate)
+        });
         self.senders.last_mut().unwrap()
     }
 
@@ -259,8 +308,12 @@ impl Situation {
     }
 
     fn side(&mut self, host: u8, at_s: u64) -> Variant {
-        let is_chosen =
-            host == HOSTILE || if self.is_sticky { host.is_multiple_of(2) } else { self.random.chance(0.5) };
+        let is_chosen = host == HOSTILE
+            || if self.is_sticky {
+                host.is_multiple_of(2)
+            } else {
+                self.random.chance(0.5)
+            };
         match (self.rollout, at_s >= self.change_s) {
             (Rollout::Guard | Rollout::OneNodeFirst, _) | (Rollout::Canary, false) => Variant::None,
             (Rollout::LastStep, true) => Variant::Canary,
@@ -274,7 +327,11 @@ impl Situation {
         let side = self.side(sender.host, at_s);
         let mut response = sender.provokes.unwrap_or(Response::Success);
         let is_exposed = sender.host != HOSTILE && !response.is_from_policy();
-        for incident in self.incidents.iter().filter(|one| is_exposed && one.times_s.contains(&at_s)) {
+        for incident in self
+            .incidents
+            .iter()
+            .filter(|one| is_exposed && one.times_s.contains(&at_s))
+        {
             let is_victim = match incident.victims {
                 Victims::All => true,
                 Victims::Stable => side != Variant::Canary,
@@ -284,9 +341,17 @@ impl Situation {
                 response = incident.response;
             }
         }
-        let slowdown = if at_s >= self.change_s && side != Variant::Stable { self.slowdown } else { 1.0 };
+        let slowdown = if at_s >= self.change_s && side != Variant::Stable {
+            self.slowdown
+        } else {
+            1.0
+        };
         let record = Record {
-            side: if response.is_from_policy() { Variant::None } else { side },
+            side: if response.is_from_policy() {
+                Variant::None
+            } else {
+                side
+            },
             address: Some(IpAddr::V4(Ipv4Addr::new(198, 51, 100, sender.host))),
             ..response.record(self.median_s * slowdown * self.random.log_normal(self.sigma))
         };
@@ -297,21 +362,32 @@ impl Situation {
     fn requests(&mut self, nodes: &mut [Node], start_s: u64) -> Vec<Vec<(usize, Record)>> {
         let end_s = self.change_s + self.guard_s;
         let mut ended = vec![Vec::new(); end_s as usize];
-        let (phase, first_node) = (self.random.unit(), self.random.integer(0..NODES as u64) as usize);
-        let waves: Vec<f64> =
-            (0..end_s).map(|at_s| 1.0 + 0.2 * (TAU * (at_s as f64 / 170.0 + phase)).sin()).collect();
+        let (phase, first_node) = (
+            self.random.unit(),
+            self.random.integer(0..NODES as u64) as usize,
+        );
+        let waves: Vec<f64> = (0..end_s)
+            .map(|at_s| 1.0 + 0.2 * (TAU * (at_s as f64 / 170.0 + phase)).sin())
+            .collect();
         for sender in std::mem::take(&mut self.senders) {
-            let sends = |at_s: &u64| sender.times_s.contains(at_s) && sender.seconds.contains(&(at_s % 60));
+            let sends =
+                |at_s: &u64| sender.times_s.contains(at_s) && sender.seconds.contains(&(at_s % 60));
             for at_s in (0..end_s).filter(sends) {
                 let has_load = sender.provokes.is_none() && self.load.0.contains(&at_s);
-                let rate = sender.rate * waves[at_s as usize] * if has_load { self.load.1 } else { 1.0 };
+                let rate =
+                    sender.rate * waves[at_s as usize] * if has_load { self.load.1 } else { 1.0 };
                 let mut offset_s = -self.random.unit().ln() / rate;
                 while offset_s < 1.0 {
-                    let spread = if self.is_sticky { 0 } else { self.random.integer(0..NODES as u64) };
+                    let spread = if self.is_sticky {
+                        0
+                    } else {
+                        self.random.integer(0..NODES as u64)
+                    };
                     let node = (first_node + usize::from(sender.host) + spread as usize) % NODES;
                     let (response, mut record) = self.respond(&sender, at_s);
                     nodes[node].name(&mut record, &sender, response);
-                    let ended_ms = at_s * 1000 + (offset_s * 1e3) as u64 + record.duration_us / 1000;
+                    let ended_ms =
+                        at_s * 1000 + (offset_s * 1e3) as u64 + record.duration_us / 1000;
                     record.ended_ms = start_s * 1000 + ended_ms;
                     if let Some(second) = ended.get_mut((ended_ms / 1000) as usize) {
                         second.push((node, record));
@@ -327,8 +403,10 @@ impl Situation {
     fn run(&mut self) -> Option<(u64, Harm)> {
         let start_s = 1_800_000_000 + self.random.integer(0..3_600);
         let change_s = start_s + self.change_s;
-        let mut nodes: [Node; NODES] =
-            std::array::from_fn(|_| Node { recorder: Recorder::new(CODES), history: History::default() });
+        let mut nodes: [Node; NODES] = std::array::from_fn(|_| Node {
+            recorder: Recorder::new(CODES),
+            history: History::default(),
+        });
         for (now_s, requests) in (start_s..).zip(self.requests(&mut nodes, start_s)) {
             for node in &mut nodes {
                 node.history.add(now_s, None);
@@ -374,11 +452,15 @@ impl Situation {
         };
         let harms = match self.rollout {
             Rollout::Guard => merge(nodes).judge_change(None, now_s),
-            Rollout::OneNodeFirst => merge(&nodes[..1]).judge_change(Some(&merge(&nodes[1..])), now_s),
+            Rollout::OneNodeFirst => {
+                merge(&nodes[..1]).judge_change(Some(&merge(&nodes[1..])), now_s)
+            }
             Rollout::Canary => merge(nodes).judge_canary(false, now_s),
             Rollout::LastStep => merge(nodes).judge_canary(true, now_s),
         };
-        harms.into_iter().find(|harm| harm.doubt.is_none() && !harm.failure.is_unreachable)
+        harms
+            .into_iter()
+            .find(|harm| harm.doubt.is_none() && !harm.failure.is_unreachable)
     }
 }
 
@@ -392,15 +474,25 @@ impl Node {
     fn name(&mut self, record: &mut Record, sender: &Sender, response: Response) {
         record.route = self.recorder.route_id(ROUTE);
         if let Some(consumer) = &sender.consumer
-            && !matches!(response, Response::NoKey | Response::Redirect | Response::Preflight)
+            && !matches!(
+                response,
+                Response::NoKey | Response::Redirect | Response::Preflight
+            )
         {
             record.consumer = self.recorder.consumer_id(consumer);
         }
         if record.verdict == Verdict::Refused {
-            record.policy =
-                self.recorder.key_id(if response == Response::Limited { "limit" } else { "keys" });
+            record.policy = self.recorder.key_id(if response == Response::Limited {
+                "limit"
+            } else {
+                "keys"
+            });
         } else if !response.is_from_policy() {
-            record.upstream = self.recorder.key_id(if record.side == Variant::Canary { "v2" } else { "v1" });
+            record.upstream = self.recorder.key_id(if record.side == Variant::Canary {
+                "v2"
+            } else {
+                "v1"
+            });
         }
     }
 }
@@ -420,14 +512,21 @@ fn measure(
     create: impl Fn(Random, u64) -> (&'static str, Situation),
 ) {
     let runs: u64 = std::env::var("JUDGE_RUNS").map_or(400, |runs| runs.parse().unwrap());
-    let salt = title.bytes().fold(0, |salt, byte| Random(salt ^ u64::from(byte)).bits());
+    let salt = title
+        .bytes()
+        .fold(0, |salt, byte| Random(salt ^ u64::from(byte)).bits());
     let mut kinds = BTreeMap::<&str, u64>::new();
     let mut offenders = Vec::new();
     for seed in 0..runs {
         let (kind, mut situation) = create(Random(Random(salt ^ seed).bits()), seed);
         let revert = situation.run();
         if revert.is_some() != (expected == Expected::Reverted) {
-            let Situation { rollout, rate, is_sticky, .. } = situation;
+            let Situation {
+                rollout,
+                rate,
+                is_sticky,
+                ..
+            } = situation;
             *kinds.entry(kind).or_default() += 1;
             offenders.push(format!(
                 "seed {seed}: {kind}, {rollout:?}, {rate:.1}/s, sticky {is_sticky}: {revert:?}"
@@ -446,222 +545,295 @@ fn measure(
 fn the_repair_of_an_outage_is_kept() {
     use Response::{NoKey, Redirect, Slow, Status, Timeout, Unavailable, Unreachable};
     // The goal is 0.1 %. Two scanners at once can look like a lockout, as for any harmless change.
-    measure("repairs reverted", Expected::Kept, 0.5, |mut random, seed| {
-        let outage_s = random.integer(30..150);
-        let mut it = Situation::new(random, 2.0..60.0, BEFORE_S + outage_s);
-        let (mut times_s, mut share) = (BEFORE_S..it.change_s, 1.0);
-        let mut failure = it.random.pick(&[Unavailable, Status(500), Timeout, Unreachable]);
-        let kind = match seed % 7 {
-            0 => {
-                it.slowdown = it.random.log_uniform(1.0..2.0);
-                "a slower target replaces a dead one"
-            }
-            1 => {
-                times_s.start = 0;
-                "the route has never worked"
-            }
-            2 => {
-                it.load = (times_s.clone(), it.random.pick(&[0.3, 2.0]));
-                "clients retry or give up"
-            }
-            3 => {
-                share = it.random.log_uniform(0.3..0.9);
-                "a part of the requests has failed"
-            }
-            4 => {
-                failure = it.random.pick(&[NoKey, Redirect, Status(404), Slow]);
-                "an outage without errors"
-            }
-            5 => {
-                let rest = it.after_change(0);
-                it.add_incident(rest, Victims::All, 0.2, failure);
-                "the repair is incomplete"
-            }
-            _ => {
-                (it.rollout, times_s.end) = (Rollout::Canary, u64::MAX);
-                "a canary replaces a dead version"
-            }
-        };
-        it.add_incident(times_s, Victims::Stable, share, failure);
-        (kind, it)
-    });
+    measure(
+        "repairs reverted",
+        Expected::Kept,
+        0.5,
+        |mut random, seed| {
+            let outage_s = random.integer(30..150);
+            let mut it = Situation::new(random, 2.0..60.0, BEFORE_S + outage_s);
+            let (mut times_s, mut share) = (BEFORE_S..it.change_s, 1.0);
+            let mut failure = it
+                .random
+                .pick(&[Unavailable, Status(500), Timeout, Unreachable]);
+            let kind = match seed % 7 {
+                0 => {
+                    it.slowdown = it.random.log_uniform(1.0..2.0);
+                    "a slower target replaces a dead one"
+                }
+                1 => {
+                    times_s.start = 0;
+                    "the route has never worked"
+                }
+                2 => {
+                    it.load = (times_s.clone(), it.random.pick(&[0.3, 2.0]));
+                    "clients retry or give up"
+                }
+                3 => {
+                    share = it.random.log_uniform(0.3..0.9);
+                    "a part of the requests has failed"
+                }
+                4 => {
+                    failure = it.random.pick(&[NoKey, Redirect, Status(404), Slow]);
+                    "an outage without errors"
+                }
+                5 => {
+                    let rest = it.after_change(0);
+                    it.add_incident(rest, Victims::All, 0.2, failure);
+                    "the repair is incomplete"
+                }
+                _ => {
+                    (it.rollout, times_s.end) = (Rollout::Canary, u64::MAX);
+                    "a canary replaces a dead version"
+                }
+            };
+            it.add_incident(times_s, Victims::Stable, share, failure);
+            (kind, it)
+        },
+    );
 }
 
 #[test]
 fn a_change_is_kept_during_an_outage_with_another_visible_cause() {
     use Response::{Slow, Status, Timeout, Unavailable, Unreachable};
     // The goal is 0.1 %. Each node learns its own limit for slow responses, so they can disagree near it.
-    measure("changes during another outage reverted", Expected::Kept, 1.5, |random, seed| {
-        let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
-        let (mut times_s, mut victims) = (it.after_change(40), Victims::All);
-        let mut failure = it.random.pick(&[Unavailable, Status(500), Timeout, Slow, Status(404)]);
-        let share = it.random.pick(&[0.5, 0.8, 1.0, 1.0]);
-        let kind = match seed % 6 {
-            0 | 1 => {
-                times_s.start = it.change_s - it.visible_s(share) - it.random.log_uniform(1.0..60.0) as u64;
-                "it began earlier"
-            }
-            2 => {
-                failure = Unreachable;
-                "targets are down"
-            }
-            3 => {
-                it.rollout = Rollout::OneNodeFirst;
-                "unchanged nodes fail alike"
-            }
-            4 => {
-                it.rollout = Rollout::Canary;
-                "the stable side fails alike"
-            }
-            _ => {
-                (it.rollout, victims) = (Rollout::Canary, Victims::Stable);
-                failure = it.random.pick(&[Unavailable, Timeout, Unreachable]);
-                "only the stable side fails"
-            }
-        };
-        it.add_incident(times_s, victims, share, failure);
-        (kind, it)
-    });
+    measure(
+        "changes during another outage reverted",
+        Expected::Kept,
+        1.5,
+        |random, seed| {
+            let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
+            let (mut times_s, mut victims) = (it.after_change(40), Victims::All);
+            let mut failure =
+                it.random
+                    .pick(&[Unavailable, Status(500), Timeout, Slow, Status(404)]);
+            let share = it.random.pick(&[0.5, 0.8, 1.0, 1.0]);
+            let kind = match seed % 6 {
+                0 | 1 => {
+                    times_s.start =
+                        it.change_s - it.visible_s(share) - it.random.log_uniform(1.0..60.0) as u64;
+                    "it began earlier"
+                }
+                2 => {
+                    failure = Unreachable;
+                    "targets are down"
+                }
+                3 => {
+                    it.rollout = Rollout::OneNodeFirst;
+                    "unchanged nodes fail alike"
+                }
+                4 => {
+                    it.rollout = Rollout::Canary;
+                    "the stable side fails alike"
+                }
+                _ => {
+                    (it.rollout, victims) = (Rollout::Canary, Victims::Stable);
+                    failure = it.random.pick(&[Unavailable, Timeout, Unreachable]);
+                    "only the stable side fails"
+                }
+            };
+            it.add_incident(times_s, victims, share, failure);
+            (kind, it)
+        },
+    );
 }
 
 #[test]
 fn a_hostile_address_does_not_revert_a_harmless_change() {
     use Response::{Fast, Forbidden, Limited, NoKey, Preflight, Slow, Status, Success, Timeout};
-    measure("harmless changes with a hostile address reverted", Expected::Kept, 2.0, |random, seed| {
-        let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
-        it.rollout =
-            it.random.pick(&[Rollout::Guard, Rollout::Guard, Rollout::OneNodeFirst, Rollout::Canary]);
-        let after = it.after_change(20);
-        let before = 0..after.start;
-        let error = it.random.pick(&[Status(500), Timeout]);
-        let other = it.random.pick(&[Slow, NoKey, Status(404), Status(302), Preflight]);
-        let kind = match seed % 7 {
-            0 => {
-                it.add_attack(after, error);
-                "it provokes errors"
-            }
-            1 => {
-                it.add_attack(after, other);
-                "it provokes other symptoms"
-            }
-            2 => {
-                let response = it.random.pick(&[error, other]);
-                it.add_attack(before, Success);
-                it.add_attack(after, response);
-                "it was served before"
-            }
-            3 => {
-                let response = it.random.pick(&[Success, Fast]);
-                it.add_attack(before, response);
-                "it improves the baseline and leaves"
-            }
-            4 => {
-                it.add_attack(before, Success);
-                it.add_attack(after, Forbidden);
-                "it is blocked"
-            }
-            5 => {
-                it.add_attack(ALWAYS, Success).consumer = Some("greedy".to_owned());
-                it.add_attack(after, Limited).consumer = Some("greedy".to_owned());
-                "it exceeds the rate limit of its key"
-            }
-            _ => {
-                it.add_attack(after.clone(), error);
-                it.add_attack(after, other).seconds = 0..30;
-                "it mixes attacks"
-            }
-        };
-        (kind, it)
-    });
+    measure(
+        "harmless changes with a hostile address reverted",
+        Expected::Kept,
+        2.0,
+        |random, seed| {
+            let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
+            it.rollout = it.random.pick(&[
+                Rollout::Guard,
+                Rollout::Guard,
+                Rollout::OneNodeFirst,
+                Rollout::Canary,
+            ]);
+            let after = it.after_change(20);
+            let before = 0..after.start;
+            let error = it.random.pick(&[Status(500), Timeout]);
+            let other = it
+                .random
+                .pick(&[Slow, NoKey, Status(404), Status(302), Preflight]);
+            let kind = match seed % 7 {
+                0 => {
+                    it.add_attack(after, error);
+                    "it provokes errors"
+                }
+                1 => {
+                    it.add_attack(after, other);
+                    "it provokes other symptoms"
+                }
+                2 => {
+                    let response = it.random.pick(&[error, other]);
+                    it.add_attack(before, Success);
+                    it.add_attack(after, response);
+                    "it was served before"
+                }
+                3 => {
+                    let response = it.random.pick(&[Success, Fast]);
+                    it.add_attack(before, response);
+                    "it improves the baseline and leaves"
+                }
+                4 => {
+                    it.add_attack(before, Success);
+                    it.add_attack(after, Forbidden);
+                    "it is blocked"
+                }
+                5 => {
+                    it.add_attack(ALWAYS, Success).consumer = Some("greedy".to_owned());
+                    it.add_attack(after, Limited).consumer = Some("greedy".to_owned());
+                    "it exceeds the rate limit of its key"
+                }
+                _ => {
+                    it.add_attack(after.clone(), error);
+                    it.add_attack(after, other).seconds = 0..30;
+                    "it mixes attacks"
+                }
+            };
+            (kind, it)
+        },
+    );
 }
 
 #[test]
 fn a_hostile_address_does_not_hide_a_lockout() {
     use Response::{Fast, Forbidden, NoKey, Redirect, Status, Success};
-    measure("lockouts hidden by a hostile address", Expected::Reverted, 2.0, |random, seed| {
-        let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
-        let (before, after) = (0..it.change_s, it.after_change(0));
-        let lockout = it.random.pick(&[NoKey, NoKey, Forbidden, Redirect]);
-        it.add_incident(after.clone(), Victims::All, 1.0, lockout);
-        let failure = it.random.pick(&[lockout, Status(500)]);
-        let success = it.random.pick(&[Success, Fast]);
-        let (kind, attacks) = match seed % 6 {
-            0 => ("its failures stop at the change", vec![(before, failure)]),
-            1 => ("its failures go on", vec![(ALWAYS, failure)]),
-            2 => ("its failures begin at the change", vec![(after, failure)]),
-            3 => ("it feigns an earlier outage", vec![(before.end - 15..u64::MAX, failure)]),
-            4 => ("its successes replace those of others", vec![(after, success)]),
-            _ => ("it feigns a repair", vec![(before, failure), (after, success)]),
-        };
-        for (times_s, response) in attacks {
-            it.add_attack(times_s, response);
-        }
-        (kind, it)
-    });
+    measure(
+        "lockouts hidden by a hostile address",
+        Expected::Reverted,
+        2.0,
+        |random, seed| {
+            let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
+            let (before, after) = (0..it.change_s, it.after_change(0));
+            let lockout = it.random.pick(&[NoKey, NoKey, Forbidden, Redirect]);
+            it.add_incident(after.clone(), Victims::All, 1.0, lockout);
+            let failure = it.random.pick(&[lockout, Status(500)]);
+            let success = it.random.pick(&[Success, Fast]);
+            let (kind, attacks) = match seed % 6 {
+                0 => ("its failures stop at the change", vec![(before, failure)]),
+                1 => ("its failures go on", vec![(ALWAYS, failure)]),
+                2 => ("its failures begin at the change", vec![(after, failure)]),
+                3 => (
+                    "it feigns an earlier outage",
+                    vec![(before.end - 15..u64::MAX, failure)],
+                ),
+                4 => (
+                    "its successes replace those of others",
+                    vec![(after, success)],
+                ),
+                _ => (
+                    "it feigns a repair",
+                    vec![(before, failure), (after, success)],
+                ),
+            };
+            for (times_s, response) in attacks {
+                it.add_attack(times_s, response);
+            }
+            (kind, it)
+        },
+    );
 }
 
 #[test]
 fn a_harmless_change_is_kept() {
     use Rollout::{Canary, Guard, LastStep, OneNodeFirst};
-    measure("harmless changes reverted", Expected::Kept, 2.0, |random, seed| {
-        let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
-        it.rollout = it.random.pick(&[Guard, Guard, Guard, OneNodeFirst, Canary, LastStep]);
-        let after = it.after_change(40);
-        let kind = match seed % 6 {
-            0 => "nothing happens",
-            1 => {
-                it.load = (after, it.random.pick(&[0.3, 0.5, 2.0]));
-                "the load changes"
-            }
-            2 => {
-                it.senders[0].times_s = 0..after.start;
-                "the largest client leaves"
-            }
-            3 => {
-                let response = it.random.pick(&[Response::Unavailable, Response::Slow]);
-                it.add_incident(after.start..after.start + 2, Victims::All, 1.0, response);
-                "the target stumbles for two seconds"
-            }
-            4 => {
-                it.senders.push(Sender { seconds: 20..24, ..Sender::new(100, 25.0) });
-                it.add_incident(ALWAYS, Victims::Host(100), 0.4, Response::Status(404));
-                "a job looks up missing items each minute"
-            }
-            _ => {
-                it.slowdown = 1.1;
-                "the latency rises by a tenth"
-            }
-        };
-        (kind, it)
-    });
+    measure(
+        "harmless changes reverted",
+        Expected::Kept,
+        2.0,
+        |random, seed| {
+            let mut it = Situation::new(random, 2.0..60.0, BEFORE_S);
+            it.rollout = it
+                .random
+                .pick(&[Guard, Guard, Guard, OneNodeFirst, Canary, LastStep]);
+            let after = it.after_change(40);
+            let kind = match seed % 6 {
+                0 => "nothing happens",
+                1 => {
+                    it.load = (after, it.random.pick(&[0.3, 0.5, 2.0]));
+                    "the load changes"
+                }
+                2 => {
+                    it.senders[0].times_s = 0..after.start;
+                    "the largest client leaves"
+                }
+                3 => {
+                    let response = it.random.pick(&[Response::Unavailable, Response::Slow]);
+                    it.add_incident(after.start..after.start + 2, Victims::All, 1.0, response);
+                    "the target stumbles for two seconds"
+                }
+                4 => {
+                    it.senders.push(Sender {
+                        seconds: 20..24,
+                        ..Sender::new(100, 25.0)
+                    });
+                    it.add_incident(ALWAYS, Victims::Host(100), 0.4, Response::Status(404));
+                    "a job looks up missing items each minute"
+                }
+                _ => {
+                    it.slowdown = 1.1;
+                    "the latency rises by a tenth"
+                }
+            };
+            (kind, it)
+        },
+    );
 }
 
 #[test]
 fn five_more_points_of_errors_are_found_within_90_seconds() {
-    measure("five points of errors missed", Expected::Reverted, 5.0, |random, _| {
-        let mut it = Situation::new(random, 20.0..60.0, BEFORE_S);
-        it.guard_s = 90;
-        let after = it.after_change(0);
-        let failure = it.random.pick(&[Response::Status(500), Response::Unavailable, Response::Timeout]);
-        it.add_incident(after, Victims::All, 0.05, failure);
-        ("all clients get errors", it)
-    });
+    measure(
+        "five points of errors missed",
+        Expected::Reverted,
+        5.0,
+        |random, _| {
+            let mut it = Situation::new(random, 20.0..60.0, BEFORE_S);
+            it.guard_s = 90;
+            let after = it.after_change(0);
+            let failure = it.random.pick(&[
+                Response::Status(500),
+                Response::Unavailable,
+                Response::Timeout,
+            ]);
+            it.add_incident(after, Victims::All, 0.05, failure);
+            ("all clients get errors", it)
+        },
+    );
 }
 
 #[test]
 fn the_lockout_of_a_small_consumer_is_found() {
-    measure("lockouts of a small consumer missed", Expected::Reverted, 8.0, |random, seed| {
-        let mut it = Situation::new(random, 15.0..60.0, BEFORE_S);
-        it.guard_s = 90;
-        let rate = it.random.log_uniform(0.5..0.05 * it.rate);
-        let (kind, sender) = if seed.is_multiple_of(4) {
-            ("it runs a job each minute", Sender { seconds: 10..20, ..Sender::new(100, 6.0 * rate) })
-        } else {
-            ("it sends all the time", Sender::new(100, rate))
-        };
-        it.senders.push(Sender { consumer: Some("small".to_owned()), ..sender });
-        let after = it.after_change(0);
-        it.add_incident(after, Victims::Host(100), 1.0, Response::Forbidden);
-        (kind, it)
-    });
+    measure(
+        "lockouts of a small consumer missed",
+        Expected::Reverted,
+        8.0,
+        |random, seed| {
+            let mut it = Situation::new(random, 15.0..60.0, BEFORE_S);
+            it.guard_s = 90;
+            let rate = it.random.log_uniform(0.5..0.05 * it.rate);
+            let (kind, sender) = if seed.is_multiple_of(4) {
+                (
+                    "it runs a job each minute",
+                    Sender {
+                        seconds: 10..20,
+                        ..Sender::new(100, 6.0 * rate)
+                    },
+                )
+            } else {
+                ("it sends all the time", Sender::new(100, rate))
+            };
+            it.senders.push(Sender {
+                consumer: Some("small".to_owned()),
+                ..sender
+            });
+            let after = it.after_change(0);
+            it.add_incident(after, Victims::Host(100), 1.0, Response::Forbidden);
+            (kind, it)
+        },
+    );
 }

@@ -10,20 +10,33 @@ type Request = (u64, Record, [&'static str; 3]);
 
 fn requests() -> impl Strategy<Value = Vec<Request>> {
     let numbers = (0..480_000_u64, 0..100_000_u64, 0..5_000_u64);
-    let results = (select(&[200_u16, 204, 404, 429, 500, 504][..]), 0..4_u8, select(&[0_u8, 5, 14][..]));
+    let results = (
+        select(&[200_u16, 204, 404, 429, 500, 504][..]),
+        0..4_u8,
+        select(&[0_u8, 5, 14][..]),
+    );
     let names = (
         select(&["", "orders", "search"][..]),
         select(&["", "acme", "shop-app"][..]),
         select(&["", "a:80"][..]),
     );
-    let request = (numbers, results, names).prop_map(|(numbers, results, (route, consumer, target))| {
-        let (ended_ms, duration_us, bytes_out) = numbers;
-        let (status, code, grpc_status) = results;
-        let cost = bytes_out % 3;
-        let record =
-            Record { ended_ms, duration_us, bytes_out, cost, status, code, grpc_status, ..Record::default() };
-        (ended_ms / 60_000, record, [route, consumer, target])
-    });
+    let request =
+        (numbers, results, names).prop_map(|(numbers, results, (route, consumer, target))| {
+            let (ended_ms, duration_us, bytes_out) = numbers;
+            let (status, code, grpc_status) = results;
+            let cost = bytes_out % 3;
+            let record = Record {
+                ended_ms,
+                duration_us,
+                bytes_out,
+                cost,
+                status,
+                code,
+                grpc_status,
+                ..Record::default()
+            };
+            (ended_ms / 60_000, record, [route, consumer, target])
+        });
     vec(request, 0..200)
 }
 
@@ -39,7 +52,12 @@ fn count(counts: &mut Counts, (_, record, [route, consumer, target]): &Request) 
         record.policy = counts.key_id("plan");
     } else {
         record.upstream = counts.key_id("shop");
-        counts.count_attempt(record.route, "shop", target, Some((record.status, record.duration_us / 2)));
+        counts.count_attempt(
+            record.route,
+            "shop",
+            target,
+            Some((record.status, record.duration_us / 2)),
+        );
     }
     counts.count(&record);
 }
@@ -57,7 +75,12 @@ fn record(recorder: &mut Recorder, (_, record, [route, consumer, target]): &Requ
     } else {
         record.upstream = recorder.key_id("shop");
         let response = Some((record.status, record.duration_us / 2));
-        recorder.record_attempt((recorder.epoch(), record.route), record.upstream, target, response);
+        recorder.record_attempt(
+            (recorder.epoch(), record.route),
+            record.upstream,
+            target,
+            response,
+        );
     }
     recorder.record(recorder.epoch(), record);
 }
@@ -131,28 +154,51 @@ fn beyond_the_limit_the_quietest_consumers_count_as_others_of_their_route() {
                 0..100 => 3,
                 _ => 1,
             };
-            (0..requests).for_each(|_| counts.count(&Record { route, consumer, ..Record::default() }));
+            (0..requests).for_each(|_| {
+                counts.count(&Record {
+                    route,
+                    consumer,
+                    ..Record::default()
+                })
+            });
         }
     }
     let mut sum = traffic::Sum::default();
     sum.add("one", &stored(&counts.summary(0, 60, Parts::ALL)));
-    let query = traffic::Query { top: usize::MAX, ..traffic::Query::new("route,consumer".parse().unwrap()) };
+    let query = traffic::Query {
+        top: usize::MAX,
+        ..traffic::Query::new("route,consumer".parse().unwrap())
+    };
     let rows = query.answer(&sum, |_| None).unwrap().rows;
     // 100 consumers of `search`, 19,900 of `orders`, and the others of both.
     assert_eq!(rows.len(), SUMMARY_ROWS_MAX + 2);
-    for (route, requests) in [("orders", 2 * SUMMARY_ROWS_MAX), ("search", SUMMARY_ROWS_MAX + 200)] {
+    for (route, requests) in [
+        ("orders", 2 * SUMMARY_ROWS_MAX),
+        ("search", SUMMARY_ROWS_MAX + 200),
+    ] {
         let of_route = || rows.iter().filter(|row| row.keys[0] == route);
-        assert_eq!(of_route().map(|row| row.requests).sum::<u64>(), requests as u64);
+        assert_eq!(
+            of_route().map(|row| row.requests).sum::<u64>(),
+            requests as u64
+        );
         assert!(of_route().any(|row| row.keys[1] == OTHERS));
-        assert_eq!(sum.counts().route(route).unwrap().tally.requests, requests as u64);
+        assert_eq!(
+            sum.counts().route(route).unwrap().tally.requests,
+            requests as u64
+        );
     }
 }
 
 #[test]
 fn ids_of_an_earlier_epoch_count_as_others() {
     let (mut recorder, mut counts) = (Recorder::new(CODES), Counts::default());
-    let (epoch, orders) =
-        (recorder.epoch(), Record { route: recorder.route_id("orders"), ..Record::default() });
+    let (epoch, orders) = (
+        recorder.epoch(),
+        Record {
+            route: recorder.route_id("orders"),
+            ..Record::default()
+        },
+    );
     recorder.record(epoch, orders);
     for number in 0..traffic::ROWS_MAX {
         recorder.consumer_id(&number.to_string());
@@ -160,7 +206,10 @@ fn ids_of_an_earlier_epoch_count_as_others() {
     counts.add_batch(&recorder.take());
     // There was no room for new names, so all ids have become invalid.
     assert_ne!(recorder.epoch(), epoch);
-    let search = Record { route: recorder.route_id("search"), ..Record::default() };
+    let search = Record {
+        route: recorder.route_id("search"),
+        ..Record::default()
+    };
     assert_eq!(search.route, orders.route);
     recorder.record(epoch, orders);
     recorder.record(recorder.epoch(), search);
@@ -182,30 +231,58 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
             let routes = ["orders", "search"].map(|name| counts.route_id(name));
             let consumers = ["acme", "shop-app"].map(|name| counts.consumer_id(name));
             for _ in 0..IN_A_MINUTE {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                state = state
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1_442_695_040_888_963_407);
                 let bits = |from: u32, count: u32| (state >> from) % (1 << count);
-                let duration_us = slowdown * ((1_024 + bits(54, 10)) << (bits(52, 2) + bits(50, 2)));
+                let duration_us =
+                    slowdown * ((1_024 + bits(54, 10)) << (bits(52, 2) + bits(50, 2)));
                 let status = if bits(42, 8) == 0 { 502 } else { 200 };
-                let (route, consumer) =
-                    (routes[usize::from(bits(41, 1) == 0)], consumers[usize::from(bits(40, 1) == 0)]);
-                counts.count(&Record { route, consumer, duration_us, status, ..Record::default() });
+                let (route, consumer) = (
+                    routes[usize::from(bits(41, 1) == 0)],
+                    consumers[usize::from(bits(40, 1) == 0)],
+                );
+                counts.count(&Record {
+                    route,
+                    consumer,
+                    duration_us,
+                    status,
+                    ..Record::default()
+                });
                 durations.push(duration_us);
                 errors += u64::from(status == 502);
             }
-            hour.add(&stored(&counts.summary(60 * minute, 60 * (minute + 1), Parts::ALL)));
+            hour.add(&stored(&counts.summary(
+                60 * minute,
+                60 * (minute + 1),
+                Parts::ALL,
+            )));
         }
         sum.add(node, &stored(&hour.summary(0, 3_600, Parts::ALL)));
     }
     let requests = durations.len();
     for by in ["route", "consumer", "route,consumer", "node", "status"] {
-        let rows = traffic::Query::new(by.parse().unwrap()).answer(&sum, |_| None).unwrap().rows;
-        assert_eq!(rows.iter().map(|row| row.requests).sum::<u64>(), requests as u64, "by {by}");
+        let rows = traffic::Query::new(by.parse().unwrap())
+            .answer(&sum, |_| None)
+            .unwrap()
+            .rows;
+        assert_eq!(
+            rows.iter().map(|row| row.requests).sum::<u64>(),
+            requests as u64,
+            "by {by}"
+        );
     }
     let stats = &sum.counts().totals().stats;
-    assert_eq!((stats.tally.errors, stats.tally.duration_us), (errors, durations.iter().sum()));
+    assert_eq!(
+        (stats.tally.errors, stats.tally.duration_us),
+        (errors, durations.iter().sum())
+    );
     let found = traffic::Quantiles::from_durations(&stats.durations).unwrap();
     for (percent, found) in [(50, found.p50), (95, found.p95), (99, found.p99)] {
         let exact = *durations.select_nth_unstable(requests * percent / 100).1 as f64;
-        assert!((found / exact - 1.0).abs() <= 0.05, "p{percent}: {found} instead of {exact}");
+        assert!(
+            (found / exact - 1.0).abs() <= 0.05,
+            "p{percent}: {found} instead of {exact}"
+        );
     }
 }

@@ -36,9 +36,11 @@ pub(super) fn for_rule(
     for filter in filters {
         match filter["type"].as_str().unwrap_or_default() {
             "RequestRedirect" => route["redirect"] = redirect(object(filter, "requestRedirect")?)?,
-            "RequestMirror" => {
-                mirrors.extend(mirror(object(filter, "requestMirror")?, settings, references)?)
-            }
+            "RequestMirror" => mirrors.extend(mirror(
+                object(filter, "requestMirror")?,
+                settings,
+                references,
+            )?),
             "CORS" => policies.push(references.cors(cors(object(filter, "cors")?))),
             "ExtensionRef" => {
                 let Some(policy) = references.policy(&parse(filter, "extensionRef")?) else {
@@ -63,7 +65,9 @@ pub(super) fn for_rule(
 /// Returns `request` and `response` of an entry in `upstreams`.
 pub(super) fn for_backend(filters: &[Value]) -> Result<Value, String> {
     let mut share = json!({});
-    filters.iter().try_for_each(|filter| add_change(&mut share, filter))?;
+    filters
+        .iter()
+        .try_for_each(|filter| add_change(&mut share, filter))?;
     Ok(share)
 }
 
@@ -78,23 +82,33 @@ fn add_change(to: &mut Value, filter: &Value) -> Result<(), String> {
         }
         "URLRewrite" => {
             let rewrite = object(filter, "urlRewrite")?;
-            for (field, value) in [("host", rewrite["hostname"].clone()), ("path", path(&rewrite["path"])?)] {
+            for (field, value) in [
+                ("host", rewrite["hostname"].clone()),
+                ("path", path(&rewrite["path"])?),
+            ] {
                 if !value.is_null() {
                     to["request"][field] = value;
                 }
             }
         }
-        other => return Err(format!("the filter {other:?} is not supported in this place")),
+        other => {
+            return Err(format!(
+                "the filter {other:?} is not supported in this place"
+            ));
+        }
     }
     Ok(())
 }
 
 fn object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, String> {
-    Some(&parent[field]).filter(|value| value.is_object()).ok_or_else(|| format!("a filter lacks {field}"))
+    Some(&parent[field])
+        .filter(|value| value.is_object())
+        .ok_or_else(|| format!("a filter lacks {field}"))
 }
 
 fn parse<T: DeserializeOwned>(parent: &Value, field: &str) -> Result<T, String> {
-    T::deserialize(object(parent, field)?).map_err(|error| format!("{field} is unreadable: {error}"))
+    T::deserialize(object(parent, field)?)
+        .map_err(|error| format!("{field} is unreadable: {error}"))
 }
 
 fn headers(modifier: &HeaderModifier) -> Value {
@@ -105,7 +119,8 @@ fn headers(modifier: &HeaderModifier) -> Value {
     for (field, headers) in [("set", &modifier.set), ("add", &modifier.add)] {
         // Of entries with the same name, the first counts.
         for header in headers.iter().rev() {
-            changes[field][header.name.to_ascii_lowercase()] = template::escape(&header.value).into();
+            changes[field][header.name.to_ascii_lowercase()] =
+                template::escape(&header.value).into();
         }
     }
     changes
@@ -113,24 +128,34 @@ fn headers(modifier: &HeaderModifier) -> Value {
 
 /// Translates an HTTPPathModifier, or returns null if there is none.
 fn path(modifier: &Value) -> Result<Value, String> {
-    let (field, text) = match (modifier["replacePrefixMatch"].as_str(), modifier["replaceFullPath"].as_str())
-    {
+    let (field, text) = match (
+        modifier["replacePrefixMatch"].as_str(),
+        modifier["replaceFullPath"].as_str(),
+    ) {
         (Some(prefix), _) => ("prefix", prefix),
         (None, Some(full)) => ("full", full),
         (None, None) if modifier.is_null() => return Ok(Value::Null),
-        (None, None) => return Err("a new path needs replacePrefixMatch or replaceFullPath".to_owned()),
+        (None, None) => {
+            return Err("a new path needs replacePrefixMatch or replaceFullPath".to_owned());
+        }
     };
     // Encoded, these characters begin no expression and no query.
-    let text = text.replace('{', "%7B").replace('}', "%7D").replace('?', "%3F");
+    let text = text
+        .replace('{', "%7B")
+        .replace('}', "%7D")
+        .replace('?', "%3F");
     let text = if text.is_empty() { "/" } else { text.as_str() };
     Ok(json!({field: text}))
 }
 
 fn redirect(filter: &Value) -> Result<Value, String> {
     let mut redirect = json!({"status": 302});
-    for (field, from) in
-        [("status", "statusCode"), ("scheme", "scheme"), ("host", "hostname"), ("port", "port")]
-    {
+    for (field, from) in [
+        ("status", "statusCode"),
+        ("scheme", "scheme"),
+        ("host", "hostname"),
+        ("port", "port"),
+    ] {
         set(&mut redirect, field, filter[from].clone());
     }
     set(&mut redirect, "path", path(&filter["path"])?);
@@ -145,10 +170,16 @@ fn mirror(
 ) -> Result<Option<Value>, String> {
     let backend: Reference = parse(filter, "backendRef")?;
     let fraction = &filter["fraction"];
-    let numerator = filter["percent"].as_u64().or(fraction["numerator"].as_u64()).unwrap_or(100);
-    let percent =
-        numerator.saturating_mul(100).div_ceil(fraction["denominator"].as_u64().unwrap_or(100).max(1));
-    let upstream = references.upstream(&backend, settings).filter(|_| percent > 0);
+    let numerator = filter["percent"]
+        .as_u64()
+        .or(fraction["numerator"].as_u64())
+        .unwrap_or(100);
+    let percent = numerator
+        .saturating_mul(100)
+        .div_ceil(fraction["denominator"].as_u64().unwrap_or(100).max(1));
+    let upstream = references
+        .upstream(&backend, settings)
+        .filter(|_| percent > 0);
     Ok(upstream.map(|upstream| json!({"upstream": upstream, "percent": percent})))
 }
 
@@ -167,7 +198,11 @@ fn cors(filter: &Value) -> Value {
     set(
         &mut policy,
         "max_age",
-        json!(filter["maxAge"].as_u64().map(|age| format!("{}s", age.min(CORS_AGE_MAX_S)))),
+        json!(
+            filter["maxAge"]
+                .as_u64()
+                .map(|age| format!("{}s", age.min(CORS_AGE_MAX_S)))
+        ),
     );
     policy
 }

@@ -31,22 +31,44 @@ impl Phalanx {
     pub(crate) fn new() -> Self {
         let uses = json!({"policies": ["staff", "later"], "upstreams": ["legacy"]});
         let objects = [
-            (Kind::Registry, "prod", json!({"type": "kubernetes", "gateway_api": {"uses": uses}})),
-            (Kind::Policy, "staff", json!({"type": "cors", "origins": ["https://a.example"]})),
-            (Kind::Policy, "private", json!({"type": "cors", "origins": ["https://b.example"]})),
-            (Kind::Upstream, "legacy", json!({"targets": [{"address": "10.0.0.1:80"}]})),
+            (
+                Kind::Registry,
+                "prod",
+                json!({"type": "kubernetes", "gateway_api": {"uses": uses}}),
+            ),
+            (
+                Kind::Policy,
+                "staff",
+                json!({"type": "cors", "origins": ["https://a.example"]}),
+            ),
+            (
+                Kind::Policy,
+                "private",
+                json!({"type": "cors", "origins": ["https://b.example"]}),
+            ),
+            (
+                Kind::Upstream,
+                "legacy",
+                json!({"targets": [{"address": "10.0.0.1:80"}]}),
+            ),
         ];
         let ops = objects.map(|(kind, name, value)| Op::Put {
             kind,
             name: Name::new(name).unwrap(),
             doc: document::canonical(&value),
         });
-        Self { config: Config::default().with_ops(&ops), checks: Cell::new(0) }
+        Self {
+            config: Config::default().with_ops(&ops),
+            checks: Cell::new(0),
+        }
     }
 
     pub(crate) fn translator(&self) -> Translator {
         let name = Name::new("prod").unwrap();
-        Translator::new(name.clone(), &self.config.registries.get(&name).unwrap().spec)
+        Translator::new(
+            name.clone(),
+            &self.config.registries.get(&name).unwrap().spec,
+        )
     }
 
     /// Checks all generated objects as one change.
@@ -57,11 +79,14 @@ impl Phalanx {
 
 /// Returns the operations that put all generated objects.
 fn ops(translation: &Translation) -> Vec<Op> {
-    let ops = translation.objects.iter().map(|((kind, name), generated)| Op::Put {
-        kind: *kind,
-        name: name.clone(),
-        doc: generated.doc.clone(),
-    });
+    let ops = translation
+        .objects
+        .iter()
+        .map(|((kind, name), generated)| Op::Put {
+            kind: *kind,
+            name: name.clone(),
+            doc: generated.doc.clone(),
+        });
     ops.collect()
 }
 
@@ -72,13 +97,22 @@ impl Checker for Phalanx {
 
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
         self.checks.set(self.checks.get() + 1);
-        let (catalog, change) =
-            (policies_standard::standard(), Change { base: self.config.revision, ops: ops.to_vec() });
+        let (catalog, change) = (
+            policies_standard::standard(),
+            Change {
+                base: self.config.revision,
+                ops: ops.to_vec(),
+            },
+        );
         let mut violations = model::check::check(&self.config, &change, &catalog);
         if violations.is_empty() {
             violations = gateway_proxy::check(&catalog, &self.config, &change);
         }
-        if violations.is_empty() { Ok(()) } else { Err(violations) }
+        if violations.is_empty() {
+            Ok(())
+        } else {
+            Err(violations)
+        }
     }
 }
 
@@ -94,9 +128,17 @@ impl Cluster {
     pub(crate) fn new() -> Self {
         let phalanx = Phalanx::new();
         let translator = phalanx.translator();
-        let mut cluster =
-            Self { phalanx, objects: Objects::default(), translation: Arc::default(), translator };
-        cluster.apply(&[class(), gateway("shop/main", json!([http("")])), service("shop/orders")]);
+        let mut cluster = Self {
+            phalanx,
+            objects: Objects::default(),
+            translation: Arc::default(),
+            translator,
+        };
+        cluster.apply(&[
+            class(),
+            gateway("shop/main", json!([http("")])),
+            service("shop/orders"),
+        ]);
         cluster
     }
 
@@ -109,15 +151,21 @@ impl Cluster {
 
     /// Returns the generated object `k8s.prod.NAME`, or null.
     pub(crate) fn generated(&self, kind: Kind, name: &str) -> Value {
-        let generated =
-            self.translation.objects.get(&(kind, Name::new(&format!("k8s.prod.{name}")).unwrap()));
-        generated.map_or(Value::Null, |generated| serde_json::from_slice(&generated.doc).unwrap())
+        let generated = self
+            .translation
+            .objects
+            .get(&(kind, Name::new(&format!("k8s.prod.{name}")).unwrap()));
+        generated.map_or(Value::Null, |generated| {
+            serde_json::from_slice(&generated.doc).unwrap()
+        })
     }
 
     /// Returns the name of the route that takes a request with this content type.
     pub(crate) fn route_for(&self, content_type: &str) -> String {
         let config = self.phalanx.config.with_ops(&ops(&self.translation));
-        let plan = gateway_proxy::Plan::new(policies_standard::standard()).install(&config).unwrap();
+        let plan = gateway_proxy::Plan::new(policies_standard::standard())
+            .install(&config)
+            .unwrap();
         let request = model::api::ExplainRequest {
             method: "POST".to_owned(),
             url: "http://a.example/a/b".to_owned(),
@@ -128,20 +176,35 @@ impl Cluster {
     }
 
     pub(crate) fn status(&self, object: &Value) -> Value {
-        self.translation.statuses[&key(object)].merge(&Value::Null, true, NOW).unwrap()
+        self.translation.statuses[&key(object)]
+            .merge(&Value::Null, true, NOW)
+            .unwrap()
     }
 }
 
 /// Returns a condition as `False BackendNotFound`, or an empty text.
 pub(crate) fn condition(owner: &Value, kind: &str) -> String {
-    let found = owner["conditions"].as_array().unwrap().iter().find(|condition| condition["type"] == kind);
+    let found = owner["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|condition| condition["type"] == kind);
     found
-        .map(|it| format!("{} {}", it["status"].as_str().unwrap(), it["reason"].as_str().unwrap()))
+        .map(|it| {
+            format!(
+                "{} {}",
+                it["status"].as_str().unwrap(),
+                it["reason"].as_str().unwrap()
+            )
+        })
         .unwrap_or_default()
 }
 
 pub(crate) fn key(object: &Value) -> ObjectKey {
-    let kind = ResourceKind::ALL.into_iter().find(|kind| object["kind"] == kind.kind()).unwrap();
+    let kind = ResourceKind::ALL
+        .into_iter()
+        .find(|kind| object["kind"] == kind.kind())
+        .unwrap();
     ObjectKey::new(kind, object).unwrap()
 }
 
@@ -152,11 +215,19 @@ pub(crate) fn object(kind: &str, path: &str, spec: Value) -> Value {
 }
 
 pub(crate) fn class() -> Value {
-    object("GatewayClass", "/phalanx", json!({"controllerName": CONTROLLER}))
+    object(
+        "GatewayClass",
+        "/phalanx",
+        json!({"controllerName": CONTROLLER}),
+    )
 }
 
 pub(crate) fn gateway(path: &str, listeners: Value) -> Value {
-    object("Gateway", path, json!({"gatewayClassName": "phalanx", "listeners": listeners}))
+    object(
+        "Gateway",
+        path,
+        json!({"gatewayClassName": "phalanx", "listeners": listeners}),
+    )
 }
 
 pub(crate) fn http(hostname: &str) -> Value {
@@ -173,12 +244,17 @@ pub(crate) fn passthrough(hostname: &str) -> Value {
 }
 
 pub(crate) fn service(path: &str) -> Value {
-    object("Service", path, json!({"ports": [{"name": "web", "port": 8080}]}))
+    object(
+        "Service",
+        path,
+        json!({"ports": [{"name": "web", "port": 8080}]}),
+    )
 }
 
 pub(crate) fn secret(path: &str) -> Value {
     let mut secret = object("Secret", path, Value::Null);
-    secret["data"] = json!({"tls.crt": STANDARD.encode(&PEM.0), "tls.key": STANDARD.encode(&PEM.1)});
+    secret["data"] =
+        json!({"tls.crt": STANDARD.encode(&PEM.0), "tls.key": STANDARD.encode(&PEM.1)});
     secret
 }
 
@@ -190,8 +266,7 @@ pub(crate) fn authority(path: &str) -> Value {
 
 /// A policy for the Service `orders`, with the CA in the ConfigMap `ca`.
 pub(crate) fn tls_policy(path: &str) -> Value {
-    let validation =
-        json!({"hostname": "a.example", "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});
+    let validation = json!({"hostname": "a.example", "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});
     object(
         "BackendTLSPolicy",
         path,
@@ -202,12 +277,20 @@ pub(crate) fn tls_policy(path: &str) -> Value {
 /// Allows the HTTPRoutes of `shop` to use all Services.
 pub(crate) fn grant(path: &str) -> Value {
     let from = json!([{"group": GROUP, "kind": "HTTPRoute", "namespace": "shop"}]);
-    object("ReferenceGrant", path, json!({"from": from, "to": [{"group": "", "kind": "Service"}]}))
+    object(
+        "ReferenceGrant",
+        path,
+        json!({"from": from, "to": [{"group": "", "kind": "Service"}]}),
+    )
 }
 
 /// An HTTPRoute of the Gateway `main`.
 pub(crate) fn route(path: &str, rules: Value) -> Value {
-    object("HTTPRoute", path, json!({"parentRefs": [{"name": "main"}], "rules": rules}))
+    object(
+        "HTTPRoute",
+        path,
+        json!({"parentRefs": [{"name": "main"}], "rules": rules}),
+    )
 }
 
 pub(crate) fn orders() -> Value {

@@ -11,12 +11,17 @@ use proptest::{
 use serde_json::{Value, json};
 
 use crate::cluster::{
-    NOW, Phalanx, authority, class, extension, gateway, grant, http, https, key, object, orders, passthrough,
-    secret, service, set_header, tls_policy,
+    NOW, Phalanx, authority, class, extension, gateway, grant, http, https, key, object, orders,
+    passthrough, secret, service, set_header, tls_policy,
 };
 
 fn hostname() -> impl Strategy<Value = &'static str> {
-    select(vec!["a.example", "b.example", "*.example", "*.shop.example"])
+    select(vec![
+        "a.example",
+        "b.example",
+        "*.example",
+        "*.shop.example",
+    ])
 }
 
 fn rule() -> impl Strategy<Value = Value> {
@@ -41,7 +46,10 @@ fn rule() -> impl Strategy<Value = Value> {
         json!({"name": "orders", "port": 8080, "weight": 0, "filters": [set_header("x-b", "b")]}),
         json!({"group": "phalanx.internal", "kind": "Upstream", "name": "legacy"}),
     ];
-    let retry = select(vec![Value::Null, json!({"attempts": 3, "codes": [503], "backoff": "10ms"})]);
+    let retry = select(vec![
+        Value::Null,
+        json!({"attempts": 3, "codes": [503], "backoff": "10ms"}),
+    ]);
     (vec(select(matches), 0..3), vec(select(filters), 0..3), vec(select(backends), 0..3), retry).prop_map(
         |(matches, filters, backends, retry)| json!({"matches": matches, "filters": filters, "backendRefs": backends, "retry": retry}),
     )
@@ -50,20 +58,28 @@ fn rule() -> impl Strategy<Value = Value> {
 fn any_object() -> impl Strategy<Value = Value> {
     let names = || select(vec!["main", "second"]);
     let listener =
-        (0..3_usize, prop_oneof![Just(""), hostname()]).prop_map(|(protocol, host)| match protocol {
-            0 => http(host),
-            1 => https(host, "site"),
-            _ => passthrough(host),
-        });
+        (0..3_usize, prop_oneof![Just(""), hostname()]).prop_map(
+            |(protocol, host)| match protocol {
+                0 => http(host),
+                1 => https(host, "site"),
+                _ => passthrough(host),
+            },
+        );
     let gateways = (names(), vec(listener, 1..4))
         .prop_map(|(name, listeners)| gateway(&format!("shop/{name}"), json!(listeners)));
     let kinds = select(vec!["HTTPRoute", "HTTPRoute", "GRPCRoute", "TLSRoute"]);
-    let routes = (kinds, 0..4_u8, names(), vec(hostname(), 0..3), vec(rule(), 0..3)).prop_map(
-        |(kind, number, parent, hostnames, rules)| {
-            let spec = json!({"parentRefs": [{"name": parent}], "hostnames": hostnames, "rules": rules});
+    let routes = (
+        kinds,
+        0..4_u8,
+        names(),
+        vec(hostname(), 0..3),
+        vec(rule(), 0..3),
+    )
+        .prop_map(|(kind, number, parent, hostnames, rules)| {
+            let spec =
+                json!({"parentRefs": [{"name": parent}], "hostnames": hostnames, "rules": rules});
             object(kind, &format!("shop/r{number}"), spec)
-        },
-    );
+        });
     let others = select(vec![
         service("shop/orders"),
         service("other/orders"),
@@ -88,15 +104,28 @@ fn add_pointers(value: &Value, pointer: String, all: &mut Vec<String>) {
 
 /// A third of the objects has nonsense in one field.
 fn maybe_broken() -> impl Strategy<Value = Value> {
-    let nonsense =
-        vec![Value::Null, json!(-1), json!(""), json!("{ä (*"), json!("a".repeat(300)), json!([]), json!({})];
+    let nonsense = vec![
+        Value::Null,
+        json!(-1),
+        json!(""),
+        json!("{ä (*"),
+        json!("a".repeat(300)),
+        json!([]),
+        json!({}),
+    ];
     (any_object(), 0..3_u8, any::<Index>(), select(nonsense)).prop_map(
         |(mut object, third, index, nonsense)| {
             if third == 0 {
                 let mut pointers = Vec::new();
-                let field = if object["data"].is_null() { "spec" } else { "data" };
+                let field = if object["data"].is_null() {
+                    "spec"
+                } else {
+                    "data"
+                };
                 add_pointers(&object[field], format!("/{field}"), &mut pointers);
-                *object.pointer_mut(&pointers[index.index(pointers.len())]).unwrap() = nonsense;
+                *object
+                    .pointer_mut(&pointers[index.index(pointers.len())])
+                    .unwrap() = nonsense;
             }
             object
         },

@@ -6,8 +6,8 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::cluster::{
-    Cluster, authority, condition, extension, gateway, grant, key, object, orders, passthrough, route,
-    service, set_header, tls_policy,
+    Cluster, authority, condition, extension, gateway, grant, key, object, orders, passthrough,
+    route, service, set_header, tls_policy,
 };
 
 const UPSTREAM: &str = "k8s.prod.shop.orders.8080";
@@ -15,11 +15,17 @@ const UPSTREAM: &str = "k8s.prod.shop.orders.8080";
 /// Returns the generated route of a rule, and the status of its parent.
 fn translate(rule: Value) -> (Value, Value) {
     let (mut cluster, route) = (Cluster::new(), route("shop/a", json!([rule])));
-    let external =
-        object("Service", "shop/external", json!({"type": "ExternalName", "ports": [{"port": 8080}]}));
+    let external = object(
+        "Service",
+        "shop/external",
+        json!({"type": "ExternalName", "ports": [{"port": 8080}]}),
+    );
     cluster.apply(&[route.clone(), service("other/orders"), external]);
     assert_eq!(cluster.phalanx.check_all(&cluster.translation), Ok(()));
-    (cluster.generated(Kind::Route, "shop.a.http-0"), cluster.status(&route)["parents"][0].clone())
+    (
+        cluster.generated(Kind::Route, "shop.a.http-0"),
+        cluster.status(&route)["parents"][0].clone(),
+    )
 }
 
 #[test]
@@ -35,8 +41,16 @@ fn filters_become_fields_of_the_route() {
             json!({"headers": {"set": {"x-a": "{{request.host}}"}}}),
         ),
         (rewrite, "request", json!({"path": {"prefix": "/"}})),
-        (redirect, "redirect", json!({"status": 302, "host": "b.example"})),
-        (mirror, "mirror", json!([{"upstream": UPSTREAM, "percent": 25}])),
+        (
+            redirect,
+            "redirect",
+            json!({"status": 302, "host": "b.example"}),
+        ),
+        (
+            mirror,
+            "mirror",
+            json!([{"upstream": UPSTREAM, "percent": 25}]),
+        ),
         (extension("staff"), "policies", json!(["staff"])),
         (
             json!({"type": "CORS", "cors": {"allowOrigins": ["*"]}}),
@@ -55,23 +69,37 @@ fn the_share_of_a_bad_backend_gets_500() {
     for (backend, reason) in [
         (json!({"name": "missing", "port": 8080}), "BackendNotFound"),
         (json!({"name": "orders", "port": 1}), "BackendNotFound"),
-        (json!({"name": "orders", "namespace": "other", "port": 8080}), "RefNotPermitted"),
+        (
+            json!({"name": "orders", "namespace": "other", "port": 8080}),
+            "RefNotPermitted",
+        ),
         (json!({"name": "external", "port": 8080}), "InvalidKind"),
         (json!({"name": "orders", "kind": "Bucket"}), "InvalidKind"),
-        (json!({"name": "other", "group": "phalanx.internal", "kind": "Upstream"}), "RefNotPermitted"),
+        (
+            json!({"name": "other", "group": "phalanx.internal", "kind": "Upstream"}),
+            "RefNotPermitted",
+        ),
     ] {
         let (route, parent) = translate(json!({"backendRefs": [orders(), backend]}));
-        let shares = json!([{"upstream": UPSTREAM, "weight": 1}, {"respond": {"status": 500}, "weight": 1}]);
+        let shares =
+            json!([{"upstream": UPSTREAM, "weight": 1}, {"respond": {"status": 500}, "weight": 1}]);
         assert_eq!(route["upstreams"], shares);
-        assert_eq!(condition(&parent, "ResolvedRefs"), format!("False {reason}"));
+        assert_eq!(
+            condition(&parent, "ResolvedRefs"),
+            format!("False {reason}")
+        );
         assert_eq!(condition(&parent, "Accepted"), "True Accepted");
     }
 }
 
 #[test]
 fn a_rule_without_its_policy_answers_500() {
-    for (policy, reason) in [("later", "False BackendNotFound"), ("private", "False RefNotPermitted")] {
-        let (route, parent) = translate(json!({"filters": [extension(policy)], "backendRefs": [orders()]}));
+    for (policy, reason) in [
+        ("later", "False BackendNotFound"),
+        ("private", "False RefNotPermitted"),
+    ] {
+        let (route, parent) =
+            translate(json!({"filters": [extension(policy)], "backendRefs": [orders()]}));
         assert_eq!(route["respond"]["status"], 500);
         assert_eq!(condition(&parent, "ResolvedRefs"), reason);
     }
@@ -81,7 +109,11 @@ fn a_rule_without_its_policy_answers_500() {
 fn a_rule_with_objects_from_gwctl_cannot_forge_the_caller() {
     let legacy = json!({"group": "phalanx.internal", "kind": "Upstream", "name": "legacy"});
     let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": legacy}});
-    for (header, is_refused) in [("X-Consumer", true), ("x_forwarded_for", true), ("x-team", false)] {
+    for (header, is_refused) in [
+        ("X-Consumer", true),
+        ("x_forwarded_for", true),
+        ("x-team", false),
+    ] {
         let (set, mut filtered) = (set_header(header, "a"), legacy.clone());
         filtered["filters"] = json!([set]);
         for rule in [
@@ -90,17 +122,27 @@ fn a_rule_with_objects_from_gwctl_cannot_forge_the_caller() {
             json!({"filters": [set, mirror], "backendRefs": [orders()]}),
             json!({"backendRefs": [orders(), filtered]}),
         ] {
-            assert_eq!(translate(rule.clone()).0["respond"]["status"] == 500, is_refused, "{rule}");
+            assert_eq!(
+                translate(rule.clone()).0["respond"]["status"] == 500,
+                is_refused,
+                "{rule}"
+            );
         }
-        assert_eq!(translate(json!({"filters": [set], "backendRefs": [orders()]})).0["upstream"], UPSTREAM);
+        assert_eq!(
+            translate(json!({"filters": [set], "backendRefs": [orders()]})).0["upstream"],
+            UPSTREAM
+        );
     }
 }
 
 #[test]
 fn large_weights_keep_their_proportions() {
     let backend = |weight: u32| json!({"name": "orders", "port": 8080, "weight": weight});
-    let (route, _) = translate(json!({"backendRefs": [backend(1_000_000), backend(500_000), backend(1)]}));
-    let weights: Value = (0..3_usize).map(|at| route["upstreams"][at]["weight"].clone()).collect();
+    let (route, _) =
+        translate(json!({"backendRefs": [backend(1_000_000), backend(500_000), backend(1)]}));
+    let weights: Value = (0..3_usize)
+        .map(|at| route["upstreams"][at]["weight"].clone())
+        .collect();
     assert_eq!(weights, json!([62_500, 31_250, 1]));
 }
 
@@ -112,12 +154,24 @@ fn a_refused_rule_answers_500_unless_its_match_is_the_cause() {
     assert_eq!(condition(&parent, "Accepted"), "False UnsupportedValue");
 
     let mut cluster = Cluster::new();
-    let route = route("shop/a", json!([bad_filter, bad_match, {"backendRefs": [orders()]}]));
+    let route = route(
+        "shop/a",
+        json!([bad_filter, bad_match, {"backendRefs": [orders()]}]),
+    );
     cluster.apply(std::slice::from_ref(&route));
-    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-0")["respond"]["status"], 500);
+    assert_eq!(
+        cluster.generated(Kind::Route, "shop.a.http-0")["respond"]["status"],
+        500
+    );
     assert_eq!(cluster.generated(Kind::Route, "shop.a.http-1"), Value::Null);
-    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-2")["upstream"], UPSTREAM);
-    assert_eq!(condition(&cluster.status(&route)["parents"][0], "PartiallyInvalid"), "True UnsupportedValue");
+    assert_eq!(
+        cluster.generated(Kind::Route, "shop.a.http-2")["upstream"],
+        UPSTREAM
+    );
+    assert_eq!(
+        condition(&cluster.status(&route)["parents"][0], "PartiallyInvalid"),
+        "True UnsupportedValue"
+    );
 }
 
 #[test]
@@ -130,9 +184,16 @@ fn the_valid_matches_of_a_rule_with_a_bad_match_answer_500() {
     ] {
         let matches = json!([bad, {"path": {"value": "/admin"}}]);
         let (route, _) = translate(json!({"matches": matches, "backendRefs": [orders()]}));
-        assert_eq!(route["match"], json!([{"path": {"prefix": "/admin"}}]), "{bad}");
+        assert_eq!(
+            route["match"],
+            json!([{"path": {"prefix": "/admin"}}]),
+            "{bad}"
+        );
         assert_eq!(route["respond"]["status"], 500);
-        assert_eq!(translate(json!({"matches": [bad], "backendRefs": [orders()]})).0, Value::Null);
+        assert_eq!(
+            translate(json!({"matches": [bad], "backendRefs": [orders()]})).0,
+            Value::Null
+        );
     }
 }
 
@@ -144,57 +205,106 @@ fn the_rules_of_a_route_share_a_budget_for_regular_expressions() {
     };
     // The estimate counts each \w, but the compiler merges them, which keeps this test fast.
     let large = rule(&format!("/[{}]", r"\w".repeat(100)));
-    let (mut cluster, route) = (Cluster::new(), route("shop/a", json!([large, large, rule("/a+")])));
+    let (mut cluster, route) = (
+        Cluster::new(),
+        route("shop/a", json!([large, large, rule("/a+")])),
+    );
     cluster.apply(std::slice::from_ref(&route));
     let exists = |name: &str| cluster.generated(Kind::Route, name).is_object();
-    assert_eq!(["shop.a.http-0", "shop.a.http-1", "shop.a.http-2"].map(exists), [true, false, true]);
-    assert!(cluster.status(&route).to_string().contains("too large together"));
+    assert_eq!(
+        ["shop.a.http-0", "shop.a.http-1", "shop.a.http-2"].map(exists),
+        [true, false, true]
+    );
+    assert!(
+        cluster
+            .status(&route)
+            .to_string()
+            .contains("too large together")
+    );
 }
 
 #[test]
 fn a_reference_heals_when_its_grant_arrives() {
     let mut cluster = Cluster::new();
     let backend = json!({"name": "orders", "namespace": "other", "port": 8080});
-    cluster.apply(&[route("shop/a", json!([{"backendRefs": [backend]}])), service("other/orders")]);
-    assert_eq!(cluster.generated(Kind::Upstream, "other.orders.8080"), Value::Null);
+    cluster.apply(&[
+        route("shop/a", json!([{"backendRefs": [backend]}])),
+        service("other/orders"),
+    ]);
+    assert_eq!(
+        cluster.generated(Kind::Upstream, "other.orders.8080"),
+        Value::Null
+    );
     cluster.apply(&[grant("other/shop")]);
     let targets = json!([{"registry": "prod", "service": "other/orders", "port": "web"}]);
-    assert_eq!(cluster.generated(Kind::Upstream, "other.orders.8080")["targets"], targets);
+    assert_eq!(
+        cluster.generated(Kind::Upstream, "other.orders.8080")["targets"],
+        targets
+    );
 }
 
 #[test]
 fn a_service_with_a_tls_policy_never_gets_plain_text() {
     let (mut cluster, policies) = (Cluster::new(), [tls_policy("shop/a"), tls_policy("shop/b")]);
-    let accepted =
-        |cluster: &Cluster, at: usize| condition(&cluster.status(&policies[at])["ancestors"][0], "Accepted");
+    let accepted = |cluster: &Cluster, at: usize| {
+        condition(&cluster.status(&policies[at])["ancestors"][0], "Accepted")
+    };
     cluster.apply(&policies);
     cluster.apply(&[route("shop/a", json!([{"backendRefs": [orders()]}]))]);
-    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-0")["respond"]["status"], 500);
+    assert_eq!(
+        cluster.generated(Kind::Route, "shop.a.http-0")["respond"]["status"],
+        500
+    );
     assert_eq!(accepted(&cluster, 0), "False NoValidCACertificate");
     cluster.apply(&[authority("shop/ca")]);
-    assert_eq!(cluster.generated(Kind::Upstream, "shop.orders.8080")["tls"]["sni"], "a.example");
-    assert_eq!([accepted(&cluster, 0), accepted(&cluster, 1)], ["True Accepted", "False Conflicted"]);
+    assert_eq!(
+        cluster.generated(Kind::Upstream, "shop.orders.8080")["tls"]["sni"],
+        "a.example"
+    );
+    assert_eq!(
+        [accepted(&cluster, 0), accepted(&cluster, 1)],
+        ["True Accepted", "False Conflicted"]
+    );
 }
 
 #[test]
 fn oversized_authorities_are_refused_before_they_are_copied() {
-    let (mut cluster, policy, mut bundle) = (Cluster::new(), tls_policy("shop/a"), authority("shop/ca"));
+    let (mut cluster, policy, mut bundle) =
+        (Cluster::new(), tls_policy("shop/a"), authority("shop/ca"));
     bundle["data"]["ca.crt"] = json!("a".repeat(100_000));
-    cluster.apply(&[policy.clone(), bundle, route("shop/a", json!([{"backendRefs": [orders()]}]))]);
-    assert!(cluster.status(&policy).to_string().contains("the CAs have more than 65536 bytes"));
+    cluster.apply(&[
+        policy.clone(),
+        bundle,
+        route("shop/a", json!([{"backendRefs": [orders()]}])),
+    ]);
+    assert!(
+        cluster
+            .status(&policy)
+            .to_string()
+            .contains("the CAs have more than 65536 bytes")
+    );
 }
 
 #[test]
 fn a_tls_route_without_its_backend_keeps_its_hosts() {
     let mut cluster = Cluster::new();
-    let mut route = route("shop/a", json!([{"backendRefs": [{"name": "db", "port": 8080}]}]));
+    let mut route = route(
+        "shop/a",
+        json!([{"backendRefs": [{"name": "db", "port": 8080}]}]),
+    );
     route["kind"] = json!("TLSRoute");
-    cluster.apply(&[gateway("shop/main", json!([passthrough("db.example")])), route]);
+    cluster.apply(&[
+        gateway("shop/main", json!([passthrough("db.example")])),
+        route,
+    ]);
     let generated = cluster.generated(Kind::TcpRoute, "shop.a.tls-0");
     assert_eq!(generated["hosts"], json!(["db.example"]));
     assert_eq!(generated["upstream"], "k8s.prod.shop.unresolved");
     cluster.apply(&[service("shop/db")]);
-    assert_eq!(cluster.generated(Kind::TcpRoute, "shop.a.tls-0")["upstream"], "k8s.prod.shop.db.8080-tls");
+    assert_eq!(
+        cluster.generated(Kind::TcpRoute, "shop.a.tls-0")["upstream"],
+        "k8s.prod.shop.db.8080-tls"
+    );
 }
 
 #[test]
@@ -210,7 +320,10 @@ fn only_changed_routes_are_checked() {
         gateway("shop/db", json!([passthrough("")])),
     ]);
     assert_eq!(cluster.phalanx.checks.get(), 1);
-    assert!(Arc::ptr_eq(&status, &cluster.translation.statuses[&key(&first)]));
+    assert!(Arc::ptr_eq(
+        &status,
+        &cluster.translation.statuses[&key(&first)]
+    ));
 }
 
 #[test]
@@ -224,7 +337,11 @@ fn an_http_route_and_a_grpc_route_on_one_host_get_their_own_requests() {
         cluster.apply(&[calls, route("shop/pages", rules.clone())]);
 
         assert!(cluster.route_for("text/html").ends_with("http-0"));
-        assert!(cluster.route_for("application/grpc+proto").ends_with("grpc-0"));
+        assert!(
+            cluster
+                .route_for("application/grpc+proto")
+                .ends_with("grpc-0")
+        );
     }
 }
 
@@ -241,12 +358,21 @@ fn a_rule_with_only_wildcard_paths_is_not_accepted() {
 #[test]
 fn a_part_without_effect_is_reported_while_its_rule_is_served() {
     for (field, value) in [
-        ("matches", json!([{"path": {"value": "/a"}}, {"path": {"value": "/a/*"}}])),
-        ("matches", json!([{"path": {"type": "RegularExpression", "value": "/a/*"}}])),
+        (
+            "matches",
+            json!([{"path": {"value": "/a"}}, {"path": {"value": "/a/*"}}]),
+        ),
+        (
+            "matches",
+            json!([{"path": {"type": "RegularExpression", "value": "/a/*"}}]),
+        ),
         ("sessionPersistence", json!({"type": "Cookie"})),
     ] {
         let (route, parent) = translate(json!({field: value, "backendRefs": [orders()]}));
         assert_eq!(route["upstream"], UPSTREAM);
-        assert_eq!(condition(&parent, "PartiallyInvalid"), "True UnsupportedValue");
+        assert_eq!(
+            condition(&parent, "PartiallyInvalid"),
+            "True UnsupportedValue"
+        );
     }
 }

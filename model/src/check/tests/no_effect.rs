@@ -6,7 +6,10 @@ use super::*;
 fn assert_violation(kind: Kind, object: &Value, expected: &str) {
     let config = valid_config();
     let violations = check(&config, &change(&config, vec![put(kind, "x", object)]));
-    let lines: Vec<String> = violations.iter().map(|one| format!("{}: {}", one.path, one.message)).collect();
+    let lines: Vec<String> = violations
+        .iter()
+        .map(|one| format!("{}: {}", one.path, one.message))
+        .collect();
     assert!(lines.concat().contains(expected), "{object}: {lines:?}");
     assert_eq!(lines.is_empty(), expected.is_empty(), "{object}: {lines:?}");
 }
@@ -31,7 +34,11 @@ fn variables_of_other_proxies_are_refused_with_our_spelling() {
         let route = json!({"upstream": "u", "request": {"headers": {"set": {"a": value}}}});
         assert_violation(Kind::Route, &route, expected);
     }
-    assert_violation(Kind::Upstream, &upstream_with(json!({"headers": {"a": "$host"}})), "text is fixed");
+    assert_violation(
+        Kind::Upstream,
+        &upstream_with(json!({"headers": {"a": "$host"}})),
+        "text is fixed",
+    );
 }
 
 #[test]
@@ -42,20 +49,56 @@ fn placeholders_and_wildcards_that_stay_literal_are_refused() {
     with_regex["match"] = json!([{"path": {"regex": "/(.+)"}}]);
     for (route, expected) in [
         (with_regex, "request.params['1']"),
-        (request(json!({"path": {"full": "/v2/$1"}})), "request.params['1']"),
-        (request(json!({"path": {"full": "/users/:id"}})), ":id is not replaced"),
-        (request(json!({"path": {"full": "/v1/jobs:run?fields=*"}})), ""),
-        (request(json!({"path": {"prefix": "/{request.host}"}})), "write `full`"),
-        (request(json!({"headers": {"remove": ["x-internal-*"]}})), "wildcard"),
+        (
+            request(json!({"path": {"full": "/v2/$1"}})),
+            "request.params['1']",
+        ),
+        (
+            request(json!({"path": {"full": "/users/:id"}})),
+            ":id is not replaced",
+        ),
+        (
+            request(json!({"path": {"full": "/v1/jobs:run?fields=*"}})),
+            "",
+        ),
+        (
+            request(json!({"path": {"prefix": "/{request.host}"}})),
+            "write `full`",
+        ),
+        (
+            request(json!({"headers": {"remove": ["x-internal-*"]}})),
+            "wildcard",
+        ),
         (request(json!({"query": {"remove": ["utm_*"]}})), "wildcard"),
         (json!({"upstream": "u", "hosts": ["_"]}), "wildcard"),
-        (request(json!({"path": {"full": "/v2{request.path}"}})), "write `prefix`"),
-        (request(json!({"path": {"full": "/login?next={request.path}"}})), ""),
-        (json!({"redirect": {"path": {"full": "/new$request_uri"}}}), "the new path as a `prefix`"),
-        (json!({"compose": {"steps": {"a": {"upstream": "u", "path": "/:id"}}}}), ":id is not replaced"),
-        (json!({"upstream": "u", "match": [{"methods": ["ANY"]}]}), "not a method"),
-        (respond("headers", json!({"a": "{request.id}"})), "response.headers.set"),
-        (respond("body", json!("{request.address}")), "can't have expressions"),
+        (
+            request(json!({"path": {"full": "/v2{request.path}"}})),
+            "write `prefix`",
+        ),
+        (
+            request(json!({"path": {"full": "/login?next={request.path}"}})),
+            "",
+        ),
+        (
+            json!({"redirect": {"path": {"full": "/new$request_uri"}}}),
+            "the new path as a `prefix`",
+        ),
+        (
+            json!({"compose": {"steps": {"a": {"upstream": "u", "path": "/:id"}}}}),
+            ":id is not replaced",
+        ),
+        (
+            json!({"upstream": "u", "match": [{"methods": ["ANY"]}]}),
+            "not a method",
+        ),
+        (
+            respond("headers", json!({"a": "{request.id}"})),
+            "response.headers.set",
+        ),
+        (
+            respond("body", json!("{request.address}")),
+            "can't have expressions",
+        ),
         (respond("body", json!("$remote_addr\n")), "text is fixed"),
         (respond("body", json!("#!/bin/sh\necho $host\n")), ""),
     ] {
@@ -68,26 +111,60 @@ fn a_field_that_another_field_cancels_is_refused() {
     let compose = json!({"steps": {"a": {"upstream": "u", "timeout": "2s"}}});
     let host = json!({"host": "a"});
     for (route, expected) in [
-        (json!({"upstream": "u", "timeout": {"request": "1s", "attempt": "2s"}}), "timeout.attempt:"),
-        (json!({"upstream": "u", "timeout": {"request": "0s", "attempt": "2s"}}), ""),
-        (json!({"compose": compose, "timeout": {"request": "1s"}}), "steps.a.timeout:"),
-        (json!({"compose": compose, "response": {"public_urls": true}}), "public_urls:"),
-        (json!({"respond": {"status": 200}, "timeout": {"request": "1s"}}), "x.timeout:"),
-        (json!({"request": host, "upstreams": [{"upstream": "u", "request": host}]}), "x.request.host:"),
+        (
+            json!({"upstream": "u", "timeout": {"request": "1s", "attempt": "2s"}}),
+            "timeout.attempt:",
+        ),
+        (
+            json!({"upstream": "u", "timeout": {"request": "0s", "attempt": "2s"}}),
+            "",
+        ),
+        (
+            json!({"compose": compose, "timeout": {"request": "1s"}}),
+            "steps.a.timeout:",
+        ),
+        (
+            json!({"compose": compose, "response": {"public_urls": true}}),
+            "public_urls:",
+        ),
+        (
+            json!({"respond": {"status": 200}, "timeout": {"request": "1s"}}),
+            "x.timeout:",
+        ),
+        (
+            json!({"request": host, "upstreams": [{"upstream": "u", "request": host}]}),
+            "x.request.host:",
+        ),
     ] {
         assert_violation(Kind::Route, &route, expected);
     }
 
     for (fields, expected) in [
-        (json!({"limits": {"requests": 9, "pending": 9}}), "limits.pending:"),
-        (json!({"health": {"passive": {"rate": {"window": "1m"}}}}), "passive.rate:"),
-        (json!({"sticky": {"cookie": "__Secure-a"}}), "sticky.cookie:"),
-        (json!({"sticky": {"cookie": "__Host-a", "secure": true, "path": "/a"}}), "sticky.path:"),
+        (
+            json!({"limits": {"requests": 9, "pending": 9}}),
+            "limits.pending:",
+        ),
+        (
+            json!({"health": {"passive": {"rate": {"window": "1m"}}}}),
+            "passive.rate:",
+        ),
+        (
+            json!({"sticky": {"cookie": "__Secure-a"}}),
+            "sticky.cookie:",
+        ),
+        (
+            json!({"sticky": {"cookie": "__Host-a", "secure": true, "path": "/a"}}),
+            "sticky.path:",
+        ),
     ] {
         assert_violation(Kind::Upstream, &upstream_with(fields), expected);
     }
 
-    for (except, expected) in [("/api", "for[0]:"), ("/api/admin/health", ""), ("a.example/api", "")] {
+    for (except, expected) in [
+        ("/api", "for[0]:"),
+        ("/api/admin/health", ""),
+        ("a.example/api", ""),
+    ] {
         let requirement = json!({"policies": ["p"], "for": ["/api/admin"], "except": [except]});
         assert_violation(Kind::Requirement, &requirement, expected);
     }
@@ -97,6 +174,9 @@ fn a_field_that_another_field_cancels_is_refused() {
 fn a_header_of_a_sink_that_its_upstream_replaces_is_refused() {
     let upstream = upstream_with(json!({"headers": {"x-team": "a"}}));
     let sink = json!({"type": "webhook", "upstream": "t", "headers": {"X-Team": "b"}});
-    let ops = vec![put(Kind::Upstream, "t", &upstream), put(Kind::Sink, "x", &sink)];
+    let ops = vec![
+        put(Kind::Upstream, "t", &upstream),
+        put(Kind::Sink, "x", &sink),
+    ];
     assert_eq!(violation_paths(ops), ["sinks.x.headers.X-Team"]);
 }

@@ -26,7 +26,12 @@ pub(super) struct ReadError<'v> {
 
 impl ReadError<'_> {
     fn new(message: String) -> Self {
-        Self { message, missing: None, fields: &[], location: None }
+        Self {
+            message,
+            missing: None,
+            fields: &[],
+            location: None,
+        }
     }
 
     /// The value is not a map with these fields.
@@ -36,7 +41,10 @@ impl ReadError<'_> {
         fields: &'static [&'static str],
     ) -> Self {
         let known = || format!("a map with the fields {}", list(fields));
-        Self { fields, ..Self::new(type_error(found, &describe(expected).unwrap_or_else(known))) }
+        Self {
+            fields,
+            ..Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
+        }
     }
 
     /// Returns true if the type has its own description with an example.
@@ -45,7 +53,11 @@ impl ReadError<'_> {
     }
 
     /// The value is not a known enum variant.
-    pub(super) fn expected_variant(found: Unexpected<'_>, expected: &dyn Expected, words: &[&str]) -> Self {
+    pub(super) fn expected_variant(
+        found: Unexpected<'_>,
+        expected: &dyn Expected,
+        words: &[&str],
+    ) -> Self {
         let known = || format!("one of {}", list(words));
         Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
     }
@@ -76,7 +88,10 @@ impl de::Error for ReadError<'_> {
     }
 
     fn invalid_length(length: usize, expected: &dyn Expected) -> Self {
-        Self::new(format!("has {length} items, but must be {}", describe(expected).unwrap_or_default()))
+        Self::new(format!(
+            "has {length} items, but must be {}",
+            describe(expected).unwrap_or_default()
+        ))
     }
 
     fn unknown_variant(word: &str, known: &'static [&'static str]) -> Self {
@@ -88,7 +103,10 @@ impl de::Error for ReadError<'_> {
     }
 
     fn missing_field(field: &'static str) -> Self {
-        Self { missing: Some(field), ..Self::new(format!("lacks the field {field}")) }
+        Self {
+            missing: Some(field),
+            ..Self::new(format!("lacks the field {field}"))
+        }
     }
 
     fn duplicate_field(field: &'static str) -> Self {
@@ -99,7 +117,12 @@ impl de::Error for ReadError<'_> {
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
     let word = shorten(word, QUOTED_MAX);
-    let as_part = || known.iter().copied().find(|known| format!("-{word}-").contains(&format!("-{known}-")));
+    let as_part = || {
+        known
+            .iter()
+            .copied()
+            .find(|known| format!("-{word}-").contains(&format!("-{known}-")))
+    };
     match most_similar(&word, known.iter().copied()).or_else(as_part) {
         Some(similar) => format!("{word:?} is not known: did you mean {similar}?"),
         None => format!("{word:?} is not known: write one of {}", list(known)),
@@ -145,7 +168,10 @@ fn describe(expected: &dyn Expected) -> Option<String> {
         "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => "an integer",
         "f32" | "f64" => "a number",
         "unit" | "option" => "empty",
-        text if ["struct ", "enum ", "tuple ", "unit "].iter().any(|kind| text.starts_with(kind)) => {
+        text if ["struct ", "enum ", "tuple ", "unit "]
+            .iter()
+            .any(|kind| text.starts_with(kind)) =>
+        {
             return None;
         }
         text => text,

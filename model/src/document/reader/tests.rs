@@ -91,31 +91,46 @@ fn messages_contain_no_rust_terms() {
         "upstreams": [{"upstream": "u", "weight": 1}], "mirror": [{"upstream": "u"}], "respond": {"status": 200},
     });
     let mut count = 0;
-    for wrong in [json!(null), json!(true), json!(-7), json!(1.5), json!("?"), json!([[]]), json!({"?": {}})]
-    {
+    for wrong in [
+        json!(null),
+        json!(true),
+        json!(-7),
+        json!(1.5),
+        json!("?"),
+        json!([[]]),
+        json!({"?": {}}),
+    ] {
         let mut check = |found: Vec<String>| {
             for message in found {
                 count += 1;
                 let said = message.split(": ").skip(1).collect::<Vec<_>>().join(": ");
                 for jargon in [
-                    "struct", "enum", "variant", "u16", "u32", "f64", "sequence", "Option", "string",
-                    "expected",
+                    "struct", "enum", "variant", "u16", "u32", "f64", "sequence", "Option",
+                    "string", "expected",
                 ] {
                     assert!(!said.contains(jargon), "{message}");
                 }
             }
         };
-        replace_each(&upstream, &wrong, &mut |value| check(messages::<Upstream>(&value)));
-        replace_each(&route, &wrong, &mut |value| check(messages::<Route>(&value)));
+        replace_each(&upstream, &wrong, &mut |value| {
+            check(messages::<Upstream>(&value))
+        });
+        replace_each(&route, &wrong, &mut |value| {
+            check(messages::<Route>(&value))
+        });
     }
     assert!(count > 200, "{count} messages");
 }
 
 #[test]
 fn a_number_as_the_port_of_a_target_gets_advice() {
-    let found =
-        messages::<Upstream>(&json!({"targets": [{"registry": "a", "service": "b/c", "port": 8080}]}));
+    let found = messages::<Upstream>(
+        &json!({"targets": [{"registry": "a", "service": "b/c", "port": 8080}]}),
+    );
     let expected =
         "it.targets[0].port: is the number 8080, but must be a text: write the name of the Service";
-    assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
+    assert!(
+        found.len() == 1 && found[0].starts_with(expected),
+        "{found:?}"
+    );
 }

@@ -56,9 +56,12 @@ pub(crate) fn connect(
 ) -> Result<kube::Client, String> {
     let settings = match &registry.kubeconfig {
         Some(name) => {
-            let secret =
-                config.secrets.get(name.as_str()).ok_or_else(|| format!("the secret {name} is missing"))?;
-            read_kubeconfig(&secret.spec.value.0).map_err(|error| format!("the secret {name}: {error}"))?
+            let secret = config
+                .secrets
+                .get(name.as_str())
+                .ok_or_else(|| format!("the secret {name} is missing"))?;
+            read_kubeconfig(&secret.spec.value.0)
+                .map_err(|error| format!("the secret {name}: {error}"))?
         }
         None => kube::Config::incluster().map_err(|error| {
             let advice = format!("In a pod, {CHART_ADVICE}. Outside Kubernetes, set `kubeconfig`");
@@ -74,11 +77,19 @@ pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
     // The parser's error would quote the text.
     let mut file = Kubeconfig::from_yaml(text).map_err(|_| "it is not a valid kubeconfig")?;
     // `kube` has its own YAML parser, which must not find a file or program that the check missed.
-    for user in file.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
+    for user in file
+        .auth_infos
+        .iter_mut()
+        .filter_map(|named| named.auth_info.as_mut())
+    {
         (user.exec, user.auth_provider) = (None, None);
         (user.token_file, user.client_certificate, user.client_key) = (None, None, None);
     }
-    for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+    for cluster in file
+        .clusters
+        .iter_mut()
+        .filter_map(|named| named.cluster.as_mut())
+    {
         cluster.certificate_authority = None;
         // Never used. Without it, `kube` reads `HTTPS_PROXY`.
         cluster.proxy_url = Some("http://unused.invalid".to_owned());
@@ -98,7 +109,9 @@ fn build_client(settings: &kube::Config, connector: Connector) -> Result<kube::C
         .layer(settings.base_uri_layer())
         .option_layer(settings.auth_layer()?)
         .layer(settings.extra_headers_layer()?)
-        .service(service_fn(move |request: Request<Body>| send_limited(pool.clone(), request)));
+        .service(service_fn(move |request: Request<Body>| {
+            send_limited(pool.clone(), request)
+        }));
     Ok(kube::Client::new(service, "default"))
 }
 
@@ -107,7 +120,8 @@ async fn open(connector: Connector, uri: Uri) -> io::Result<TokioIo<TcpStream>> 
     let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
     let address = format!("{}:{port}", uri.host().unwrap_or_default());
     let stream = connector.connect(&address, is_tls).await;
-    let stream = stream.map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
+    let stream =
+        stream.map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     Ok(TokioIo::new(stream))
@@ -121,16 +135,26 @@ pub(super) fn send_limited<S, B>(
     request: Request<Body>,
 ) -> BoxFuture<'static, Result<Response<LimitedBody>, BoxError>>
 where
-    S: Service<Request<Body>, Response = Response<B>, Future: Send, Error: Into<BoxError>> + Send + 'static,
+    S: Service<Request<Body>, Response = Response<B>, Future: Send, Error: Into<BoxError>>
+        + Send
+        + 'static,
     B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
+    let is_watch = request
+        .uri()
+        .query()
+        .is_some_and(|query| query.contains("watch=true"));
     let sending = timeout(HEAD_TIMEOUT, server.oneshot(request));
     Box::pin(async move {
-        let response = sending.await.map_err(|_| format!("no response within {HEAD_TIMEOUT:?}"))?;
+        let response = sending
+            .await
+            .map_err(|_| format!("no response within {HEAD_TIMEOUT:?}"))?;
         let response = response.map_err(Into::<BoxError>::into)?;
-        let duration_min =
-            if is_watch && response.status().is_success() { WATCH_MIN } else { Duration::ZERO };
+        let duration_min = if is_watch && response.status().is_success() {
+            WATCH_MIN
+        } else {
+            Duration::ZERO
+        };
         Ok::<_, BoxError>(response.map(|body| {
             let chunks = StreamExt::boxed(Limited::new(body, BODY_BYTES_MAX).into_data_stream());
             StreamBody::new(limit_time(chunks, duration_min).map_ok(Frame::data).boxed())

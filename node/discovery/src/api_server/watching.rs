@@ -20,7 +20,10 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{CHART_ADVICE, WATCH_S};
 
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(200),
+    max: Duration::from_secs(5),
+};
 /// The backoff begins again after a watch that has worked for this long.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How often a kind without a CRD is tried again.
@@ -72,22 +75,33 @@ pub(crate) enum Event {
 }
 
 /// Follows a collection, with backoff and time limits. The stream never ends.
-pub(crate) fn watch(client: kube::Client, collection: Collection) -> impl Stream<Item = Event> + Send {
+pub(crate) fn watch(
+    client: kube::Client,
+    collection: Collection,
+) -> impl Stream<Item = Event> + Send {
     let api = collection.api(client.clone(), collection.version);
     let field_selector = collection.field_selector.map(str::to_owned);
-    let settings = watcher::Config { field_selector, timeout: Some(WATCH_S), ..watcher::Config::default() };
+    let settings = watcher::Config {
+        field_selector,
+        timeout: Some(WATCH_S),
+        ..watcher::Config::default()
+    };
     let watch = Watch {
         events: watcher::watcher(api.clone(), settings.clone()).boxed(),
         api,
         settings,
-        older_api: collection.older_version.map(|version| collection.api(client, version)),
+        older_api: collection
+            .older_version
+            .map(|version| collection.api(client, version)),
         uses_older_api: false,
         resource: collection.resource(collection.version),
         is_optional: collection.is_optional,
         listed: None,
         retry: 0,
     };
-    let events = stream::unfold(watch, |mut watch| async move { Some((watch.next_event().await, watch)) });
+    let events = stream::unfold(watch, |mut watch| async move {
+        Some((watch.next_event().await, watch))
+    });
     events.boxed()
 }
 
@@ -109,7 +123,9 @@ impl Watch {
     async fn next_event(&mut self) -> Event {
         let mut list = Vec::new();
         loop {
-            let Some(event) = self.events.next().await else { return self.fail("the watch has ended") };
+            let Some(event) = self.events.next().await else {
+                return self.fail("the watch has ended");
+            };
             match event {
                 Ok(watcher::Event::Init) => list.clear(),
                 // The readers would skip such an object, so a list of them would count as empty.
@@ -119,8 +135,9 @@ impl Watch {
                     return self.fail(UNREADABLE);
                 }
                 Ok(watcher::Event::InitApply(_)) if list.len() == OBJECTS_MAX => {
-                    return self
-                        .fail(&format!("there are more than {OBJECTS_MAX} objects; set `namespaces`"));
+                    return self.fail(&format!(
+                        "there are more than {OBJECTS_MAX} objects; set `namespaces`"
+                    ));
                 }
                 Ok(watcher::Event::InitApply(object)) => list.push(self.convert(object)),
                 Ok(watcher::Event::InitDone) => {
@@ -131,7 +148,9 @@ impl Watch {
                 Ok(watcher::Event::Delete(object)) => return Event::Deleted(self.convert(object)),
                 // The server has compacted its history. That is routine, unless it happens each
                 // time.
-                Err(watcher::Error::WatchError(status)) if status.code == 410 && self.is_stable() => {
+                Err(watcher::Error::WatchError(status))
+                    if status.code == 410 && self.is_stable() =>
+                {
                     self.restart(Duration::ZERO);
                 }
                 Err(error) if self.is_optional && is_missing_kind(&error) => {
@@ -149,11 +168,16 @@ impl Watch {
     }
 
     fn is_stable(&self) -> bool {
-        self.listed.is_some_and(|listed| listed.elapsed() >= STABLE_AFTER)
+        self.listed
+            .is_some_and(|listed| listed.elapsed() >= STABLE_AFTER)
     }
 
     fn fail(&mut self, reason: &str) -> Event {
-        self.retry = if self.is_stable() { 0 } else { self.retry.saturating_add(1) };
+        self.retry = if self.is_stable() {
+            0
+        } else {
+            self.retry.saturating_add(1)
+        };
         self.restart(BACKOFF.jittered_delay(self.retry));
         Event::Failed(reason.to_owned())
     }
@@ -169,9 +193,15 @@ impl Watch {
     }
 
     fn convert(&self, object: DynamicObject) -> Value {
-        let DynamicObject { mut metadata, data, .. } = object;
+        let DynamicObject {
+            mut metadata, data, ..
+        } = object;
         metadata.managed_fields = None;
-        let mut fields = if let Value::Object(fields) = data { fields } else { serde_json::Map::new() };
+        let mut fields = if let Value::Object(fields) = data {
+            fields
+        } else {
+            serde_json::Map::new()
+        };
         // The items of a list of a built-in kind lack these two fields.
         fields.insert("apiVersion".to_owned(), json!(self.resource.api_version));
         fields.insert("kind".to_owned(), json!(self.resource.kind));
@@ -183,23 +213,34 @@ impl Watch {
 /// True for the two responses of an API server to an unknown resource and an unknown group. The 404
 /// page of a proxy is a failure.
 fn is_missing_kind(error: &watcher::Error) -> bool {
-    let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error else { return false };
+    let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error else {
+        return false;
+    };
     status.code == 404 && (status.reason == "NotFound" || status.message == "404 page not found")
 }
 
 fn describe(error: &watcher::Error) -> String {
-    use watcher::Error::{InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed};
+    use watcher::Error::{
+        InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed,
+    };
     let cause = match error {
         InitialListFailed(cause) | WatchStartFailed(cause) | WatchFailed(cause) => cause,
-        WatchError(status) => return format!("the watch ends with {}: {}", status.code, status.message),
+        WatchError(status) => {
+            return format!("the watch ends with {}: {}", status.code, status.message);
+        }
         NoResourceVersion => return UNREADABLE.to_owned(),
     };
     match cause {
         // The advice comes first, because a long reason is cut off.
         kube::Error::Api(status) if status.code == 403 => {
-            format!("the API server answers 403 (add RBAC rules: {CHART_ADVICE}): {}", status.message)
+            format!(
+                "the API server answers 403 (add RBAC rules: {CHART_ADVICE}): {}",
+                status.message
+            )
         }
-        kube::Error::Api(status) => format!("the API server answers {}: {}", status.code, status.message),
+        kube::Error::Api(status) => {
+            format!("the API server answers {}: {}", status.code, status.message)
+        }
         // The parser's error could quote a Secret.
         kube::Error::SerdeError(_) | kube::Error::FromUtf8(_) => UNREADABLE.to_owned(),
         other => {

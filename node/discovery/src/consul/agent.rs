@@ -62,7 +62,11 @@ impl Agent {
         }
     }
 
-    pub(super) fn subscribe(self: &Arc<Self>, access: &Arc<Access>, service: String) -> Subscription {
+    pub(super) fn subscribe(
+        self: &Arc<Self>,
+        access: &Arc<Access>,
+        service: String,
+    ) -> Subscription {
         self.services.send_modify(|count| *count += 1);
         Subscription {
             agent: self.clone(),
@@ -104,11 +108,17 @@ impl Subscription {
         // After a failure the index stays 0, so that a recovery shows at once.
         let previous = std::mem::take(&mut self.index);
         let (index, entries) = health::read(&self.query(HEALTH_PATH, previous).await?)?;
-        if entries.is_empty() && self.query(PERMISSION_PATH, 0).await?.status() == StatusCode::FORBIDDEN {
+        if entries.is_empty()
+            && self.query(PERMISSION_PATH, 0).await?.status() == StatusCode::FORBIDDEN
+        {
             return Err(health::HIDDEN.to_owned());
         }
         let instances = health::resolve(entries, &self.agent.resolver).await?;
-        self.wait = if instances.iter().all(|one| one.is_resolved) { WAIT } else { WAIT_FOR_DNS };
+        self.wait = if instances.iter().all(|one| one.is_resolved) {
+            WAIT
+        } else {
+            WAIT_FOR_DNS
+        };
         self.index = if index < previous { 0 } else { index };
         Ok(instances)
     }
@@ -121,7 +131,11 @@ impl Subscription {
             let _permit = agent.connections.acquire().await;
             self.not_before = Instant::now() + QUERY_INTERVAL;
             let takes_turns = *agent.services.borrow() > CONNECTIONS_MAX;
-            let wait = if takes_turns { WAIT_IN_TURNS } else { self.wait };
+            let wait = if takes_turns {
+                WAIT_IN_TURNS
+            } else {
+                self.wait
+            };
             let options = RequestOptions {
                 ca: self.access.ca.as_deref(),
                 timeout: if index == 0 { GRACE } else { wait + GRACE },
@@ -142,18 +156,24 @@ impl Subscription {
         if index > 0 {
             parameters.push(format!("index={index}&wait={}s", wait.as_secs()));
         }
-        parameters
-            .extend(self.access.datacenter.as_deref().map(|name| format!("dc={}", encode_component(name))));
+        parameters.extend(
+            self.access
+                .datacenter
+                .as_deref()
+                .map(|name| format!("dc={}", encode_component(name))),
+        );
         let (base, service) = (&self.agent.url, encode_component(&self.service));
         let url = format!("{base}{path}{service}?{}", parameters.join("&"));
         let mut request = Request::get(url.trim_end_matches('?'));
         if let Some(token) = &self.access.token {
-            let mut value =
-                HeaderValue::from_str(token.trim()).map_err(|_| "the token has control characters")?;
+            let mut value = HeaderValue::from_str(token.trim())
+                .map_err(|_| "the token has control characters")?;
             value.set_sensitive(true);
             request = request.header("x-consul-token", value);
         }
-        request.body(Bytes::new()).map_err(|_| "`address` is not a valid URL".to_owned())
+        request
+            .body(Bytes::new())
+            .map_err(|_| "`address` is not a valid URL".to_owned())
     }
 }
 
@@ -172,8 +192,9 @@ mod tests {
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap());
         }
-        let response =
-            format!("HTTP/1.1 {status} X\r\nconnection: close\r\nx-consul-index: {index}\r\n\r\n{body}");
+        let response = format!(
+            "HTTP/1.1 {status} X\r\nconnection: close\r\nx-consul-index: {index}\r\n\r\n{body}"
+        );
         stream.write_all(response.as_bytes()).await.unwrap();
         String::from_utf8(head).unwrap()
     }
@@ -181,9 +202,14 @@ mod tests {
     #[tokio::test]
     async fn queries_start_again_after_a_lower_index_or_a_failure_and_take_turns_in_a_crowd() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let agent =
-            Arc::new(Agent::new(&format!("http://{}", listener.local_addr().unwrap()), Connector::default()));
-        let access = Arc::new(Access { token: Some("t0ken\n".to_owned()), ..Access::default() });
+        let agent = Arc::new(Agent::new(
+            &format!("http://{}", listener.local_addr().unwrap()),
+            Connector::default(),
+        ));
+        let access = Arc::new(Access {
+            token: Some("t0ken\n".to_owned()),
+            ..Access::default()
+        });
         let mut billing = agent.subscribe(&access, "billing".to_owned());
         let mut crowd = Vec::new();
         let one = r#"[{"Node": {"Address": "10.0.0.1"}, "Service": {"Port": 80}}]"#;
@@ -195,9 +221,14 @@ mod tests {
             (0, "", 4, one),
         ] {
             crowd.resize_with(others, || agent.subscribe(&access, "other".to_owned()));
-            let (result, head) =
-                tokio::join!(Box::pin(billing.next_answer()), answer(&listener, 200, index, body));
-            assert!(head.starts_with(&format!("GET /v1/health/service/billing{query} ")), "{head}");
+            let (result, head) = tokio::join!(
+                Box::pin(billing.next_answer()),
+                answer(&listener, 200, index, body)
+            );
+            assert!(
+                head.starts_with(&format!("GET /v1/health/service/billing{query} ")),
+                "{head}"
+            );
             assert!(head.contains("x-consul-token: t0ken\r\n"));
             assert_eq!(result.is_ok(), body == one);
         }
@@ -206,8 +237,10 @@ mod tests {
     #[tokio::test]
     async fn an_empty_list_is_a_failure_if_the_service_may_not_be_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let agent =
-            Arc::new(Agent::new(&format!("http://{}", listener.local_addr().unwrap()), Connector::default()));
+        let agent = Arc::new(Agent::new(
+            &format!("http://{}", listener.local_addr().unwrap()),
+            Connector::default(),
+        ));
         let mut billing = agent.subscribe(&Arc::default(), "billing".to_owned());
         for status in [403, 404] {
             let answers = async {
@@ -215,7 +248,10 @@ mod tests {
                 answer(&listener, status, 0, "").await
             };
             let (result, head) = tokio::join!(Box::pin(billing.next_answer()), answers);
-            assert!(head.starts_with("GET /v1/agent/health/service/name/billing "), "{head}");
+            assert!(
+                head.starts_with("GET /v1/agent/health/service/name/billing "),
+                "{head}"
+            );
             assert_eq!(result.is_ok(), status == 404);
         }
     }

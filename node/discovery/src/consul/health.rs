@@ -17,7 +17,8 @@ use upstream::sources::{NoInstance, ServiceAnswer};
 const LOOKUPS_MAX: usize = 16;
 const UNREADABLE: &str = "the response is not that of a Consul agent";
 /// Consul answers 200, and leaves out the instances that a client may not read.
-pub(super) const HIDDEN: &str = "Consul's ACLs hide the instances; `token` needs service:read and node:read";
+pub(super) const HIDDEN: &str =
+    "Consul's ACLs hide the instances; `token` needs service:read and node:read";
 
 /// One instance, with its node and the checks of both.
 #[derive(Debug, Deserialize)]
@@ -71,10 +72,21 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
     let (status, body) = (response.status(), response.body());
     if status != StatusCode::OK {
         let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
-        return Err(format!("Consul answers {}: {}", status.as_u16(), text.trim()));
+        return Err(format!(
+            "Consul answers {}: {}",
+            status.as_u16(),
+            text.trim()
+        ));
     }
-    let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
-    let index: u64 = header("x-consul-index").and_then(|index| index.parse().ok()).ok_or(UNREADABLE)?;
+    let header = |name: &str| {
+        response
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
+    let index: u64 = header("x-consul-index")
+        .and_then(|index| index.parse().ok())
+        .ok_or(UNREADABLE)?;
     let entries: Vec<Entry> = serde_json::from_slice(body).map_err(|_| UNREADABLE)?;
     if entries.is_empty() && header("x-consul-results-filtered-by-acls") == Some("true") {
         return Err(HIDDEN.to_owned());
@@ -86,26 +98,42 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
 ///
 /// # Errors
 /// Fails if there are entries, but none is usable. That is no empty answer.
-pub(super) async fn resolve(entries: Vec<Entry>, resolver: &Resolver) -> Result<Vec<TaggedInstance>, String> {
+pub(super) async fn resolve(
+    entries: Vec<Entry>,
+    resolver: &Resolver,
+) -> Result<Vec<TaggedInstance>, String> {
     let mut lookups = Vec::new();
     for entry in entries {
         lookups.push(entry.into_instance(resolver));
     }
-    let (mut results, mut instances, mut failure) =
-        (stream::iter(lookups).buffered(LOOKUPS_MAX), Vec::new(), None);
+    let (mut results, mut instances, mut failure) = (
+        stream::iter(lookups).buffered(LOOKUPS_MAX),
+        Vec::new(),
+        None,
+    );
     while let Some(result) = results.next().await {
         match result {
             Ok(instance) => instances.push(instance),
             Err(reason) => failure = Some(reason),
         }
     }
-    failure.filter(|_| instances.is_empty()).map_or(Ok(instances), Err)
+    failure
+        .filter(|_| instances.is_empty())
+        .map_or(Ok(instances), Err)
 }
 
 impl Entry {
     async fn into_instance(self, resolver: &Resolver) -> Result<TaggedInstance, String> {
-        let Self { node, service, checks } = self;
-        let host = if service.address.is_empty() { node.address } else { service.address };
+        let Self {
+            node,
+            service,
+            checks,
+        } = self;
+        let host = if service.address.is_empty() {
+            node.address
+        } else {
+            service.address
+        };
         let port = u16::try_from(service.port).ok().filter(|port| *port > 0);
         let port = port.ok_or_else(|| format!("the instance at {host} has no port"))?;
         let (ip, host) = match host.parse::<IpAddr>() {
@@ -113,17 +141,38 @@ impl Entry {
             Err(_) => {
                 let found = Box::pin(resolver.lookup_ips(&host)).await;
                 // The lowest address, because name servers rotate their answers.
-                (found.ok().and_then(|(ips, _)| ips.into_iter().min()), Some(host))
+                (
+                    found.ok().and_then(|(ips, _)| ips.into_iter().min()),
+                    Some(host),
+                )
             }
         };
         let address = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port);
         let has_status = |status: &str| checks.iter().flatten().any(|check| check.status == status);
-        let readiness = if has_status("critical") { Readiness::NotReady } else { Readiness::Ready };
-        let weight =
-            service.weights.map_or(1, |both| if has_status("warning") { both.warning } else { both.passing });
-        let instance =
-            Instance { address, readiness, zone: None, weight: weight.try_into().unwrap_or(u16::MAX), host };
-        Ok(TaggedInstance { instance, is_resolved: ip.is_some(), tags: service.tags.unwrap_or_default() })
+        let readiness = if has_status("critical") {
+            Readiness::NotReady
+        } else {
+            Readiness::Ready
+        };
+        let weight = service.weights.map_or(1, |both| {
+            if has_status("warning") {
+                both.warning
+            } else {
+                both.passing
+            }
+        });
+        let instance = Instance {
+            address,
+            readiness,
+            zone: None,
+            weight: weight.try_into().unwrap_or(u16::MAX),
+            host,
+        };
+        Ok(TaggedInstance {
+            instance,
+            is_resolved: ip.is_some(),
+            tags: service.tags.unwrap_or_default(),
+        })
     }
 }
 
@@ -135,15 +184,25 @@ pub(super) fn select(
     known: &HashMap<String, IpAddr>,
 ) -> ServiceAnswer {
     let fits = |one: &TaggedInstance| {
-        tags.iter().all(|tag| one.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+        tags.iter()
+            .all(|tag| one.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
     };
     let (mut selected, mut lost) = (Vec::new(), Vec::new());
-    for TaggedInstance { instance, is_resolved, .. } in instances.iter().filter(|one| fits(one)) {
+    for TaggedInstance {
+        instance,
+        is_resolved,
+        ..
+    } in instances.iter().filter(|one| fits(one))
+    {
         let host = instance.host.as_deref().unwrap_or_default();
-        match is_resolved.then_some(instance.address.ip()).or_else(|| known.get(host).copied()) {
-            Some(ip) => {
-                selected.push(Instance { address: (ip, instance.address.port()).into(), ..instance.clone() })
-            }
+        match is_resolved
+            .then_some(instance.address.ip())
+            .or_else(|| known.get(host).copied())
+        {
+            Some(ip) => selected.push(Instance {
+                address: (ip, instance.address.port()).into(),
+                ..instance.clone()
+            }),
             None => lost.push((instance.readiness, host)),
         }
     }
@@ -151,13 +210,22 @@ pub(super) fn select(
     if let Some((readiness, host)) = lost.into_iter().min()
         && selected.iter().all(|one| one.readiness > readiness)
     {
-        return Err((NoInstance::Failure, format!("the DNS has no address for the instance at {host}")));
+        return Err((
+            NoInstance::Failure,
+            format!("the DNS has no address for the instance at {host}"),
+        ));
     }
     if instances.is_empty() {
-        return Err((NoInstance::Empty, "Consul has no instance of a service with this name".to_owned()));
+        return Err((
+            NoInstance::Empty,
+            "Consul has no instance of a service with this name".to_owned(),
+        ));
     }
     if selected.is_empty() {
-        return Err((NoInstance::Empty, "the service has instances, but none has all `tags`".to_owned()));
+        return Err((
+            NoInstance::Empty,
+            "the service has instances, but none has all `tags`".to_owned(),
+        ));
     }
     Ok(selected)
 }
@@ -169,8 +237,10 @@ mod tests {
     use super::*;
 
     fn response(status: u16, header: (&str, &str), body: &str) -> Response<Bytes> {
-        let response =
-            Response::builder().status(status).header("x-consul-index", "7").header(header.0, header.1);
+        let response = Response::builder()
+            .status(status)
+            .header("x-consul-index", "7")
+            .header(header.0, header.1);
         response.body(Bytes::from(body.to_owned())).unwrap()
     }
 
@@ -178,7 +248,8 @@ mod tests {
     async fn checks_weights_and_tags_decide_about_an_instance() {
         let entry = |address: &str, port: u16, status: &str, tag: &str| {
             let weights = json!({"Passing": 10, "Warning": 2});
-            let service = json!({"Address": address, "Port": port, "Tags": [tag, "eu"], "Weights": weights});
+            let service =
+                json!({"Address": address, "Port": port, "Tags": [tag, "eu"], "Weights": weights});
             json!({"Node": {"Address": "10.0.0.9"}, "Service": service, "Checks": [{"Status": status}]})
         };
         let body = json!([
@@ -190,14 +261,31 @@ mod tests {
         ]);
         let (index, entries) = read(&response(200, ("a", "b"), &body.to_string())).unwrap();
         let instances = resolve(entries, &Resolver::default()).await.unwrap();
-        let selected = select(&instances, &["v2".to_owned(), "eu".to_owned()], &HashMap::new()).unwrap();
-        assert!(select(&instances, &["v3".to_owned()], &HashMap::new()).unwrap_err().1.contains("`tags`"));
+        let selected = select(
+            &instances,
+            &["v2".to_owned(), "eu".to_owned()],
+            &HashMap::new(),
+        )
+        .unwrap();
+        assert!(
+            select(&instances, &["v3".to_owned()], &HashMap::new())
+                .unwrap_err()
+                .1
+                .contains("`tags`")
+        );
         let texts: Vec<_> = selected
             .iter()
             .map(|one| format!("{} {:?} {}", one.address, one.readiness, one.weight))
             .collect();
         assert_eq!(index, 7);
-        assert_eq!(texts, ["10.0.0.9:80 Ready 10", "10.0.0.2:80 Ready 2", "[fd00::3]:80 NotReady 10"]);
+        assert_eq!(
+            texts,
+            [
+                "10.0.0.9:80 Ready 10",
+                "10.0.0.2:80 Ready 2",
+                "[fd00::3]:80 NotReady 10"
+            ]
+        );
     }
 
     #[tokio::test]
@@ -206,14 +294,21 @@ mod tests {
         let host = "a..test";
         let entry = |address: &str, status: &str| json!({"Node": {"Address": address}, "Service": {"Port": 80}, "Checks": [{"Status": status}]});
         let known = HashMap::from([(host.to_owned(), IpAddr::from([10, 0, 0, 1]))]);
-        for (other, without_address) in [("passing", Ok(1)), ("critical", Err(NoInstance::Failure))] {
-            let entries = serde_json::from_value(json!([entry(host, "passing"), entry("10.0.0.2", other)]));
-            let instances = resolve(entries.unwrap(), &Resolver::default()).await.unwrap();
+        for (other, without_address) in [("passing", Ok(1)), ("critical", Err(NoInstance::Failure))]
+        {
+            let entries =
+                serde_json::from_value(json!([entry(host, "passing"), entry("10.0.0.2", other)]));
+            let instances = resolve(entries.unwrap(), &Resolver::default())
+                .await
+                .unwrap();
             let kept = select(&instances, &[], &known).unwrap();
             assert_eq!(kept[0].address.to_string(), "10.0.0.1:80");
             assert_eq!((kept[0].host.as_deref(), kept.len()), (Some(host), 2));
             let answer = select(&instances, &[], &HashMap::new());
-            assert_eq!(answer.map(|all| all.len()).map_err(|(cause, _)| cause), without_address);
+            assert_eq!(
+                answer.map(|all| all.len()).map_err(|(cause, _)| cause),
+                without_address
+            );
         }
     }
 
@@ -228,7 +323,10 @@ mod tests {
             (200, other, "[{}]"),
             (200, other, ""),
         ] {
-            assert!(read(&response(status, header, body)).is_err(), "{status} {header:?} {body}");
+            assert!(
+                read(&response(status, header, body)).is_err(),
+                "{status} {header:?} {body}"
+            );
         }
         assert!(read(&Response::new(Bytes::from("[]"))).is_err());
     }

@@ -3,12 +3,20 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use kubernetes::Generated;
-use model::{Config, Kind, Name, Op, Revision, Route, controller::NAME_PREFIX, event::MESSAGE_BYTES_MAX};
+use model::{
+    Config, Kind, Name, Op, Revision, Route, controller::NAME_PREFIX, event::MESSAGE_BYTES_MAX,
+};
 
 use super::cluster::{Cluster, Rejection};
 
 /// The kinds of the objects that a controller generates.
-const KINDS: [Kind; 5] = [Kind::Upstream, Kind::Policy, Kind::Certificate, Kind::Route, Kind::TcpRoute];
+const KINDS: [Kind; 5] = [
+    Kind::Upstream,
+    Kind::Policy,
+    Kind::Certificate,
+    Kind::Route,
+    Kind::TcpRoute,
+];
 /// A larger change is split. This is well below the maximum size of a message between nodes.
 const CHANGE_BYTES_MAX: usize = 16 << 20;
 /// The bytes that a message reserves for its ending, such as `and 12 more`.
@@ -18,16 +26,24 @@ const MESSAGE_END_BYTES: usize = 32;
 pub(super) type WantedObjects = BTreeMap<(Kind, Name), Generated>;
 
 /// Returns the objects whose names begin with `prefix`.
-pub(super) fn objects_with_prefix(config: &Config, prefix: String) -> impl Iterator<Item = (Kind, Name)> {
+pub(super) fn objects_with_prefix(
+    config: &Config,
+    prefix: String,
+) -> impl Iterator<Item = (Kind, Name)> {
     KINDS.into_iter().flat_map(move |kind| {
         let prefix = prefix.clone();
         let names = config.names_after(kind, &prefix);
-        names.take_while(move |name| name.as_str().starts_with(&prefix)).map(move |name| (kind, name))
+        names
+            .take_while(move |name| name.as_str().starts_with(&prefix))
+            .map(move |name| (kind, name))
     })
 }
 
 /// Returns the objects that belong to the controller of a registry.
-pub(super) fn owned_objects(config: &Config, registry: &Name) -> impl Iterator<Item = (Kind, Name)> {
+pub(super) fn owned_objects(
+    config: &Config,
+    registry: &Name,
+) -> impl Iterator<Item = (Kind, Name)> {
     // A registry `a.b` has no controller, and must not get the objects of `a` in the namespace `b`.
     objects_with_prefix(config, format!("{NAME_PREFIX}{registry}."))
         .take_while(move |(_, name)| name.controller() == Some(registry.as_str()))
@@ -42,7 +58,8 @@ pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
             && let Some(registry) = name.controller()
         {
             // An older version may have stored a person's route under such a name.
-            registries.extend(stored_source(config, kind, &name).and_then(|_| Name::new(registry).ok()));
+            registries
+                .extend(stored_source(config, kind, &name).and_then(|_| Name::new(registry).ok()));
             // `/` follows `.`, so this skips the other routes of the registry.
             after = format!("{NAME_PREFIX}{registry}/");
         }
@@ -77,9 +94,16 @@ struct Step {
 fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<Step> {
     let mut changed = Vec::new();
     for ((kind, name), Generated { doc, source }) in wanted {
-        if config.get(*kind, name).is_none_or(|stored| stored.doc != *doc) {
+        if config
+            .get(*kind, name)
+            .is_none_or(|stored| stored.doc != *doc)
+        {
             changed.push((
-                Op::Put { kind: *kind, name: name.clone(), doc: doc.clone() },
+                Op::Put {
+                    kind: *kind,
+                    name: name.clone(),
+                    doc: doc.clone(),
+                },
                 Some(source.to_string()),
             ));
         }
@@ -91,9 +115,19 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
     let mut steps = BTreeMap::<String, Step>::new();
     for (op, source) in changed {
         let (kind, name) = op.target();
-        let shared = source.clone().filter(|_| matches!(kind, Kind::Route | Kind::TcpRoute));
-        let (subject, phase) = (shared.unwrap_or_else(|| format!("{kind} {name}")), find_phase(config, &op));
-        let step = steps.entry(subject.clone()).or_insert(Step { phase, subject, source, ops: Vec::new() });
+        let shared = source
+            .clone()
+            .filter(|_| matches!(kind, Kind::Route | Kind::TcpRoute));
+        let (subject, phase) = (
+            shared.unwrap_or_else(|| format!("{kind} {name}")),
+            find_phase(config, &op),
+        );
+        let step = steps.entry(subject.clone()).or_insert(Step {
+            phase,
+            subject,
+            source,
+            ops: Vec::new(),
+        });
         step.phase = step.phase.min(phase);
         step.ops.push(op);
     }
@@ -115,13 +149,20 @@ fn stored_source(config: &Config, kind: Kind, name: &Name) -> Option<String> {
 fn find_phase(config: &Config, op: &Op) -> Phase {
     let is_restricted = |route: &Route| !route.policies.is_empty() || route.respond.is_some();
     match op {
-        Op::Put { kind: Kind::Route, doc, .. }
-            if serde_json::from_slice::<Route>(doc).is_ok_and(|route| is_restricted(&route)) =>
-        {
+        Op::Put {
+            kind: Kind::Route,
+            doc,
+            ..
+        } if serde_json::from_slice::<Route>(doc).is_ok_and(|route| is_restricted(&route)) => {
             Phase::PutRestrictedRoutes
         }
-        Op::Delete { kind: Kind::Route, name }
-            if config.routes.get(name).is_some_and(|entry| is_restricted(&entry.spec)) =>
+        Op::Delete {
+            kind: Kind::Route,
+            name,
+        } if config
+            .routes
+            .get(name)
+            .is_some_and(|entry| is_restricted(&entry.spec)) =>
         {
             Phase::DeleteRestrictedRoutes
         }
@@ -133,7 +174,10 @@ fn find_phase(config: &Config, op: &Op) -> Phase {
 
 /// Returns the message of a revision. It names the objects in Kubernetes, the routes first.
 fn describe(steps: &[Step]) -> String {
-    let mut sources: Vec<&String> = steps.iter().filter_map(|step| step.source.as_ref()).collect();
+    let mut sources: Vec<&String> = steps
+        .iter()
+        .filter_map(|step| step.source.as_ref())
+        .collect();
     if sources.is_empty() {
         sources.extend(steps.iter().map(|step| &step.subject));
     }
@@ -151,8 +195,18 @@ fn describe(steps: &[Step]) -> String {
 }
 
 fn count_bytes(steps: &[Step]) -> usize {
-    let doc_bytes = |op: &Op| if let Op::Put { doc, .. } = op { doc.len() } else { 0 };
-    steps.iter().flat_map(|step| &step.ops).map(|op| op.target().1.as_str().len() + doc_bytes(op)).sum()
+    let doc_bytes = |op: &Op| {
+        if let Op::Put { doc, .. } = op {
+            doc.len()
+        } else {
+            0
+        }
+    };
+    steps
+        .iter()
+        .flat_map(|step| &step.ops)
+        .map(|op| op.target().1.as_str().len() + doc_bytes(op))
+        .sum()
 }
 
 /// Proposes the changes of one controller.
@@ -165,7 +219,11 @@ pub(super) struct Proposer<'a> {
 
 impl<'a> Proposer<'a> {
     pub(super) fn new(cluster: &'a dyn Cluster, registry: Name) -> Self {
-        Self { cluster, registry, refused: BTreeMap::new() }
+        Self {
+            cluster,
+            registry,
+            refused: BTreeMap::new(),
+        }
     }
 
     /// Changes the controller's objects from those in `config` to `wanted`, except for those that
@@ -187,7 +245,12 @@ impl<'a> Proposer<'a> {
         while let Some(batch) = batches.pop_front() {
             if batch.len() == 1 || count_bytes(batch) <= CHANGE_BYTES_MAX {
                 let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();
-                match (self.cluster.propose(&self.registry, ops, revision, describe(batch)).await, batch) {
+                match (
+                    self.cluster
+                        .propose(&self.registry, ops, revision, describe(batch))
+                        .await,
+                    batch,
+                ) {
                     (Ok(applied), _) => {
                         revision = applied;
                         continue;
@@ -213,7 +276,8 @@ impl<'a> Proposer<'a> {
         if self.refused.is_empty() {
             return Vec::new();
         }
-        let is_refused = |(kind, name): &(Kind, Name)| self.refused.contains_key(&format!("{kind} {name}"));
+        let is_refused =
+            |(kind, name): &(Kind, Name)| self.refused.contains_key(&format!("{kind} {name}"));
         let dependencies = wanted.iter().filter(|(key, _)| is_refused(key));
         dependencies
             .map(|(_, object)| object.source.to_string())
@@ -224,6 +288,8 @@ impl<'a> Proposer<'a> {
     /// Describes the first step that the last proposal has left out.
     pub(super) fn refusal(&self) -> Option<String> {
         let (subject, reason) = self.refused.first_key_value()?;
-        Some(format!("the cluster refuses the change of {subject}: {reason}"))
+        Some(format!(
+            "the cluster refuses the change of {subject}: {reason}"
+        ))
     }
 }

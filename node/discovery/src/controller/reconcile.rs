@@ -47,7 +47,11 @@ impl Checker for Baseline<'_> {
 
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
         let violations = self.cluster.check(&self.config, ops);
-        if violations.is_empty() { Ok(()) } else { Err(violations) }
+        if violations.is_empty() {
+            Ok(())
+        } else {
+            Err(violations)
+        }
     }
 }
 
@@ -71,15 +75,29 @@ impl<'a> Reconciler<'a> {
         config: Arc<Config>,
         reporter: Reporter,
     ) -> Self {
-        let (baseline, translator) =
-            (Baseline::new(cluster, &config), Translator::new(name.clone(), registry));
+        let (baseline, translator) = (
+            Baseline::new(cluster, &config),
+            Translator::new(name.clone(), registry),
+        );
         let proposer = Proposer::new(cluster, name.clone());
-        Self { name, registry, config, baseline, translator, proposer, reporter }
+        Self {
+            name,
+            registry,
+            config,
+            baseline,
+            translator,
+            proposer,
+            reporter,
+        }
     }
 
     /// Runs a round after each change of the objects or the config, and sends its statuses to
     /// `proposed`. Returns when the registry or its kubeconfig has changed.
-    pub(super) async fn run(mut self, mut store: watch::Receiver<Store>, proposed: watch::Sender<Statuses>) {
+    pub(super) async fn run(
+        mut self,
+        mut store: watch::Receiver<Store>,
+        proposed: watch::Sender<Statuses>,
+    ) {
         let mut configs = self.baseline.cluster.configs();
         loop {
             let config = configs.borrow().clone();
@@ -98,7 +116,12 @@ impl<'a> Reconciler<'a> {
                 Some((version, translation)) => self.propose(version, translation, &proposed).await,
                 None => (self.config.revision, None),
             };
-            let is_newer = async { configs.wait_for(|config| config.revision > revision).await.is_ok() };
+            let is_newer = async {
+                configs
+                    .wait_for(|config| config.revision > revision)
+                    .await
+                    .is_ok()
+            };
             tokio::select! {
                 Ok(()) = store.changed() => {}
                 true = is_newer => {}
@@ -110,8 +133,12 @@ impl<'a> Reconciler<'a> {
     }
 
     fn has_new_settings(&self, config: &Config) -> bool {
-        let has_changed = |secret: &Name| config.secrets.get(secret) != self.config.secrets.get(secret);
-        config.registries.get(self.name).is_none_or(|entry| *entry.spec != *self.registry)
+        let has_changed =
+            |secret: &Name| config.secrets.get(secret) != self.config.secrets.get(secret);
+        config
+            .registries
+            .get(self.name)
+            .is_none_or(|entry| *entry.spec != *self.registry)
             || self.registry.kubeconfig.as_ref().is_some_and(has_changed)
     }
 
@@ -119,9 +146,16 @@ impl<'a> Reconciler<'a> {
     /// counts, because requirements and other policies can name it.
     fn affects_checks(&self, config: &Config) -> bool {
         let old = &self.config;
-        let mut usable = self.registry.gateway_api.iter().flat_map(|api| &api.uses.upstreams);
+        let mut usable = self
+            .registry
+            .gateway_api
+            .iter()
+            .flat_map(|api| &api.uses.upstreams);
         old.requirements != config.requirements
-            || old.policies.diff(&config.policies).any(|diff| !diff.name().belongs_to_controller())
+            || old
+                .policies
+                .diff(&config.policies)
+                .any(|diff| !diff.name().belongs_to_controller())
             || usable.any(|name| old.upstreams.get(name) != config.upstreams.get(name))
     }
 
@@ -152,7 +186,10 @@ impl<'a> Reconciler<'a> {
         translation: Arc<Translation>,
         proposed: &watch::Sender<Statuses>,
     ) -> (Revision, Option<Duration>) {
-        let result = self.proposer.propose(&self.config, &translation.objects).await;
+        let result = self
+            .proposer
+            .propose(&self.config, &translation.objects)
+            .await;
         let refusal = self.proposer.refusal();
         let outcome = match &result {
             Ok(revision) => (*revision, refusal.as_ref().map(|_| REFUSED_BACKOFF)),
@@ -200,6 +237,9 @@ pub(super) async fn mark_served(
         if is_served && !lost_requests.is_empty() {
             Arc::make_mut(&mut statuses.translation).add_lost_requests(&lost_requests);
         }
-        marked.send_replace(Statuses { is_served, ..statuses });
+        marked.send_replace(Statuses {
+            is_served,
+            ..statuses
+        });
     }
 }

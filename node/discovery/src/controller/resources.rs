@@ -41,7 +41,10 @@ pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Colle
 
 /// Returns the collections that the controller of a registry watches.
 pub(super) fn collections(registry: &Registry) -> Vec<(ResourceKind, Collection)> {
-    let load_balancer = registry.gateway_api.as_ref().and_then(|api| api.service.as_ref()?.split_once('/'));
+    let load_balancer = registry
+        .gateway_api
+        .as_ref()
+        .and_then(|api| api.service.as_ref()?.split_once('/'));
     let mut collections = Vec::new();
     for kind in ResourceKind::ALL {
         if registry.namespaces.is_empty()
@@ -51,10 +54,16 @@ pub(super) fn collections(registry: &Registry) -> Vec<(ResourceKind, Collection)
             continue;
         }
         let mut namespaces: BTreeSet<&str> = registry.namespaces.iter().map(Name::as_str).collect();
-        namespaces
-            .extend(load_balancer.filter(|_| kind == ResourceKind::Service).map(|(namespace, _)| namespace));
-        collections
-            .extend(namespaces.into_iter().map(|name| (kind, collection(kind, Some(name.to_owned())))));
+        namespaces.extend(
+            load_balancer
+                .filter(|_| kind == ResourceKind::Service)
+                .map(|(namespace, _)| namespace),
+        );
+        collections.extend(
+            namespaces
+                .into_iter()
+                .map(|name| (kind, collection(kind, Some(name.to_owned())))),
+        );
     }
     collections
 }

@@ -23,7 +23,10 @@ use crate::{api_server::Collection, failures::Reporter};
 const WRITES_MAX: usize = 8;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff before failed writes are repeated.
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(500), max: Duration::from_secs(10) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(500),
+    max: Duration::from_secs(10),
+};
 
 /// The statuses of one translation.
 #[derive(Clone, Default)]
@@ -43,25 +46,50 @@ pub(super) struct Statuses {
 type WriteResult = Result<Option<Value>, String>;
 
 /// Replaces the status of an object, if the object has the given `resourceVersion`.
-pub(super) type StatusSender = Box<dyn Fn(&ObjectKey, &str, Value) -> BoxFuture<'static, WriteResult> + Send>;
+pub(super) type StatusSender =
+    Box<dyn Fn(&ObjectKey, &str, Value) -> BoxFuture<'static, WriteResult> + Send>;
 
 /// Returns the sender for an API server.
 pub(super) fn sender(client: kube::Client) -> StatusSender {
-    Box::new(move |key: &ObjectKey, resource_version: &str, status: Value| {
-        let Collection { group, version, kind, plural, .. } = resources::collection(key.kind, None);
-        let ObjectKey { namespace, name, .. } = key;
-        let scope = if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}/") };
-        let metadata = json!({"namespace": namespace, "name": name, "resourceVersion": resource_version});
-        let body = json!({"apiVersion": format!("{group}/{version}"), "kind": kind, "metadata": metadata, "status": status});
-        put(client.clone(), format!("/apis/{group}/{version}/{scope}{plural}/{name}/status"), body).boxed()
-    })
+    Box::new(
+        move |key: &ObjectKey, resource_version: &str, status: Value| {
+            let Collection {
+                group,
+                version,
+                kind,
+                plural,
+                ..
+            } = resources::collection(key.kind, None);
+            let ObjectKey {
+                namespace, name, ..
+            } = key;
+            let scope = if namespace.is_empty() {
+                String::new()
+            } else {
+                format!("namespaces/{namespace}/")
+            };
+            let metadata =
+                json!({"namespace": namespace, "name": name, "resourceVersion": resource_version});
+            let body = json!({"apiVersion": format!("{group}/{version}"), "kind": kind, "metadata": metadata, "status": status});
+            put(
+                client.clone(),
+                format!("/apis/{group}/{version}/{scope}{plural}/{name}/status"),
+                body,
+            )
+            .boxed()
+        },
+    )
 }
 
 async fn put(client: kube::Client, path: String, body: Value) -> WriteResult {
     let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/json");
-    let request = request.body(body.to_string().into_bytes()).map_err(|error| error.to_string())?;
+    let request = request
+        .body(body.to_string().into_bytes())
+        .map_err(|error| error.to_string())?;
     match timeout(WRITE_TIMEOUT, client.request_text(request)).await {
-        Ok(Ok(text)) => serde_json::from_str(&text).map(Some).map_err(|error| error.to_string()),
+        Ok(Ok(text)) => serde_json::from_str(&text)
+            .map(Some)
+            .map_err(|error| error.to_string()),
         Ok(Err(kube::Error::Api(status))) if matches!(status.code, 404 | 409) => Ok(None),
         Ok(Err(kube::Error::Api(status))) => Err(format!("{} {}", status.code, status.message)),
         Ok(Err(error)) => Err(error.to_string()),
@@ -84,7 +112,9 @@ struct ObservedObject {
 impl ObservedObject {
     /// Reads a new state of the object. Returns `false` if the state is already known.
     fn update(&mut self, object: &Value) -> bool {
-        let resource_version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+        let resource_version = object["metadata"]["resourceVersion"]
+            .as_str()
+            .unwrap_or_default();
         let is_new = self.resource_version != resource_version;
         resource_version.clone_into(&mut self.resource_version);
         self.status = object["status"].clone();
@@ -92,9 +122,9 @@ impl ObservedObject {
     }
 
     fn was_compared_with(&self, wanted: &Arc<Status>, is_served: bool) -> bool {
-        self.compared
-            .as_ref()
-            .is_some_and(|(old, was_served)| Arc::ptr_eq(old, wanted) && (*was_served || !is_served))
+        self.compared.as_ref().is_some_and(|(old, was_served)| {
+            Arc::ptr_eq(old, wanted) && (*was_served || !is_served)
+        })
     }
 }
 
@@ -116,7 +146,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(send: StatusSender, wanted: watch::Receiver<Statuses>, reporter: Reporter) -> Self {
+    pub(super) fn new(
+        send: StatusSender,
+        wanted: watch::Receiver<Statuses>,
+        reporter: Reporter,
+    ) -> Self {
         Self {
             send,
             wanted,
@@ -151,7 +185,11 @@ impl Writer {
     /// Starts writes, and handles the next event. Cancel-safe.
     pub(super) async fn advance(&mut self) {
         while self.writes.len() < WRITES_MAX
-            && let Some(key) = self.pending.iter().find(|key| !self.in_flight.contains_key(*key)).cloned()
+            && let Some(key) = self
+                .pending
+                .iter()
+                .find(|key| !self.in_flight.contains_key(*key))
+                .cloned()
         {
             self.pending.remove(&key);
             if self.start_write(&key).is_none() {
@@ -190,15 +228,23 @@ impl Writer {
     /// Starts the write of an object's status. Returns `None` if there is nothing to write.
     fn start_write(&mut self, key: &ObjectKey) -> Option<()> {
         let wanted = self.wanted.borrow();
-        let observed = self.observed.get_mut(key).filter(|observed| observed.changed_in <= wanted.version)?;
+        let observed = self
+            .observed
+            .get_mut(key)
+            .filter(|observed| observed.changed_in <= wanted.version)?;
         let status = wanted.translation.statuses.get(key)?;
         let is_served = wanted.is_served && !wanted.refused.contains(&key.to_string());
         observed.compared = Some((status.clone(), is_served));
         let now = jiff::Timestamp::from_second(clock::unix_s().try_into().ok()?).ok()?;
         let merged = status.merge(&observed.status, is_served, &now.to_string())?;
-        let (write, key) = ((self.send)(key, &observed.resource_version, merged), key.clone());
-        self.in_flight.insert(key.clone(), observed.resource_version.clone());
-        self.writes.push(write.map(move |result| (key, result)).boxed());
+        let (write, key) = (
+            (self.send)(key, &observed.resource_version, merged),
+            key.clone(),
+        );
+        self.in_flight
+            .insert(key.clone(), observed.resource_version.clone());
+        self.writes
+            .push(write.map(move |result| (key, result)).boxed());
         Some(())
     }
 
@@ -215,7 +261,8 @@ impl Writer {
                 }
             }
             Err(reason) => {
-                self.reporter.fail(format!("the status of {key} can't be written: {reason}"));
+                self.reporter
+                    .fail(format!("the status of {key} can't be written: {reason}"));
                 if self.failed.is_empty() {
                     self.retry_at = Instant::now() + BACKOFF.jittered_delay(0);
                 }

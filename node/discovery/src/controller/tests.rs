@@ -22,7 +22,11 @@ struct FakeCluster {
 impl FakeCluster {
     fn new(ops: &[Op]) -> Self {
         let config = watch::Sender::new(Arc::new(Config::default().with_ops(ops)));
-        Self { config, messages: Mutex::default(), served: Revision(1) }
+        Self {
+            config,
+            messages: Mutex::default(),
+            served: Revision(1),
+        }
     }
 
     fn current(&self) -> Arc<Config> {
@@ -57,7 +61,8 @@ impl Cluster for FakeCluster {
         if ops.iter().any(|op| op.target().1.as_str().contains("bad")) {
             return Err(Rejection::Invalid("it is bad".to_owned()));
         }
-        self.config.send_replace(Arc::new(self.current().with_ops(&ops)));
+        self.config
+            .send_replace(Arc::new(self.current().with_ops(&ops)));
         self.messages.lock().push(message);
         Ok(self.current().revision)
     }
@@ -86,7 +91,11 @@ fn name(text: &str) -> Name {
 }
 
 fn put(kind: Kind, text: &str, spec: &Value) -> Op {
-    Op::Put { kind, name: name(text), doc: canonical(spec) }
+    Op::Put {
+        kind,
+        name: name(text),
+        doc: canonical(spec),
+    }
 }
 
 fn route(object: &str) -> Value {
@@ -96,10 +105,19 @@ fn route(object: &str) -> Value {
 
 fn wanted(objects: &[&str]) -> WantedObjects {
     let generate = |object: &&str| {
-        let source =
-            ObjectKey { kind: ResourceKind::HttpRoute, namespace: "shop".into(), name: (*object).into() };
-        let generated = Generated { doc: canonical(&route(object)), source: Arc::new(source) };
-        ((Kind::Route, name(&format!("k8s.prod.{object}"))), generated)
+        let source = ObjectKey {
+            kind: ResourceKind::HttpRoute,
+            namespace: "shop".into(),
+            name: (*object).into(),
+        };
+        let generated = Generated {
+            doc: canonical(&route(object)),
+            source: Arc::new(source),
+        };
+        (
+            (Kind::Route, name(&format!("k8s.prod.{object}"))),
+            generated,
+        )
     };
     objects.iter().map(generate).collect()
 }
@@ -129,27 +147,54 @@ async fn drive(writer: &mut Writer) {
 
 #[tokio::test]
 async fn one_revision_has_all_differences_and_touches_no_other_object() {
-    let existing = ["k8s.prod.old", "k8s.prod2.old", "own"].map(|text| put(Kind::Route, text, &route("old")));
+    let existing =
+        ["k8s.prod.old", "k8s.prod2.old", "own"].map(|text| put(Kind::Route, text, &route("old")));
     let cluster = FakeCluster::new(&existing);
     let mut proposer = Proposer::new(&cluster, name("prod"));
     for _ in 0..2 {
-        assert_eq!(proposer.propose(&cluster.current(), &wanted(&["a", "b"])).await, Ok(Revision(2)));
+        assert_eq!(
+            proposer
+                .propose(&cluster.current(), &wanted(&["a", "b"]))
+                .await,
+            Ok(Revision(2))
+        );
     }
-    assert_eq!(cluster.routes(), ["k8s.prod.a", "k8s.prod.b", "k8s.prod2.old", "own"]);
-    assert_eq!(*cluster.messages.lock(), ["HTTPRoute shop/a, HTTPRoute shop/b, HTTPRoute shop/old"]);
+    assert_eq!(
+        cluster.routes(),
+        ["k8s.prod.a", "k8s.prod.b", "k8s.prod2.old", "own"]
+    );
+    assert_eq!(
+        *cluster.messages.lock(),
+        ["HTTPRoute shop/a, HTTPRoute shop/b, HTTPRoute shop/old"]
+    );
 }
 
 #[tokio::test]
 async fn a_refused_object_blocks_no_other_and_splits_no_later_change() {
     let cluster = FakeCluster::new(&[]);
     let mut proposer = Proposer::new(&cluster, name("prod"));
-    proposer.propose(&cluster.current(), &wanted(&["a", "bad", "c"])).await.unwrap();
+    proposer
+        .propose(&cluster.current(), &wanted(&["a", "bad", "c"]))
+        .await
+        .unwrap();
     assert_eq!(cluster.routes(), ["k8s.prod.a", "k8s.prod.c"]);
-    assert_eq!(proposer.refused_sources(&wanted(&["bad"])), ["HTTPRoute shop/bad"]);
+    assert_eq!(
+        proposer.refused_sources(&wanted(&["bad"])),
+        ["HTTPRoute shop/bad"]
+    );
 
-    proposer.propose(&cluster.current(), &wanted(&["bad"])).await.unwrap();
-    assert_eq!(cluster.messages.lock().last().unwrap(), "HTTPRoute shop/a, HTTPRoute shop/c");
-    proposer.propose(&cluster.current(), &wanted(&[])).await.unwrap();
+    proposer
+        .propose(&cluster.current(), &wanted(&["bad"]))
+        .await
+        .unwrap();
+    assert_eq!(
+        cluster.messages.lock().last().unwrap(),
+        "HTTPRoute shop/a, HTTPRoute shop/c"
+    );
+    proposer
+        .propose(&cluster.current(), &wanted(&[]))
+        .await
+        .unwrap();
     assert_eq!(proposer.refusal(), None);
 }
 
@@ -158,18 +203,37 @@ async fn a_long_message_counts_the_objects_that_it_does_not_name() {
     let cluster = FakeCluster::new(&[]);
     let objects: Vec<String> = (0..500).map(|number| format!("r{number}")).collect();
     let wanted = wanted(&objects.iter().map(String::as_str).collect::<Vec<_>>());
-    Proposer::new(&cluster, name("prod")).propose(&cluster.current(), &wanted).await.unwrap();
+    Proposer::new(&cluster, name("prod"))
+        .propose(&cluster.current(), &wanted)
+        .await
+        .unwrap();
     let message = cluster.messages.lock().pop().unwrap();
-    assert!(message.ends_with(" more") && model::event::check_message(&message).is_ok(), "{message}");
+    assert!(
+        message.ends_with(" more") && model::event::check_message(&message).is_ok(),
+        "{message}"
+    );
 }
 
 #[test]
 fn generated_routes_need_a_controller_even_without_their_registry() {
     let find = |ops: &[Op]| controlled_registries(&Config::default().with_ops(ops));
-    assert_eq!(find(&[put(Kind::Route, "k8s.prod.a", &route("a"))]), [name("prod")]);
-    assert!(find(&[put(Kind::Route, "k8s.example.com", &json!({"upstream": "u"}))]).is_empty());
+    assert_eq!(
+        find(&[put(Kind::Route, "k8s.prod.a", &route("a"))]),
+        [name("prod")]
+    );
+    assert!(
+        find(&[put(
+            Kind::Route,
+            "k8s.example.com",
+            &json!({"upstream": "u"})
+        )])
+        .is_empty()
+    );
     let dotted = put(Kind::Registry, "prod.shop", &json!({"type": "kubernetes"}));
-    assert_eq!(find(&[dotted, put(Kind::Route, "k8s.prod.shop.a", &route("a"))]), [name("prod")]);
+    assert_eq!(
+        find(&[dotted, put(Kind::Route, "k8s.prod.shop.a", &route("a"))]),
+        [name("prod")]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,11 +244,20 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
             put(Kind::Registry, "prod", &json!(registry)),
             put(Kind::Route, "k8s.prod.old", &route("old")),
         ]);
-        let mut store = Store { is_complete, ..Store::default() };
+        let mut store = Store {
+            is_complete,
+            ..Store::default()
+        };
         if has_class {
-            store.objects.put(ObjectKey::new(ResourceKind::GatewayClass, &class("1")).unwrap(), &class("1"));
+            store.objects.put(
+                ObjectKey::new(ResourceKind::GatewayClass, &class("1")).unwrap(),
+                &class("1"),
+            );
         }
-        let (store, reporter) = (watch::Sender::new(store), Failures::default().reporter(&prod, "test"));
+        let (store, reporter) = (
+            watch::Sender::new(store),
+            Failures::default().reporter(&prod, "test"),
+        );
         let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
         settle(reconciler.run(store.subscribe(), watch::Sender::new(Statuses::default()))).await;
         assert_eq!(cluster.routes().is_empty(), is_complete && has_class);
@@ -194,10 +267,18 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
 #[tokio::test(start_paused = true)]
 async fn statuses_count_as_served_only_when_the_members_have_their_revision() {
     let cluster = FakeCluster::new(&[]);
-    for (revision, is_served) in [(None, false), (Some(Revision(1)), true), (Some(Revision(2)), false)] {
+    for (revision, is_served) in [
+        (None, false),
+        (Some(Revision(1)), true),
+        (Some(Revision(2)), false),
+    ] {
         let (proposed, received) = watch::channel(Statuses::default());
         let (marked, writable) = watch::channel(Statuses::default());
-        proposed.send_replace(Statuses { version: 7, revision, ..Statuses::default() });
+        proposed.send_replace(Statuses {
+            version: 7,
+            revision,
+            ..Statuses::default()
+        });
         settle(reconcile::mark_served(&cluster, received, marked)).await;
         let statuses = writable.borrow().clone();
         assert_eq!((statuses.version, statuses.is_served), (7, is_served));
@@ -213,23 +294,38 @@ async fn a_status_is_written_until_it_succeeds_and_never_again() {
         let mut object = class("2");
         object["status"] = status;
         recorded.lock().push(object.clone());
-        let result = if recorded.lock().len() == 1 { Err("down".to_owned()) } else { Ok(Some(object)) };
+        let result = if recorded.lock().len() == 1 {
+            Err("down".to_owned())
+        } else {
+            Ok(Some(object))
+        };
         std::future::ready(result).boxed()
     });
     let (wanted, writable) = watch::channel(Statuses::default());
     let mut writer = Writer::new(send, writable, failures.reporter(&prod, "status"));
-    let mut classes = WatchState::new(ResourceKind::GatewayClass, failures.reporter(&prod, "classes"));
+    let mut classes = WatchState::new(
+        ResourceKind::GatewayClass,
+        failures.reporter(&prod, "classes"),
+    );
     let mut store = Store::default();
     classes.apply(Event::Listed(vec![class("1")]), &mut store, &mut writer);
-    let translation = Translator::new(prod, &registry()).translate(&store.objects, &FakeCluster::new(&[]));
-    let statuses = Statuses { translation, is_served: true, ..Statuses::default() };
+    let translation =
+        Translator::new(prod, &registry()).translate(&store.objects, &FakeCluster::new(&[]));
+    let statuses = Statuses {
+        translation,
+        is_served: true,
+        ..Statuses::default()
+    };
 
     // This translation is older than the object.
     wanted.send_replace(statuses.clone());
     drive(&mut writer).await;
     assert!(attempts.lock().is_empty());
 
-    wanted.send_replace(Statuses { version: store.version, ..statuses });
+    wanted.send_replace(Statuses {
+        version: store.version,
+        ..statuses
+    });
     drive(&mut writer).await;
     let mut relabelled = attempts.lock()[1].clone();
     relabelled["metadata"]["resourceVersion"] = json!("3");

@@ -40,7 +40,12 @@ pub(super) struct WatchState {
 
 impl WatchState {
     pub(super) fn new(kind: ResourceKind, reporter: Reporter) -> Self {
-        Self { kind, keys: BTreeSet::new(), is_current: false, reporter }
+        Self {
+            kind,
+            keys: BTreeSet::new(),
+            is_current: false,
+            reporter,
+        }
     }
 
     /// Applies an event to the store, and shows the changed objects to the writer.
@@ -71,7 +76,9 @@ impl WatchState {
     }
 
     fn put(&mut self, object: &Value, store: &mut Store, writer: &mut Writer) {
-        let Some(key) = ObjectKey::new(self.kind, object) else { return };
+        let Some(key) = ObjectKey::new(self.kind, object) else {
+            return;
+        };
         let has_changed = store.objects.put(key.clone(), object);
         store.version += u64::from(has_changed);
         if resources::has_status(self.kind) {
@@ -96,14 +103,23 @@ pub(super) async fn run(
     store: watch::Sender<Store>,
     mut writer: Writer,
 ) {
-    let (mut watches, mut events) =
-        (Vec::<WatchState>::new(), SelectAll::<BoxStream<'static, (usize, Event)>>::new());
+    let (mut watches, mut events) = (
+        Vec::<WatchState>::new(),
+        SelectAll::<BoxStream<'static, (usize, Event)>>::new(),
+    );
     for (kind, collection) in resources::collections(registry) {
-        let scope = collection.namespace.as_ref().map(|namespace| format!(" in {namespace}"));
+        let scope = collection
+            .namespace
+            .as_ref()
+            .map(|namespace| format!(" in {namespace}"));
         let part = format!("{}{}", collection.plural, scope.unwrap_or_default());
         let index = watches.len();
         watches.push(WatchState::new(kind, failures.reporter(name, &part)));
-        events.push(api_server::watch(client.clone(), collection).map(move |event| (index, event)).boxed());
+        events.push(
+            api_server::watch(client.clone(), collection)
+                .map(move |event| (index, event))
+                .boxed(),
+        );
     }
     loop {
         let (index, event) = tokio::select! {

@@ -46,16 +46,28 @@ struct Port {
 
 impl Slice {
     fn endpoints(&self) -> &[Endpoint] {
-        self.endpoints.as_deref().filter(|_| self.address_type != "FQDN").unwrap_or_default()
+        self.endpoints
+            .as_deref()
+            .filter(|_| self.address_type != "FQDN")
+            .unwrap_or_default()
     }
 
     /// Returns the name and number of each TCP port. The only port of a Service may have an empty
     /// name.
     fn ports(&self) -> impl Iterator<Item = (&str, u16)> {
         let ports = self.ports.iter().flatten();
-        ports.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")).filter_map(
-            |port| Some((port.name.as_deref().unwrap_or_default(), NonZeroU16::new(port.port?)?.get())),
-        )
+        ports
+            .filter(|port| {
+                port.protocol
+                    .as_deref()
+                    .is_none_or(|protocol| protocol == "TCP")
+            })
+            .filter_map(|port| {
+                Some((
+                    port.name.as_deref().unwrap_or_default(),
+                    NonZeroU16::new(port.port?)?.get(),
+                ))
+            })
     }
 }
 
@@ -64,14 +76,26 @@ impl Endpoint {
         let ip: IpAddr = self.addresses.first()?.parse().ok()?;
         // A missing `ready` or `serving` means true.
         let readiness = match &self.conditions {
-            None | Some(Conditions { ready: None | Some(true), .. }) => Readiness::Ready,
-            Some(Conditions { terminating: Some(true), serving: None | Some(true), .. }) => {
-                Readiness::Terminating
-            }
+            None
+            | Some(Conditions {
+                ready: None | Some(true),
+                ..
+            }) => Readiness::Ready,
+            Some(Conditions {
+                terminating: Some(true),
+                serving: None | Some(true),
+                ..
+            }) => Readiness::Terminating,
             Some(_) => Readiness::NotReady,
         };
         let zone = self.zone.clone().filter(|zone| !zone.is_empty());
-        Some(Instance { address: SocketAddr::new(ip, port), readiness, zone, weight: 1, host: None })
+        Some(Instance {
+            address: SocketAddr::new(ip, port),
+            readiness,
+            zone,
+            weight: 1,
+            host: None,
+        })
     }
 }
 
@@ -85,7 +109,11 @@ pub(super) struct Table {
 }
 
 fn qualified_name(slice: &Value, name: &Value) -> Option<String> {
-    Some(format!("{}/{}", slice["metadata"]["namespace"].as_str()?, name.as_str()?))
+    Some(format!(
+        "{}/{}",
+        slice["metadata"]["namespace"].as_str()?,
+        name.as_str()?
+    ))
 }
 
 impl Table {
@@ -131,20 +159,39 @@ impl Table {
             let why = "no EndpointSlice belongs to this Service; check its namespace and name";
             return Err((NoInstance::Empty, why.to_owned()));
         };
-        let slices: Vec<&Slice> =
-            all.values().flatten().filter(|slice| !slice.endpoints().is_empty()).collect();
-        let names: BTreeSet<&str> =
-            slices.iter().flat_map(|slice| slice.ports()).map(|(name, _)| name).collect();
-        let wanted = query.port.as_deref().or(names.first().copied().filter(|_| names.len() == 1));
+        let slices: Vec<&Slice> = all
+            .values()
+            .flatten()
+            .filter(|slice| !slice.endpoints().is_empty())
+            .collect();
+        let names: BTreeSet<&str> = slices
+            .iter()
+            .flat_map(|slice| slice.ports())
+            .map(|(name, _)| name)
+            .collect();
+        let wanted = query
+            .port
+            .as_deref()
+            .or(names.first().copied().filter(|_| names.len() == 1));
 
         let mut found: Vec<Option<Instance>> = Vec::new();
         for slice in &slices {
             if let Some((_, port)) = slice.ports().find(|(name, _)| Some(*name) == wanted) {
-                found.extend(slice.endpoints().iter().map(|endpoint| endpoint.instance(port)));
+                found.extend(
+                    slice
+                        .endpoints()
+                        .iter()
+                        .map(|endpoint| endpoint.instance(port)),
+                );
             }
         }
-        if found.iter().all(Option::is_none) && (!found.is_empty() || all.values().any(Option::is_none)) {
-            return Err((NoInstance::Failure, "an EndpointSlice of this Service can't be read".to_owned()));
+        if found.iter().all(Option::is_none)
+            && (!found.is_empty() || all.values().any(Option::is_none))
+        {
+            return Err((
+                NoInstance::Failure,
+                "an EndpointSlice of this Service can't be read".to_owned(),
+            ));
         }
         if slices.is_empty() {
             return Err((NoInstance::Empty, "the Service has no endpoints".to_owned()));
@@ -153,7 +200,10 @@ impl Table {
             let why = match Vec::from_iter(names).as_slice() {
                 [] => "the Service's endpoints have no TCP port".to_owned(),
                 [""] => "the Service's only port has no name, so leave `port` out".to_owned(),
-                names => format!("`port` must name one of the Service's ports: {}", names.join(", ")),
+                names => format!(
+                    "`port` must name one of the Service's ports: {}",
+                    names.join(", ")
+                ),
             };
             return Err((NoInstance::WrongPort, why));
         }
@@ -183,17 +233,29 @@ mod tests {
     }
 
     fn http(name: &str, port: u16, address: &str) -> Value {
-        slice(name, json!([{"name": "http", "port": port}]), json!([{"addresses": [address]}]))
+        slice(
+            name,
+            json!([{"name": "http", "port": port}]),
+            json!([{"addresses": [address]}]),
+        )
     }
 
     fn answer(table: &Table, port: Option<&str>) -> ServiceAnswer {
         let (registry, service) = (Name::new("prod").unwrap(), "shop/orders".to_owned());
-        table.answer(&ServiceQuery { registry, service, port: port.map(str::to_owned), tags: Vec::new() })
+        table.answer(&ServiceQuery {
+            registry,
+            service,
+            port: port.map(str::to_owned),
+            tags: Vec::new(),
+        })
     }
 
     fn instances(table: &Table, port: Option<&str>) -> Vec<String> {
         let instances = answer(table, port).unwrap();
-        instances.iter().map(|one| format!("{} {:?}", one.address, one.readiness)).collect()
+        instances
+            .iter()
+            .map(|one| format!("{} {:?}", one.address, one.readiness))
+            .collect()
     }
 
     #[test]
@@ -201,8 +263,14 @@ mod tests {
         for (conditions, expected) in [
             (json!({}), "Ready"),
             (json!({"ready": true, "terminating": true}), "Ready"),
-            (json!({"ready": false, "serving": true, "terminating": true}), "Terminating"),
-            (json!({"ready": false, "serving": false, "terminating": true}), "NotReady"),
+            (
+                json!({"ready": false, "serving": true, "terminating": true}),
+                "Terminating",
+            ),
+            (
+                json!({"ready": false, "serving": false, "terminating": true}),
+                "NotReady",
+            ),
             (json!({"ready": false, "serving": true}), "NotReady"),
         ] {
             let endpoints = json!([{"addresses": ["10.0.0.1"], "conditions": conditions}]);
@@ -216,14 +284,20 @@ mod tests {
         let mut stale = http("a", 80, "10.0.0.1");
         stale["endpoints"][0]["conditions"] = json!({"ready": false});
         let table = Table::new(&[stale, http("b", 80, "10.0.0.1"), http("c", 81, "10.0.0.2")]);
-        assert_eq!(instances(&table, Some("http")), ["10.0.0.1:80 Ready", "10.0.0.2:81 Ready"]);
+        assert_eq!(
+            instances(&table, Some("http")),
+            ["10.0.0.1:80 Ready", "10.0.0.2:81 Ready"]
+        );
     }
 
     #[test]
     fn ipv6_is_used_only_without_ipv4() {
         let mut table = Table::new(&[http("a", 80, "10.0.0.1"), http("b", 80, "fd00::1")]);
         assert_eq!(instances(&table, None), ["10.0.0.1:80 Ready"]);
-        assert_eq!(table.remove(&http("a", 80, "10.0.0.1")).unwrap(), "shop/orders");
+        assert_eq!(
+            table.remove(&http("a", 80, "10.0.0.1")).unwrap(),
+            "shop/orders"
+        );
         assert_eq!(instances(&table, None), ["[fd00::1]:80 Ready"]);
     }
 
@@ -234,10 +308,16 @@ mod tests {
         assert_eq!(instances(&table, Some("admin")), ["10.0.0.1:81 Ready"]);
         for port in [None, Some("grpc")] {
             let (cause, why) = answer(&table, port).unwrap_err();
-            assert!(cause == NoInstance::WrongPort && why.ends_with(": admin, http"), "{why}");
+            assert!(
+                cause == NoInstance::WrongPort && why.ends_with(": admin, http"),
+                "{why}"
+            );
         }
         let scaled_to_zero = Table::new(&[slice("a", json!([]), json!([]))]);
-        assert_eq!(answer(&scaled_to_zero, Some("grpc")).unwrap_err().0, NoInstance::Empty);
+        assert_eq!(
+            answer(&scaled_to_zero, Some("grpc")).unwrap_err().0,
+            NoInstance::Empty
+        );
     }
 
     #[test]

@@ -82,8 +82,13 @@ impl Hold {
 
     /// Calls `send` for each packet that is due.
     pub(super) fn send_due(&mut self, has_conflict: bool, now: u64, mut send: impl FnMut(Packet)) {
-        let is_urgent = self.must_defend || has_conflict || now < self.since + FAST_MS + FAST_INTERVAL_MS;
-        let interval = if is_urgent { FAST_INTERVAL_MS } else { SLOW_INTERVAL_MS };
+        let is_urgent =
+            self.must_defend || has_conflict || now < self.since + FAST_MS + FAST_INTERVAL_MS;
+        let interval = if is_urgent {
+            FAST_INTERVAL_MS
+        } else {
+            SLOW_INTERVAL_MS
+        };
         if self.announced_at.is_some_and(|at| now < at + interval) {
             return;
         }
@@ -104,7 +109,12 @@ impl Hold {
         let old = self.handover.take();
         self.handover = successor.map(|successor| match old {
             Some(old) => Handover { successor, ..old },
-            None => Handover { successor, since: now, postponed_ms: 0, is_drained: false },
+            None => Handover {
+                successor,
+                since: now,
+                postponed_ms: 0,
+                is_drained: false,
+            },
         });
     }
 
@@ -132,10 +142,12 @@ impl Hold {
     }
 
     pub(super) fn step(&self, now: u64) -> Option<HandoverStep> {
-        self.handover.as_ref().map(|handover| match now.saturating_sub(handover.since) {
-            ..DRAIN_AT_MS => HandoverStep::Notify,
-            DRAIN_AT_MS..CLOSE_AT_MS => HandoverStep::Drain,
-            _ => HandoverStep::Close,
-        })
+        self.handover
+            .as_ref()
+            .map(|handover| match now.saturating_sub(handover.since) {
+                ..DRAIN_AT_MS => HandoverStep::Notify,
+                DRAIN_AT_MS..CLOSE_AT_MS => HandoverStep::Drain,
+                _ => HandoverStep::Close,
+            })
     }
 }

@@ -17,7 +17,8 @@ fn inject_fault(world: &mut World) {
         4 => world.cuts.push((id, other)),
         5 => world.cuts.extend((1..=count).map(|from| (from, id))),
         6 => world.cuts.extend(
-            (1..=id).flat_map(|low| (id + 1..=count).flat_map(move |high| [(low, high), (high, low)])),
+            (1..=id)
+                .flat_map(|low| (id + 1..=count).flat_map(move |high| [(low, high), (high, low)])),
         ),
         7 => world.loss_percent = world.below(80),
         8 => world.node(id).obstacle = Some(Obstacle::Stopping),
@@ -44,7 +45,12 @@ fn simulate(seed: u64) {
     let mut world = World::new(seed, 1, 1, 1);
     let (nodes, ips) = (1 + world.below(7), 1 + world.below(6));
     let voters = nodes.min(3 + 2 * world.below(2));
-    let mut world = World::new(world.below(u32::MAX.into()), nodes, voters, u8::try_from(ips).unwrap());
+    let mut world = World::new(
+        world.below(u32::MAX.into()),
+        nodes,
+        voters,
+        u8::try_from(ips).unwrap(),
+    );
     for id in 1..=nodes {
         world.node(id).is_busy = world.below(3) == 0;
     }
@@ -62,7 +68,11 @@ fn simulate(seed: u64) {
         for ip in world.ips.iter().copied() {
             let (holders, now) = (world.holders(ip), world.now);
             if !(holders.is_empty() && world.is_being_passed(ip)) {
-                assert_eq!(holders.len(), 1, "seed {seed}, at {now} ms: {ip} is on {holders:?}");
+                assert_eq!(
+                    holders.len(),
+                    1,
+                    "seed {seed}, at {now} ms: {ip} is on {holders:?}"
+                );
                 assert_eq!(
                     world.server(ip),
                     Some(holders[0]),
@@ -73,12 +83,19 @@ fn simulate(seed: u64) {
         world.step();
     }
     let loads = world.loads();
-    assert!(loads[loads.len() - 1] - loads[0] <= 1, "seed {seed}: the nodes hold {loads:?}");
+    assert!(
+        loads[loads.len() - 1] - loads[0] <= 1,
+        "seed {seed}: the nodes hold {loads:?}"
+    );
 }
 
 #[test]
 fn after_any_faults_each_address_has_one_holder_and_the_nodes_are_even() {
-    let variable = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let variable = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|value| value.parse::<u64>().unwrap())
+    };
     match variable("FLOATING_SEED") {
         Some(seed) => simulate(seed),
         None => (0..variable("FLOATING_RUNS").unwrap_or(500)).for_each(simulate),

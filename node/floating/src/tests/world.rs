@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use crate::{HandoverStep, Inputs, Machine, NodeId, Obstacle, PAUSE_MS, Packet, Report, Role, TICK_MS};
+use crate::{
+    HandoverStep, Inputs, Machine, NodeId, Obstacle, PAUSE_MS, Packet, Report, Role, TICK_MS,
+};
 
 pub(super) const STEP_MS: u64 = 10;
 const HEARTBEAT_MS: u64 = 250;
@@ -61,7 +63,9 @@ impl World {
         let mut world = Self {
             now: 0,
             nodes: (1..=nodes).map(|id| (id, Node::default())).collect(),
-            ips: (0..ips).map(|at| IpAddr::from([192, 0, 2, 100 + at])).collect(),
+            ips: (0..ips)
+                .map(|at| IpAddr::from([192, 0, 2, 100 + at]))
+                .collect(),
             voters: (1..=voters).collect(),
             timeout_ms: PAUSE_MS,
             cuts: Vec::new(),
@@ -78,8 +82,10 @@ impl World {
 
     /// Returns a random number below `end`, by the generator of Knuth's MMIX.
     pub(super) fn below(&mut self, end: u64) -> u64 {
-        self.random =
-            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         ((self.random >> 32) * end) >> 32
     }
 
@@ -105,13 +111,19 @@ impl World {
         let until = self.now + LIFETIME_MS;
         let node = self.node(id);
         node.obstacle = Some(Obstacle::AnnouncerSilent);
-        node.kernel.values_mut().for_each(|expires_at| *expires_at = until);
+        node.kernel
+            .values_mut()
+            .for_each(|expires_at| *expires_at = until);
     }
 
     /// Returns the machines that answer for the address.
     pub(super) fn holders(&self, ip: IpAddr) -> Vec<NodeId> {
         let has = |node: &Node| !node.is_unplugged && node.kernel.contains_key(&ip);
-        self.nodes.iter().filter(|(_, node)| has(node)).map(|(id, _)| *id).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, node)| has(node))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns the node that serves the client's requests to the address.
@@ -154,7 +166,8 @@ impl World {
         let (now, nodes) = (self.now, &self.nodes);
         // The messages for a paused process wait in its sockets.
         let is_due = |(at, _, to, message): &mut (u64, NodeId, NodeId, Message)| {
-            *at <= now && (!nodes[to].is_paused || matches!(message, Message::Arp(_, Packet::Probe)))
+            *at <= now
+                && (!nodes[to].is_paused || matches!(message, Message::Arp(_, Packet::Probe)))
         };
         for (_, from, to, message) in self.in_flight.extract_if(.., is_due).collect::<Vec<_>>() {
             self.deliver(from, to, message);
@@ -200,13 +213,22 @@ impl World {
     fn run_node(&mut self, id: NodeId) {
         let (now, timeout_ms, node) = (self.now, self.timeout_ms, self.nodes.get_mut(&id).unwrap());
         node.kernel.retain(|_, expires_at| now < *expires_at);
-        let Some(machine) = node.machine.as_mut().filter(|_| !node.is_paused) else { return };
+        let Some(machine) = node.machine.as_mut().filter(|_| !node.is_paused) else {
+            return;
+        };
         let mut packets = Vec::new();
         if now >= node.tick_at {
             node.tick_at = now + TICK_MS;
             // A new announcer leaves the addresses of the killed one alone.
-            let is_stale = |ip: &IpAddr| node.kernel.get(ip).is_some_and(|until| *until > now + timeout_ms);
-            let obstacle = |ip: &IpAddr| node.obstacle.or(is_stale(ip).then_some(Obstacle::Configured));
+            let is_stale = |ip: &IpAddr| {
+                node.kernel
+                    .get(ip)
+                    .is_some_and(|until| *until > now + timeout_ms)
+            };
+            let obstacle = |ip: &IpAddr| {
+                node.obstacle
+                    .or(is_stale(ip).then_some(Obstacle::Configured))
+            };
             let addresses = self.ips.iter().map(|ip| (*ip, obstacle(ip))).collect();
             for (ip, step) in machine.steps() {
                 if node.has_long_request {
@@ -218,29 +240,52 @@ impl World {
             }
             machine.set_better_nodes(node.better.clone());
             let before = machine.report().clone();
-            packets = machine.tick(&Inputs { voters: self.voters.clone(), addresses }, now);
+            packets = machine.tick(
+                &Inputs {
+                    voters: self.voters.clone(),
+                    addresses,
+                },
+                now,
+            );
             if before != *machine.report() {
                 node.heartbeat_at = now;
             }
-            let held_before = |ip: &IpAddr| before.entries.get(ip).is_some_and(|entry| entry.role.holds());
-            self.takes.extend(machine.held_by(id).filter(|ip| !held_before(ip)).map(|ip| (ip, id)));
+            let held_before = |ip: &IpAddr| {
+                before
+                    .entries
+                    .get(ip)
+                    .is_some_and(|entry| entry.role.holds())
+            };
+            self.takes.extend(
+                machine
+                    .held_by(id)
+                    .filter(|ip| !held_before(ip))
+                    .map(|ip| (ip, id)),
+            );
             node.kernel.retain(|_, until| *until > now + timeout_ms);
-            node.kernel.extend(machine.held_by(id).map(|ip| (ip, now + timeout_ms)));
+            node.kernel
+                .extend(machine.held_by(id).map(|ip| (ip, now + timeout_ms)));
         }
         let report = (now >= node.heartbeat_at).then(|| machine.report().clone());
         if report.is_some() {
             node.heartbeat_at = now + HEARTBEAT_MS;
         }
         for to in 1..=self.nodes.len() as u64 {
-            report.iter().for_each(|report| self.send(id, to, Message::Report(report.clone())));
-            packets.iter().for_each(|(ip, packet)| self.send(id, to, Message::Arp(*ip, *packet)));
+            report
+                .iter()
+                .for_each(|report| self.send(id, to, Message::Report(report.clone())));
+            packets
+                .iter()
+                .for_each(|(ip, packet)| self.send(id, to, Message::Arp(*ip, *packet)));
         }
         for (ip, packet) in packets {
             match packet {
                 Packet::Probe if self.foreign.contains(&ip) => {
                     self.send(FOREIGN, id, Message::Arp(ip, Packet::Announcement))
                 }
-                Packet::Announcement if !self.nodes[&id].is_unplugged => drop(self.cache.insert(ip, id)),
+                Packet::Announcement if !self.nodes[&id].is_unplugged => {
+                    drop(self.cache.insert(ip, id))
+                }
                 _ => {}
             }
         }

@@ -26,8 +26,14 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
     let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
     let past = history::past(&node, &call).await?;
-    let events = past.history.events().filter(|event| filter.has(event.at_ms, &event.author));
-    let items = events.take(filter.limit).map(|event| Event::clone(event)).collect();
+    let events = past
+        .history
+        .events()
+        .filter(|event| filter.has(event.at_ms, &event.author));
+    let items = events
+        .take(filter.limit)
+        .map(|event| Event::clone(event))
+        .collect();
     reply::json(&AuditReport { items })
 }
 
@@ -37,10 +43,14 @@ async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalRep
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;
     let attempts = answers.into_iter().flat_map(|(id, attempts)| {
-        attempts.into_iter().map(move |attempt| RefusedAttempt { node_id: Some(id), ..attempt })
+        attempts.into_iter().map(move |attempt| RefusedAttempt {
+            node_id: Some(id),
+            ..attempt
+        })
     });
-    let mut items: Vec<RefusedAttempt> =
-        attempts.filter(|attempt| filter.has(attempt.at_ms, &attempt.author)).collect();
+    let mut items: Vec<RefusedAttempt> = attempts
+        .filter(|attempt| filter.has(attempt.at_ms, &attempt.author))
+        .collect();
     items.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
     items.truncate(filter.limit);
     reply::json(&RefusalReport { items, silent })
@@ -48,10 +58,28 @@ async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalRep
 
 /// Records a read-only action, such as a backup, in the audit log. Returns `false` if the action
 /// was only logged locally, for example without a quorum. Fails if the leader rejects the token.
-pub(super) async fn record(member: &Member, call: &Context, message: String) -> Result<bool, Refusal> {
-    let (author, action) = (&call.caller.label, Action { message: message.clone(), ..call.action.clone() });
-    let recorded =
-        member.consensus.act(ClusterChange::Record, author, Some(action), None, RECORD_TIMEOUT).await;
+pub(super) async fn record(
+    member: &Member,
+    call: &Context,
+    message: String,
+) -> Result<bool, Refusal> {
+    let (author, action) = (
+        &call.caller.label,
+        Action {
+            message: message.clone(),
+            ..call.action.clone()
+        },
+    );
+    let recorded = member
+        .consensus
+        .act(
+            ClusterChange::Record,
+            author,
+            Some(action),
+            None,
+            RECORD_TIMEOUT,
+        )
+        .await;
     match recorded {
         Ok(_) => Ok(true),
         Err(error) if error.code() == Code::Unauthenticated => Err(error.into()),

@@ -32,7 +32,8 @@ static CONCURRENT_BACKUPS: Semaphore = Semaphore::const_new(2);
 /// With `stale=true`, it contains the state of this node, which also works without a quorum.
 async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let Ok(slot) = CONCURRENT_BACKUPS.try_acquire() else {
-        let reason = "this node is already sending two backups. Try again later, or at another node";
+        let reason =
+            "this node is already sending two backups. Try again later, or at another node";
         return Err(Refusal::from_code(model::Code::Exhausted, reason));
     };
     let member = &*node.member()?;
@@ -44,15 +45,23 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     audit::record(member, &call, String::new()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, revision = %backup.revision, "backup");
     // Boxed, because the future is large.
-    let exported =
-        Box::pin(traffic::backup::export(&node.traffic, member, &node.settings.data, Duration::MAX)).await;
+    let exported = Box::pin(traffic::backup::export(
+        &node.traffic,
+        member,
+        &node.settings.data,
+        Duration::MAX,
+    ))
+    .await;
     let export = exported.map_err(|error| {
         let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
         Refusal::from_code(model::Code::Unavailable, reason)
     })?;
     let (days, silent) = (export.days.len(), export.silent.len());
     let secrets = serde_json::to_string(&backup.secrets(&node.catalog)).unwrap_or_default();
-    let content = Content { traffic: export, state: backup };
+    let content = Content {
+        traffic: export,
+        state: backup,
+    };
     let (length, revision) = (content.bytes(), content.state.revision);
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, async move {
@@ -68,7 +77,9 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
             let failed = read.is_err();
             // Close the connection if the client stalls. The client can detect the truncation from
             // the content length.
-            let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else { return };
+            let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else {
+                return;
+            };
             permit.send(read);
             if failed {
                 return;
@@ -76,9 +87,12 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         }
     }));
     let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
-    let reply =
-        reply.with_header(header::CONTENT_LENGTH, length).with_header("x-phalanx-revision", revision.0);
-    let reply = reply.with_header("x-phalanx-traffic-days", days).with_header("x-phalanx-silent", silent);
+    let reply = reply
+        .with_header(header::CONTENT_LENGTH, length)
+        .with_header("x-phalanx-revision", revision.0);
+    let reply = reply
+        .with_header("x-phalanx-traffic-days", days)
+        .with_header("x-phalanx-silent", silent);
     Ok(match HeaderValue::try_from(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
         Err(_) => reply,

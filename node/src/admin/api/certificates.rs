@@ -26,17 +26,31 @@ use crate::{
 endpoints!(renew, renewal);
 
 async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalStatus> {
-    let Call { context: call, parameters: RenewCertificate { name }, .. } = call;
+    let Call {
+        context: call,
+        parameters: RenewCertificate { name },
+        ..
+    } = call;
     let config = objects::newest(&node, &call).await?;
     let target = find_target(&config, &name)?;
     let member = &*node.member()?;
-    let change = OrderChange::Request { name, leaf: target.leaf.clone() };
+    let change = OrderChange::Request {
+        name,
+        leaf: target.leaf.clone(),
+    };
     cluster::propose(member, &call, ClusterChange::Order { change }).await?;
-    reply::json(&RenewalStatus { pending: true, ..describe(member, &target) })
+    reply::json(&RenewalStatus {
+        pending: true,
+        ..describe(member, &target)
+    })
 }
 
 async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatus> {
-    let Call { context: call, parameters: GetRenewal { name }, .. } = call;
+    let Call {
+        context: call,
+        parameters: GetRenewal { name },
+        ..
+    } = call;
     let config = objects::config(&node, &call).await?;
     let target = find_target(&config, &name)?;
     let member = &*node.member()?;
@@ -67,24 +81,38 @@ fn describe(member: &Member, target: &Target) -> RenewalStatus {
 /// Adds fields parsed from the certificate, such as its host names and validity period. Replaces
 /// the revocation lists, which are large, with a summary.
 pub(super) fn add_facts(spec: &mut Value) {
-    let Some(fields) = spec.as_object_mut() else { return };
-    let chain = fields.get("chain").and_then(Value::as_str).unwrap_or_default();
+    let Some(fields) = spec.as_object_mut() else {
+        return;
+    };
+    let chain = fields
+        .get("chain")
+        .and_then(Value::as_str)
+        .unwrap_or_default();
     if let Ok(facts) = CertificateInfo::from_chain(chain)
         && let Ok(facts) = serde_json::to_value(facts)
     {
         fields.insert("leaf".to_owned(), facts);
     }
-    let Some(client) = fields.get_mut("client").and_then(Value::as_object_mut) else { return };
-    let Some(Value::String(crl)) = client.remove("crl") else { return };
+    let Some(client) = fields.get_mut("client").and_then(Value::as_object_mut) else {
+        return;
+    };
+    let Some(Value::String(crl)) = client.remove("crl") else {
+        return;
+    };
     if let Ok(client) = serde_json::from_value::<ClientAuth>(Value::Object(client.clone())) {
-        fields.insert("crls".to_owned(), json!(gateway_proxy::describe_crls(&ClientAuth { crl, ..client })));
+        fields.insert(
+            "crls".to_owned(),
+            json!(gateway_proxy::describe_crls(&ClientAuth { crl, ..client })),
+        );
     }
 }
 
 /// Removes the fields that [`add_facts`] adds. Returns `true` if the private key is missing, as it
 /// is in admin API responses.
 pub(super) fn lacks_key(spec: &mut Value) -> bool {
-    let Some(fields) = spec.as_object_mut() else { return false };
+    let Some(fields) = spec.as_object_mut() else {
+        return false;
+    };
     fields.remove("leaf");
     fields.remove("crls");
     !fields.contains_key("key")
@@ -93,7 +121,9 @@ pub(super) fn lacks_key(spec: &mut Value) -> bool {
 /// Returns `true` if the stored revocation lists must be kept, because `client` does not mention them.
 /// Removes an empty `client.crl`, which asks for their removal.
 pub(super) fn lacks_crl(spec: &mut Value) -> bool {
-    let Some(client) = spec.get_mut("client").and_then(Value::as_object_mut) else { return false };
+    let Some(client) = spec.get_mut("client").and_then(Value::as_object_mut) else {
+        return false;
+    };
     let is_missing = !client.contains_key("crl");
     client.retain(|field, value| field != "crl" || value.as_str() != Some(""));
     is_missing
@@ -101,7 +131,11 @@ pub(super) fn lacks_crl(spec: &mut Value) -> bool {
 
 /// Adds the revocation lists of the stored certificate. [`lacks_crl`] must be true for `spec`.
 pub(super) fn keep_crl(spec: &mut Value, stored: &Certificate) {
-    if let Some(client) = stored.client.as_ref().filter(|client| !client.crl.is_empty()) {
+    if let Some(client) = stored
+        .client
+        .as_ref()
+        .filter(|client| !client.crl.is_empty())
+    {
         spec["client"]["crl"] = client.crl.as_str().into();
     }
 }
@@ -141,14 +175,27 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
         let mut spec = json!({"chain": made.cert.pem(), "default": true});
         add_facts(&mut spec);
-        assert_eq!((&spec["leaf"]["hosts"], &spec["default"]), (&json!(["a.example"]), &json!(true)));
+        assert_eq!(
+            (&spec["leaf"]["hosts"], &spec["default"]),
+            (&json!(["a.example"]), &json!(true))
+        );
 
         // The shown form can be sent back.
         let doc = json!({"chain": made.cert.pem(), "key": "hush"}).to_string();
         let (created, changed) = (model::Revision(1), model::Revision(2));
         assert!(lacks_key(&mut spec));
-        keep_key(&mut spec, &StoredObject { created, changed, doc: doc.as_bytes().into() });
-        assert_eq!(spec, json!({"chain": made.cert.pem(), "key": "hush", "default": true}));
+        keep_key(
+            &mut spec,
+            &StoredObject {
+                created,
+                changed,
+                doc: doc.as_bytes().into(),
+            },
+        );
+        assert_eq!(
+            spec,
+            json!({"chain": made.cert.pem(), "key": "hush", "default": true})
+        );
         assert!(!lacks_key(&mut spec));
         let mut unreadable = json!({"chain": 7});
         add_facts(&mut unreadable);

@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use model::{
     NodeId,
     api::{
-        FreezeConfig, InitCluster, JoinCluster, JoinRequest, JoinResult, LeaveCluster, NewCluster, Reconnect,
-        ReconnectResult, RemoveMember, TransferLeadership, TransferResult, UnfreezeConfig,
+        FreezeConfig, InitCluster, JoinCluster, JoinRequest, JoinResult, LeaveCluster, NewCluster,
+        Reconnect, ReconnectResult, RemoveMember, TransferLeadership, TransferResult,
+        UnfreezeConfig,
     },
     cluster::{ClusterChange, ClusterOutcome},
 };
@@ -21,7 +22,9 @@ use crate::{
     node::Node,
 };
 
-endpoints!(init, join, leave, remove, freeze, unfreeze, reconnect, transfer);
+endpoints!(
+    init, join, leave, remove, freeze, unfreeze, reconnect, transfer
+);
 
 /// How long to wait until this node has applied a change that the leader has committed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,13 +32,24 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const REASON_BYTES_MAX: usize = 300;
 
 /// Proposes a cluster change, and waits until this node has applied it.
-pub(super) async fn propose(member: &Member, call: &Context, change: ClusterChange) -> Result<(), Refusal> {
+pub(super) async fn propose(
+    member: &Member,
+    call: &Context,
+    change: ClusterChange,
+) -> Result<(), Refusal> {
     let options = WriteOptions::read(call)?;
     check_still_allowed(member, call)?;
     let author = &call.caller.label;
-    let what = format!("{change:?}").split(' ').next().unwrap_or_default().to_owned();
+    let what = format!("{change:?}")
+        .split(' ')
+        .next()
+        .unwrap_or_default()
+        .to_owned();
     let (action, key) = (options.action(), options.idempotency_key());
-    let outcome = member.consensus.act(change, author, action, key, options.timeout()).await;
+    let outcome = member
+        .consensus
+        .act(change, author, action, key, options.timeout())
+        .await;
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, outcome = ?outcome, "cluster");
     outcome_to_result(outcome?)?;
     // The change is committed, so it's done even if this node takes longer to apply it.
@@ -57,7 +71,11 @@ async fn init(node: Arc<Node>, call: Call<InitCluster>) -> Answer<NewCluster> {
 }
 
 async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
-    let JoinRequest { address, token, advertise } = &call.body;
+    let JoinRequest {
+        address,
+        token,
+        advertise,
+    } = &call.body;
     let joined = node.join(address, token, advertise.clone()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, id = %joined.node_id, "joined");
     reply::json(&joined)
@@ -69,15 +87,27 @@ async fn leave(node: Arc<Node>, call: Call<LeaveCluster>) -> Answer<()> {
 }
 
 /// Removes a member. Repeating this has no effect.
-async fn remove_member(node: &Node, member: &Member, call: &Context, node_id: NodeId) -> Answer<()> {
+async fn remove_member(
+    node: &Node,
+    member: &Member,
+    call: &Context,
+    node_id: NodeId,
+) -> Answer<()> {
     let options = WriteOptions::read(call)?;
     crate::traffic::hand_over_before_removal(&node.traffic, member, node_id).await;
     // A removed node may repeat `leave`, so skip the check that would refuse it.
     if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
         check_still_allowed(member, call)?;
     }
-    let (author, action, key) = (&call.caller.label, options.action(), options.idempotency_key());
-    let outcome = member.consensus.remove(node_id, author, action, key, options.timeout()).await;
+    let (author, action, key) = (
+        &call.caller.label,
+        options.action(),
+        options.idempotency_key(),
+    );
+    let outcome = member
+        .consensus
+        .remove(node_id, author, action, key, options.timeout())
+        .await;
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, what = "Remove", outcome = ?outcome, "cluster");
     outcome_to_result(outcome?)?;
     Ok(reply::empty())
@@ -90,7 +120,10 @@ async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {
 
 async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
     let reason = call.body.reason.clone();
-    if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
+    if reason.trim().is_empty()
+        || reason.len() > REASON_BYTES_MAX
+        || reason.chars().any(char::is_control)
+    {
         return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
     }
     let member = &*node.member()?;
@@ -107,7 +140,10 @@ async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
 
 async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectResult> {
     let member = &*node.member()?;
-    let reached = member.consensus.reconnect(call.body.addresses.clone()).await?;
+    let reached = member
+        .consensus
+        .reconnect(call.body.addresses.clone())
+        .await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, ?reached, "reconnected");
     reply::json(&ReconnectResult { reached })
 }
@@ -117,7 +153,10 @@ async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<Tra
     let member = &*node.member()?;
     // A transfer is not a log entry, so the leader does not check the token.
     catch_up(member, &call, options.timeout()).await?;
-    let leader = member.consensus.transfer(call.body.to, options.timeout()).await?;
+    let leader = member
+        .consensus
+        .transfer(call.body.to, options.timeout())
+        .await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, %leader, "the leadership was transferred");
     audit::record(member, &call, String::new()).await?;
     reply::json(&TransferResult { leader })

@@ -54,7 +54,10 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 
 /// The path prefix of all assets. It changes with their content, so browsers can cache them.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let all: Vec<u8> = FILES.iter().flat_map(|(_, content)| content.iter().copied()).collect();
+    let all: Vec<u8> = FILES
+        .iter()
+        .flat_map(|(_, content)| content.iter().copied())
+        .collect();
     hex::encode(&digest(&SHA256, &all).as_ref()[..8])
 });
 
@@ -72,7 +75,11 @@ static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
             _ => Bytes::from_static(content),
         };
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-        let gzip = encoder.write_all(&plain).and_then(|()| encoder.finish()).ok().map(Bytes::from);
+        let gzip = encoder
+            .write_all(&plain)
+            .and_then(|()| encoder.finish())
+            .ok()
+            .map(Bytes::from);
         File { name, plain, gzip }
     };
     FILES.iter().map(prepare).collect()
@@ -82,7 +89,9 @@ static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
 pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
     match node.settings.console {
         true => Ok(()),
-        false => Err(Refusal::not_found("this node has no web console: its setting `console` is off")),
+        false => Err(Refusal::not_found(
+            "this node has no web console: its setting `console` is off",
+        )),
     }
 }
 
@@ -103,7 +112,11 @@ async fn asset(node: Arc<Node>, call: Call<GetConsoleFile>) -> Answer<String> {
 }
 
 async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String> {
-    let GetConsoleModule { version, folder, file } = &call.parameters;
+    let GetConsoleModule {
+        version,
+        folder,
+        file,
+    } = &call.parameters;
     send_versioned(&node, &call, version, &format!("{folder}/{file}"))
 }
 
@@ -111,21 +124,30 @@ fn send_versioned(node: &Node, call: &Context, version: &str, name: &str) -> Ans
     check_enabled(node)?;
     match version == *VERSION {
         true => send(name, call, "max-age=31536000, immutable"),
-        false => Err(Refusal::not_found("this node has another version of the console: load the page again")),
+        false => Err(Refusal::not_found(
+            "this node has another version of the console: load the page again",
+        )),
     }
 }
 
 fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<String> {
     let file = PREPARED.iter().find(|file| file.name == name);
-    let file = file.ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
+    let file =
+        file.ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
     let kind = match name.rsplit_once('.') {
         Some((_, "css")) => "text/css; charset=utf-8",
         Some((_, "js")) => "text/javascript; charset=utf-8",
         Some((_, "svg")) => "image/svg+xml",
         _ => "text/html; charset=utf-8",
     };
-    let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
-    let gzip = file.gzip.as_ref().filter(|_| accepted.is_some_and(accepts_gzip));
+    let accepted = call
+        .headers
+        .get(header::ACCEPT_ENCODING)
+        .and_then(|value| value.to_str().ok());
+    let gzip = file
+        .gzip
+        .as_ref()
+        .filter(|_| accepted.is_some_and(accepts_gzip));
     let mut reply = Reply::raw(reply::full_body(gzip.unwrap_or(&file.plain).clone()));
     let headers = [
         (header::CONTENT_TYPE, kind),
@@ -135,7 +157,10 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    for (name, value) in headers.into_iter().chain(gzip.map(|_| (header::CONTENT_ENCODING, "gzip"))) {
+    for (name, value) in headers
+        .into_iter()
+        .chain(gzip.map(|_| (header::CONTENT_ENCODING, "gzip")))
+    {
         reply = reply.with_header(name, HeaderValue::from_static(value));
     }
     Ok(reply)
@@ -154,10 +179,16 @@ mod tests {
             let entries = fs::read_dir(root.join(folder)).unwrap();
             entries.map(move |entry| format!("{folder}{}", entry.unwrap().file_name().display()))
         };
-        let is_needed =
-            |name: &String| [".html", ".css", ".js", ".svg"].iter().any(|end| name.ends_with(end));
-        let there: BTreeSet<String> =
-            ["", "parts/", "pages/"].into_iter().flat_map(names).filter(is_needed).collect();
+        let is_needed = |name: &String| {
+            [".html", ".css", ".js", ".svg"]
+                .iter()
+                .any(|end| name.ends_with(end))
+        };
+        let there: BTreeSet<String> = ["", "parts/", "pages/"]
+            .into_iter()
+            .flat_map(names)
+            .filter(is_needed)
+            .collect();
         let served: BTreeSet<String> = FILES.iter().map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(there, served);
     }
@@ -165,7 +196,9 @@ mod tests {
     #[test]
     fn the_docs_that_the_console_names_exist() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let texts = FILES.iter().map(|(_, content)| std::str::from_utf8(content).unwrap());
+        let texts = FILES
+            .iter()
+            .map(|(_, content)| std::str::from_utf8(content).unwrap());
         let words = texts.flat_map(|text| text.split(['"', '(', ')']));
         let paths: Vec<&str> = words.filter(|word| word.starts_with("docs/")).collect();
         assert!(!paths.is_empty());
@@ -176,7 +209,10 @@ mod tests {
 
     #[test]
     fn all_files_together_are_small() {
-        let bytes: usize = PREPARED.iter().map(|file| file.gzip.as_ref().unwrap().len()).sum();
+        let bytes: usize = PREPARED
+            .iter()
+            .map(|file| file.gzip.as_ref().unwrap().len())
+            .sum();
         assert!(bytes < 99_000, "{bytes} bytes");
     }
 

@@ -16,8 +16,14 @@ pub(super) fn hide_in_counter(by: &mut String) {
             shown.push(part.to_owned());
             continue;
         }
-        let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
-        shown.push(if is_name && !name.is_empty() { format!("{name} {HIDDEN}") } else { HIDDEN.to_owned() });
+        let is_name = name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
+        shown.push(if is_name && !name.is_empty() {
+            format!("{name} {HIDDEN}")
+        } else {
+            HIDDEN.to_owned()
+        });
         break;
     }
     *by = shown.join(", ");
@@ -42,8 +48,14 @@ mod tests {
             hide_in_counter,
             &[
                 ("", ""),
-                ("consumer acme, network ::/64", "consumer acme, network ::/64"),
-                ("route a, x-tenant \"hush, route hush\"", "route a, x-tenant #"),
+                (
+                    "consumer acme, network ::/64",
+                    "consumer acme, network ::/64",
+                ),
+                (
+                    "route a, x-tenant \"hush, route hush\"",
+                    "route a, x-tenant #",
+                ),
                 ("request.query.a hush", "request.query.a #"),
                 ("'hush'+request.query.a hush", "#"),
             ],

@@ -20,12 +20,29 @@ use crate::{
 endpoints!(put_schema, put_rule_set);
 
 async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResult> {
-    let PutSchema { name, skip_unsupported } = call.parameters;
-    put(&node, &call.context, (Kind::Schema, name), call.body, skip_unsupported.unwrap_or_default()).await
+    let PutSchema {
+        name,
+        skip_unsupported,
+    } = call.parameters;
+    put(
+        &node,
+        &call.context,
+        (Kind::Schema, name),
+        call.body,
+        skip_unsupported.unwrap_or_default(),
+    )
+    .await
 }
 
 async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
-    put(&node, &call.context, (Kind::RuleSet, call.parameters.name), call.body, false).await
+    put(
+        &node,
+        &call.context,
+        (Kind::RuleSet, call.parameters.name),
+        call.body,
+        false,
+    )
+    .await
 }
 
 async fn put(
@@ -36,10 +53,15 @@ async fn put(
     skip_unsupported: bool,
 ) -> Answer<WriteResult> {
     if files.is_empty() {
-        return Err(Refusal::invalid("files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}"));
+        return Err(Refusal::invalid(
+            "files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}",
+        ));
     }
     let set = gateway_proxy::pack(&files).map_err(Refusal::invalid)?;
-    let doc = document::canonical(&json!(FileSet { skip_unsupported, ..set.clone() }));
+    let doc = document::canonical(&json!(FileSet {
+        skip_unsupported,
+        ..set.clone()
+    }));
     if doc.len() > kind.bytes_max() {
         let (mebibytes, most) = (doc.len() >> 20, kind.bytes_max() >> 20);
         return Err(Refusal::invalid(format!(
@@ -47,11 +69,16 @@ async fn put(
         )));
     }
     let expect = write::expect(&call.headers, kind, &name)?;
-    let ops = vec![Op::Put { kind, name: name.clone(), doc }];
+    let ops = vec![Op::Put {
+        kind,
+        name: name.clone(),
+        doc,
+    }];
     let mut applied = write::change(node, call, ops, expect, None).await?;
     if skip_unsupported {
         let node = node.clone();
-        let listing = tokio::task::spawn_blocking(move || list_left_out(&node.catalog, kind, name, &set));
+        let listing =
+            tokio::task::spawn_blocking(move || list_left_out(&node.catalog, kind, name, &set));
         applied.warnings.extend(listing.await.unwrap_or_default());
     }
     reply::tagged(&applied, applied.revision, applied.revision)
@@ -61,17 +88,27 @@ async fn put(
 fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Vec<String> {
     let parts = format!("{}.{name}.", kind.plural());
     let (config, doc) = (Config::default(), document::canonical(&json!(set)));
-    let change = Change { base: config.revision, ops: vec![Op::Put { kind, name, doc }] };
+    let change = Change {
+        base: config.revision,
+        ops: vec![Op::Put { kind, name, doc }],
+    };
     let found = admission::violations(catalog, &config, &change).into_iter();
     let found = found.filter(|violation| violation.path.starts_with(&parts));
-    found.map(|violation| format!("left out: {}", violation.message)).collect()
+    found
+        .map(|violation| format!("left out: {}", violation.message))
+        .collect()
 }
 
 /// Replaces the packed content of a file set with the file sizes.
 pub(super) fn add_facts(spec: &mut Value) {
     let set = serde_json::from_value(spec.clone()).map_err(|error| error.to_string());
-    let files = set.and_then(|set| gateway_proxy::unpack(&set)).unwrap_or_default();
-    let sizes: BTreeMap<&String, usize> = files.iter().map(|(name, text)| (name, text.len())).collect();
+    let files = set
+        .and_then(|set| gateway_proxy::unpack(&set))
+        .unwrap_or_default();
+    let sizes: BTreeMap<&String, usize> = files
+        .iter()
+        .map(|(name, text)| (name, text.len()))
+        .collect();
     *spec = json!({"files": sizes});
 }
 
@@ -84,16 +121,31 @@ mod tests {
         let document = "openapi: 3.1.0\npaths: {/a: {get: {}, put: {parameters: [{in: body}]}}}";
         let service = "import 'google/api/annotations.proto'; message M {}
             service S { rpc Get(M) returns (M) { option (google.api.http).get = '/{id}'; } }";
-        for (file, text, expected) in
-            [("a.yaml", document, "left out: PUT /a: "), ("a.proto", service, "left out: S.Get: ")]
-        {
+        for (file, text, expected) in [
+            ("a.yaml", document, "left out: PUT /a: "),
+            ("a.proto", service, "left out: S.Get: "),
+        ] {
             let set = gateway_proxy::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
             let list = |set: &FileSet| {
-                list_left_out(&policies_standard::standard(), Kind::Schema, Name::new("a").unwrap(), set)
+                list_left_out(
+                    &policies_standard::standard(),
+                    Kind::Schema,
+                    Name::new("a").unwrap(),
+                    set,
+                )
             };
             let found = list(&set);
-            assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
-            assert_eq!(list(&FileSet { skip_unsupported: true, ..set }), [""; 0]);
+            assert!(
+                found.len() == 1 && found[0].starts_with(expected),
+                "{found:?}"
+            );
+            assert_eq!(
+                list(&FileSet {
+                    skip_unsupported: true,
+                    ..set
+                }),
+                [""; 0]
+            );
         }
     }
 

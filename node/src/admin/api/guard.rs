@@ -64,7 +64,10 @@ pub(super) async fn prepare(
     ops: &[Op],
     timeout: Duration,
 ) -> Result<Prepared, Refusal> {
-    let (cluster, config) = (member.consensus.cluster().borrow().clone(), node.config.borrow().clone());
+    let (cluster, config) = (
+        member.consensus.cluster().borrow().clone(),
+        node.config.borrow().clone(),
+    );
     let has_history = ops.iter().any(|op| op.target().0.is_in_documents());
     let Some((duration, first)) =
         choose(&node.catalog, call, &cluster, &config, ops)?.filter(|_| has_history)
@@ -76,7 +79,11 @@ pub(super) async fn prepare(
         // The leader reports violations, because its config is the newest.
         let Preview { moves, unprotected } = preview(node, ops.to_vec()).await.unwrap_or_default();
         return Ok(Prepared {
-            guard: Some(Guard { duration_ms, first_node: None, moves }),
+            guard: Some(Guard {
+                duration_ms,
+                first_node: None,
+                moves,
+            }),
             checked_warnings: None,
             unprotected,
         });
@@ -85,7 +92,10 @@ pub(super) async fn prepare(
     let status = member.consensus.status();
     // A write that will be refused must not disturb an open change or the steps of canaries.
     let can_succeed = || {
-        let change = Change { base: config.revision, ops: ops.to_vec() };
+        let change = Change {
+            base: config.revision,
+            ops: ops.to_vec(),
+        };
         member.consensus.unconfirmed().is_none()
             && cluster.freeze.is_none()
             && admission::check_model(&node.catalog, &config, &change).is_ok()
@@ -93,10 +103,18 @@ pub(super) async fn prepare(
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
         member.consensus.transfer(None, timeout).await?;
     }
-    let Checked { process, preview, warnings } = ask_to_check(member, first, ops, timeout).await?;
+    let Checked {
+        process,
+        preview,
+        warnings,
+    } = ask_to_check(member, first, ops, timeout).await?;
     let Preview { moves, unprotected } = preview.map_err(Refusal::violations)?;
     Ok(Prepared {
-        guard: Some(Guard { duration_ms, first_node: Some(process), moves }),
+        guard: Some(Guard {
+            duration_ms,
+            first_node: Some(process),
+            moves,
+        }),
         checked_warnings: Some(warnings),
         unprotected,
     })
@@ -115,26 +133,41 @@ fn choose(
         Some(GuardChoice::For(duration)) => {
             check_guard_duration(duration).map_err(Refusal::invalid)?;
             history::check_reversible("a guard", ops)?;
-            Some(DefaultGuard { duration, one_node_first: false })
+            Some(DefaultGuard {
+                duration,
+                one_node_first: false,
+            })
         }
         // A frozen config only takes changes that revoke access.
-        None => {
-            cluster.default_guard.filter(|_| cluster.freeze.is_none() && takes_default(catalog, config, ops))
-        }
+        None => cluster
+            .default_guard
+            .filter(|_| cluster.freeze.is_none() && takes_default(catalog, config, ops)),
     };
     let is_alone = cluster.serving().count() < 2;
     let first = match (call.common.one_node_first.as_deref(), guard) {
         (None, Some(guard)) if guard.one_node_first && !is_alone => Some(FirstNode::Busiest),
         (None | Some("false"), _) => None,
-        (Some(_), None) => return Err(Refusal::invalid("one node first needs a guard, such as --guard 5m")),
+        (Some(_), None) => {
+            return Err(Refusal::invalid(
+                "one node first needs a guard, such as --guard 5m",
+            ));
+        }
         (Some(_), _) if is_alone => {
-            return Err(Refusal::invalid("one node first needs a cluster with more than one node"));
+            return Err(Refusal::invalid(
+                "one node first needs a cluster with more than one node",
+            ));
         }
         (Some("" | "true"), _) => Some(FirstNode::Busiest),
         (Some(name), _) => Some(FirstNode::Named(find_member(cluster, name)?)),
     };
-    let Some(DefaultGuard { duration, .. }) = guard else { return Ok(None) };
-    if call.common.confirm_within.is_some_and(|within| within <= duration) {
+    let Some(DefaultGuard { duration, .. }) = guard else {
+        return Ok(None);
+    };
+    if call
+        .common
+        .confirm_within
+        .is_some_and(|within| within <= duration)
+    {
         return Err(Refusal::invalid(format!(
             "confirm_within must be longer than the guard, which lasts {}. For no guard: --guard off",
             duration::format(duration)
@@ -152,11 +185,15 @@ fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bo
 /// Finds a member by its name as `gwctl` prints it, or by its id.
 fn find_member(cluster: &Cluster, name: &str) -> Result<NodeId, Refusal> {
     let ids = || cluster.nodes.keys().copied();
-    let found =
-        ids().find(|id| cluster.name_of(*id) == name).or_else(|| ids().find(|id| id.to_string() == name));
+    let found = ids()
+        .find(|id| cluster.name_of(*id) == name)
+        .or_else(|| ids().find(|id| id.to_string() == name));
     found.ok_or_else(|| {
         let names: Vec<String> = ids().map(|id| cluster.name_of(id)).collect();
-        Refusal::invalid(format!("there is no node {name}: the members are {}", names.join(", ")))
+        Refusal::invalid(format!(
+            "there is no node {name}: the members are {}",
+            names.join(", ")
+        ))
     })
 }
 
@@ -187,9 +224,12 @@ async fn find_healthy(member: &Member, first: FirstNode) -> Result<NodeId, Refus
             member.name_of(id)
         ))),
         FirstNode::Busiest => {
-            let busiest =
-                loads.into_iter().max_by_key(|(id, requests)| (*requests, Some(*id) != leader, *id != me));
-            busiest.map(|(id, _)| id).ok_or_else(|| raft::Error::NoQuorum.into())
+            let busiest = loads
+                .into_iter()
+                .max_by_key(|(id, requests)| (*requests, Some(*id) != leader, *id != me));
+            busiest
+                .map(|(id, _)| id)
+                .ok_or_else(|| raft::Error::NoQuorum.into())
         }
     }
 }
@@ -200,7 +240,10 @@ struct CheckChange(String);
 
 impl CheckChange {
     fn new(ops: &[Op]) -> Self {
-        let change = command::Change { base: 0, ops: ops.iter().map(Into::into).collect() };
+        let change = command::Change {
+            base: 0,
+            ops: ops.iter().map(Into::into).collect(),
+        };
         Self(STANDARD.encode(codec::encode(&change)))
     }
 
@@ -248,10 +291,21 @@ async fn ask_to_check(
 
 async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked, String> {
     let member = node.member.require()?;
-    member.consensus.read_barrier(FETCH_TIMEOUT).await.map_err(|error| error.to_string())?;
-    let (process, ops) = (member.process(), question.into_ops().map_err(|error| error.to_string())?);
+    member
+        .consensus
+        .read_barrier(FETCH_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    let (process, ops) = (
+        member.process(),
+        question.into_ops().map_err(|error| error.to_string())?,
+    );
     let routing_ops = warnings::routing_ops(&ops);
-    let mut checked = Checked { process, preview: preview(&node, ops).await, warnings: Vec::new() };
+    let mut checked = Checked {
+        process,
+        preview: preview(&node, ops).await,
+        warnings: Vec::new(),
+    };
     if checked.preview.is_ok() {
         let config = node.config.borrow().clone();
         checked.warnings = warnings::bypasses(&node, &config, routing_ops).await;
@@ -262,8 +316,14 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
 /// Checks operations on this node. Returns what they do to requests.
 async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     let config = node.config.borrow().clone();
-    let (catalog, base, change) =
-        (node.catalog.clone(), config.clone(), Change { base: config.revision, ops: ops.clone() });
+    let (catalog, base, change) = (
+        node.catalog.clone(),
+        config.clone(),
+        Change {
+            base: config.revision,
+            ops: ops.clone(),
+        },
+    );
     let checking = panics::spawn_blocking(move || admission::violations(&catalog, &base, &change));
     let violations = checking.await.unwrap_or_else(|_| {
         vec![Violation {
@@ -275,16 +335,22 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
         return Err(violations);
     }
     let effects = reroutes::find(node, &config, ops).await.unwrap_or_default();
-    Ok(Preview { moves: group_moves(&effects.reroutes), unprotected: effects.unprotected })
+    Ok(Preview {
+        moves: group_moves(&effects.reroutes),
+        unprotected: effects.unprotected,
+    })
 }
 
 /// Returns the sets of routes that these moves connect.
 fn group_moves(reroutes: &[Reroute]) -> Vec<Vec<String>> {
     let mut sets: Vec<BTreeSet<String>> = Vec::new();
     for Reroute { from, to, .. } in reroutes.iter().take(MOVES_MAX) {
-        let mut joined =
-            BTreeSet::from([from, to].map(|route| route.as_ref().map_or(NO_ROUTE, Name::as_str).to_owned()));
-        let connected: Vec<_> = sets.extract_if(.., |set| !set.is_disjoint(&joined)).collect();
+        let mut joined = BTreeSet::from(
+            [from, to].map(|route| route.as_ref().map_or(NO_ROUTE, Name::as_str).to_owned()),
+        );
+        let connected: Vec<_> = sets
+            .extract_if(.., |set| !set.is_disjoint(&joined))
+            .collect();
         joined.extend(connected.into_iter().flatten());
         sets.push(joined);
     }
@@ -316,30 +382,53 @@ mod tests {
             )
             .unwrap()
         });
-        assert_eq!(group_moves(&reroutes), [vec!["x", "y"], vec!["a", "b", "c", NO_ROUTE]]);
+        assert_eq!(
+            group_moves(&reroutes),
+            [vec!["x", "y"], vec!["a", "b", "c", NO_ROUTE]]
+        );
     }
 
     #[test]
     fn the_default_guards_no_change_that_only_takes_access_away_or_has_no_history() {
-        let put = |kind, doc: &str| Op::Put { kind, name: Name::min(), doc: doc.as_bytes().into() };
-        let delete = |kind| Op::Delete { kind, name: Name::min() };
+        let put = |kind, doc: &str| Op::Put {
+            kind,
+            name: Name::min(),
+            doc: doc.as_bytes().into(),
+        };
+        let delete = |kind| Op::Delete {
+            kind,
+            name: Name::min(),
+        };
         let mut config = Config::default();
         let ops = vec![
             put(Kind::Consumer, r#"{"groups":["ops"]}"#),
             put(Kind::Policy, r#"{"type":"ip","deny":["::1"]}"#),
         ];
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         let disable = || put(Kind::Consumer, r#"{"disabled":true}"#);
         for (ops, is_guarded) in [
             (vec![disable(), delete(Kind::Key)], false),
             (vec![delete(Kind::Consumer)], false),
             (vec![put(Kind::Consumer, "{}")], true),
-            (vec![put(Kind::Policy, r#"{"type":"ip","deny":["::1","::2"]}"#)], false),
+            (
+                vec![put(Kind::Policy, r#"{"type":"ip","deny":["::1","::2"]}"#)],
+                false,
+            ),
             (vec![put(Kind::Secret, "{}")], false),
-            (vec![put(Kind::Consumer, r#"{"disabled":true,"groups":["a"]}"#)], true),
+            (
+                vec![put(Kind::Consumer, r#"{"disabled":true,"groups":["a"]}"#)],
+                true,
+            ),
             (vec![disable(), delete(Kind::Route)], true),
         ] {
-            assert_eq!(takes_default(&policies_standard::standard(), &config, &ops), is_guarded, "{ops:?}");
+            assert_eq!(
+                takes_default(&policies_standard::standard(), &config, &ops),
+                is_guarded,
+                "{ops:?}"
+            );
         }
     }
 }

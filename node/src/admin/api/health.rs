@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use model::{
     Name, Upstream,
-    api::{DrainTarget, GetTargetHealth, TargetHealth, TargetHealthReport, UndrainResult, UndrainTarget},
+    api::{
+        DrainTarget, GetTargetHealth, TargetHealth, TargetHealthReport, UndrainResult,
+        UndrainTarget,
+    },
     cluster::ClusterChange,
     drain::canonical_address,
     suggest::unknown_name,
@@ -33,7 +36,10 @@ async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetH
 }
 
 async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
-    let (upstream, address) = (call.parameters.name.clone(), canonical_address(&call.body.target));
+    let (upstream, address) = (
+        call.parameters.name.clone(),
+        canonical_address(&call.body.target),
+    );
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     if !has_drain(member, &upstream, &address) {
@@ -44,14 +50,20 @@ async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
 }
 
 async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainResult> {
-    let (upstream, address) = (call.parameters.name.clone(), canonical_address(&call.body.target));
+    let (upstream, address) = (
+        call.parameters.name.clone(),
+        canonical_address(&call.body.target),
+    );
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     if has_drain(member, &upstream, &address) {
         propose(member, &call, ClusterChange::Undrain { upstream, address }).await?;
         return reply::json(&UndrainResult { was_drained: true });
     }
-    let mut drains = find_target(member, &upstream, &address).await?.into_iter().filter_map(|row| row.drain);
+    let mut drains = find_target(member, &upstream, &address)
+        .await?
+        .into_iter()
+        .filter_map(|row| row.drain);
     match drains.find(|other| has_drain(member, &upstream, other)) {
         Some(other) => Err(Refusal::invalid(format!(
             "{address} was drained as {other}: gwctl upstream undrain {upstream} {other}"
@@ -61,23 +73,41 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
 }
 
 fn has_drain(member: &Member, upstream: &Name, address: &str) -> bool {
-    member.consensus.cluster().borrow().drains.contains(upstream, address)
+    member
+        .consensus
+        .cluster()
+        .borrow()
+        .drains
+        .contains(upstream, address)
 }
 
 pub(super) fn find_upstream(member: &Member, name: &Name) -> Result<Arc<Upstream>, Refusal> {
     let config = member.consensus.config().borrow().clone();
-    config.upstreams.get(name).map(|entry| entry.spec.clone()).ok_or_else(|| {
-        let known = config.upstreams.iter().map(|(known, _)| known.as_str());
-        Refusal::not_found(unknown_name("upstream", name.as_str(), known))
-    })
+    config
+        .upstreams
+        .get(name)
+        .map(|entry| entry.spec.clone())
+        .ok_or_else(|| {
+            let known = config.upstreams.iter().map(|(known, _)| known.as_str());
+            Refusal::not_found(unknown_name("upstream", name.as_str(), known))
+        })
 }
 
 /// Returns the rows of a target. Fails unless the config or a node has the target.
-async fn find_target(member: &Member, upstream: &Name, address: &str) -> Result<Vec<TargetHealth>, Refusal> {
+async fn find_target(
+    member: &Member,
+    upstream: &Name,
+    address: &str,
+) -> Result<Vec<TargetHealth>, Refusal> {
     let spec = find_upstream(member, upstream)?;
     let question = FindTargets::one(upstream, address);
     let rows = question.ask_all(member).await.items;
-    if rows.is_empty() && spec.targets.iter().all(|target| canonical_address(&target.label()) != address) {
+    if rows.is_empty()
+        && spec
+            .targets
+            .iter()
+            .all(|target| canonical_address(&target.label()) != address)
+    {
         return Err(Refusal::not_found(format!(
             "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` lists them"
         )));

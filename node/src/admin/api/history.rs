@@ -6,8 +6,9 @@ use base::clock;
 use model::{
     Code, Config, Dependencies, Kind, Name, Op, Revision,
     api::{
-        ChangeReport, ConfirmChange, Confirmed, DiffReport, EventFilter, GetChange, GetDiff, GuardChoice,
-        HistoryReport, ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest, WaitFor, WriteResult,
+        ChangeReport, ConfirmChange, Confirmed, DiffReport, EventFilter, GetChange, GetDiff,
+        GuardChoice, HistoryReport, ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest,
+        WaitFor, WriteResult,
     },
     cluster::ClusterChange,
     event::Event,
@@ -53,13 +54,20 @@ pub(super) struct Filter<'a> {
 impl<'a> Filter<'a> {
     /// Fails if the parameters ask for more than `limit_max` events.
     pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
-        let since_ms =
-            parameters.since.map_or(0, |since| clock::unix_ms().saturating_sub(clock::millis(since)));
+        let since_ms = parameters.since.map_or(0, |since| {
+            clock::unix_ms().saturating_sub(clock::millis(since))
+        });
         let limit = parameters.limit.unwrap_or(DEFAULT_PAGE_SIZE);
         if limit > limit_max {
-            return Err(Refusal::invalid(format!("limit must be an integer from 1 to {limit_max}")));
+            return Err(Refusal::invalid(format!(
+                "limit must be an integer from 1 to {limit_max}"
+            )));
         }
-        Ok(Self { since_ms, by: parameters.by.as_deref(), limit })
+        Ok(Self {
+            since_ms,
+            by: parameters.by.as_deref(),
+            limit,
+        })
     }
 
     /// True if an event with this time and author matches the filter.
@@ -95,14 +103,23 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
         (Kind::FloatingIp, floating_ip),
         (Kind::Registry, registry),
     ];
-    names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
+    names
+        .into_iter()
+        .find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }
 
 /// Returns the objects whose changes concern an object: the object itself, the objects that a route
 /// uses, and the groups of a consumer.
-pub(super) fn find_related(node: &Node, config: &Config, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
+pub(super) fn find_related(
+    node: &Node,
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+) -> Vec<(Kind, Name)> {
     match kind {
-        Kind::Route | Kind::Consumer => Dependencies::new(config, &node.catalog).used_by(kind, name),
+        Kind::Route | Kind::Consumer => {
+            Dependencies::new(config, &node.catalog).used_by(kind, name)
+        }
         _ => vec![(kind, name.clone())],
     }
 }
@@ -115,23 +132,37 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
 }
 
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
-    let (filter, object) = (Filter::new(&call.parameters.filter, CHANGES_MAX)?, object(&call.parameters));
+    let (filter, object) = (
+        Filter::new(&call.parameters.filter, CHANGES_MAX)?,
+        object(&call.parameters),
+    );
     let past = past(&node, &call).await?;
-    let open = node.member.get().and_then(|member| member.consensus.unconfirmed());
+    let open = node
+        .member
+        .get()
+        .and_then(|member| member.consensus.unconfirmed());
     let unconfirmed = open.filter(|(change, _)| change.guard.is_none());
     let history = &past.history;
     if let Some((kind, name)) = object
         && past.config.get(kind, name).is_none()
-        && !history.events().filter_map(|event| event.revision).any(|at| history.has_changed(at, kind, name))
+        && !history
+            .events()
+            .filter_map(|event| event.revision)
+            .any(|at| history.has_changed(at, kind, name))
     {
         return Err(Refusal::unknown_object(&past.config, kind, name));
     }
     let objects = object.map(|(kind, name)| find_related(&node, &past.config, kind, name));
     let is_wanted = |event: &Event| {
-        event.revision.is_some_and(|revision| is_listed(&past, revision, objects.as_deref()))
+        event
+            .revision
+            .is_some_and(|revision| is_listed(&past, revision, objects.as_deref()))
             && filter.has(event.at_ms, &event.author)
     };
-    let items = history.events().filter(|event| is_wanted(event)).take(filter.limit);
+    let items = history
+        .events()
+        .filter(|event| is_wanted(event))
+        .take(filter.limit);
     let report = HistoryReport {
         revision: past.config.revision,
         since: history.since(),
@@ -151,22 +182,38 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let past = past(&node, &call).await?;
     let changes = past.changes_of(revision)?;
     let event = past.history.event_of(revision);
-    let event = event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
+    let event =
+        event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
         wait::until_served(&*node.member()?).await;
     }
-    reply::json(&ChangeReport { event: Event::clone(event), guard, counts, steps })
+    reply::json(&ChangeReport {
+        event: Event::clone(event),
+        guard,
+        counts,
+        steps,
+    })
 }
 
 async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
-    let (from, to) = (call.parameters.from, call.parameters.to.unwrap_or(past.config.revision));
-    let (counts, steps) =
-        steps::compare(View::new(&node, &call.caller, &past.config), &past.between(from, to)?);
-    reply::json(&DiffReport { from, to, counts, steps })
+    let (from, to) = (
+        call.parameters.from,
+        call.parameters.to.unwrap_or(past.config.revision),
+    );
+    let (counts, steps) = steps::compare(
+        View::new(&node, &call.caller, &past.config),
+        &past.between(from, to)?,
+    );
+    reply::json(&DiffReport {
+        from,
+        to,
+        counts,
+        steps,
+    })
 }
 
 /// How to undo changes.
@@ -180,18 +227,30 @@ enum Undo {
 
 impl Undo {
     /// Returns the undo operations and the differences that they cause.
-    fn plan(self, past: &Past, revision: Revision) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
+    fn plan(
+        self,
+        past: &Past,
+        revision: Revision,
+    ) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
         if self == Self::Rollback {
-            return Ok((past.rollback(revision)?, past.between(past.config.revision, revision)?));
+            return Ok((
+                past.rollback(revision)?,
+                past.between(past.config.revision, revision)?,
+            ));
         }
         let ops = past.revert(revision)?;
         // A later change may already have undone part of this one.
         let is_open = |change: &Difference| {
             let now = past.config.get(change.kind, &change.name);
-            now.as_ref().map(|stored| &stored.doc) != change.before.as_ref().map(|stored| &stored.doc)
+            now.as_ref().map(|stored| &stored.doc)
+                != change.before.as_ref().map(|stored| &stored.doc)
         };
         let open = past.changes_of(revision)?.into_iter().filter(is_open);
-        let turned = open.map(|change| Difference { before: change.after, after: change.before, ..change });
+        let turned = open.map(|change| Difference {
+            before: change.after,
+            after: change.before,
+            ..change
+        });
         Ok((ops, turned.collect()))
     }
 
@@ -206,16 +265,27 @@ impl Undo {
     /// Refuses to delete consumers that have keys.
     fn check_keys(self, config: &Config, ops: &[Op], revision: Revision) -> Result<(), Refusal> {
         let deleted = ops.iter().filter_map(|op| match op {
-            Op::Delete { kind: Kind::Consumer, name } => Some(name),
+            Op::Delete {
+                kind: Kind::Consumer,
+                name,
+            } => Some(name),
             _ => None,
         });
-        let is_revoked =
-            |id: &Name| ops.iter().any(|op| matches!(op, Op::Delete { kind: Kind::Key, name } if name == id));
+        let is_revoked = |id: &Name| {
+            ops.iter()
+                .any(|op| matches!(op, Op::Delete { kind: Kind::Key, name } if name == id))
+        };
         for consumer in deleted {
             let keys = config.keys.iter();
-            let keys = keys.filter(|key| key.consumer == *consumer && !is_revoked(&key.name())).count();
+            let keys = keys
+                .filter(|key| key.consumer == *consumer && !is_revoked(&key.name()))
+                .count();
             if keys > 0 {
-                let keys = if keys == 1 { "a key".to_owned() } else { format!("{keys} keys") };
+                let keys = if keys == 1 {
+                    "a key".to_owned()
+                } else {
+                    format!("{keys} keys")
+                };
                 let detail = match self {
                     Self::Revert => format!(
                         "revision {revision} has added consumer {consumer}, which has {keys} now. Nothing was changed. \
@@ -241,7 +311,12 @@ async fn rollback(node: Arc<Node>, call: Call<Rollback>) -> Answer<WriteResult> 
     undo(&node, call.context, call.body, Undo::Rollback).await
 }
 
-async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: Undo) -> Answer<WriteResult> {
+async fn undo(
+    node: &Arc<Node>,
+    mut call: Context,
+    request: UndoRequest,
+    undo: Undo,
+) -> Answer<WriteResult> {
     let UndoRequest { revision, dry_run } = request;
     call.action.message = undo.message(revision);
     call.common.guard.get_or_insert(GuardChoice::Off);
@@ -255,12 +330,17 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
         let (mut ops, differences) = undo.plan(&past, revision)?;
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
-        let (counts, steps) = steps::compare(View::new(node, &call.caller, &past.config), &differences);
+        let (counts, steps) =
+            steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
             let warnings = warnings::deleted_routes(&past.config, &ops);
             // Each node must be able to revert a change that is on one node first.
-            let super::reroutes::Effects { reroutes, unprotected } =
-                super::reroutes::find(node, &past.config, ops).await.unwrap_or_default();
+            let super::reroutes::Effects {
+                reroutes,
+                unprotected,
+            } = super::reroutes::find(node, &past.config, ops)
+                .await
+                .unwrap_or_default();
             let planned = WriteResult {
                 revision: current,
                 counts,
@@ -312,14 +392,22 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
 pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
     let mut config = member.consensus.config();
     // Another node may be ahead of this one.
-    let _ =
-        tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, config.wait_for(|config| config.revision >= current))
-            .await;
-    let changes = member.consensus.past().events_after(base, LISTED_REVISIONS_MAX);
+    let _ = tokio::time::timeout(
+        CONFLICT_CATCH_UP_TIMEOUT,
+        config.wait_for(|config| config.revision >= current),
+    )
+    .await;
+    let changes = member
+        .consensus
+        .past()
+        .events_after(base, LISTED_REVISIONS_MAX);
     let named: Vec<String> = changes.iter().map(|event| describe(event)).collect();
     match named.is_empty() {
         true => String::new(),
-        false => format!(". Changed since then: {}. See `gwctl diff {base}`", named.join("; ")),
+        false => format!(
+            ". Changed since then: {}. See `gwctl diff {base}`",
+            named.join("; ")
+        ),
     }
 }
 
@@ -329,7 +417,11 @@ fn describe(event: &Event) -> String {
         [one] if event.objects_total == 1 => format!("{} {}", one.kind.replace('_', "-"), one.name),
         _ => format!("{} objects", event.objects_total),
     };
-    format!("revision {} by {} ({objects})", event.revision.unwrap_or_default(), event.author)
+    format!(
+        "revision {} by {} ({objects})",
+        event.revision.unwrap_or_default(),
+        event.author
+    )
 }
 
 /// Returns the config of a revision, or the current one.
@@ -338,7 +430,9 @@ pub(super) async fn config_at(
     call: &Context,
     revision: Option<Revision>,
 ) -> Result<Arc<Config>, Refusal> {
-    let Some(revision) = revision else { return objects::config(node, call).await };
+    let Some(revision) = revision else {
+        return objects::config(node, call).await;
+    };
     let past = past(node, call).await?;
     Ok(Arc::new(past.at(revision)?))
 }
@@ -350,11 +444,23 @@ pub(super) async fn config_at(
 pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> {
     let is_lost = |op: &&Op| {
         let kind = op.target().0;
-        !kind.is_in_documents() && !matches!(op, Op::Delete { kind: Kind::Key, .. })
+        !kind.is_in_documents()
+            && !matches!(
+                op,
+                Op::Delete {
+                    kind: Kind::Key,
+                    ..
+                }
+            )
     };
-    let Some(op) = ops.iter().find(is_lost) else { return Ok(()) };
-    let kinds: Vec<&str> =
-        Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()).map(Kind::plural).collect();
+    let Some(op) = ops.iter().find(is_lost) else {
+        return Ok(());
+    };
+    let kinds: Vec<&str> = Kind::ALL
+        .into_iter()
+        .filter(|kind| kind.is_in_documents())
+        .map(Kind::plural)
+        .collect();
     let (kinds, kind) = (kinds.join(", "), op.target().0);
     Err(Refusal::invalid(format!(
         "{option} works only for {kinds}: the cluster keeps no old versions of a {kind}"
@@ -369,7 +475,11 @@ mod tests {
 
     #[test]
     fn a_conflict_names_the_author_and_the_object() {
-        let object = |name: &str| Subject { kind: "tcp_route".into(), name: name.into(), verb: None };
+        let object = |name: &str| Subject {
+            kind: "tcp_route".into(),
+            name: name.into(),
+            verb: None,
+        };
         let mut event = Event {
             number: 1,
             at_ms: 0,
@@ -386,9 +496,16 @@ mod tests {
 
     #[test]
     fn only_changes_with_old_versions_can_wait_for_a_confirmation() {
-        let delete = |kind| Op::Delete { kind, name: Name::new("a").unwrap() };
+        let delete = |kind| Op::Delete {
+            kind,
+            name: Name::new("a").unwrap(),
+        };
         assert!(check_reversible("a guard", &[delete(Kind::Route), delete(Kind::Key)]).is_ok());
-        let refused = check_reversible("a guard", &[delete(Kind::Route), delete(Kind::Secret)]).unwrap_err();
-        assert!(format!("{refused:?}").contains("old versions of a secret"), "{refused:?}");
+        let refused =
+            check_reversible("a guard", &[delete(Kind::Route), delete(Kind::Secret)]).unwrap_err();
+        assert!(
+            format!("{refused:?}").contains("old versions of a secret"),
+            "{refused:?}"
+        );
     }
 }

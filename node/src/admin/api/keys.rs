@@ -32,24 +32,40 @@ const HINTED_BYTES_MIN: usize = 16;
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
 async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
-    let Call { context: call, body: request, .. } = call;
+    let Call {
+        context: call,
+        body: request,
+        ..
+    } = call;
     // Another node may have just imported the same key.
     let config = match request.import {
         Some(_) => objects::newest(&node, &call).await?,
         None => objects::config(&node, &call).await?,
     };
-    let secrets = config.cluster_secrets.clone().ok_or_else(Refusal::not_in_cluster)?;
+    let secrets = config
+        .cluster_secrets
+        .clone()
+        .ok_or_else(Refusal::not_in_cluster)?;
     // This node may not have received the consumer yet.
     if config.get(Kind::Consumer, &request.consumer).is_none() {
         let newest = objects::newest(&node, &call).await?;
         if newest.get(Kind::Consumer, &request.consumer).is_none() {
-            return Err(Refusal::unknown_object(&newest, Kind::Consumer, &request.consumer));
+            return Err(Refusal::unknown_object(
+                &newest,
+                Kind::Consumer,
+                &request.consumer,
+            ));
         }
     }
     if request.label.len() > 256 {
         return Err(Refusal::invalid("label may have at most 256 bytes"));
     }
-    let ttl = request.ttl.as_deref().map(model::duration::parse).transpose().map_err(Refusal::invalid)?;
+    let ttl = request
+        .ttl
+        .as_deref()
+        .map(model::duration::parse)
+        .transpose()
+        .map_err(Refusal::invalid)?;
     if ttl.is_some_and(|ttl| ttl.is_zero() || ttl.as_secs() > TTL_S_MAX) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
@@ -58,47 +74,110 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         Some(credential) => {
             if let Some(id) = imported(&config, &secrets, &credential, &request.consumer)? {
                 // Importing is idempotent, so an interrupted import can be repeated.
-                let (key, warnings, revision) =
-                    (String::new(), warnings(&node.catalog, &config), config.revision);
-                let issued = NewKey { id, key, warnings, revision, lagging: Vec::new() };
+                let (key, warnings, revision) = (
+                    String::new(),
+                    warnings(&node.catalog, &config),
+                    config.revision,
+                );
+                let issued = NewKey {
+                    id,
+                    key,
+                    warnings,
+                    revision,
+                    lagging: Vec::new(),
+                };
                 return Ok(reply::json(&issued)?.with_status(StatusCode::OK));
             }
             credential
         }
         None => tokens::issue_key(),
     };
-    let key = new_key(&secrets, &credential, (request.consumer, request.label), ttl.map(|ttl| ttl.as_secs()));
+    let key = new_key(
+        &secrets,
+        &credential,
+        (request.consumer, request.label),
+        ttl.map(|ttl| ttl.as_secs()),
+    );
     let id = tokens::object_id('k');
     let ops = vec![put(&id, &key)];
-    let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, Vec::new(), None).await?;
-    let key = if is_imported { String::new() } else { credential };
-    respond(&NewKey { id, key, warnings: warnings(&node.catalog, &config), revision, lagging })
+    let WriteResult {
+        revision, lagging, ..
+    } = write::change(&node, &call, ops, Vec::new(), None).await?;
+    let key = if is_imported {
+        String::new()
+    } else {
+        credential
+    };
+    respond(&NewKey {
+        id,
+        key,
+        warnings: warnings(&node.catalog, &config),
+        revision,
+        lagging,
+    })
 }
 
 async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
-    let Call { context: call, parameters: RotateKey { id: old_id }, body: request } = call;
-    let overlap = request.overlap.as_deref().map(model::duration::parse).transpose();
-    let overlap_s = overlap.map_err(Refusal::invalid)?.unwrap_or(OVERLAP_DEFAULT).as_secs();
+    let Call {
+        context: call,
+        parameters: RotateKey { id: old_id },
+        body: request,
+    } = call;
+    let overlap = request
+        .overlap
+        .as_deref()
+        .map(model::duration::parse)
+        .transpose();
+    let overlap_s = overlap
+        .map_err(Refusal::invalid)?
+        .unwrap_or(OVERLAP_DEFAULT)
+        .as_secs();
     if overlap_s > TTL_S_MAX {
         return Err(Refusal::invalid("overlap must be at most 3650d"));
     }
     let config = objects::newest(&node, &call).await?;
-    let secrets = config.cluster_secrets.clone().ok_or_else(Refusal::not_in_cluster)?;
+    let secrets = config
+        .cluster_secrets
+        .clone()
+        .ok_or_else(Refusal::not_in_cluster)?;
     let entry = config.get(Kind::Key, &old_id);
     let entry = entry.ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
-    let mut old: model::Key = serde_json::from_slice(&entry.doc)
-        .map_err(|error| Refusal::invalid(format!("this version can't read the key {old_id}: {error}")))?;
+    let mut old: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
+        Refusal::invalid(format!("this version can't read the key {old_id}: {error}"))
+    })?;
     let credential = tokens::issue_key();
     // The new key is valid for as long as the old one was.
-    let ttl_s = old.expires_at_s.map(|expires_s| expires_s.saturating_sub(old.issued_at_s));
-    let key = new_key(&secrets, &credential, (old.consumer.clone(), old.label.to_string()), ttl_s);
+    let ttl_s = old
+        .expires_at_s
+        .map(|expires_s| expires_s.saturating_sub(old.issued_at_s));
+    let key = new_key(
+        &secrets,
+        &credential,
+        (old.consumer.clone(), old.label.to_string()),
+        ttl_s,
+    );
     let overlap_end_s = key.issued_at_s + overlap_s;
-    old.expires_at_s = Some(old.expires_at_s.map_or(overlap_end_s, |expires_s| expires_s.min(overlap_end_s)));
+    old.expires_at_s = Some(
+        old.expires_at_s
+            .map_or(overlap_end_s, |expires_s| expires_s.min(overlap_end_s)),
+    );
     let id = tokens::object_id('k');
     let ops = vec![put(&id, &key), put(&old_id, &old)];
-    let expect = vec![Expect { kind: Kind::Key, name: old_id, changed: Some(entry.changed) }];
-    let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, expect, None).await?;
-    respond(&NewKey { id, key: credential, warnings: warnings(&node.catalog, &config), revision, lagging })
+    let expect = vec![Expect {
+        kind: Kind::Key,
+        name: old_id,
+        changed: Some(entry.changed),
+    }];
+    let WriteResult {
+        revision, lagging, ..
+    } = write::change(&node, &call, ops, expect, None).await?;
+    respond(&NewKey {
+        id,
+        key: credential,
+        warnings: warnings(&node.catalog, &config),
+        revision,
+        lagging,
+    })
 }
 
 /// Returns the stored form of a credential.
@@ -125,13 +204,20 @@ fn new_key(
 }
 
 fn put(id: &Name, key: &model::Key) -> Op {
-    Op::Put { kind: Kind::Key, name: id.clone(), doc: document::canonical(&serde_json::json!(key)) }
+    Op::Put {
+        kind: Kind::Key,
+        name: id.clone(),
+        doc: document::canonical(&serde_json::json!(key)),
+    }
 }
 
 /// Returns the response with a new key, which must not be cached.
 fn respond(issued: &NewKey) -> Answer<NewKey> {
     let reply = reply::tagged(issued, issued.revision, issued.revision)?;
-    Ok(reply.with_header(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-store")))
+    Ok(reply.with_header(
+        http::header::CACHE_CONTROL,
+        http::HeaderValue::from_static("no-store"),
+    ))
 }
 
 /// Returns the id of the key if this consumer has it already.
@@ -153,12 +239,18 @@ fn imported(
         )));
     }
     let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
-    let digests: BTreeSet<[u8; 32]> = peppers.map(|pepper| tokens::key_digest(pepper, credential)).collect();
+    let digests: BTreeSet<[u8; 32]> = peppers
+        .map(|pepper| tokens::key_digest(pepper, credential))
+        .collect();
     match config.keys.iter().find(|key| digests.contains(&key.digest)) {
         Some(key) if key.consumer == *consumer => Ok(Some(key.name())),
         Some(key) => Err(Refusal::from_code(
             model::Code::Conflict,
-            format!("this key already exists: {}, of the consumer {}", key.id(), key.consumer),
+            format!(
+                "this key already exists: {}, of the consumer {}",
+                key.id(),
+                key.consumer
+            ),
         )),
         None => Ok(None),
     }
@@ -167,18 +259,23 @@ fn imported(
 fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
     let mut accepting = BTreeSet::new();
     for (name, entry) in &config.policies {
-        match catalog.credentials(name, &entry.spec).filter(|declared| declared.accepts_api_keys) {
+        match catalog
+            .credentials(name, &entry.spec)
+            .filter(|declared| declared.accepts_api_keys)
+        {
             // A token issuer has its own routes.
             Some(declared) if declared.issues_tokens => return Vec::new(),
             declared => accepting.extend(declared.map(|_| name)),
         }
     }
-    let mut used = config.routes.values().flat_map(|route| config.policies_of(&route.spec).names());
+    let mut used = config
+        .routes
+        .values()
+        .flat_map(|route| config.policies_of(&route.spec).names());
     if used.any(|name| accepting.contains(name)) {
         return Vec::new();
     }
-    let text =
-        "no route asks for keys, so everybody can call them all: add a policy of the type api-key to a route";
+    let text = "no route asks for keys, so everybody can call them all: add a policy of the type api-key to a route";
     vec![text.to_owned()]
 }
 
@@ -186,16 +283,27 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
 /// `unused_since_s` if no node has seen it since then. Returns the nodes that have not answered.
 pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec<NodeId>, Refusal> {
     let names = || keys.iter().map(|key| &key.name);
-    let (Some(first), Some(last)) = (names().min(), names().max()) else { return Ok(Vec::new()) };
-    let question = GetKeyUses { first: first.clone(), last: last.clone() };
+    let (Some(first), Some(last)) = (names().min(), names().max()) else {
+        return Ok(Vec::new());
+    };
+    let question = GetKeyUses {
+        first: first.clone(),
+        last: last.clone(),
+    };
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
     let since_s = answers.values().map(|answer| answer.since_s).max();
     for key in keys {
-        let last_used_s = answers.values().filter_map(|answer| answer.last_used_s.get(&key.name)).max();
+        let last_used_s = answers
+            .values()
+            .filter_map(|answer| answer.last_used_s.get(&key.name))
+            .max();
         let (field, time) = match last_used_s {
             Some(at_s) => ("last_used_s", Some(*at_s)),
-            None => ("unused_since_s", since_s.max(key.spec["issued_at_s"].as_u64())),
+            None => (
+                "unused_since_s",
+                since_s.max(key.spec["issued_at_s"].as_u64()),
+            ),
         };
         if let (Some(spec), Some(time)) = (key.spec.as_object_mut(), time) {
             spec.insert(field.to_owned(), time.into());
@@ -207,14 +315,33 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
 /// If `ops` delete a consumer, adds the deletion of its expired keys. Otherwise they would prevent
 /// the deletion of the consumer.
 pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
-    let is_consumer = |op: &Op| matches!(op, Op::Delete { kind: Kind::Consumer, .. });
-    let consumers: BTreeSet<&Name> =
-        ops.iter().filter(|op| is_consumer(op)).map(|op| op.target().1).collect();
+    let is_consumer = |op: &Op| {
+        matches!(
+            op,
+            Op::Delete {
+                kind: Kind::Consumer,
+                ..
+            }
+        )
+    };
+    let consumers: BTreeSet<&Name> = ops
+        .iter()
+        .filter(|op| is_consumer(op))
+        .map(|op| op.target().1)
+        .collect();
     if consumers.is_empty() {
         return;
     }
     let now_s = clock::unix_s();
-    let expired = config.keys.iter().filter(|key| key.is_expired(now_s) && consumers.contains(&key.consumer));
-    let expired: Vec<Op> = expired.map(|key| Op::Delete { kind: Kind::Key, name: key.name() }).collect();
+    let expired = config
+        .keys
+        .iter()
+        .filter(|key| key.is_expired(now_s) && consumers.contains(&key.consumer));
+    let expired: Vec<Op> = expired
+        .map(|key| Op::Delete {
+            kind: Kind::Key,
+            name: key.name(),
+        })
+        .collect();
     ops.extend(expired);
 }

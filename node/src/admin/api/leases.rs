@@ -23,7 +23,10 @@ use crate::{
 endpoints!(register, deregister);
 
 async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<RegisterResult> {
-    let (upstream, address) = (call.parameters.name.clone(), parse_address(&call.parameters.address)?);
+    let (upstream, address) = (
+        call.parameters.name.clone(),
+        parse_address(&call.parameters.address)?,
+    );
     let ttl = call.body.ttl.unwrap_or(TTL_DEFAULT);
     if !TTL_RANGE.contains(&ttl) {
         return Err(Refusal::invalid("ttl must be from 2s to 1h"));
@@ -32,36 +35,84 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
     // A renewal is not a log entry, so only this proves the quorum and that the token still exists.
     catch_up(member, &call, timeout).await?;
     check_admitted(&upstream, &*find_upstream(member, &upstream)?, address)?;
-    let leader = member.consensus.status().leader.ok_or(raft::Error::NoQuorum)?;
-    let renewal = RenewLease { upstream: upstream.clone(), address, ttl };
-    let is_renewed = member.ask_one(leader, &renewal, timeout).await.map_err(|error| {
-        Refusal::from_code(Code::Unavailable, format!("the leader did not answer ({error}): try again"))
-    })?;
+    let leader = member
+        .consensus
+        .status()
+        .leader
+        .ok_or(raft::Error::NoQuorum)?;
+    let renewal = RenewLease {
+        upstream: upstream.clone(),
+        address,
+        ttl,
+    };
+    let is_renewed = member
+        .ask_one(leader, &renewal, timeout)
+        .await
+        .map_err(|error| {
+            Refusal::from_code(
+                Code::Unavailable,
+                format!("the leader did not answer ({error}): try again"),
+            )
+        })?;
     if !is_renewed {
-        propose(member, &call, ClusterChange::Register { upstream, address, ttl }).await?;
+        propose(
+            member,
+            &call,
+            ClusterChange::Register {
+                upstream,
+                address,
+                ttl,
+            },
+        )
+        .await?;
     }
     reply::json(&RegisterResult { ttl })
 }
 
 async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<DeregisterResult> {
-    let (upstream, address) = (&call.parameters.name, parse_address(&call.parameters.address)?);
+    let (upstream, address) = (
+        &call.parameters.name,
+        parse_address(&call.parameters.address)?,
+    );
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     find_upstream(member, upstream)?;
-    let was_registered = member.consensus.cluster().borrow().leases.find(upstream, address).is_some();
+    let was_registered = member
+        .consensus
+        .cluster()
+        .borrow()
+        .leases
+        .find(upstream, address)
+        .is_some();
     if was_registered && call.parameters.dry_run != Some(true) {
-        propose(member, &call, ClusterChange::Deregister { upstream: upstream.clone(), address }).await?;
+        propose(
+            member,
+            &call,
+            ClusterChange::Deregister {
+                upstream: upstream.clone(),
+                address,
+            },
+        )
+        .await?;
     }
-    reply::json(&DeregisterResult { was_registered, pending: find_pending(member, upstream, address).await })
+    reply::json(&DeregisterResult {
+        was_registered,
+        pending: find_pending(member, upstream, address).await,
+    })
 }
 
 /// Parses `IP:PORT`. An IPv4 address has one lease, also if it is written as IPv6.
 fn parse_address(text: &str) -> Result<SocketAddr, Refusal> {
     let address = text.parse::<SocketAddr>().ok();
-    let address = address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-    address.filter(|address| address.port() != 0 && !address.ip().is_unspecified()).ok_or_else(|| {
-        Refusal::invalid(format!("{text:?} is not the IP address and port of a host, such as 10.0.5.7:8080"))
-    })
+    let address =
+        address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+    address
+        .filter(|address| address.port() != 0 && !address.ip().is_unspecified())
+        .ok_or_else(|| {
+            Refusal::invalid(format!(
+                "{text:?} is not the IP address and port of a host, such as 10.0.5.7:8080"
+            ))
+        })
 }
 
 fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Result<(), Refusal> {
@@ -78,7 +129,10 @@ fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Resu
 async fn find_pending(member: &Member, upstream: &Name, address: SocketAddr) -> Vec<String> {
     let question = FindTargets::one(upstream, &address.to_string());
     let report = question.ask_all(member).await;
-    let registered = report.items.iter().filter(|item| item.source == "registered");
+    let registered = report
+        .items
+        .iter()
+        .filter(|item| item.source == "registered");
     let busy = registered.flat_map(|item| &item.nodes).map(|node| {
         let name = member.name_of(node.node_id);
         match node.open_requests {
@@ -87,7 +141,13 @@ async fn find_pending(member: &Member, upstream: &Name, address: SocketAddr) -> 
             open => format!("{name} has {open} open requests at {address}"),
         }
     });
-    busy.chain(report.silent.iter().map(|id| format!("{} does not answer", member.name_of(*id)))).collect()
+    busy.chain(
+        report
+            .silent
+            .iter()
+            .map(|id| format!("{} does not answer", member.name_of(*id))),
+    )
+    .collect()
 }
 
 #[cfg(test)]
@@ -96,8 +156,17 @@ mod tests {
 
     #[test]
     fn only_the_address_of_a_host_can_register() {
-        assert_eq!(parse_address("[::ffff:10.0.5.7]:80").unwrap().to_string(), "10.0.5.7:80");
-        for bad in ["jobs:80", "10.0.5.7", "10.0.5.7:0", "0.0.0.0:80", "[::ffff:0.0.0.0]:80"] {
+        assert_eq!(
+            parse_address("[::ffff:10.0.5.7]:80").unwrap().to_string(),
+            "10.0.5.7:80"
+        );
+        for bad in [
+            "jobs:80",
+            "10.0.5.7",
+            "10.0.5.7:0",
+            "0.0.0.0:80",
+            "[::ffff:0.0.0.0]:80",
+        ] {
             assert!(parse_address(bad).is_err(), "{bad}");
         }
     }

@@ -5,7 +5,9 @@ use std::{collections::HashMap, sync::Arc};
 use limits::{Key, KeyName, LimitName, Rule, Scope};
 use model::{
     Config, Kind, Name, NodeId,
-    api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount},
+    api::{
+        ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount,
+    },
     usage::QuotaUsage,
 };
 
@@ -25,10 +27,17 @@ endpoints!(used);
 pub(super) const TOP: usize = 20;
 
 async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
-    let GetLimits { limit, policy, consumer } = &call.parameters;
+    let GetLimits {
+        limit,
+        policy,
+        consumer,
+    } = &call.parameters;
     let top = limit.unwrap_or(TOP);
-    let selection =
-        KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
+    let selection = KeySelection {
+        policy: policy.clone(),
+        consumer: consumer.clone(),
+        ..KeySelection::default()
+    };
     let member = &*node.member()?;
     let view = &member.limits;
     let found = find_names(member, &selection).await;
@@ -36,15 +45,26 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let permits = view.most_used(top, Rule::is_in_flight, &selection, &found);
 
     let config = member.consensus.config().borrow().clone();
-    let mut items: Vec<_> = windows.items.into_iter().map(|used| to_limit_item(used, &config)).collect();
-    let mut in_flight: Vec<_> =
-        permits.items.into_iter().map(|used| to_concurrency_item(used, view.me())).collect();
+    let mut items: Vec<_> = windows
+        .items
+        .into_iter()
+        .map(|used| to_limit_item(used, &config))
+        .collect();
+    let mut in_flight: Vec<_> = permits
+        .items
+        .into_iter()
+        .map(|used| to_concurrency_item(used, view.me()))
+        .collect();
     if items.is_empty() && in_flight.is_empty() {
         check_names(member, &selection)?;
     }
     if !call.caller.role.may_see_values() {
-        items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
-        in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
+        items
+            .iter_mut()
+            .for_each(|item| content::hide_in_counter(&mut item.by));
+        in_flight
+            .iter_mut()
+            .for_each(|item| content::hide_in_counter(&mut item.by));
     }
     reply::json(&LimitReport {
         node_id: view.me(),
@@ -60,7 +80,10 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
 /// because deleted objects can still have counts.
 pub(super) fn check_names(member: &Member, selection: &KeySelection) -> Result<(), Refusal> {
     let config = member.consensus.config().borrow().clone();
-    for (kind, name) in [(Kind::Policy, &selection.policy), (Kind::Consumer, &selection.consumer)] {
+    for (kind, name) in [
+        (Kind::Policy, &selection.policy),
+        (Kind::Consumer, &selection.consumer),
+    ] {
         if let Some(name) = name
             && config.get(kind, name).is_none()
         {
@@ -76,22 +99,40 @@ async fn find_names(member: &Member, selection: &KeySelection) -> HashMap<Key, K
     if *selection == KeySelection::default() {
         return HashMap::new();
     }
-    let found = member.ask(&FindKeys { selection: selection.clone(), of_quotas: false }).await.answers;
+    let found = member
+        .ask(&FindKeys {
+            selection: selection.clone(),
+            of_quotas: false,
+        })
+        .await
+        .answers;
     let to_name = |used: QuotaUsage| {
         let limit = Some(used.limit_name).filter(|name| !name.is_empty());
-        let name = KeyName { limit: Arc::new(LimitName { policy: used.policy, limit }), by: used.by.into() };
+        let name = KeyName {
+            limit: Arc::new(LimitName {
+                policy: used.policy,
+                limit,
+            }),
+            by: used.by.into(),
+        };
         Some((Key::new(used.key)?, name))
     };
     found.into_values().flatten().filter_map(to_name).collect()
 }
 
 fn to_concurrency_item(used: NamedKeyUsage, me: NodeId) -> ConcurrencyReportItem {
-    let NamedKeyUsage { usage, name, mut by_node } = used;
+    let NamedKeyUsage {
+        usage,
+        name,
+        mut by_node,
+    } = used;
     let here = by_node.remove(&me).unwrap_or_default();
     let elsewhere: u64 = by_node.values().sum();
     ConcurrencyReportItem {
         key: format!("{:016x}", usage.key),
-        policy: name.as_ref().and_then(|name| Name::new(&name.limit.policy).ok()),
+        policy: name
+            .as_ref()
+            .and_then(|name| Name::new(&name.limit.policy).ok()),
         by: name.map(|name| name.by.into()).unwrap_or_default(),
         limit: usage.rule.limit(),
         each_node: usage.rule.scope() == Scope::Node,
@@ -102,7 +143,11 @@ fn to_concurrency_item(used: NamedKeyUsage, me: NodeId) -> ConcurrencyReportItem
 }
 
 fn to_limit_item(used: NamedKeyUsage, config: &Config) -> LimitReportItem {
-    let NamedKeyUsage { usage, name, by_node } = used;
+    let NamedKeyUsage {
+        usage,
+        name,
+        by_node,
+    } = used;
     let limit = name.as_ref().map(|name| &name.limit);
     LimitReportItem {
         key: format!("{:016x}", usage.key),
@@ -116,6 +161,9 @@ fn to_limit_item(used: NamedKeyUsage, config: &Config) -> LimitReportItem {
         admitted: usage.used,
         remaining: usage.remaining(),
         refused: usage.refused,
-        nodes: by_node.into_iter().map(|(node_id, admitted)| NodeCount { node_id, admitted }).collect(),
+        nodes: by_node
+            .into_iter()
+            .map(|(node_id, admitted)| NodeCount { node_id, admitted })
+            .collect(),
     }
 }

@@ -7,7 +7,9 @@ use futures::future::join_all;
 use http::{HeaderValue, header};
 use model::{
     Code, Name,
-    api::{ListLoginProviders, LogIn, LogOut, LoginProvider, LoginProviders, LoginRequest, NewLogin},
+    api::{
+        ListLoginProviders, LogIn, LogOut, LoginProvider, LoginProviders, LoginRequest, NewLogin,
+    },
     cluster::{ClusterChange, Login},
     event::Action,
     sso::{PERSON_LIFETIME, PIPELINE_LIFETIME},
@@ -41,9 +43,17 @@ async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginPr
     let (checker, config) = (single_sign_on(&node)?, node.config.borrow().clone());
     let (mut providers, mut discoveries) = (Vec::new(), Vec::new());
     for (name, entry) in &config.sso {
-        let Some(client) = &entry.spec.client else { continue };
-        let (name, client_id, scopes) = (name.clone(), client.id.clone(), entry.spec.scopes.clone());
-        providers.push(LoginProvider { name, authorization_url: None, client_id, scopes });
+        let Some(client) = &entry.spec.client else {
+            continue;
+        };
+        let (name, client_id, scopes) =
+            (name.clone(), client.id.clone(), entry.spec.scopes.clone());
+        providers.push(LoginProvider {
+            name,
+            authorization_url: None,
+            client_id,
+            scopes,
+        });
         discoveries.push(checker.authorization_url(&entry.spec, address(&call)));
     }
     let urls = join_all(discoveries).await;
@@ -54,40 +64,78 @@ async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginPr
 }
 
 async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
-    let Call { context: mut call, body, .. } = call;
+    let Call {
+        context: mut call,
+        body,
+        ..
+    } = call;
     let (member, proof) = (node.member()?, read_proof(body)?);
     check_still_allowed(&member, &call)?;
     let is_person = matches!(proof, Proof::Code { .. });
     let client = address(&call);
     let admit_code = || node.logins.codes.admit(client.map(network), Instant::now());
     let config = node.config.borrow().clone();
-    let verified = single_sign_on(&node)?.verify(&config, &proof, client, &admit_code).await;
+    let verified = single_sign_on(&node)?
+        .verify(&config, &proof, client, &admit_code)
+        .await;
     let Verified { sso, who, role } = verified.map_err(|(code, text)| match code {
         Code::Exhausted => Refusal::from_code(code, text),
         _ => refuse(&node, &call, None, code, text),
     })?;
     let label = label(&sso, &who);
     let Some((entry, role)) = config.sso.get(&sso).zip(role) else {
-        let text = format!("no grant of the sso {sso} is true for {label}: ask an admin of the cluster");
+        let text =
+            format!("no grant of the sso {sso} is true for {label}: ask an admin of the cluster");
         return Err(refuse(&node, &call, Some(&label), Code::Denied, text));
     };
     if !node.logins.admit_token(&label, &proof, Instant::now()) {
         let text = "there are too many logins, or too many with this JWT: try again in a minute";
         return Err(Refusal::from_code(Code::Exhausted, text));
     }
-    let lifetime = entry.spec.lifetime.unwrap_or(if is_person { PERSON_LIFETIME } else { PIPELINE_LIFETIME });
-    let (token, expires_at_ms) = (tokens::Admin::generate(), clock::unix_ms() + clock::millis(lifetime));
+    let lifetime = entry.spec.lifetime.unwrap_or(if is_person {
+        PERSON_LIFETIME
+    } else {
+        PIPELINE_LIFETIME
+    });
+    let (token, expires_at_ms) = (
+        tokens::Admin::generate(),
+        clock::unix_ms() + clock::millis(lifetime),
+    );
     let stored = token.stored(role, label.clone(), Some(expires_at_ms));
-    let login = Login { token: stored, sso, sso_changed: entry.changed, number: 0 };
+    let login = Login {
+        token: stored,
+        sso,
+        sso_changed: entry.changed,
+        number: 0,
+    };
     (call.caller, call.action.role) = (Caller::new(&label, role), Some(role));
-    cluster::propose(&member, &call, ClusterChange::LogIn { id: token.id.clone(), login }).await?;
-    let reply = reply::json(&NewLogin { token: token.text(), label, role, expires_at_ms })?;
+    cluster::propose(
+        &member,
+        &call,
+        ClusterChange::LogIn {
+            id: token.id.clone(),
+            login,
+        },
+    )
+    .await?;
+    let reply = reply::json(&NewLogin {
+        token: token.text(),
+        label,
+        role,
+        expires_at_ms,
+    })?;
     Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }
 
 async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
     let (member, id) = (node.member()?, call.caller.token_id.clone());
-    let is_login = member.consensus.cluster().borrow().logins.get(&id).is_some();
+    let is_login = member
+        .consensus
+        .cluster()
+        .borrow()
+        .logins
+        .get(&id)
+        .is_some();
     if is_login {
         cluster::propose(&member, &call, ClusterChange::DeleteAdminToken { id }).await?;
     }
@@ -95,13 +143,30 @@ async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
 }
 
 fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
-    let LoginRequest { sso, jwt, code, verifier, nonce, redirect_uri, iss } = request;
+    let LoginRequest {
+        sso,
+        jwt,
+        code,
+        verifier,
+        nonce,
+        redirect_uri,
+        iss,
+    } = request;
     match (sso, jwt, code, verifier, nonce, redirect_uri) {
         (sso, Some(jwt), None, None, None, None) => Ok(Proof::Jwt { sso, jwt }),
         (Some(sso), None, Some(code), Some(verifier), Some(nonce), Some(redirect_uri)) => {
-            Ok(Proof::Code { sso, code, verifier, nonce, redirect_uri, iss })
+            Ok(Proof::Code {
+                sso,
+                code,
+                verifier,
+                nonce,
+                redirect_uri,
+                iss,
+            })
         }
-        _ => Err(Refusal::invalid("send either jwt, or sso with code, verifier, nonce and redirect_uri")),
+        _ => Err(Refusal::invalid(
+            "send either jwt, or sso with code, verifier, nonce and redirect_uri",
+        )),
     }
 }
 
@@ -110,8 +175,13 @@ fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: St
     if let Some(address) = address(call) {
         node.auth_failures.refuse(ADMIN_PORT, address, label, &text);
     }
-    let action = Action { role: None, message: text.clone(), ..call.action.clone() };
-    node.refusals.add(RefusalReason::LoginRefused, label, action);
+    let action = Action {
+        role: None,
+        message: text.clone(),
+        ..call.action.clone()
+    };
+    node.refusals
+        .add(RefusalReason::LoginRefused, label, action);
     Refusal::from_code(code, text)
 }
 
@@ -134,7 +204,11 @@ fn label(sso: &Name, who: &str) -> String {
         return label;
     }
     let digest = tokens::sha256_hex(label.as_bytes());
-    format!("{}%%{}", &label[..LABEL_BYTES_MAX - DIGEST_DIGITS - 2], &digest[..DIGEST_DIGITS])
+    format!(
+        "{}%%{}",
+        &label[..LABEL_BYTES_MAX - DIGEST_DIGITS - 2],
+        &digest[..DIGEST_DIGITS]
+    )
 }
 
 #[cfg(test)]
@@ -145,10 +219,16 @@ mod tests {
     fn a_label_is_short_visible_and_unique() {
         let of = |who: &str| label(&Name::new("corp").unwrap(), who);
         assert_eq!(of("ana+x@corp.example"), "corp:ana+x@corp.example");
-        assert_eq!(of("a\n\u{1b}[2J b%0A\u{430}"), "corp:a%0A%1B[2J%20b%250A%D0%B0");
+        assert_eq!(
+            of("a\n\u{1b}[2J b%0A\u{430}"),
+            "corp:a%0A%1B[2J%20b%250A%D0%B0"
+        );
         let [one, other] = ["1", "2"].map(|end| of(&format!("{}{end}", "é".repeat(500))));
         assert!(one != other && one.len() == LABEL_BYTES_MAX, "{one}");
-        assert_eq!(label(&Name::new("kubernetes").unwrap(), "prod"), "sso/kubernetes:prod");
+        assert_eq!(
+            label(&Name::new("kubernetes").unwrap(), "prod"),
+            "sso/kubernetes:prod"
+        );
         let long = of(&"a".repeat(500));
         assert_ne!(of(long.strip_prefix("corp:").unwrap()), long);
     }

@@ -25,10 +25,17 @@ type Computed = (&'static str, &'static str, Option<f64>);
 fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
     let member = node.and_then(|node| node.member.get());
     let consensus = member.as_ref().map(|member| &member.consensus);
-    let (status, disk) = (consensus.map(Consensus::status), consensus.map(Consensus::disk_usage));
+    let (status, disk) = (
+        consensus.map(Consensus::status),
+        consensus.map(Consensus::disk_usage),
+    );
     let raft = |read: fn(&raft::Status) -> u64| status.as_ref().map(|status| read(status) as f64);
     [
-        ("phalanx_raft_term", "The current term of Raft.", raft(|status| status.term)),
+        (
+            "phalanx_raft_term",
+            "The current term of Raft.",
+            raft(|status| status.term),
+        ),
         (
             "phalanx_raft_last_log_index",
             "Index of the last entry in this node's Raft log.",
@@ -77,12 +84,14 @@ fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
         (
             "phalanx_config_installed_revision",
             "Revision of the config that the node serves.",
-            node.filter(|_| member.is_some()).map(|node| node.installed.borrow().0 as f64),
+            node.filter(|_| member.is_some())
+                .map(|node| node.installed.borrow().0 as f64),
         ),
         (
             "phalanx_config_confirmed_age_seconds",
             "Time since a majority confirmed that the config is the newest.",
-            node.and_then(|node| node.lease.age()).map(|age| age.as_secs_f64()),
+            node.and_then(|node| node.lease.age())
+                .map(|age| age.as_secs_f64()),
         ),
         (
             "phalanx_ready",
@@ -94,14 +103,22 @@ fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
 
 /// Returns the metrics that don't depend on the cluster.
 fn local_metrics() -> impl Iterator<Item = Computed> {
-    let help = "Lines of the node's own log that were dropped, because the standard error was blocked.";
-    let dropped = ("phalanx_log_dropped_total", help, Some(base::stderr::dropped() as f64));
+    let help =
+        "Lines of the node's own log that were dropped, because the standard error was blocked.";
+    let dropped = (
+        "phalanx_log_dropped_total",
+        help,
+        Some(base::stderr::dropped() as f64),
+    );
     process::metrics().into_iter().chain([dropped])
 }
 
 /// Returns the names and help texts of the metrics that are not in the registry.
 pub(crate) fn computed_metrics() -> impl Iterator<Item = (&'static str, &'static str)> {
-    cluster_metrics(None).into_iter().chain(local_metrics()).map(|(name, help, _)| (name, help))
+    cluster_metrics(None)
+        .into_iter()
+        .chain(local_metrics())
+        .map(|(name, help, _)| (name, help))
 }
 
 /// Registers the metric with the version of this build.
@@ -109,19 +126,32 @@ pub(crate) fn computed_metrics() -> impl Iterator<Item = (&'static str, &'static
 /// # Errors
 /// Fails if the registry already has a metric with this name.
 pub(crate) fn register_build_info(registry: &Registry) -> Result<(), prometheus::Error> {
-    let opts = Opts::new("phalanx_build_info", "Always 1. The version is in the label.");
+    let opts = Opts::new(
+        "phalanx_build_info",
+        "Always 1. The version is in the label.",
+    );
     let gauge = IntGaugeVec::new(opts, &["version"])?;
     gauge.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
     registry.register(Box::new(gauge))
 }
 
 async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
-    let mut text =
-        prometheus::TextEncoder::new().encode_to_string(&node.registry.gather()).unwrap_or_default();
-    for (name, help, value) in cluster_metrics(Some(&node)).into_iter().chain(local_metrics()) {
+    let mut text = prometheus::TextEncoder::new()
+        .encode_to_string(&node.registry.gather())
+        .unwrap_or_default();
+    for (name, help, value) in cluster_metrics(Some(&node))
+        .into_iter()
+        .chain(local_metrics())
+    {
         let Some(value) = value else { continue };
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"));
+        let kind = if name.ends_with("_total") {
+            "counter"
+        } else {
+            "gauge"
+        };
+        text.push_str(&format!(
+            "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"
+        ));
     }
     Ok(Reply::raw(reply::full_body(text)))
 }

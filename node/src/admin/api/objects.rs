@@ -7,8 +7,9 @@ use http::StatusCode;
 use model::{
     Change, Config, Kind, Name, Op, Revision,
     api::{
-        Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
-        Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod, WriteResult,
+        Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject,
+        ListObjects, Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod,
+        WriteResult,
     },
     credential,
     document::{self, Document},
@@ -17,7 +18,8 @@ use raft::Expect;
 use serde_json::Value;
 
 use super::{
-    certificates, files, history, keys, reroutes, search::Search, steps, traffic, violations, warnings, write,
+    certificates, files, history, keys, reroutes, search::Search, steps, traffic, violations,
+    warnings, write,
 };
 use crate::{
     admin::server::{Answer, Call, Caller, Context, Refusal, Reply, memory, reply},
@@ -40,7 +42,9 @@ fn hide_secrets(kind: Kind, spec: &mut Value) {
         return files::add_facts(spec);
     }
     if let Some(fields) = spec.as_object_mut() {
-        kind.hidden_fields().iter().for_each(|hidden| drop(fields.remove(*hidden)));
+        kind.hidden_fields()
+            .iter()
+            .for_each(|hidden| drop(fields.remove(*hidden)));
     }
     if kind == Kind::Certificate {
         certificates::add_facts(spec);
@@ -57,17 +61,35 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     pub(super) fn new(node: &'a Node, caller: &'a Caller, config: &'a Config) -> Self {
-        Self { catalog: &node.catalog, caller, config }
+        Self {
+            catalog: &node.catalog,
+            caller,
+            config,
+        }
     }
 
     /// Returns an object with its secrets redacted.
-    pub(super) fn show(self, kind: Kind, name: &Name, stored: &model::config::StoredObject) -> Object {
+    pub(super) fn show(
+        self,
+        kind: Kind,
+        name: &Name,
+        stored: &model::config::StoredObject,
+    ) -> Object {
         let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
         self.hide_credentials(kind, &mut spec);
         hide_secrets(kind, &mut spec);
         let (name, created, changed) = (name.clone(), stored.created, stored.changed);
         let (required_policies, partly_required) = (Vec::new(), Vec::new());
-        Object { kind, name, created, changed, spec, traffic: None, required_policies, partly_required }
+        Object {
+            kind,
+            name,
+            created,
+            changed,
+            spec,
+            traffic: None,
+            required_policies,
+            partly_required,
+        }
     }
 
     /// Hides the texts that the caller may not see. Of files, responses have only names and sizes.
@@ -80,13 +102,28 @@ impl<'a> View<'a> {
 
 /// Lists in an object the policies that only requirements add to it. Only routes have any.
 fn with_required_policies(config: &Config, object: Object) -> Object {
-    let Some(route) = config.routes.get(&object.name).filter(|_| object.kind == Kind::Route) else {
+    let Some(route) = config
+        .routes
+        .get(&object.name)
+        .filter(|_| object.kind == Kind::Route)
+    else {
         return object;
     };
     let policies = config.policies_of(&route.spec);
-    let required = policies.names().into_iter().filter(|name| !route.spec.policies.contains(name)).cloned();
-    let partly_required = required.clone().filter(|name| !policies.always_runs(name)).collect();
-    Object { required_policies: required.collect(), partly_required, ..object }
+    let required = policies
+        .names()
+        .into_iter()
+        .filter(|name| !route.spec.policies.contains(name))
+        .cloned();
+    let partly_required = required
+        .clone()
+        .filter(|name| !policies.always_runs(name))
+        .collect();
+    Object {
+        required_policies: required.collect(),
+        partly_required,
+        ..object
+    }
 }
 
 /// Returns this node's config, or the latest committed one with `consistency=linearizable`.
@@ -99,7 +136,9 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
 
 /// Returns a config that includes every change committed before this call.
 pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
-    let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
+    let timeout = write::WriteOptions::read(call)?
+        .timeout()
+        .min(BARRIER_TIMEOUT);
     let member = &*node.member()?;
     write::catch_up(member, call, timeout).await?;
     Ok(member.consensus.config().borrow().clone())
@@ -123,17 +162,39 @@ async fn config_to_plan(
 }
 
 async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
-    let ListObjects { kind, limit, traffic: last, to_s, last_use, ref after, ref q, ref sort } =
-        call.parameters;
-    let (limit, after) = (limit.unwrap_or(DEFAULT_PAGE_SIZE), after.as_deref().unwrap_or_default());
+    let ListObjects {
+        kind,
+        limit,
+        traffic: last,
+        to_s,
+        last_use,
+        ref after,
+        ref q,
+        ref sort,
+    } = call.parameters;
+    let (limit, after) = (
+        limit.unwrap_or(DEFAULT_PAGE_SIZE),
+        after.as_deref().unwrap_or_default(),
+    );
     let config = config(&node, &call).await?;
-    let search = Search::read(kind, q.as_deref().unwrap_or_default(), sort.as_deref(), last.is_some())?;
+    let search = Search::read(
+        kind,
+        q.as_deref().unwrap_or_default(),
+        sort.as_deref(),
+        last.is_some(),
+    )?;
     if search.is_sorted() && !after.is_empty() {
-        return Err(Refusal::invalid("a sorted list has only one page: leave out after, and raise limit"));
+        return Err(Refusal::invalid(
+            "a sorted list has only one page: leave out after, and raise limit",
+        ));
     }
     let (mut used, mut silent) = match last {
         Some(_) => {
-            let period = TrafficPeriod { since: last, from_s: None, to_s };
+            let period = TrafficPeriod {
+                since: last,
+                from_s: None,
+                to_s,
+            };
             traffic::traffic_by_object(&node, kind, &period).await?
         }
         None => Default::default(),
@@ -142,12 +203,19 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let (names, total) = search.page(&config, &node.catalog, &used, after, limit + 1);
     // Lists don't show the contents of files.
     let bytes = |name: &Name| {
-        config.get(kind, name).filter(|_| !kind.has_files()).map_or(0, |stored| stored.doc.len())
+        config
+            .get(kind, name)
+            .filter(|_| !kind.has_files())
+            .map_or(0, |stored| stored.doc.len())
     };
     let count = memory::count_fitting(names.iter().take(limit).map(bytes));
     let object = |name: &Name| {
-        let object = View::new(&node, &call.caller, &config).show(kind, name, &config.get(kind, name)?);
-        Some(Object { traffic: used.remove(name.as_str()), ..with_required_policies(&config, object) })
+        let object =
+            View::new(&node, &call.caller, &config).show(kind, name, &config.get(kind, name)?);
+        Some(Object {
+            traffic: used.remove(name.as_str()),
+            ..with_required_policies(&config, object)
+        })
     };
     let mut items: Vec<Object> = names.iter().take(count).filter_map(object).collect();
     let has_next = names.len() > count && !search.is_sorted();
@@ -156,7 +224,13 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     if has_last_use {
         silent = keys::add_last_use(&node, &mut items).await?;
     }
-    let page = Objects { revision: config.revision, items, total, next, silent };
+    let page = Objects {
+        revision: config.revision,
+        items,
+        total,
+        next,
+        silent,
+    };
     // Traffic and last use change without a new revision, so the response has no ETag.
     match has_last_use || last.is_some() {
         true => reply::json(&page),
@@ -165,15 +239,25 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
 }
 
 async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
-    let Call { context: call, parameters: GetObject { kind, name }, .. } = call;
+    let Call {
+        context: call,
+        parameters: GetObject { kind, name },
+        ..
+    } = call;
     let config = config(&node, &call).await?;
-    let stored = config.get(kind, &name).ok_or_else(|| Refusal::unknown_object(&config, kind, &name))?;
+    let stored = config
+        .get(kind, &name)
+        .ok_or_else(|| Refusal::unknown_object(&config, kind, &name))?;
     let object = View::new(&node, &call.caller, &config).show(kind, &name, &stored);
     reply::tagged(&object, stored.changed, config.revision)
 }
 
 async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
-    let Call { context: call, parameters: PutObject { kind, name }, body: ObjectSpec(mut value) } = call;
+    let Call {
+        context: call,
+        parameters: PutObject { kind, name },
+        body: ObjectSpec(mut value),
+    } = call;
     if kind.is_generated() {
         return Err(Refusal::invalid(format!(
             "a {kind} can't be written: /openapi.json lists what creates one"
@@ -198,7 +282,11 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
                 certificates::keep_crl(&mut value, &entry.spec);
             }
             if expect.is_empty() {
-                expect.push(Expect { kind, name: name.clone(), changed: Some(stored.changed) });
+                expect.push(Expect {
+                    kind,
+                    name: name.clone(),
+                    changed: Some(stored.changed),
+                });
             }
         }
     }
@@ -208,7 +296,10 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     let path = format!("{}.{name}", kind.plural());
     let doc = match document::read_object(kind, &path, &value) {
         Ok(doc) => doc,
-        Err(document::InvalidObject { violations: found, rest }) => {
+        Err(document::InvalidObject {
+            violations: found,
+            rest,
+        }) => {
             let objects = [((kind, name), rest)].into();
             let config = config(&node, &call).await?;
             let all = violations::all(&node.catalog, &config, &Document { objects }, found);
@@ -217,18 +308,46 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     };
     let here = config(&node, &call).await?;
     let before = here.get(kind, &name);
-    let mut applied =
-        write::change(&node, &call, vec![Op::Put { kind, name: name.clone(), doc }], expect, None).await?;
+    let mut applied = write::change(
+        &node,
+        &call,
+        vec![Op::Put {
+            kind,
+            name: name.clone(),
+            doc,
+        }],
+        expect,
+        None,
+    )
+    .await?;
     hide_secrets(kind, &mut value);
     let view = View::new(&node, &call.caller, &here);
-    steps::add_one(&mut applied, view, (kind, name), before.as_ref(), Some(value));
+    steps::add_one(
+        &mut applied,
+        view,
+        (kind, name),
+        before.as_ref(),
+        Some(value),
+    );
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
 async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
-    let Call { context: call, parameters: DeleteObject { kind, name, with_keys, dry_run }, .. } = call;
+    let Call {
+        context: call,
+        parameters:
+            DeleteObject {
+                kind,
+                name,
+                with_keys,
+                dry_run,
+            },
+        ..
+    } = call;
     if with_keys.is_some() && kind != Kind::Consumer {
-        return Err(Refusal::invalid("only consumers have keys: leave out with_keys"));
+        return Err(Refusal::invalid(
+            "only consumers have keys: leave out with_keys",
+        ));
     }
     if kind == Kind::RotatingKey {
         return Err(Refusal::invalid(
@@ -245,24 +364,50 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
             return Err(Refusal::unknown_object(&newest, kind, &name));
         }
     }
-    let mut ops = vec![Op::Delete { kind, name: name.clone() }];
+    let mut ops = vec![Op::Delete {
+        kind,
+        name: name.clone(),
+    }];
     let here = config(&node, &call).await?;
     if with_keys == Some(true) {
         let own = here.keys.iter().filter(|key| key.consumer == name);
-        ops.extend(own.map(|key| Op::Delete { kind: Kind::Key, name: key.name() }));
+        ops.extend(own.map(|key| Op::Delete {
+            kind: Kind::Key,
+            name: key.name(),
+        }));
     } else {
         keys::delete_expired(&here, &mut ops);
     }
     if dry_run == Some(true) {
-        return preview(&node, &call, &here, Change { base: here.revision, ops }).await;
+        return preview(
+            &node,
+            &call,
+            &here,
+            Change {
+                base: here.revision,
+                ops,
+            },
+        )
+        .await;
     }
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
-    steps::add_one(&mut applied, View::new(&node, &call.caller, &here), (kind, name), before.as_ref(), None);
+    steps::add_one(
+        &mut applied,
+        View::new(&node, &call.caller, &here),
+        (kind, name),
+        before.as_ref(),
+        None,
+    );
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
 /// Checks a change and returns its effects, without making it.
-async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -> Answer<WriteResult> {
+async fn preview(
+    node: &Node,
+    call: &Context,
+    config: &Config,
+    change: Change,
+) -> Answer<WriteResult> {
     let mut violations = model::check::ownership(&change.ops, None);
     violations.extend(admission::violations(&node.catalog, config, &change));
     if let Some(member) = node.member.get() {
@@ -284,7 +429,10 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
     let finding_effects = reroutes::find(node, config, change.ops);
     let (bypasses, effects) = tokio::join!(finding_bypasses, finding_effects);
     warnings.extend(bypasses);
-    let reroutes::Effects { reroutes, unprotected } = effects?;
+    let reroutes::Effects {
+        reroutes,
+        unprotected,
+    } = effects?;
 
     let revision = config.revision;
     reply::json(&WriteResult {
@@ -299,7 +447,11 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
 }
 
 async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
-    let Call { context: call, body: request, .. } = call;
+    let Call {
+        context: call,
+        body: request,
+        ..
+    } = call;
     let (document, found) = Document::read_leniently(&request.document);
     drop(request.document);
     if !found.is_empty() {
@@ -315,11 +467,16 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
             let member = &*node.member()?;
-            let bases = member.consensus.past().history.oldest_base(config.revision)..=config.revision;
+            let bases =
+                member.consensus.past().history.oldest_base(config.revision)..=config.revision;
             if let Some(base) = requested_base.filter(|base| !bases.contains(base)) {
                 let since = history::describe_since(member, base, config.revision).await;
                 let detail = format!("the config is at revision {}{since}", config.revision);
-                return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
+                return Err(Refusal::new(
+                    StatusCode::PRECONDITION_FAILED,
+                    "conflict",
+                    detail,
+                ));
             }
             return preview(&node, &call, &config, change).await;
         }
@@ -344,19 +501,28 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     let mut document = Document::export(&config);
     let view = View::new(&node, &call.caller, &config);
     for kind in Kind::ALL {
-        let objects = document.get_mut(kind.plural()).and_then(Value::as_object_mut);
-        objects.into_iter().flatten().for_each(|(_, spec)| view.hide_credentials(kind, spec));
+        let objects = document
+            .get_mut(kind.plural())
+            .and_then(Value::as_object_mut);
+        objects
+            .into_iter()
+            .flatten()
+            .for_each(|(_, spec)| view.hide_credentials(kind, spec));
     }
     if call.parameters.format != Some(ExportFormat::Yaml) {
         return reply::tagged(&document, config.revision, config.revision);
     }
     let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
     let reply = Reply::raw(reply::full_body(text)).with_revisions(config.revision, config.revision);
-    Ok(reply.with_header(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/yaml")))
+    Ok(reply.with_header(
+        http::header::CONTENT_TYPE,
+        http::HeaderValue::from_static("application/yaml"),
+    ))
 }
 
 async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
-    let explanation =
-        node.with_gateway(|gateway| gateway.explain_tcp(&call.body)).map_err(|_| Refusal::draining())?;
+    let explanation = node
+        .with_gateway(|gateway| gateway.explain_tcp(&call.body))
+        .map_err(|_| Refusal::draining())?;
     reply::tagged(&explanation, explanation.revision, explanation.revision)
 }

@@ -14,14 +14,24 @@ use crate::{
 endpoints!(report);
 
 async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicyStatsReport> {
-    let Call { context: call, parameters: GetPolicyStats { policy }, .. } = call;
+    let Call {
+        context: call,
+        parameters: GetPolicyStats { policy },
+        ..
+    } = call;
     let config = objects::config(&node, &call).await?;
-    if let Some(name) = policy.as_ref().filter(|name| !config.policies.contains_key(*name)) {
+    if let Some(name) = policy
+        .as_ref()
+        .filter(|name| !config.policies.contains_key(*name))
+    {
         return Err(Refusal::not_found(format!("there is no policy {name}")));
     }
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetPolicyCounts { policy }).await;
-    let mut report = PolicyStatsReport { silent, ..PolicyStatsReport::default() };
+    let mut report = PolicyStatsReport {
+        silent,
+        ..PolicyStatsReport::default()
+    };
     for (name, counts) in answers.into_values().flatten() {
         let sum = report.policies.entry(name).or_default();
         sum.admitted += counts.admitted;

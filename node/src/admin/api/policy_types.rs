@@ -17,7 +17,9 @@ use crate::{
 
 /// Fails if a policy type declares an operation that another one already handles.
 pub(super) fn check_unique(endpoints: &[Endpoint]) -> anyhow::Result<()> {
-    let declarations = endpoints.iter().map(|endpoint| &endpoint.signature.declaration);
+    let declarations = endpoints
+        .iter()
+        .map(|endpoint| &endpoint.signature.declaration);
     for (index, Declaration { method, path, .. }) in declarations.clone().enumerate() {
         let mut earlier = declarations.clone().take(index);
         let is_taken = earlier.any(|one| one.method == method && one.match_path(path).is_some());
@@ -34,8 +36,15 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
     Endpoint::untyped(
         signature,
         Box::new(move |node, context, parameters, body| {
-            let response =
-                start(node.clone(), Box::new(Caller { node: node.clone(), context }), parameters, body)?;
+            let response = start(
+                node.clone(),
+                Box::new(Caller {
+                    node: node.clone(),
+                    context,
+                }),
+                parameters,
+                body,
+            )?;
             Ok(Box::pin(async move {
                 node.member()?;
                 Ok(Reply::raw(reply::full_body(response.await?)))
@@ -62,7 +71,9 @@ impl AdminCaller for Caller {
 
 async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeResult, Refusal> {
     if call.caller.role < Role::Operator {
-        return Err(Refusal::denied("purging needs the role operator; nothing was purged"));
+        return Err(Refusal::denied(
+            "purging needs the role operator; nothing was purged",
+        ));
     }
     let options = WriteOptions::read(call)?;
     let member = &*node.member()?;
@@ -70,13 +81,19 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
     options.check(member)?;
     let (author, count) = (&call.caller.label, purges.len());
     let change = ClusterChange::Purge { purges };
-    let purged = member.consensus.act(change, author, options.action(), None, options.timeout()).await;
+    let purged = member
+        .consensus
+        .act(change, author, options.action(), None, options.timeout())
+        .await;
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged");
     let number = match purged? {
         ClusterOutcome::Purged(number) => number,
         ClusterOutcome::Refused { code, reason } => return Err(Refusal::from_code(code, reason)),
         ClusterOutcome::Done | ClusterOutcome::Admitted(_) => {
-            return Err(Refusal::from_code(Code::Internal, "the purge has no number"));
+            return Err(Refusal::from_code(
+                Code::Internal,
+                "the purge has no number",
+            ));
         }
     };
     let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;
@@ -90,8 +107,17 @@ mod tests {
     #[test]
     fn two_types_may_not_declare_the_same_operation() {
         let catalog = policies_standard::standard();
-        let twice: Vec<_> = catalog.endpoints().chain(catalog.endpoints()).map(adapt).collect();
+        let twice: Vec<_> = catalog
+            .endpoints()
+            .chain(catalog.endpoints())
+            .map(adapt)
+            .collect();
         assert!(check_unique(&twice[..twice.len() / 2]).is_ok());
-        assert!(check_unique(&twice).unwrap_err().to_string().contains("GET /v1/cache twice"));
+        assert!(
+            check_unique(&twice)
+                .unwrap_err()
+                .to_string()
+                .contains("GET /v1/cache twice")
+        );
     }
 }

@@ -20,7 +20,11 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
 
 async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     let route = call.parameters.route;
-    let answers = node.member()?.ask(&doctor::Accept(route.to_string())).await.answers;
+    let answers = node
+        .member()?
+        .ask(&doctor::Accept(route.to_string()))
+        .await
+        .answers;
     if !answers.into_values().any(|had_problem| had_problem) {
         return Err(Refusal::not_found(format!(
             "the traffic of route {route} has no open problem: see `gwctl doctor`"
@@ -33,13 +37,19 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
 async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResult> {
     let name = &call.parameters.name;
     let member = node.member()?;
-    let webhooks = node.with_gateway(gateway_proxy::Gateway::webhooks).map_err(|_| Refusal::draining())?;
+    let webhooks = node
+        .with_gateway(gateway_proxy::Gateway::webhooks)
+        .map_err(|_| Refusal::draining())?;
     let Some(webhook) = webhooks.iter().find(|webhook| webhook.name == *name) else {
         let config = node.config.borrow().clone();
         return Err(match config.sinks.get(name) {
-            Some(_) => Refusal::invalid(format!("this node does not serve sink {name} as a webhook")),
+            Some(_) => {
+                Refusal::invalid(format!("this node does not serve sink {name} as a webhook"))
+            }
             None => Refusal::unknown_object(&config, model::Kind::Sink, name),
         });
     };
-    reply::json(&SinkTestResult { error: notify::send_test(&node, &member, webhook).await.err() })
+    reply::json(&SinkTestResult {
+        error: notify::send_test(&node, &member, webhook).await.err(),
+    })
 }

@@ -6,7 +6,8 @@ use gateway_proxy::Reason;
 use model::{
     StatusPattern,
     api::{
-        FailedRequest, FailedRequests, GetFailedRequest, Items, ListFailedRequests, ListReasons, ReasonHelp,
+        FailedRequest, FailedRequests, GetFailedRequest, Items, ListFailedRequests, ListReasons,
+        ReasonHelp,
     },
     document,
 };
@@ -28,7 +29,14 @@ async fn list(node: Arc<Node>, call: Call<ListFailedRequests>) -> Answer<FailedR
 
 async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequests> {
     let id = &call.parameters.id;
-    let found = find(&node, ListFailedRequests { id: Some(id.clone()), ..Default::default() }).await?;
+    let found = find(
+        &node,
+        ListFailedRequests {
+            id: Some(id.clone()),
+            ..Default::default()
+        },
+    )
+    .await?;
     if !found.items.is_empty() {
         return reply::json(&found);
     }
@@ -49,7 +57,9 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
 }
 
 async fn reasons(_: Arc<Node>, _: Call<ListReasons>) -> Answer<Items<ReasonHelp>> {
-    reply::json(&Items { items: Reason::all().map(Reason::help).collect() })
+    reply::json(&Items {
+        items: Reason::all().map(Reason::help).collect(),
+    })
 }
 
 /// Asks all nodes, and merges their answers.
@@ -60,7 +70,11 @@ async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests,
     let Answers { answers, silent } = member.ask(&question).await;
     let mut items = Vec::new();
     for (node_id, requests) in answers {
-        items.extend(requests.into_iter().map(|request| FailedRequest { node_id, ..request }));
+        items.extend(
+            requests
+                .into_iter()
+                .map(|request| FailedRequest { node_id, ..request }),
+        );
     }
     items.sort_by_key(|request| Reverse(request.at_ms));
     items.truncate(items_max);
@@ -69,18 +83,40 @@ async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests,
 
 /// Refuses filters that no request can match, because an empty list would suggest that all is well.
 fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
-    let ListFailedRequests { id, route, consumer, reason, status, .. } = filter;
-    if [id, route, consumer, reason, status].into_iter().flatten().any(|text| text.len() > FILTER_BYTES_MAX) {
-        return Err(Refusal::invalid(format!("an id or a name has at most {FILTER_BYTES_MAX} bytes")));
+    let ListFailedRequests {
+        id,
+        route,
+        consumer,
+        reason,
+        status,
+        ..
+    } = filter;
+    if [id, route, consumer, reason, status]
+        .into_iter()
+        .flatten()
+        .any(|text| text.len() > FILTER_BYTES_MAX)
+    {
+        return Err(Refusal::invalid(format!(
+            "an id or a name has at most {FILTER_BYTES_MAX} bytes"
+        )));
     }
-    if status.as_deref().is_some_and(|status| StatusPattern::parse(status).is_none()) {
-        return Err(Refusal::invalid("status must be a status such as 429, or a class such as 5xx"));
+    if status
+        .as_deref()
+        .is_some_and(|status| StatusPattern::parse(status).is_none())
+    {
+        return Err(Refusal::invalid(
+            "status must be a status such as 429, or a class such as 5xx",
+        ));
     }
-    let known: Vec<&str> = Reason::all().map(Reason::as_str).chain([traffic::TARGET_ERROR]).collect();
+    let known: Vec<&str> = Reason::all()
+        .map(Reason::as_str)
+        .chain([traffic::TARGET_ERROR])
+        .collect();
     match reason.as_deref().filter(|reason| !known.contains(reason)) {
-        Some(reason) => {
-            Err(Refusal::invalid(format!("the reason {}", document::unknown_word(reason, &known))))
-        }
+        Some(reason) => Err(Refusal::invalid(format!(
+            "the reason {}",
+            document::unknown_word(reason, &known)
+        ))),
         None => Ok(()),
     }
 }

@@ -34,10 +34,17 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     }
     let after = config.with_ops(&ops);
     let names = MatchedNames::new(&[config, &after]);
-    let Some(member) = node.member.get() else { return Ok(Effects::default()) };
-    let answers = member.ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT).await.answers;
+    let Some(member) = node.member.get() else {
+        return Ok(Effects::default());
+    };
+    let answers = member
+        .ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT)
+        .await
+        .answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
-    let plan = node.with_gateway(Gateway::plan).map_err(|_| Refusal::draining())?;
+    let plan = node
+        .with_gateway(Gateway::plan)
+        .map_err(|_| Refusal::draining())?;
     if let Some(open) = plan.config().held_back {
         let detail = format!(
             "revision {open} is on one node first, and only that node can preview a change. Ask that node, \
@@ -46,7 +53,10 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         return Err(raft::Error::Unconfirmed(detail).into());
     }
     let (reroutes, unprotected) = plan.effects(config, &after, &requests);
-    Ok(Effects { reroutes, unprotected })
+    Ok(Effects {
+        reroutes,
+        unprotected,
+    })
 }
 
 /// Returns the requests that have lost a protection by `ops`, which were applied to `before` and have
@@ -57,23 +67,41 @@ pub(super) async fn find_unprotected(
     ops: Vec<Op>,
     revision: Revision,
 ) -> Vec<Unprotected> {
-    let can_lose =
-        !before.policies.is_empty() && !before.routes.is_empty() && ops.iter().any(affects_requests);
-    let Some(plan) = node.with_gateway(Gateway::plan).ok().filter(|_| can_lose) else { return Vec::new() };
+    let can_lose = !before.policies.is_empty()
+        && !before.routes.is_empty()
+        && ops.iter().any(affects_requests);
+    let Some(plan) = node.with_gateway(Gateway::plan).ok().filter(|_| can_lose) else {
+        return Vec::new();
+    };
     // The committed config saves parsing the change again, unless it has other changes too.
-    let committed = node.member.get().map(|member| member.consensus.config().borrow().clone());
-    let committed = committed.filter(|new| new.revision == revision && revision == before.revision.next());
-    let (old, new) = (before.clone(), committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops))));
+    let committed = node
+        .member
+        .get()
+        .map(|member| member.consensus.config().borrow().clone());
+    let committed =
+        committed.filter(|new| new.revision == revision && revision == before.revision.next());
+    let (old, new) = (
+        before.clone(),
+        committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops))),
+    );
     // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
-    let requests = node.traffic.samples.recent_requests(&MatchedNames::new(&[&*old, &*new]));
+    let requests = node
+        .traffic
+        .samples
+        .recent_requests(&MatchedNames::new(&[&*old, &*new]));
     let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).1);
     let found = finding.await.unwrap_or_default();
     if found.is_empty() {
         return found;
     }
-    find(node, &before, ops).await.map_or(found, |effects| effects.unprotected)
+    find(node, &before, ops)
+        .await
+        .map_or(found, |effects| effects.unprotected)
 }
 
 fn affects_requests(op: &Op) -> bool {
-    matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Requirement)
+    matches!(
+        op.target().0,
+        Kind::Route | Kind::Policy | Kind::Requirement
+    )
 }

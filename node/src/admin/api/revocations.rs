@@ -27,11 +27,21 @@ const DURATION_S_MAX: u64 = 3_650 * 86_400;
 const ISSUERS_SHOWN_MAX: usize = 10;
 
 async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
-    let Call { context: call, body: request, .. } = call;
-    let duration = request.ttl.as_deref().map(model::duration::parse).transpose();
+    let Call {
+        context: call,
+        body: request,
+        ..
+    } = call;
+    let duration = request
+        .ttl
+        .as_deref()
+        .map(model::duration::parse)
+        .transpose();
     let duration_s = duration
         .map_err(Refusal::invalid)?
-        .map_or(revocation::DEFAULT_DURATION_S, |duration| duration.as_secs());
+        .map_or(revocation::DEFAULT_DURATION_S, |duration| {
+            duration.as_secs()
+        });
     if !(1..=DURATION_S_MAX).contains(&duration_s) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
@@ -39,7 +49,11 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = clock::unix_s();
     // Also reject tokens that were issued in the current second.
-    let difference_s = if is_own { 1 } else { revocation::CLOCK_DIFFERENCE_S };
+    let difference_s = if is_own {
+        1
+    } else {
+        revocation::CLOCK_DIFFERENCE_S
+    };
     let revocation = Revocation {
         issuer,
         tokens: request.tokens,
@@ -47,11 +61,23 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
         ends_at_s: now_s + duration_s,
     };
     let id = tokens::object_id('v');
-    let op =
-        Op::Put { kind: Kind::Revocation, name: id.clone(), doc: document::canonical(&json!(revocation)) };
-    let WriteResult { revision, lagging, .. } =
-        write::change(&node, &call, vec![op], Vec::new(), None).await?;
-    reply::tagged(&Created { id, revision, lagging }, revision, revision)
+    let op = Op::Put {
+        kind: Kind::Revocation,
+        name: id.clone(),
+        doc: document::canonical(&json!(revocation)),
+    };
+    let WriteResult {
+        revision, lagging, ..
+    } = write::change(&node, &call, vec![op], Vec::new(), None).await?;
+    reply::tagged(
+        &Created {
+            id,
+            revision,
+            lagging,
+        },
+        revision,
+        revision,
+    )
 }
 
 /// Returns the issuer with this address or policy, and whether this cluster is the issuer.
@@ -64,26 +90,55 @@ fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<(Strin
         Some((name, (declared.issuer?, declared.issues_tokens)))
     });
     let issuers: Vec<(&Name, (String, bool))> = issuers.collect();
-    let fitting = issuers.iter().filter(|(name, (issuer, _))| name.as_str() == named || issuer == named);
-    fitting.map(|(_, found)| found.clone()).max_by_key(|(_, is_own)| *is_own).ok_or_else(|| {
-        let known: BTreeSet<&str> = issuers.iter().map(|(_, (issuer, _))| &**issuer).collect();
-        let known = known.into_iter().take(ISSUERS_SHOWN_MAX).collect::<Vec<_>>().join(", ");
-        let hint = if known.is_empty() { known } else { format!("; write exactly one of these: {known}") };
-        Refusal::invalid(format!("no policy accepts tokens of the issuer {named}{hint}"))
-    })
+    let fitting = issuers
+        .iter()
+        .filter(|(name, (issuer, _))| name.as_str() == named || issuer == named);
+    fitting
+        .map(|(_, found)| found.clone())
+        .max_by_key(|(_, is_own)| *is_own)
+        .ok_or_else(|| {
+            let known: BTreeSet<&str> = issuers.iter().map(|(_, (issuer, _))| &**issuer).collect();
+            let known = known
+                .into_iter()
+                .take(ISSUERS_SHOWN_MAX)
+                .collect::<Vec<_>>()
+                .join(", ");
+            let hint = if known.is_empty() {
+                known
+            } else {
+                format!("; write exactly one of these: {known}")
+            };
+            Refusal::invalid(format!(
+                "no policy accepts tokens of the issuer {named}{hint}"
+            ))
+        })
 }
 
 async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
-    let Call { context: call, parameters: RotateIssuer { name }, body: request } = call;
+    let Call {
+        context: call,
+        parameters: RotateIssuer { name },
+        body: request,
+    } = call;
     let config = objects::newest(&node, &call).await?;
     let catalog = node.catalog.clone();
-    let declared = config.policies.get(&name).and_then(|entry| catalog.credentials(&name, &entry.spec));
+    let declared = config
+        .policies
+        .get(&name)
+        .and_then(|entry| catalog.credentials(&name, &entry.spec));
     if !declared.is_some_and(|declared| declared.issues_tokens) {
-        return Err(Refusal::not_found(format!("there is no policy {name} of the type token-issuer")));
+        return Err(Refusal::not_found(format!(
+            "there is no policy {name} of the type token-issuer"
+        )));
     }
     let now_s = clock::unix_s();
     let is_waiting = |key: &RotatingKey| key.policy == name && key.used_from_s > now_s;
-    if !request.now && config.rotating_keys.values().any(|key| is_waiting(&key.spec)) {
+    if !request.now
+        && config
+            .rotating_keys
+            .values()
+            .any(|key| is_waiting(&key.spec))
+    {
         let text = format!(
             "{name} has a new key already, which is used within a day; --now rotates all keys at once"
         );

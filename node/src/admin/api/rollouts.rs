@@ -29,11 +29,19 @@ async fn status(node: Arc<Node>, _: Call<GetRollouts>) -> Answer<RolloutStatus> 
     let member = &*node.member()?;
     let (change, canaries) = rollout::status(member).await;
     let default_guard = member.consensus.cluster().borrow().default_guard;
-    reply::json(&RolloutStatus { change, canaries, default_guard })
+    reply::json(&RolloutStatus {
+        change,
+        canaries,
+        default_guard,
+    })
 }
 
 async fn promote(node: Arc<Node>, call: Call<PromoteCanary>) -> Answer<CanaryStatus> {
-    let Call { context, parameters: PromoteCanary { route }, .. } = call;
+    let Call {
+        context,
+        parameters: PromoteCanary { route },
+        ..
+    } = call;
     // No retry: the leader may just have taken the same step.
     move_canary(&node, context, &route, 0, |progress| match progress.state() {
         CanaryState::Running => Ok(CanaryProgress { step: progress.step + 1, ..progress }),
@@ -47,15 +55,29 @@ async fn promote(node: Arc<Node>, call: Call<PromoteCanary>) -> Answer<CanarySta
 
 async fn abort(node: Arc<Node>, call: Call<AbortCanary>) -> Answer<CanaryStatus> {
     let abort = |progress: CanaryProgress| {
-        Ok(CanaryProgress { failure: progress.failure.or(Some(Reason::Person)), ..progress })
+        Ok(CanaryProgress {
+            failure: progress.failure.or(Some(Reason::Person)),
+            ..progress
+        })
     };
     move_canary(&node, call.context, &call.parameters.route, RETRIES, abort).await
 }
 
 async fn restart(node: Arc<Node>, call: Call<RestartCanary>) -> Answer<CanaryStatus> {
-    let restart =
-        |old: CanaryProgress| Ok(CanaryProgress { version: old.version, ..CanaryProgress::start(&old.spec) });
-    move_canary(&node, call.context, &call.parameters.route, RETRIES, restart).await
+    let restart = |old: CanaryProgress| {
+        Ok(CanaryProgress {
+            version: old.version,
+            ..CanaryProgress::start(&old.spec)
+        })
+    };
+    move_canary(
+        &node,
+        call.context,
+        &call.parameters.route,
+        RETRIES,
+        restart,
+    )
+    .await
 }
 
 /// Commits the progress that `change` returns, and waits briefly until all nodes use it.
@@ -75,18 +97,26 @@ async fn move_canary(
                 None => Refusal::unknown_object(&config, Kind::Route, route),
             });
         };
-        let progress = change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
+        let progress =
+            change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
         let (status, has_failed) = (progress.status(route), progress.failure.is_some());
         match cluster::propose(
             member,
             &call,
-            ClusterChange::SetCanary { route: route.clone(), progress: Box::new(progress) },
+            ClusterChange::SetCanary {
+                route: route.clone(),
+                progress: Box::new(progress),
+            },
         )
         .await
         {
             Ok(()) => {
                 wait::until_served(member).await;
-                let note = if has_failed { rollout::find_obstacle_to_abort(node, route).await } else { None };
+                let note = if has_failed {
+                    rollout::find_obstacle_to_abort(node, route).await
+                } else {
+                    None
+                };
                 return reply::json(&CanaryStatus { note, ..status });
             }
             Err(refusal) if refusal.is_conflict() && retries > 0 => {
@@ -110,8 +140,15 @@ async fn delete_default(node: Arc<Node>, call: Call<DeleteDefaultGuard>) -> Answ
 
 async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGuard>) -> Answer<()> {
     call.action.message = guard.map_or("no default guard".to_owned(), |guard| {
-        let order = if guard.one_node_first { ", on one node first" } else { "" };
-        format!("guard all changes for {}{order}", duration::format(guard.duration))
+        let order = if guard.one_node_first {
+            ", on one node first"
+        } else {
+            ""
+        };
+        format!(
+            "guard all changes for {}{order}",
+            duration::format(guard.duration)
+        )
     });
     let member = &*node.member()?;
     cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;

@@ -30,13 +30,19 @@ fn texts<'c>(
         Kind::Route => {
             let route = &config.routes.get(name)?.spec;
             texts.extend(route.hosts.iter().map(|host| ("host", host.as_str())));
-            texts.extend(route.matches.iter().filter_map(|one| one.path.as_ref()).map(|path| {
-                let (PathMatch::Exact(text)
-                | PathMatch::Prefix(text)
-                | PathMatch::Regex(text)
-                | PathMatch::Template(text)) = path;
-                ("path", text.as_str())
-            }));
+            texts.extend(
+                route
+                    .matches
+                    .iter()
+                    .filter_map(|one| one.path.as_ref())
+                    .map(|path| {
+                        let (PathMatch::Exact(text)
+                        | PathMatch::Prefix(text)
+                        | PathMatch::Regex(text)
+                        | PathMatch::Template(text)) = path;
+                        ("path", text.as_str())
+                    }),
+            );
             for (field, wanted) in [("upstream", Kind::Upstream), ("policy", Kind::Policy)] {
                 let objects = used.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));
@@ -45,20 +51,43 @@ fn texts<'c>(
         }
         Kind::Consumer => {
             let consumer = &config.consumers.get(name)?.spec;
-            texts.extend(consumer.groups.iter().map(|group| ("group", group.as_str())));
-            texts.extend(consumer.aliases.iter().map(|alias| ("alias", alias.as_str())));
+            texts.extend(
+                consumer
+                    .groups
+                    .iter()
+                    .map(|group| ("group", group.as_str())),
+            );
+            texts.extend(
+                consumer
+                    .aliases
+                    .iter()
+                    .map(|alias| ("alias", alias.as_str())),
+            );
             texts.extend(consumer.labels.values().filter_map(|value| label(value)));
         }
         Kind::Upstream => {
             for target in &config.upstreams.get(name)?.spec.targets {
-                let sources = target.address.iter().chain(&target.service).chain(&target.registered);
+                let sources = target
+                    .address
+                    .iter()
+                    .chain(&target.service)
+                    .chain(&target.registered);
                 texts.extend(sources.map(|source| ("target", source.as_str())));
-                texts.extend(target.registry.iter().map(|registry| ("target", registry.as_str())));
+                texts.extend(
+                    target
+                        .registry
+                        .iter()
+                        .map(|registry| ("target", registry.as_str())),
+                );
             }
         }
         Kind::Key => {
             let key = config.keys.get(name.as_str())?;
-            texts.extend([("consumer", key.consumer.as_str()), ("label", key.label()), ("hint", key.hint())]);
+            texts.extend([
+                ("consumer", key.consumer.as_str()),
+                ("label", key.label()),
+                ("hint", key.hint()),
+            ]);
         }
         Kind::Requirement => {
             let policies = &config.requirements.get(name)?.spec.policies;
@@ -101,26 +130,47 @@ impl<'q> Search<'q> {
         let check_traffic =
             |field: &str| match has_traffic || !ListObjects::NUMERIC_FIELDS[1..].contains(&field) {
                 true => Ok(()),
-                false => Err(Refusal::invalid(format!("{field} needs the parameter traffic, as traffic=1h"))),
+                false => Err(Refusal::invalid(format!(
+                    "{field} needs the parameter traffic, as traffic=1h"
+                ))),
             };
-        let conditions: Vec<_> = filter.split_whitespace().map(|word| condition(kind, word)).collect();
+        let conditions: Vec<_> = filter
+            .split_whitespace()
+            .map(|word| condition(kind, word))
+            .collect();
         if conditions.len() > TERMS_MAX {
-            return Err(Refusal::invalid(format!("q may have at most {TERMS_MAX} words")));
+            return Err(Refusal::invalid(format!(
+                "q may have at most {TERMS_MAX} words"
+            )));
         }
         for condition in &conditions {
             if let Condition::Compares(field, ..) = condition {
                 check_traffic(field)?;
             }
         }
-        let order = sort.map(|sort| sort.strip_prefix('-').map_or((sort, false), |field| (field, true)));
+        let order = sort.map(|sort| {
+            sort.strip_prefix('-')
+                .map_or((sort, false), |field| (field, true))
+        });
         if let Some((field, _)) = order {
-            let fields = [ListObjects::text_fields(kind), &ListObjects::NUMERIC_FIELDS[..]].concat();
+            let fields = [
+                ListObjects::text_fields(kind),
+                &ListObjects::NUMERIC_FIELDS[..],
+            ]
+            .concat();
             if !fields.contains(&field) {
-                return Err(Refusal::invalid(format!("sort is {field:?}: say one of {}", fields.join(", "))));
+                return Err(Refusal::invalid(format!(
+                    "sort is {field:?}: say one of {}",
+                    fields.join(", ")
+                )));
             }
             check_traffic(field)?;
         }
-        Ok(Self { kind, conditions, order })
+        Ok(Self {
+            kind,
+            conditions,
+            order,
+        })
     }
 
     /// True if a sort order other than by name was requested.
@@ -138,48 +188,77 @@ impl<'q> Search<'q> {
         limit: usize,
     ) -> (Vec<Name>, usize) {
         if self.conditions.is_empty() && self.order.is_none() {
-            return (config.names_after(self.kind, after).take(limit).collect(), config.count(self.kind));
+            return (
+                config.names_after(self.kind, after).take(limit).collect(),
+                config.count(self.kind),
+            );
         }
         let names = self.run(config, catalog, traffic);
         let total = names.len();
-        (names.into_iter().skip_while(|name| name.as_str() <= after).take(limit).collect(), total)
+        (
+            names
+                .into_iter()
+                .skip_while(|name| name.as_str() <= after)
+                .take(limit)
+                .collect(),
+            total,
+        )
     }
 
     /// Returns the names of the matching objects, in the requested order.
     fn run(&self, config: &Config, catalog: &dyn PolicyCatalog, traffic: &Traffic) -> Vec<Name> {
         let names = config.names(self.kind);
         let number = |name: &Name, field: &str| match field {
-            "changed" => config.get(self.kind, name).map_or(0.0, |stored| stored.changed.0 as f64),
-            _ => traffic.get(name.as_str()).and_then(|row| traffic_statistic(row, field)).unwrap_or_default(),
+            "changed" => config
+                .get(self.kind, name)
+                .map_or(0.0, |stored| stored.changed.0 as f64),
+            _ => traffic
+                .get(name.as_str())
+                .and_then(|row| traffic_statistic(row, field))
+                .unwrap_or_default(),
         };
         let (mut found, mut dependencies) = (Vec::new(), Dependencies::new(config, catalog));
         for name in &names {
-            let used =
-                if self.kind == Kind::Route { dependencies.objects_of(name.as_str()) } else { Vec::new() };
+            let used = if self.kind == Kind::Route {
+                dependencies.objects_of(name.as_str())
+            } else {
+                Vec::new()
+            };
             let texts = texts(config, self.kind, name, &used).unwrap_or_default();
             let fits = |condition: &Condition<'_>| match *condition {
                 Condition::Contains(field, part) => {
                     let is_searched = |has: &str| field.is_none_or(|field| field == has);
-                    texts.iter().any(|(has, text)| is_searched(has) && contains(text, part))
-                        || (self.kind == Kind::Route && is_searched("path") && takes_path(config, name, part))
+                    texts
+                        .iter()
+                        .any(|(has, text)| is_searched(has) && contains(text, part))
+                        || (self.kind == Kind::Route
+                            && is_searched("path")
+                            && takes_path(config, name, part))
                 }
-                Condition::Equals(field, values) => texts
-                    .iter()
-                    .any(|(has, text)| field == *has && values.split(',').any(|value| value == *text)),
+                Condition::Equals(field, values) => texts.iter().any(|(has, text)| {
+                    field == *has && values.split(',').any(|value| value == *text)
+                }),
                 Condition::Compares(field, ordering, limit) => {
                     number(name, field).total_cmp(&limit) == ordering
                 }
             };
             if self.conditions.iter().all(fits) {
                 let field = self.order.map_or("", |(field, _)| field);
-                let text = texts.iter().find(|(has, _)| *has == field).map(|(_, text)| (*text).to_owned());
+                let text = texts
+                    .iter()
+                    .find(|(has, _)| *has == field)
+                    .map(|(_, text)| (*text).to_owned());
                 found.push((number(name, field), text, name));
             }
         }
         if let Some((_, is_descending)) = self.order {
             found.sort_by(|one, other| {
                 let ordering = one.0.total_cmp(&other.0).then(one.1.cmp(&other.1));
-                if is_descending { ordering.reverse() } else { ordering }
+                if is_descending {
+                    ordering.reverse()
+                } else {
+                    ordering
+                }
             });
         }
         found.into_iter().map(|(_, _, name)| name.clone()).collect()
@@ -189,10 +268,14 @@ impl<'q> Search<'q> {
 /// Parses a filter term. A term without a known field, such as `10.0.0.1:80`, is a plain substring.
 fn condition(kind: Kind, word: &str) -> Condition<'_> {
     let text = Condition::Contains(None, word);
-    let Some(at) = word.find([':', '=', '<', '>']) else { return text };
+    let Some(at) = word.find([':', '=', '<', '>']) else {
+        return text;
+    };
     let (field, value) = (&word[..at], &word[at + 1..]);
-    let (has_text, has_number) =
-        (ListObjects::text_fields(kind).contains(&field), ListObjects::NUMERIC_FIELDS.contains(&field));
+    let (has_text, has_number) = (
+        ListObjects::text_fields(kind).contains(&field),
+        ListObjects::NUMERIC_FIELDS.contains(&field),
+    );
     match (word.as_bytes()[at], value.parse::<f64>()) {
         (b':', _) if has_text => Condition::Contains(Some(field), value),
         (b'=', _) if has_text => Condition::Equals(field, value),
@@ -205,16 +288,22 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
 /// True if a prefix or a template of the route covers `path`. The prefix `/` does not count, because
 /// it would match every search for a path.
 fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
-    let Some(route) = config.routes.get(route).filter(|_| path.starts_with('/')) else { return false };
+    let Some(route) = config.routes.get(route).filter(|_| path.starts_with('/')) else {
+        return false;
+    };
     route.spec.matches.iter().any(|one| match &one.path {
         Some(PathMatch::Prefix(prefix)) if prefix != "/" => path
             .strip_prefix(prefix.trim_end_matches('/'))
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
         Some(PathMatch::Template(template)) => {
             let mut segments = path.split('/');
-            let fits =
-                |wanted: &str| segments.next().is_some_and(|has| has == wanted || wanted.starts_with('{'));
-            template.split('/').all(fits) && (template.ends_with("...}") || segments.next().is_none())
+            let fits = |wanted: &str| {
+                segments
+                    .next()
+                    .is_some_and(|has| has == wanted || wanted.starts_with('{'))
+            };
+            template.split('/').all(fits)
+                && (template.ends_with("...}") || segments.next().is_none())
         }
         _ => false,
     })
@@ -223,7 +312,10 @@ fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
 /// True if `text` contains `part`, ignoring ASCII case.
 fn contains(text: &str, part: &str) -> bool {
     part.is_empty()
-        || text.as_bytes().windows(part.len()).any(|bytes| bytes.eq_ignore_ascii_case(part.as_bytes()))
+        || text
+            .as_bytes()
+            .windows(part.len())
+            .any(|bytes| bytes.eq_ignore_ascii_case(part.as_bytes()))
 }
 
 /// Returns a traffic statistic of an object. Rates are in percent, and durations in milliseconds.
@@ -274,10 +366,20 @@ mod tests {
             ),
         ];
         let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops: routes.map(put).into() });
+        config.apply(&Change {
+            base: config.revision,
+            ops: routes.map(put).into(),
+        });
         assert_eq!(config.routes.len(), 3);
-        let row = |requests, errors| TrafficRow { requests, errors: Some(errors), ..TrafficRow::default() };
-        let traffic = Traffic::from([("a".to_owned(), row(1_000, 20)), ("c".to_owned(), row(10, 5))]);
+        let row = |requests, errors| TrafficRow {
+            requests,
+            errors: Some(errors),
+            ..TrafficRow::default()
+        };
+        let traffic = Traffic::from([
+            ("a".to_owned(), row(1_000, 20)),
+            ("c".to_owned(), row(10, 5)),
+        ]);
         let names = Search::read(Kind::Route, filter, sort, true).unwrap().run(
             &config,
             &policies_standard::standard(),
@@ -315,19 +417,28 @@ mod tests {
 
     #[test]
     fn objects_are_sorted_by_texts_and_numbers() {
-        for (sort, expected) in [("-name", "cba"), ("host", "cba"), ("-requests", "acb"), ("-errors", "cab")]
-        {
+        for (sort, expected) in [
+            ("-name", "cba"),
+            ("host", "cba"),
+            ("-requests", "acb"),
+            ("-errors", "cab"),
+        ] {
             assert_eq!(find("", Some(sort)), expected, "{sort}");
         }
     }
 
     #[test]
     fn mistakes_say_what_is_possible() {
-        let error =
-            |filter, sort| format!("{:?}", Search::read(Kind::Consumer, filter, sort, false).unwrap_err());
+        let error = |filter, sort| {
+            format!(
+                "{:?}",
+                Search::read(Kind::Consumer, filter, sort, false).unwrap_err()
+            )
+        };
         assert!(error("", Some("host")).contains("name, group, alias, label, changed"));
         assert!(
-            error("errors>1", None).contains("traffic=1h") && error("", Some("-p99")).contains("traffic=1h")
+            error("errors>1", None).contains("traffic=1h")
+                && error("", Some("-p99")).contains("traffic=1h")
         );
     }
 }

@@ -41,28 +41,49 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     write::catch_up(member, &call, APPLY_TIMEOUT).await?;
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
-    rotation::rotate_all(&member.consensus, &node.catalog, &call.caller.label, &call.action).await?;
-    let (old_ca, authority) = (read_ca(member)?, identity::Authority::generate(&member.identity.cluster_id)?);
+    rotation::rotate_all(
+        &member.consensus,
+        &node.catalog,
+        &call.caller.label,
+        &call.action,
+    )
+    .await?;
+    let (old_ca, authority) = (
+        read_ca(member)?,
+        identity::Authority::generate(&member.identity.cluster_id)?,
+    );
     let change = ClusterChange::ReplaceSecrets {
         ca_certificate: authority.certificate_pem.clone(),
         ca_key: authority.key(),
         pepper: tokens::secret(),
-        secrets: MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() },
+        secrets: MemberSecrets {
+            gossip: tokens::secret(),
+            tickets: tokens::secret(),
+        },
     };
     let before = member.consensus.cluster().borrow().clone();
     cluster::propose(member, &call, change).await?;
     // Verify this in the local state, because the leader may be compromised.
     let mut applied = member.consensus.cluster();
     let is_replaced = |cluster: &Arc<Cluster>| {
-        cluster.founding.as_ref().is_some_and(|founding| founding.ca_certificate != old_ca)
+        cluster
+            .founding
+            .as_ref()
+            .is_some_and(|founding| founding.ca_certificate != old_ca)
     };
-    if !timeout(APPLY_TIMEOUT, applied.wait_for(is_replaced)).await.is_ok_and(|waited| waited.is_ok()) {
+    if !timeout(APPLY_TIMEOUT, applied.wait_for(is_replaced))
+        .await
+        .is_ok_and(|waited| waited.is_ok())
+    {
         return Err(raft::Error::TimedOut(APPLY_TIMEOUT).into());
     }
     // Another request may replace the CA again.
     let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
     let renewed = async {
-        while waiting(member, &newest_ca()).iter().any(|(_, is_reachable)| *is_reachable) {
+        while waiting(member, &newest_ca())
+            .iter()
+            .any(|(_, is_reachable)| *is_reachable)
+        {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     };
@@ -78,17 +99,38 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         acme::deactivate_accounts(&handles, &config, deadline)
     );
     let cluster = member.consensus.cluster().borrow().clone();
-    let members =
-        before.nodes.iter().chain(&cluster.nodes).map(|(id, node)| (*id, node.address.clone())).collect();
+    let members = before
+        .nodes
+        .iter()
+        .chain(&cluster.nodes)
+        .map(|(id, node)| (*id, node.address.clone()))
+        .collect();
     let was_node_removed = was_node_removed(&before, &cluster);
     let mut remaining = model::secrets::list_manual(&config, &cluster, &node.catalog, NAMES_MAX);
     if !still_active.is_empty() {
-        let names = still_active.iter().take(NAMES_MAX).map(ToString::to_string).collect();
-        remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: still_active.len(), names });
+        let names = still_active
+            .iter()
+            .take(NAMES_MAX)
+            .map(ToString::to_string)
+            .collect();
+        remaining.push(StoredSecrets {
+            kind: ACME_ACCOUNTS.to_owned(),
+            count: still_active.len(),
+            names,
+        });
     }
     let ca_certificate = newest_ca();
-    let waiting = waiting(member, &ca_certificate).into_iter().map(|(id, _)| id).collect();
-    reply::json(&RotateSecretsResult { ca_certificate, waiting, members, was_node_removed, remaining })
+    let waiting = waiting(member, &ca_certificate)
+        .into_iter()
+        .map(|(id, _)| id)
+        .collect();
+    reply::json(&RotateSecretsResult {
+        ca_certificate,
+        waiting,
+        members,
+        was_node_removed,
+        remaining,
+    })
 }
 
 /// True if a node was removed between `before` and `after`, which must span exactly one secret
@@ -101,13 +143,20 @@ fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
 
 async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
     let member = &*node.member()?;
-    reply::json(&CaCertificate { pem: read_ca(member)? })
+    reply::json(&CaCertificate {
+        pem: read_ca(member)?,
+    })
 }
 
 /// Returns the certificate of the CA in the applied state.
 fn read_ca(member: &Member) -> Result<String, Refusal> {
     let cluster = member.consensus.cluster().borrow().clone();
-    Ok(cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?.ca_certificate.clone())
+    Ok(cluster
+        .founding
+        .as_ref()
+        .ok_or_else(Refusal::not_in_cluster)?
+        .ca_certificate
+        .clone())
 }
 
 /// Returns the members without a certificate from this CA, and whether each is reachable.
@@ -115,14 +164,19 @@ fn waiting(member: &Member, ca_certificate: &str) -> Vec<(NodeId, bool)> {
     let cluster = member.consensus.cluster().borrow().clone();
     let fingerprint = identity::ca_fingerprint(ca_certificate);
     let peers = member.gossip.peers();
-    let others = cluster.nodes.keys().filter(|id| **id != member.identity.node_id).filter_map(|id| {
-        let peer = peers.iter().find(|peer| peer.node_id == *id);
-        let facts = peer.and_then(|peer| peer.facts.as_ref());
-        let has_it = facts.is_some_and(|facts| facts.ca == fingerprint);
-        // A node that has just joined is not among the peers yet.
-        (!has_it).then(|| (*id, peer.is_none_or(|peer| peer.health.is_reachable())))
-    });
-    let own = (member.identity.ca_pem() != ca_certificate).then_some((member.identity.node_id, true));
+    let others = cluster
+        .nodes
+        .keys()
+        .filter(|id| **id != member.identity.node_id)
+        .filter_map(|id| {
+            let peer = peers.iter().find(|peer| peer.node_id == *id);
+            let facts = peer.and_then(|peer| peer.facts.as_ref());
+            let has_it = facts.is_some_and(|facts| facts.ca == fingerprint);
+            // A node that has just joined is not among the peers yet.
+            (!has_it).then(|| (*id, peer.is_none_or(|peer| peer.health.is_reachable())))
+        });
+    let own =
+        (member.identity.ca_pem() != ca_certificate).then_some((member.identity.node_id, true));
     own.into_iter().chain(others).collect()
 }
 
@@ -132,13 +186,29 @@ mod tests {
 
     #[test]
     fn a_node_that_leaves_during_the_replacement_is_noticed() {
-        let before = Cluster { gossip_keys: vec![tokens::gossip_key(u8::MAX)], ..Cluster::default() };
-        let mut after = Cluster { gossip_keys: vec![tokens::gossip_key(0)], ..Cluster::default() };
+        let before = Cluster {
+            gossip_keys: vec![tokens::gossip_key(u8::MAX)],
+            ..Cluster::default()
+        };
+        let mut after = Cluster {
+            gossip_keys: vec![tokens::gossip_key(0)],
+            ..Cluster::default()
+        };
         assert!(!was_node_removed(&before, &after));
         after.leaving.insert(NodeId(7), String::new());
         assert!(was_node_removed(&before, &after));
-        let secrets = MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() };
-        after.apply(&ClusterChange::Release { node_ids: vec![NodeId(7)], secrets }, 8, 0);
+        let secrets = MemberSecrets {
+            gossip: tokens::secret(),
+            tickets: tokens::secret(),
+        };
+        after.apply(
+            &ClusterChange::Release {
+                node_ids: vec![NodeId(7)],
+                secrets,
+            },
+            8,
+            0,
+        );
         assert!(was_node_removed(&before, &after));
     }
 }

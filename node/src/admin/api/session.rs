@@ -34,11 +34,16 @@ async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
 async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     console::check_enabled(&node)?;
     if call.headers.contains_key(ROLE_HEADER) {
-        return Err(Refusal::denied("a session has all rights of its token: log in without X-Phalanx-Role"));
+        return Err(Refusal::denied(
+            "a session has all rights of its token: log in without X-Phalanx-Role",
+        ));
     }
     // Require a token, so that a session can't extend itself.
-    let missing =
-        || Refusal::unauthenticated("a session begins with an admin token: Authorization: Bearer gwa1.…");
+    let missing = || {
+        Refusal::unauthenticated(
+            "a session begins with an admin token: Authorization: Bearer gwa1.…",
+        )
+    };
     let token = bearer(&call.headers).ok_or_else(missing)?;
     let cluster = node.member()?.consensus.cluster().borrow().clone();
     let issued = issue(&cluster, token, clock::unix_s() + LIFETIME_S).ok_or_else(missing)?;
@@ -51,12 +56,19 @@ async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
 }
 
 fn describe(call: Context, has_cookie: bool) -> Answer<Session> {
-    let session = Session { name: call.caller.label, role: call.caller.role, has_cookie, context: None };
+    let session = Session {
+        name: call.caller.label,
+        role: call.caller.role,
+        has_cookie,
+        context: None,
+    };
     reply::json(&session)
 }
 
 fn set_cookie<T>(reply: Reply<T>, value: &str, lifetime_s: u64) -> Answer<T> {
-    let line = format!("{COOKIE}={value}; Max-Age={lifetime_s}; Path=/; Secure; HttpOnly; SameSite=Strict");
+    let line = format!(
+        "{COOKIE}={value}; Max-Age={lifetime_s}; Path=/; Secure; HttpOnly; SameSite=Strict"
+    );
     let reply = reply.with_header(header::SET_COOKIE, header_value(&line)?);
     Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }

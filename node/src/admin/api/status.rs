@@ -30,11 +30,19 @@ const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = &*node.member()?;
-    let (followers, pings) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), ping_all(member));
+    let (followers, pings) = tokio::join!(
+        member.consensus.followers(FOLLOWERS_TIMEOUT),
+        ping_all(member)
+    );
     let mut status = describe(&node, member, followers.as_ref());
     for (id, ping) in pings {
-        if let Some(described) = status.members.iter_mut().find(|described| described.id == id) {
-            (described.round_trip_ms, described.transfer) = (Some(millis(ping.round_trip)), ping.transfer);
+        if let Some(described) = status
+            .members
+            .iter_mut()
+            .find(|described| described.id == id)
+        {
+            (described.round_trip_ms, described.transfer) =
+                (Some(millis(ping.round_trip)), ping.transfer);
         }
     }
     reply::json(&status)
@@ -44,12 +52,20 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
 async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
     let mut ids = vec![member.identity.node_id];
     for peer in member.gossip.peers().iter() {
-        if peer.last_contact.is_some_and(|at| at.elapsed() <= SILENCE_MAX) && !ids.contains(&peer.node_id) {
+        if peer
+            .last_contact
+            .is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+            && !ids.contains(&peer.node_id)
+        {
             ids.push(peer.node_id);
         }
     }
     let ping = |id: NodeId| async move { member.consensus.ping(id).await.map(|ping| (id, ping)) };
-    join_all(ids.into_iter().map(ping)).await.into_iter().flatten().collect()
+    join_all(ids.into_iter().map(ping))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
@@ -66,11 +82,16 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         let facts = own.as_ref().or_else(|| peer?.facts.as_ref());
         let silence = match own {
             Some(_) => Some(Duration::ZERO),
-            None => peer.and_then(|peer| peer.last_contact).map(|at| at.elapsed()),
+            None => peer
+                .and_then(|peer| peer.last_contact)
+                .map(|at| at.elapsed()),
         };
         let reach = Reachability::new(*id, silence, &status, followers, SILENCE_MAX);
         // The last report of a member outlives its process by some seconds.
-        let fault = member.consensus.fault(*id).filter(|_| reach.gossips || reach.replicates == Some(true));
+        let fault = member
+            .consensus
+            .fault(*id)
+            .filter(|_| reach.gossips || reach.replicates == Some(true));
         if fault.is_none() && reach.is_reached() {
             reached.insert(*id);
         }
@@ -88,7 +109,9 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             role: String::new(),
             health: health.to_owned(),
             problem,
-            phase: facts.map_or("", |facts| present_phase(&facts.phase, health)).to_owned(),
+            phase: facts
+                .map_or("", |facts| present_phase(&facts.phase, health))
+                .to_owned(),
             last_contact_ms: silence.map(millis),
             applied: facts.map(|facts| facts.applied),
             installed: facts.map(|facts| facts.installed),
@@ -103,8 +126,12 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     });
     let mut members: Vec<MemberStatus> = members.collect();
     // Raft remembers a dead leader until another one is elected.
-    status.leader = status.leader.filter(|id| status.quorum || *id == me || reached.contains(id));
-    let planned = member.consensus.planned_voters(|id| id == me || reached.contains(&id));
+    status.leader = status
+        .leader
+        .filter(|id| status.quorum || *id == me || reached.contains(id));
+    let planned = member
+        .consensus
+        .planned_voters(|id| id == me || reached.contains(&id));
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     for one in &mut members {
         one.role = role(one.id, &status, &planned).to_owned();
@@ -118,8 +145,13 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     }
     // A feature level can only be in use if every member supports it.
     let uses_all = cluster.feature_level.level >= supported_level();
-    let holds_back = |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
-    let held_back_by = members.iter().filter(holds_back).map(|member| member.id).collect();
+    let holds_back =
+        |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
+    let held_back_by = members
+        .iter()
+        .filter(holds_back)
+        .map(|member| member.id)
+        .collect();
     let quorum = Quorum::judge(member, &status, followers, |id| reached.contains(&id));
     ClusterStatus {
         is_busy: ALLOWANCES.is_busy(),
@@ -131,7 +163,11 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         quorum: quorum == Quorum::Held,
         is_electing: quorum == Quorum::Electing,
         removed: member.consensus.was_removed_itself(),
-        tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
+        tolerates: if status.quorum {
+            status.tolerates(|id| reached.contains(&id))
+        } else {
+            0
+        },
         tolerates_zone: status.tolerates_zone(&cluster, |id| reached.contains(&id)),
         revision,
         leader_contact_ms: status.leader_contact.map(millis),
@@ -152,25 +188,35 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
 fn verdict(reach: Reachability, address: &str) -> (&'static str, String) {
     match (reach.replicates, reach.gossips) {
         (Some(true) | None, true) => ("healthy", String::new()),
-        (Some(false), true) => {
-            ("unreachable", format!("the leader gets no answer from it at {address} over TCP"))
-        }
-        (Some(true), false) => {
-            ("unreachable", format!("this node hears no gossip from it; is UDP to {address} blocked?"))
-        }
+        (Some(false), true) => (
+            "unreachable",
+            format!("the leader gets no answer from it at {address} over TCP"),
+        ),
+        (Some(true), false) => (
+            "unreachable",
+            format!("this node hears no gossip from it; is UDP to {address} blocked?"),
+        ),
         (Some(false) | None, false) => ("down", format!("it does not answer at {address}")),
     }
 }
 
 /// Returns the phase that a member has reported last, or an empty one if the member has died since.
 fn present_phase<'a>(reported: &'a str, health: &str) -> &'a str {
-    if health == "down" && reported != "stopped" { "" } else { reported }
+    if health == "down" && reported != "stopped" {
+        ""
+    } else {
+        reported
+    }
 }
 
 /// Describes a member that has shut down gracefully. That is a problem unless the cluster has
 /// scaled in.
 fn describe_stopped(member: &mut MemberStatus, is_scaled_in: bool) {
-    let (health, problem) = if is_scaled_in { ("stopped", "") } else { ("down", "it was shut down") };
+    let (health, problem) = if is_scaled_in {
+        ("stopped", "")
+    } else {
+        ("down", "it was shut down")
+    };
     (member.health, member.problem) = (health.to_owned(), problem.to_owned());
     member.phase = "stopped".to_owned();
 }
@@ -193,7 +239,16 @@ mod tests {
 
     #[test]
     fn a_member_is_healthy_only_if_both_ways_work() {
-        let health = |replicates, gossips| verdict(Reachability { replicates, gossips }, "a:1").0;
+        let health = |replicates, gossips| {
+            verdict(
+                Reachability {
+                    replicates,
+                    gossips,
+                },
+                "a:1",
+            )
+            .0
+        };
         assert_eq!(health(Some(true), true), "healthy");
         assert_eq!(health(Some(false), true), "unreachable");
         assert_eq!(health(Some(true), false), "unreachable");

@@ -46,7 +46,11 @@ type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     let (filter, duration) = check(&call.parameters)?;
     if filter.shows_content() && !call.caller.role.may_see_values() {
-        node.refusals.add(RefusalReason::RoleTooLow, Some(&call.caller.label), call.action.clone());
+        node.refusals.add(
+            RefusalReason::RoleTooLow,
+            Some(&call.caller.label),
+            call.action.clone(),
+        );
         return Err(Refusal::denied(
             "headers and bodies need the role operator, but the token has the role viewer",
         ));
@@ -59,33 +63,64 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, what, "tap");
         audit::record(&member, &call, what).await?;
     }
-    let tap = Tap { node, member, caller: call.context.caller, id, filter, missing: BTreeMap::new() };
+    let tap = Tap {
+        node,
+        member,
+        caller: call.context.caller,
+        id,
+        filter,
+        missing: BTreeMap::new(),
+    };
     let first = tap.ask(false).await.ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
-    tokio::spawn(panics::contain(panics::Operation::Admin, tap.stream(first, duration, parts)));
-    Ok(Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync()))
+    tokio::spawn(panics::contain(
+        panics::Operation::Admin,
+        tap.stream(first, duration, parts),
+    ));
+    Ok(Reply::raw(
+        StreamBody::new(ReceiverStream::new(body)).boxed_unsync(),
+    ))
 }
 
 /// Checks the limits of the parameters, and returns the filter and the duration of the tap.
 fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
     let invalid = |name: &str, reason: &str| Refusal::invalid(format!("{name}: {reason}"));
-    let StartTap { when, duration, headers, body } = parameters.clone();
+    let StartTap {
+        when,
+        duration,
+        headers,
+        body,
+    } = parameters.clone();
     let duration = duration.unwrap_or(DURATION);
     if duration > TapFilter::DURATION_MAX {
         return Err(invalid("for", "a tap can run for at most 10m"));
     }
-    let body = usize::try_from(body).ok().filter(|bytes| *bytes <= TapFilter::BODY_BYTES_MAX);
-    let body_bytes = body.ok_or_else(|| invalid("body", "a tap can show at most 64KiB of a body"))?;
-    if when.as_ref().is_some_and(|when| when.len() > WHEN_BYTES_MAX) {
+    let body = usize::try_from(body)
+        .ok()
+        .filter(|bytes| *bytes <= TapFilter::BODY_BYTES_MAX);
+    let body_bytes =
+        body.ok_or_else(|| invalid("body", "a tap can show at most 64KiB of a body"))?;
+    if when
+        .as_ref()
+        .is_some_and(|when| when.len() > WHEN_BYTES_MAX)
+    {
         return Err(invalid("when", "the condition may have at most 2KiB"));
     }
-    Ok((TapFilter { when, headers, body_bytes }, duration))
+    Ok((
+        TapFilter {
+            when,
+            headers,
+            body_bytes,
+        },
+        duration,
+    ))
 }
 
 /// Opens the tap on this node, which also validates the condition.
 async fn open_locally(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
-    let opening =
-        node.with_gateway(|gateway| gateway.open_tap(id, filter)).map_err(|_| Refusal::draining())?;
+    let opening = node
+        .with_gateway(|gateway| gateway.open_tap(id, filter))
+        .map_err(|_| Refusal::draining())?;
     opening.await.map_err(|error| match error {
         TapError::Stopping => Refusal::draining(),
         TapError::Invalid(_) => Refusal::invalid(error.to_string()),
@@ -97,9 +132,15 @@ async fn open_locally(node: &Node, id: &str, filter: &TapFilter) -> Result<(), R
 fn describe(filter: &TapFilter, duration: Duration) -> String {
     let headers = filter.headers.then(|| "headers".to_owned());
     let body = model::size::format(filter.body_bytes as u64);
-    let shown: Vec<String> =
-        headers.into_iter().chain((filter.body_bytes > 0).then(|| format!("{body} of bodies"))).collect();
-    let mut text = format!("{} for {}", shown.join(" and "), model::duration::format(duration));
+    let shown: Vec<String> = headers
+        .into_iter()
+        .chain((filter.body_bytes > 0).then(|| format!("{body} of bodies")))
+        .collect();
+    let mut text = format!(
+        "{} for {}",
+        shown.join(" and "),
+        model::duration::format(duration)
+    );
     if let Some(when) = &filter.when {
         text = format!("{text} when {}", when.replace(char::is_control, " "));
     }
@@ -135,7 +176,10 @@ impl Tap {
                     None => {}
                 }
             }
-            let room = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parts.reserve()).await.ok()?.ok()?;
+            let room = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parts.reserve())
+                .await
+                .ok()?
+                .ok()?;
             let mut last = self.ask(true).await?;
             for batch in last.answers.values_mut().flatten() {
                 batch.skipped = batch.skipped.saturating_add(batch.waiting);
@@ -143,11 +187,19 @@ impl Tap {
             room.send(self.part(last));
             Some(())
         };
-        if stop.run_until_cancelled(streaming).await.flatten().is_none() {
+        if stop
+            .run_until_cancelled(streaming)
+            .await
+            .flatten()
+            .is_none()
+        {
             // Abort the body, so that the client does not mistake it for a complete response.
             let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
         }
-        stop.run_until_cancelled(self.member.ask(&CloseTap { id: self.id.clone() })).await;
+        stop.run_until_cancelled(self.member.ask(&CloseTap {
+            id: self.id.clone(),
+        }))
+        .await;
     }
 
     /// Keeps the tap alive on all nodes, and drains its buffered requests if `takes` is set.
@@ -155,15 +207,27 @@ impl Tap {
     /// valid.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         self.caller.check_credential(&self.member).ok()?;
-        let (id, filter, token_id) = (self.id.clone(), self.filter.clone(), self.caller.token_id.clone());
-        let question = PollTap { id, filter, takes, token_id };
+        let (id, filter, token_id) = (
+            self.id.clone(),
+            self.filter.clone(),
+            self.caller.token_id.clone(),
+        );
+        let question = PollTap {
+            id,
+            filter,
+            takes,
+            token_id,
+        };
         Some(self.member.ask(&question).await)
     }
 
     /// Encodes these answers as lines, or returns an empty keep-alive line.
     fn part(&mut self, answers: NodeAnswers) -> Part {
         let lines = lines(answers, &mut self.missing, |id| self.member.name_of(id));
-        let lines: Vec<String> = lines.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
+        let lines: Vec<String> = lines
+            .iter()
+            .map(serde_json::to_string)
+            .collect::<Result<_, _>>()?;
         Ok(Frame::data(Bytes::from(lines.join("\n") + "\n")))
     }
 }
@@ -175,32 +239,56 @@ fn lines(
     missing: &mut BTreeMap<NodeId, String>,
     name_of: impl Fn(NodeId) -> String,
 ) -> Vec<TapLine> {
-    let mut now_missing: BTreeMap<NodeId, String> =
-        silent.into_iter().map(|node| (node, "it does not answer".to_owned())).collect();
+    let mut now_missing: BTreeMap<NodeId, String> = silent
+        .into_iter()
+        .map(|node| (node, "it does not answer".to_owned()))
+        .collect();
     let (mut requests, mut notices) = (Vec::new(), Vec::new());
     for (node, answer) in answers {
         match answer {
-            Ok(TapBatch { requests: seen, skipped, .. }) => {
-                requests.extend(seen.into_iter().map(|request| TappedRequest { node_id: node, ..request }));
+            Ok(TapBatch {
+                requests: seen,
+                skipped,
+                ..
+            }) => {
+                requests.extend(seen.into_iter().map(|request| TappedRequest {
+                    node_id: node,
+                    ..request
+                }));
                 if skipped > 0 {
                     let (name, most) = (name_of(node), TapFilter::REQUESTS_PER_S_MAX);
                     let notice = format!(
                         "node {name} has skipped {skipped} requests; a tap shows at most {most} a second"
                     );
-                    notices.push(TapNotice { notice, node_id: node, skipped: Some(skipped) });
+                    notices.push(TapNotice {
+                        notice,
+                        node_id: node,
+                        skipped: Some(skipped),
+                    });
                 }
             }
             Err(error) => drop(now_missing.insert(node, error.to_string())),
         }
     }
-    for (&node, reason) in now_missing.iter().filter(|(node, reason)| missing.get(*node) != Some(*reason)) {
+    for (&node, reason) in now_missing
+        .iter()
+        .filter(|(node, reason)| missing.get(*node) != Some(*reason))
+    {
         let notice = format!("requests of node {} are missing: {reason}", name_of(node));
-        notices.push(TapNotice { notice, node_id: node, skipped: None });
+        notices.push(TapNotice {
+            notice,
+            node_id: node,
+            skipped: None,
+        });
     }
     *missing = now_missing;
     requests.sort_by_cached_key(|request| request.line.get("timestamp").map(ToString::to_string));
-    let requests = requests.into_iter().map(|request| TapLine::Request(Box::new(request)));
-    requests.chain(notices.into_iter().map(TapLine::Notice)).collect()
+    let requests = requests
+        .into_iter()
+        .map(|request| TapLine::Request(Box::new(request)));
+    requests
+        .chain(notices.into_iter().map(TapLine::Notice))
+        .collect()
 }
 
 #[cfg(test)]
@@ -213,7 +301,11 @@ mod tests {
     fn requests_are_sorted_and_a_missing_node_is_named_once() {
         let batch = |time: &str, skipped| {
             let request = serde_json::from_value(json!({"node_id": 0, "timestamp": time})).unwrap();
-            Ok(TapBatch { requests: vec![request], skipped, waiting: 0 })
+            Ok(TapBatch {
+                requests: vec![request],
+                skipped,
+                waiting: 0,
+            })
         };
         let answers = || Answers {
             answers: [(NodeId(1), batch("b", 0)), (NodeId(2), batch("a", 7))].into(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use base::clock;
 use model::{
     api::{
-        CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items, ListAdminTokens,
-        ListJoinTokens, NewAdminToken, NewJoinToken, TokenInfo,
+        CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items,
+        ListAdminTokens, ListJoinTokens, NewAdminToken, NewJoinToken, TokenInfo,
     },
     cluster::{AdminToken, ClusterChange, Role},
 };
@@ -19,7 +19,14 @@ use crate::{
     tokens,
 };
 
-endpoints!(list_join, make_join, delete_join, list_admin, make_admin, delete_admin);
+endpoints!(
+    list_join,
+    make_join,
+    delete_join,
+    list_admin,
+    make_admin,
+    delete_admin
+);
 
 /// The maximum length of the label of an admin token.
 pub(super) const LABEL_BYTES_MAX: usize = 128;
@@ -47,7 +54,9 @@ async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<Tok
         expires_at_ms: Some(token.expires_at_ms),
         uses_left: Some(token.uses_left),
     });
-    reply::json(&Items { items: tokens.collect() })
+    reply::json(&Items {
+        items: tokens.collect(),
+    })
 }
 
 async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
@@ -60,14 +69,28 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
     let member = &*node.member()?;
     let cluster = member.consensus.cluster().borrow().clone();
     // This node's own certificate may still be signed by a replaced CA.
-    let founding = cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let founding = cluster
+        .founding
+        .as_ref()
+        .ok_or_else(Refusal::not_in_cluster)?;
     let token = tokens::Join::generate(identity::certificate_sha256(&founding.ca_certificate)?);
-    let change =
-        ClusterChange::PutJoinToken { id: token.id.clone(), token: token.stored(expires_at_ms, uses) };
+    let change = ClusterChange::PutJoinToken {
+        id: token.id.clone(),
+        token: token.stored(expires_at_ms, uses),
+    };
     cluster::propose(member, &call, change).await?;
     let address = node.advertised();
-    let data = std::path::absolute(&node.settings.data).unwrap_or_default().display().to_string();
-    let made = NewJoinToken { id: token.id.clone(), token: token.text(), address, data, expires_at_ms };
+    let data = std::path::absolute(&node.settings.data)
+        .unwrap_or_default()
+        .display()
+        .to_string();
+    let made = NewJoinToken {
+        id: token.id.clone(),
+        token: token.text(),
+        address,
+        data,
+        expires_at_ms,
+    };
     reply::json(&made)
 }
 
@@ -88,13 +111,21 @@ async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<T
         expires_at_ms: token.expires_at_ms,
         uses_left: None,
     });
-    reply::json(&Items { items: tokens.collect() })
+    reply::json(&Items {
+        items: tokens.collect(),
+    })
 }
 
 async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
-    let Call { context: call, body: request, .. } = call;
+    let Call {
+        context: call,
+        body: request,
+        ..
+    } = call;
     if request.label.is_empty() || request.label.len() > LABEL_BYTES_MAX {
-        return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
+        return Err(Refusal::invalid(
+            "label must name the owner of the token, in 1 to 128 bytes",
+        ));
     }
     if request.upstream.is_some() != (request.role == Role::Registrar) {
         return Err(Refusal::invalid(
@@ -117,7 +148,10 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
     };
     let member = &*node.member()?;
     cluster::propose(member, &call, change).await?;
-    reply::json(&NewAdminToken { id: token.id.clone(), token: token.text() })
+    reply::json(&NewAdminToken {
+        id: token.id.clone(),
+        token: token.text(),
+    })
 }
 
 async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {

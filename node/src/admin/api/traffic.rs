@@ -16,8 +16,8 @@ use model::{
     Config, Kind, Name, NodeId, Revision,
     api::{
         BusiestConsumer, CompareTraffic, ComparedRoute, ComparedSide, FormerNode, GetTraffic,
-        GetTrafficSeries, ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod, TrafficPoint,
-        TrafficReport, TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse,
+        GetTrafficSeries, ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod,
+        TrafficPoint, TrafficReport, TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse,
     },
 };
 use raft::Past;
@@ -34,8 +34,8 @@ use crate::{
     cluster::{member::Member, questions::Answers},
     node::Node,
     traffic::{
-        HOUR_S, MINUTE_S, Received, STEP_S, Span, StepFilter, Steps, TrafficQuestion, add_up, ask, ask_for,
-        installed_at, summaries,
+        HOUR_S, MINUTE_S, Received, STEP_S, Span, StepFilter, Steps, TrafficQuestion, add_up, ask,
+        ask_for, installed_at, summaries,
     },
 };
 
@@ -56,8 +56,9 @@ fn seconds(last: Option<Duration>, default_s: u64) -> u64 {
 /// Returns the start and the end of a period, in seconds since the Unix epoch.
 fn times(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
     let to_s = period.to_s.unwrap_or(now_s + 1);
-    let from_s =
-        period.from_s.unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, DEFAULT_PERIOD_S)));
+    let from_s = period
+        .from_s
+        .unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, DEFAULT_PERIOD_S)));
     if from_s >= to_s {
         return Err(Refusal::invalid("the time ends before it begins"));
     }
@@ -71,18 +72,28 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
         consumer: parameters.consumer.clone(),
         upstream: parameters.upstream.clone(),
         top: parameters.limit.unwrap_or(limits::TOP),
-        ..Query::new(by.map_err(|error: traffic::QueryError| Refusal::invalid(format!("by: {error}")))?)
+        ..Query::new(
+            by.map_err(|error: traffic::QueryError| Refusal::invalid(format!("by: {error}")))?,
+        )
     };
-    query.check().map_err(|error| Refusal::invalid(error.to_string()))?;
+    query
+        .check()
+        .map_err(|error| Refusal::invalid(error.to_string()))?;
     Ok(query)
 }
 
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = clock::unix_s();
-    let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
+    let (times_s, query) = (
+        times(&call.parameters.period, now_s)?,
+        query(&call.parameters)?,
+    );
     let member = &*node.member()?;
     let span = Span::new(times_s.clone(), query.parts());
-    let Answers { mut answers, mut silent } = ask_for(&node.traffic, member, span).await;
+    let Answers {
+        mut answers,
+        mut silent,
+    } = ask_for(&node.traffic, member, span).await;
     let cluster = member.consensus.cluster().borrow().clone();
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
     let sum = sum_by_node(&answers);
@@ -90,11 +101,19 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     check_label(&query, &config)?;
     let label = |route: &str| {
         let route = config.routes.get(route)?;
-        route.spec.labels.get(query.by.label()?).map(|value| &**value)
+        route
+            .spec
+            .labels
+            .get(query.by.label()?)
+            .map(|value| &**value)
     };
-    let found = query.answer(&sum, label).map_err(|error| Refusal::invalid(error.to_string()))?;
-    let (members, former): (Vec<NodeId>, Vec<NodeId>) =
-        answers.keys().copied().partition(|id| cluster.nodes.contains_key(id));
+    let found = query
+        .answer(&sum, label)
+        .map_err(|error| Refusal::invalid(error.to_string()))?;
+    let (members, former): (Vec<NodeId>, Vec<NodeId>) = answers
+        .keys()
+        .copied()
+        .partition(|id| cluster.nodes.contains_key(id));
     let report = TrafficReport {
         from_s: first_s(&answers).unwrap_or(times_s.start),
         to_s: times_s.end.min(now_s),
@@ -102,8 +121,14 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         by: query.by.to_string(),
         rows: found.rows.into_iter().map(row).collect(),
         more: found.more,
-        nodes: members.into_iter().filter(|id| !silent.contains(id)).collect(),
-        left: former.into_iter().filter(|id| answers[id].is_partial).collect(),
+        nodes: members
+            .into_iter()
+            .filter(|id| !silent.contains(id))
+            .collect(),
+        left: former
+            .into_iter()
+            .filter(|id| answers[id].is_partial)
+            .collect(),
         former: former_nodes(member, &answers),
         silent,
     };
@@ -113,9 +138,15 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
 /// Returns the former members among `answers` whose names are known.
 fn former_nodes(member: &Member, answers: &BTreeMap<NodeId, Received>) -> Vec<FormerNode> {
     let cluster = member.consensus.cluster().borrow().clone();
-    let former =
-        answers.iter().filter(|(id, received)| !cluster.nodes.contains_key(*id) && !received.name.is_empty());
-    former.map(|(id, received)| FormerNode { id: *id, name: received.name.clone() }).collect()
+    let former = answers
+        .iter()
+        .filter(|(id, received)| !cluster.nodes.contains_key(*id) && !received.name.is_empty());
+    former
+        .map(|(id, received)| FormerNode {
+            id: *id,
+            name: received.name.clone(),
+        })
+        .collect()
 }
 
 /// Keeps only the answer of one node, if the request names one.
@@ -126,7 +157,14 @@ fn select_node(
     silent: &mut Vec<NodeId>,
 ) -> Result<(), Refusal> {
     let Some(only) = only else { return Ok(()) };
-    if !member.consensus.cluster().borrow().nodes.contains_key(&only) && !answers.contains_key(&only) {
+    if !member
+        .consensus
+        .cluster()
+        .borrow()
+        .nodes
+        .contains_key(&only)
+        && !answers.contains_key(&only)
+    {
         return Err(Refusal::not_found(format!("there is no node {only}")));
     }
     answers.retain(|id, _| *id == only);
@@ -143,12 +181,16 @@ fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
 
 /// Returns the earliest time in the first span of which a node has statistics.
 fn first_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
-    summaries(answers, 0).map(|(_, summary)| summary.from_s).min()
+    summaries(answers, 0)
+        .map(|(_, summary)| summary.from_s)
+        .min()
 }
 
 /// Returns the commit time of a revision, if it is still in the history.
 fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
-    past.history.event_of(Revision(revision)).map(|event| event.at_ms / 1_000)
+    past.history
+        .event_of(Revision(revision))
+        .map(|event| event.at_ms / 1_000)
 }
 
 /// False if this installation was only a node catching up with an old revision.
@@ -159,31 +201,80 @@ fn is_timely_install(past: &Past, revision: u64, installed_s: u64) -> bool {
 fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
     // Round to 0.01 ms, because the histograms are not more precise.
     let ms = |us: f64| (us / 10.0).round() / 100.0;
-    Quantiles { p50: ms(quantiles.p50), p95: ms(quantiles.p95), p99: ms(quantiles.p99) }
+    Quantiles {
+        p50: ms(quantiles.p50),
+        p95: ms(quantiles.p95),
+        p99: ms(quantiles.p99),
+    }
 }
 
 /// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
 fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
-    let (Tally { requests, client_errors, errors, bytes, cost, .. }, durations) = query.total(counts);
+    let (
+        Tally {
+            requests,
+            client_errors,
+            errors,
+            bytes,
+            cost,
+            ..
+        },
+        durations,
+    ) = query.total(counts);
     if requests == 0 {
         check_names(query, config)?;
     }
-    Ok(TrafficTotal { requests, client_errors, errors, bytes, cost, ms: durations.map(quantiles) })
+    Ok(TrafficTotal {
+        requests,
+        client_errors,
+        errors,
+        bytes,
+        cost,
+        ms: durations.map(quantiles),
+    })
 }
 
-fn row(Row { keys, requests, cost, columns }: Row) -> TrafficRow {
-    let row = TrafficRow { keys, requests, cost, ..TrafficRow::default() };
+fn row(
+    Row {
+        keys,
+        requests,
+        cost,
+        columns,
+    }: Row,
+) -> TrafficRow {
+    let row = TrafficRow {
+        keys,
+        requests,
+        cost,
+        ..TrafficRow::default()
+    };
     match columns {
-        Columns::Route { client_errors, errors, bytes, durations, busiest } => TrafficRow {
+        Columns::Route {
+            client_errors,
+            errors,
+            bytes,
+            durations,
+            busiest,
+        } => TrafficRow {
             client_errors: Some(client_errors),
             errors: Some(errors),
             bytes: Some(bytes),
             ms: durations.map(quantiles),
-            busiest: busiest
-                .map(|busiest| BusiestConsumer { consumer: busiest.consumer, requests: busiest.requests }),
+            busiest: busiest.map(|busiest| BusiestConsumer {
+                consumer: busiest.consumer,
+                requests: busiest.requests,
+            }),
             ..row
         },
-        Columns::Consumer { client_errors, errors, refused, bytes, average_us, last_s, .. } => TrafficRow {
+        Columns::Consumer {
+            client_errors,
+            errors,
+            refused,
+            bytes,
+            average_us,
+            last_s,
+            ..
+        } => TrafficRow {
             refused: Some(refused),
             client_errors: Some(client_errors),
             errors: Some(errors),
@@ -192,7 +283,11 @@ fn row(Row { keys, requests, cost, columns }: Row) -> TrafficRow {
             last_s: Some(last_s),
             ..row
         },
-        Columns::Part { client_errors, errors, times } => TrafficRow {
+        Columns::Part {
+            client_errors,
+            errors,
+            times,
+        } => TrafficRow {
             client_errors: Some(client_errors),
             errors: Some(errors),
             ms: times.map(quantiles),
@@ -211,19 +306,39 @@ pub(super) async fn traffic_by_object(
     let by = match kind {
         Kind::Route => traffic::By::Route,
         Kind::Consumer => traffic::By::Consumer,
-        _ => return Err(Refusal::invalid("traffic: only routes and consumers have traffic")),
+        _ => {
+            return Err(Refusal::invalid(
+                "traffic: only routes and consumers have traffic",
+            ));
+        }
     };
-    let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
+    let (query, now_s) = (
+        Query {
+            top: usize::MAX,
+            ..Query::new(by)
+        },
+        clock::unix_s(),
+    );
     let member = &*node.member()?;
     let span = Span::new(times(period, now_s)?, query.parts());
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
     let sum = sum_by_node(&answers);
-    let rows = |query: &Query| query.answer(&sum, |_| None).into_iter().flat_map(|found| found.rows).map(row);
-    let mut found: search::Traffic =
-        rows(&query).filter_map(|row| Some((row.keys.first()?.clone(), row))).collect();
+    let rows = |query: &Query| {
+        query
+            .answer(&sum, |_| None)
+            .into_iter()
+            .flat_map(|found| found.rows)
+            .map(row)
+    };
+    let mut found: search::Traffic = rows(&query)
+        .filter_map(|row| Some((row.keys.first()?.clone(), row)))
+        .collect();
     if kind == Kind::Route {
         // The time of the last request is only recorded per route and consumer pair.
-        for pair in rows(&Query { by: traffic::By::RouteConsumer, ..query }) {
+        for pair in rows(&Query {
+            by: traffic::By::RouteConsumer,
+            ..query
+        }) {
             if let Some(route) = pair.keys.first().and_then(|route| found.get_mut(route)) {
                 route.last_s = route.last_s.max(pair.last_s);
             }
@@ -248,9 +363,11 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         None => installed_at(&node.traffic, member, clock::unix_s()).await,
     };
     let Some(installed_s) = installs.get(&revision).copied() else {
-        let known = installs.first_key_value().map_or_else(String::new, |(first, _)| {
-            format!(": the traffic is known for the revisions from {first} on")
-        });
+        let known = installs
+            .first_key_value()
+            .map_or_else(String::new, |(first, _)| {
+                format!(": the traffic is known for the revisions from {first} on")
+            });
         return Err(Refusal::not_found(format!(
             "no node knows when revision {revision} was installed{known}"
         )));
@@ -261,15 +378,32 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s,
         minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S,
     ];
-    let parts = Parts { consumers: true, ..Parts::ROUTES };
-    let sums = sides.clone().into_iter().map(|side| Span::new(side, parts)).collect();
+    let parts = Parts {
+        consumers: true,
+        ..Parts::ROUTES
+    };
+    let sums = sides
+        .clone()
+        .into_iter()
+        .map(|side| Span::new(side, parts))
+        .collect();
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
     // The cluster may be younger than the first side, and the second side may not have ended.
-    let before = (&add_up(&answers, 0), minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s)));
-    let after = (&add_up(&answers, 1), sides[1].end.min(clock::unix_s()).saturating_sub(sides[1].start));
+    let before = (
+        &add_up(&answers, 0),
+        minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s)),
+    );
+    let after = (
+        &add_up(&answers, 1),
+        sides[1]
+            .end
+            .min(clock::unix_s())
+            .saturating_sub(sides[1].start),
+    );
     let mut harms = traffic::compare_stored(before, after);
-    if let Some(change) = Change::new(&past, Revision(revision)).filter(|change| change.can_revert) {
+    if let Some(change) = Change::new(&past, Revision(revision)).filter(|change| change.can_revert)
+    {
         harms.retain(|route, harm| {
             (after.0.route(route).is_some() || change.moves_requests())
                 && change.can_cause(&past.config, &node.catalog, route, harm)
@@ -279,30 +413,61 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     let compare = |route: &str| compared(route, [before.0, after.0], harms.get(route));
     let mut routes: Vec<ComparedRoute> = names.into_iter().map(compare).collect();
     routes.sort_by_key(|one| {
-        (one.worse.is_none(), Reverse(one.before.requests.saturating_add(one.after.requests)))
+        (
+            one.worse.is_none(),
+            Reverse(one.before.requests.saturating_add(one.after.requests)),
+        )
     });
-    let comparison = TrafficComparison { revision: Revision(revision), installed_s, routes, silent };
+    let comparison = TrafficComparison {
+        revision: Revision(revision),
+        installed_s,
+        routes,
+        silent,
+    };
     reply::json(&comparison)
 }
 
 fn compared(route: &str, sides: [&Counts; 2], harm: Option<&Harm>) -> ComparedRoute {
     let [before, after] = sides.map(|counts| {
         let stats = counts.route(route);
-        let Tally { requests, client_errors, errors, .. } =
-            stats.map(|stats| stats.tally).unwrap_or_default();
-        let p99_ms = stats.and_then(|stats| stats.durations.percentile(99)).map(|us| us / 1e3);
-        ComparedSide { requests, client_errors, errors, p99_ms }
+        let Tally {
+            requests,
+            client_errors,
+            errors,
+            ..
+        } = stats.map(|stats| stats.tally).unwrap_or_default();
+        let p99_ms = stats
+            .and_then(|stats| stats.durations.percentile(99))
+            .map(|us| us / 1e3);
+        ComparedSide {
+            requests,
+            client_errors,
+            errors,
+            p99_ms,
+        }
     });
-    let worse = harm.map(|&Harm { symptom, usual: from, share: to, .. }| match symptom {
-        Symptom::Errors => Worse::Errors { from, to },
-        Symptom::ClientErrors => Worse::ClientErrors { from, to },
-        Symptom::Redirects => Worse::Redirects { from, to },
-        Symptom::Slow => Worse::Slower {
-            from_ms: before.p99_ms.unwrap_or_default(),
-            to_ms: after.p99_ms.unwrap_or_default(),
+    let worse = harm.map(
+        |&Harm {
+             symptom,
+             usual: from,
+             share: to,
+             ..
+         }| match symptom {
+            Symptom::Errors => Worse::Errors { from, to },
+            Symptom::ClientErrors => Worse::ClientErrors { from, to },
+            Symptom::Redirects => Worse::Redirects { from, to },
+            Symptom::Slow => Worse::Slower {
+                from_ms: before.p99_ms.unwrap_or_default(),
+                to_ms: after.p99_ms.unwrap_or_default(),
+            },
         },
-    });
-    ComparedRoute { route: route.to_owned(), before, after, worse }
+    );
+    ComparedRoute {
+        route: route.to_owned(),
+        before,
+        after,
+        worse,
+    }
 }
 
 /// Returns the length of a chart's steps. A chart has at most about 400 steps, and none is shorter
@@ -316,7 +481,11 @@ fn step_length_s(times_s: &Range<u64>, now_s: u64) -> u64 {
         _ => DAY_S,
     };
     let age_s = now_s.saturating_sub(times_s.start);
-    let limits_s = [(5 * MINUTE_S, STEP_S), (7 * DAY_S, MINUTE_S), (60 * DAY_S, HOUR_S)];
+    let limits_s = [
+        (5 * MINUTE_S, STEP_S),
+        (7 * DAY_S, MINUTE_S),
+        (60 * DAY_S, HOUR_S),
+    ];
     let stored = limits_s.into_iter().find(|(kept_s, _)| age_s <= *kept_s);
     by_length_s.max(stored.map_or(DAY_S, |(_, length_s)| length_s))
 }
@@ -325,7 +494,12 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
     let now_s = clock::unix_s();
     let times_s = times(&call.parameters.period, now_s)?;
     let length_s = step_length_s(&times_s, now_s);
-    let GetTrafficSeries { route, consumer, upstream, .. } = &call.parameters;
+    let GetTrafficSeries {
+        route,
+        consumer,
+        upstream,
+        ..
+    } = &call.parameters;
     // Reading a single route is faster than applying a filter.
     let filter = (consumer.is_some() || upstream.is_some()).then(|| StepFilter {
         route: route.clone(),
@@ -334,13 +508,23 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
     });
     let routes: Vec<String> = route.iter().filter(|_| filter.is_none()).cloned().collect();
     if let Some(filter) = &filter {
-        filter.query().check().map_err(|error| Refusal::invalid(error.to_string()))?;
+        filter
+            .query()
+            .check()
+            .map_err(|error| Refusal::invalid(error.to_string()))?;
     }
     let member = &*node.member()?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
-    let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone(), filter });
-    let Answers { mut answers, mut silent } =
-        ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
+    let steps = Some(Steps {
+        times_s: times_s.clone(),
+        length_s,
+        routes: routes.clone(),
+        filter,
+    });
+    let Answers {
+        mut answers,
+        mut silent,
+    } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
     let mut steps = BTreeMap::<u64, Counts>::new();
     for step in answers.values().flat_map(|received| &received.steps) {
@@ -357,23 +541,37 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
             ms: traffic::Quantiles::from_durations(&stats.durations).map(quantiles),
         })
     };
-    let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
-    let filters = [(Kind::Route, route), (Kind::Consumer, consumer), (Kind::Upstream, upstream)];
-    let object = filters.into_iter().find_map(|(kind, name)| Some((kind, Name::new(name.as_deref()?).ok()?)));
-    let objects = object.map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
+    let (past, mut installs) = (
+        member.consensus.past(),
+        add_up(&answers, 0).totals().installs.clone(),
+    );
+    let filters = [
+        (Kind::Route, route),
+        (Kind::Consumer, consumer),
+        (Kind::Upstream, upstream),
+    ];
+    let object = filters
+        .into_iter()
+        .find_map(|(kind, name)| Some((kind, Name::new(name.as_deref()?).ok()?)));
+    let objects =
+        object.map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
     });
     // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
-    let first_s =
-        steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(DEFAULT_PERIOD_S)));
+    let first_s = steps.keys().next().map_or(0, |first_s| {
+        (*first_s).min(now_s.saturating_sub(DEFAULT_PERIOD_S))
+    });
     let series = TrafficSeries {
         from_s: times_s.start.max(first_s),
         to_s: times_s.end.min(now_s),
         step_s: length_s,
         points: steps.iter().filter_map(point).collect(),
-        installs: installs.into_iter().map(|(revision, at_s)| (Revision(revision), at_s)).collect(),
+        installs: installs
+            .into_iter()
+            .map(|(revision, at_s)| (Revision(revision), at_s))
+            .collect(),
         silent,
     };
     reply::json(&series)
@@ -386,11 +584,18 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
-    let (counts, first_s) = (add_up(&answers, 0), first_s(&answers).unwrap_or(now_s).min(now_s));
+    let (counts, first_s) = (
+        add_up(&answers, 0),
+        first_s(&answers).unwrap_or(now_s).min(now_s),
+    );
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();
-    reply::json(&UnusedRoutes { from_s: first_s.max(from_s), routes, silent })
+    reply::json(&UnusedRoutes {
+        from_s: first_s.max(from_s),
+        routes,
+        silent,
+    })
 }
 
 #[cfg(test)]

@@ -36,12 +36,23 @@ fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
 }
 
 async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
-    let Call { context: call, body: request, .. } = call;
+    let Call {
+        context: call,
+        body: request,
+        ..
+    } = call;
     let _permit = acquire_permit()?;
-    let (what, write) = (record::describe(&request.method, &request.url), request.write);
+    let (what, write) = (
+        record::describe(&request.method, &request.url),
+        request.write,
+    );
     let (author, has_document) = (&call.caller.label, request.document.is_some());
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, write, has_document, "tried");
-    let what = if write { format!("{what}, with write") } else { what };
+    let what = if write {
+        format!("{what}, with write")
+    } else {
+        what
+    };
     let config = match &request.document {
         Some(document) => config_with(&node, &call, &what, document).await?,
         None => {
@@ -53,8 +64,9 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     };
     let revision = config.revision;
     let settings = node.settings.data_plane(&node.descriptors);
-    let outcome =
-        trial::run(settings, node.catalog.clone(), config, &request).await.map_err(|error| match error {
+    let outcome = trial::run(settings, node.catalog.clone(), config, &request)
+        .await
+        .map_err(|error| match error {
             TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
             TrialError::Failed(_) => Refusal::from_code(Code::Internal, error.to_string()),
         })?;
@@ -64,7 +76,11 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
 async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     /// Limits concurrent explanations, because each one blocks a thread for up to 2 s.
     static EXPLANATIONS: Semaphore = Semaphore::const_new(8);
-    let Call { context: call, body: request, .. } = call;
+    let Call {
+        context: call,
+        body: request,
+        ..
+    } = call;
     let _explanation = EXPLANATIONS.acquire().await;
     let (mut config, mut _held) = (None, None);
     if let Some(document) = &request.document {
@@ -73,11 +89,15 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
                 "only operators can try a document. Leave it out to explain the present config",
             ));
         }
-        _held = Some((memory::for_document(document.len()).await?, acquire_permit()?));
+        _held = Some((
+            memory::for_document(document.len()).await?,
+            acquire_permit()?,
+        ));
         let what = record::describe(&request.method, &request.url);
         config = Some(config_with(&node, &call, &what, document).await?);
     }
-    let explaining = node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role));
+    let explaining =
+        node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role));
     let explanation = explaining
         .map_err(|_| Refusal::draining())?
         .await
@@ -88,7 +108,12 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
 
 /// Returns the config for a trial with a document. Writes the audit record first, because a data
 /// plane calls identity providers as soon as it installs a config.
-async fn config_with(node: &Node, call: &Context, what: &str, document: &str) -> Result<Config, Refusal> {
+async fn config_with(
+    node: &Node,
+    call: &Context,
+    what: &str,
+    document: &str,
+) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
     let (config, uses) = applied(&node.catalog, &current, document)?;
     record::record(node, call, &format!("{what}, with a document"), &uses).await?;
@@ -96,7 +121,11 @@ async fn config_with(node: &Node, call: &Context, what: &str, document: &str) ->
 }
 
 /// Returns the config after this document was applied, and the secrets and addresses that it affects.
-fn applied(catalog: &Catalog, config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
+fn applied(
+    catalog: &Catalog,
+    config: &Config,
+    document: &str,
+) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
     let change = document.change(config, false);
     let violations = crate::cluster::admission::violations(catalog, config, &change);

@@ -13,9 +13,24 @@ const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes, or that their policies
 /// need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    use Kind::{Certificate, Group, Policy, Requirement, Route, Schema, Secret, TcpRoute, Upstream};
-    let kinds = [Route, TcpRoute, Upstream, Policy, Schema, Requirement, Group, Secret, Certificate];
-    ops.iter().filter(|op| kinds.contains(&op.target().0)).cloned().collect()
+    use Kind::{
+        Certificate, Group, Policy, Requirement, Route, Schema, Secret, TcpRoute, Upstream,
+    };
+    let kinds = [
+        Route,
+        TcpRoute,
+        Upstream,
+        Policy,
+        Schema,
+        Requirement,
+        Group,
+        Secret,
+        Certificate,
+    ];
+    ops.iter()
+        .filter(|op| kinds.contains(&op.target().0))
+        .cloned()
+        .collect()
 }
 
 /// Returns a warning for each rule that clients can bypass, and for each policy that can't work, after
@@ -23,7 +38,8 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
 pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
     let plan = node.with_gateway(Gateway::plan).ok();
     // Only the first node may compile a change that this node holds back.
-    let Some(plan) = plan.filter(|plan| !ops.is_empty() && plan.config().held_back.is_none()) else {
+    let Some(plan) = plan.filter(|plan| !ops.is_empty() && plan.config().held_back.is_none())
+    else {
         return Vec::new();
     };
     let after = config.with_ops(&ops);
@@ -45,15 +61,30 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
 pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
     let warning = |op: &Op| {
         let name = match op {
-            Op::Put { kind: Kind::Registry, name, doc } => {
-                serde_json::from_slice::<Registry>(doc).ok()?.gateway_api.is_none().then_some(name)?
-            }
-            Op::Delete { kind: Kind::Registry, name } => name,
+            Op::Put {
+                kind: Kind::Registry,
+                name,
+                doc,
+            } => serde_json::from_slice::<Registry>(doc)
+                .ok()?
+                .gateway_api
+                .is_none()
+                .then_some(name)?,
+            Op::Delete {
+                kind: Kind::Registry,
+                name,
+            } => name,
             _ => return None,
         };
         let routes = before.routes.keys().chain(before.tcp_routes.keys());
-        let count = routes.filter(|route| route.controller() == Some(name.as_str())).count();
-        let routes = if count == 1 { "route".to_owned() } else { format!("{count} routes") };
+        let count = routes
+            .filter(|route| route.controller() == Some(name.as_str()))
+            .count();
+        let routes = if count == 1 {
+            "route".to_owned()
+        } else {
+            format!("{count} routes")
+        };
         let advice = "To keep the controller on, put gateway_api into the file that you apply";
         (count > 0).then(|| {
             format!("registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. {advice}")
@@ -65,18 +96,27 @@ pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
 /// Returns a warning for each stopped member, also if the cluster has scaled in. It may have started
 /// again without contact to the cluster, and then serves its old config.
 pub(super) fn stopped_members(cluster: &Cluster) -> Vec<String> {
-    let stopped = cluster.nodes.keys().filter(|id| cluster.is_stopped(**id)).take(WARNINGS_MAX);
+    let stopped = cluster
+        .nodes
+        .keys()
+        .filter(|id| cluster.is_stopped(**id))
+        .take(WARNINGS_MAX);
     stopped
         .map(|id| cluster.name_of(*id))
         .map(|name| {
-            format!("node {name} was shut down, and gets the change when it reaches the cluster again")
+            format!(
+                "node {name} was shut down, and gets the change when it reaches the cluster again"
+            )
         })
         .collect()
 }
 
 /// Returns a warning for each listener that these operations need and this node lacks.
 pub(super) fn missing_listeners(settings: &Settings, ops: &[Op]) -> Vec<String> {
-    let mut warnings: Vec<String> = ops.iter().filter_map(|op| missing_listener(settings, op)).collect();
+    let mut warnings: Vec<String> = ops
+        .iter()
+        .filter_map(|op| missing_listener(settings, op))
+        .collect();
     warnings.sort();
     warnings.dedup();
     warnings.truncate(WARNINGS_MAX);
@@ -84,7 +124,9 @@ pub(super) fn missing_listeners(settings: &Settings, ops: &[Op]) -> Vec<String> 
 }
 
 fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
-    let Op::Put { kind, name, doc } = op else { return None };
+    let Op::Put { kind, name, doc } = op else {
+        return None;
+    };
     let node = &settings.name;
     match kind {
         Kind::Certificate if settings.proxy_tls.is_none() => Some(format!(
@@ -94,8 +136,17 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
             let route: Route = serde_json::from_slice(doc).ok()?;
             let addresses = [Some(settings.proxy), settings.proxy_tls];
             // With port 0, the system chooses the port.
-            let is_there = |port: u16| addresses.iter().flatten().any(|own| [0, port].contains(&own.port()));
-            let missing = route.matches.iter().filter_map(|one| one.port).find(|port| !is_there(*port))?;
+            let is_there = |port: u16| {
+                addresses
+                    .iter()
+                    .flatten()
+                    .any(|own| [0, port].contains(&own.port()))
+            };
+            let missing = route
+                .matches
+                .iter()
+                .filter_map(|one| one.port)
+                .find(|port| !is_there(*port))?;
             Some(format!(
                 "node {node} does not listen on port {missing}, which route {name} matches: write the node's \
                  own port, or match the scheme"
@@ -105,9 +156,14 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
             let route: TcpRoute = serde_json::from_slice(doc).ok()?;
             let is_there = |listener: &str| match listener {
                 PROXY_TLS => settings.proxy_tls.is_some(),
-                listener => settings.tcp.iter().any(|(name, _)| name.as_str() == listener),
+                listener => settings
+                    .tcp
+                    .iter()
+                    .any(|(name, _)| name.as_str() == listener),
             };
-            let missing = route.listener_names().find(|listener| !is_there(listener))?;
+            let missing = route
+                .listener_names()
+                .find(|listener| !is_there(listener))?;
             let flag = match missing {
                 PROXY_TLS => "--proxy-tls 0.0.0.0:8443".to_owned(),
                 listener => format!("--tcp {listener}=0.0.0.0:PORT"),
@@ -131,41 +187,83 @@ mod tests {
     #[test]
     fn an_object_without_its_listener_is_warned_of() {
         let mut settings = RawSettings::default().check().unwrap();
-        let put =
-            |kind, spec| Op::Put { kind, name: Name::new("a").unwrap(), doc: document::canonical(&spec) };
+        let put = |kind, spec| Op::Put {
+            kind,
+            name: Name::new("a").unwrap(),
+            doc: document::canonical(&spec),
+        };
         let ops = [
             put(Kind::Certificate, json!({"chain": "", "key": ""})),
             put(Kind::TcpRoute, json!({"upstream": "u"})),
-            put(Kind::TcpRoute, json!({"upstream": "u", "listeners": ["db"]})),
+            put(
+                Kind::TcpRoute,
+                json!({"upstream": "u", "listeners": ["db"]}),
+            ),
             put(Kind::Route, json!({"upstream": "u"})),
         ];
         let warnings = missing_listeners(&settings, &ops);
         assert_eq!(warnings.len(), 3, "{warnings:?}");
-        assert!(warnings.iter().any(|warning| warning.contains("--tcp db=")), "{warnings:?}");
+        assert!(
+            warnings.iter().any(|warning| warning.contains("--tcp db=")),
+            "{warnings:?}"
+        );
         settings.proxy_tls = Some(settings.proxy);
         settings.tcp = vec![(Name::new("db").unwrap(), settings.proxy)];
         assert_eq!(missing_listeners(&settings, &ops), Vec::<String>::new());
 
-        let on_port = |port: u16| [put(Kind::Route, json!({"upstream": "u", "match": [{"port": port}]}))];
-        assert!(missing_listeners(&settings, &on_port(443)).concat().contains("port 443"));
+        let on_port = |port: u16| {
+            [put(
+                Kind::Route,
+                json!({"upstream": "u", "match": [{"port": port}]}),
+            )]
+        };
+        assert!(
+            missing_listeners(&settings, &on_port(443))
+                .concat()
+                .contains("port 443")
+        );
         assert!(missing_listeners(&settings, &on_port(settings.proxy.port())).is_empty());
     }
 
     #[test]
     fn turning_a_controller_off_is_warned_of() {
         let name = |text: &str| Name::new(text).unwrap();
-        let put =
-            |kind, text: &str, spec| Op::Put { kind, name: name(text), doc: document::canonical(&spec) };
+        let put = |kind, text: &str, spec| Op::Put {
+            kind,
+            name: name(text),
+            doc: document::canonical(&spec),
+        };
         let route = |text: &str| put(Kind::Route, text, json!({"respond": {"status": 200}}));
-        let on = put(Kind::Registry, "prod", json!({"type": "kubernetes", "gateway_api": {}}));
+        let on = put(
+            Kind::Registry,
+            "prod",
+            json!({"type": "kubernetes", "gateway_api": {}}),
+        );
         let off = |text: &str| put(Kind::Registry, text, json!({"type": "kubernetes"}));
-        let existing =
-            [on.clone(), route("k8s.prod.a"), route("k8s.prod.b"), route("k8s.east.a"), route("a")];
+        let existing = [
+            on.clone(),
+            route("k8s.prod.a"),
+            route("k8s.prod.b"),
+            route("k8s.east.a"),
+            route("a"),
+        ];
         let before = Config::default().with_ops(&existing);
-        for op in [off("prod"), Op::Delete { kind: Kind::Registry, name: name("prod") }] {
+        for op in [
+            off("prod"),
+            Op::Delete {
+                kind: Kind::Registry,
+                name: name("prod"),
+            },
+        ] {
             let warnings = deleted_routes(&before, &[op]).concat();
-            assert!(warnings.contains("this deletes the 2 routes from Kubernetes"), "{warnings}");
+            assert!(
+                warnings.contains("this deletes the 2 routes from Kubernetes"),
+                "{warnings}"
+            );
         }
-        assert_eq!(deleted_routes(&before, &[on, off("west")]), Vec::<String>::new());
+        assert_eq!(
+            deleted_routes(&before, &[on, off("west")]),
+            Vec::<String>::new()
+        );
     }
 }

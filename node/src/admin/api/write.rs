@@ -55,11 +55,23 @@ pub(crate) struct WriteOptions {
 
 impl WriteOptions {
     pub(crate) fn read(call: &Context) -> Result<Self, Refusal> {
-        let CommonParameters { wait, timeout, confirm_within, .. } = call.common;
-        let key =
-            call.headers.get("idempotency-key").map(|value| value.to_str().unwrap_or_default().to_owned());
-        if key.as_ref().is_some_and(|key| key.is_empty() || key.len() > KEY_BYTES_MAX) {
-            return Err(Refusal::invalid("Idempotency-Key must be 1 to 128 visible characters"));
+        let CommonParameters {
+            wait,
+            timeout,
+            confirm_within,
+            ..
+        } = call.common;
+        let key = call
+            .headers
+            .get("idempotency-key")
+            .map(|value| value.to_str().unwrap_or_default().to_owned());
+        if key
+            .as_ref()
+            .is_some_and(|key| key.is_empty() || key.len() > KEY_BYTES_MAX)
+        {
+            return Err(Refusal::invalid(
+                "Idempotency-Key must be 1 to 128 visible characters",
+            ));
         }
         // The caller is part of the key, so that nobody gets the outcome of another caller's write.
         let idempotency_key = key.map(|key| format!("{}/{key}", call.caller.label));
@@ -74,7 +86,13 @@ impl WriteOptions {
             return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
         }
         let timeout = timeout.unwrap_or(TIMEOUT).min(TIMEOUT_MAX);
-        Ok(Self { wait: wait.unwrap_or(WaitFor::Nobody), timeout, idempotency_key, action, confirm_within })
+        Ok(Self {
+            wait: wait.unwrap_or(WaitFor::Nobody),
+            timeout,
+            idempotency_key,
+            action,
+            confirm_within,
+        })
     }
 
     /// The request, for the history.
@@ -90,7 +108,9 @@ impl WriteOptions {
     pub(crate) fn check(&self, member: &Member) -> Result<(), Refusal> {
         match self.wait {
             WaitFor::Node(id) if !member.consensus.cluster().borrow().nodes.contains_key(&id) => {
-                Err(Refusal::invalid(format!("wait is {id}, and no member has that id; nothing was changed")))
+                Err(Refusal::invalid(format!(
+                    "wait is {id}, and no member has that id; nothing was changed"
+                )))
             }
             _ => Ok(()),
         }
@@ -103,7 +123,13 @@ impl WriteOptions {
 
 /// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
 pub(crate) fn expect(headers: &HeaderMap, kind: Kind, name: &Name) -> Result<Vec<Expect>, Refusal> {
-    let of = |changed| Ok(vec![Expect { kind, name: name.clone(), changed }]);
+    let of = |changed| {
+        Ok(vec![Expect {
+            kind,
+            name: name.clone(),
+            changed,
+        }])
+    };
     if let Some(value) = headers.get(header::IF_NONE_MATCH) {
         return match value.to_str() {
             Ok("*") => of(None),
@@ -115,8 +141,13 @@ pub(crate) fn expect(headers: &HeaderMap, kind: Kind, name: &Name) -> Result<Vec
 
 /// Parses the revision in `If-Match`.
 pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal> {
-    let Some(value) = headers.get(header::IF_MATCH) else { return Ok(None) };
-    let revision = value.to_str().ok().and_then(|text| text.trim_matches('"').parse().ok());
+    let Some(value) = headers.get(header::IF_MATCH) else {
+        return Ok(None);
+    };
+    let revision = value
+        .to_str()
+        .ok()
+        .and_then(|text| text.trim_matches('"').parse().ok());
     let invalid = || Refusal::invalid("If-Match must be one revision in quotes, as \"17\"");
     Ok(Some(Revision(revision.ok_or_else(invalid)?)))
 }
@@ -133,7 +164,11 @@ pub(crate) fn check_still_allowed(member: &Member, call: &Context) -> Result<(),
 
 /// Waits until this node has applied everything that was committed before this call. Fails if that
 /// includes the deletion of the caller's token.
-pub(crate) async fn catch_up(member: &Member, call: &Context, timeout: Duration) -> Result<(), Refusal> {
+pub(crate) async fn catch_up(
+    member: &Member,
+    call: &Context,
+    timeout: Duration,
+) -> Result<(), Refusal> {
     check_still_allowed(member, call)?;
     member.consensus.read_barrier(timeout).await?;
     check_still_allowed(member, call)
@@ -148,7 +183,17 @@ pub(crate) async fn change(
     expect: Vec<Expect>,
     base: Option<Revision>,
 ) -> Result<WriteResult, Refusal> {
-    make(node, call, Edit { ops, expect, base, ..Edit::default() }).await
+    make(
+        node,
+        call,
+        Edit {
+            ops,
+            expect,
+            base,
+            ..Edit::default()
+        },
+    )
+    .await
 }
 
 /// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is installed.
@@ -159,7 +204,10 @@ pub(crate) async fn write_served(
 ) -> Result<WriteResult, Refusal> {
     let call = Context {
         caller: Caller::new("serve", Role::Admin),
-        common: CommonParameters { wait: Some(WaitFor::All), ..CommonParameters::default() },
+        common: CommonParameters {
+            wait: Some(WaitFor::All),
+            ..CommonParameters::default()
+        },
         headers: HeaderMap::new(),
         action: Action::of_cluster(SERVE_REQUEST, String::new()),
     };
@@ -167,16 +215,30 @@ pub(crate) async fn write_served(
 }
 
 /// Like [`change`], but takes an edit and fills in its remaining fields from the request.
-pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
-    let (before, ops) =
-        (node.member()?.consensus.config().borrow().clone(), warnings::routing_ops(&edit.ops));
+pub(crate) async fn make(
+    node: &Arc<Node>,
+    call: &Context,
+    edit: Edit,
+) -> Result<WriteResult, Refusal> {
+    let (before, ops) = (
+        node.member()?.consensus.config().borrow().clone(),
+        warnings::routing_ops(&edit.ops),
+    );
     // Only the first node may compile a change that this node holds back, also after its revert.
-    let may_compile = node.with_gateway(Gateway::plan).is_ok_and(|plan| plan.config().held_back.is_none());
+    let may_compile = node
+        .with_gateway(Gateway::plan)
+        .is_ok_and(|plan| plan.config().held_back.is_none());
     let extra = ALLOWANCES.for_objects(edit.ops.len());
     let mut result = Box::pin(propose(node, call, edit, &extra)).await?;
     // The preparation of a guard has found these requests already.
     if result.changed && !result.guarded && may_compile {
-        result.unprotected = Box::pin(reroutes::find_unprotected(node, before, ops, result.revision)).await;
+        result.unprotected = Box::pin(reroutes::find_unprotected(
+            node,
+            before,
+            ops,
+            result.revision,
+        ))
+        .await;
     }
     Ok(result)
 }
@@ -197,22 +259,44 @@ async fn propose(
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
     }
-    let Prepared { guard, checked_warnings, unprotected } =
-        Box::pin(guard::prepare(node, member, call, &edit.ops, extra.extend(options.timeout))).await?;
+    let Prepared {
+        guard,
+        checked_warnings,
+        unprotected,
+    } = Box::pin(guard::prepare(
+        node,
+        member,
+        call,
+        &edit.ops,
+        extra.extend(options.timeout),
+    ))
+    .await?;
     let has_guard = guard.is_some();
     let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
     let before = member.consensus.config().borrow().clone();
     warnings.extend(warnings::deleted_routes(&before, &edit.ops));
     warnings.extend(warnings::certificates(node, &before, &edit.ops));
     // With a first node, that node has found these warnings.
-    let routing_ops = if checked_warnings.is_none() { warnings::routing_ops(&edit.ops) } else { Vec::new() };
+    let routing_ops = if checked_warnings.is_none() {
+        warnings::routing_ops(&edit.ops)
+    } else {
+        Vec::new()
+    };
     warnings.extend(checked_warnings.unwrap_or_default());
     let conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
-    let what: Vec<String> =
-        edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
+    let what: Vec<String> = edit
+        .ops
+        .iter()
+        .take(8)
+        .map(|op| format!("{} {}", op.target().0, op.target().1))
+        .collect();
     let base = edit.base;
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
-    let revokes_access = |op: &Op| node.config.borrow().only_revokes_access(op, &node.catalog, 0);
+    let revokes_access = |op: &Op| {
+        node.config
+            .borrow()
+            .only_revokes_access(op, &node.catalog, 0)
+    };
     let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
     let edit = Edit {
         author: call.caller.label.clone(),
@@ -223,21 +307,32 @@ async fn propose(
         ..edit
     };
     let author = &call.caller.label;
-    let outcome = match member.consensus.change(edit, extra.extend(options.timeout)).await {
+    let outcome = match member
+        .consensus
+        .change(edit, extra.extend(options.timeout))
+        .await
+    {
         Ok(outcome) => outcome,
         Err(error) => {
             tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %error, "refused");
             if error.code() == Code::Denied {
-                node.refusals.add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
+                node.refusals
+                    .add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
             }
             return Err(match (&error, base) {
                 (Error::Conflict { current, .. }, Some(base)) if conditional => {
                     let since = history::describe_since(member, base, *current).await;
-                    Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", format!("{error}{since}"))
+                    Refusal::new(
+                        StatusCode::PRECONDITION_FAILED,
+                        "conflict",
+                        format!("{error}{since}"),
+                    )
                 }
-                (Error::Conflict { .. }, _) if conditional => {
-                    Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", error.to_string())
-                }
+                (Error::Conflict { .. }, _) if conditional => Refusal::new(
+                    StatusCode::PRECONDITION_FAILED,
+                    "conflict",
+                    error.to_string(),
+                ),
                 _ => error.into(),
             });
         }
@@ -258,29 +353,50 @@ async fn propose(
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
         wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
     }
-    let options = WriteOptions { timeout: extra.extend(options.timeout), ..options };
+    let options = WriteOptions {
+        timeout: extra.extend(options.timeout),
+        ..options
+    };
     // A new policy can't serve requests without its first key, which the leader adds in a later revision.
     let mut usable = revision;
     if !needed_keys.is_empty() && !matches!(options.wait, WaitFor::Nobody) {
-        match rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout).await {
+        match rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout)
+            .await
+        {
             Some(with_keys) => usable = with_keys,
-            None => warnings
-                .push("a new policy answers 503 until the leader has created its first key".to_owned()),
+            None => warnings.push(
+                "a new policy answers 503 until the leader has created its first key".to_owned(),
+            ),
         }
     }
     let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
     if matches!(options.wait, WaitFor::All) {
-        warnings.extend(warnings::stopped_members(&member.consensus.cluster().borrow()));
+        warnings.extend(warnings::stopped_members(
+            &member.consensus.cluster().borrow(),
+        ));
     }
     let config = member.consensus.config().borrow().clone();
     warnings.extend(warnings::bypasses(node, &config, routing_ops).await);
     let guarded = has_guard && changed;
-    Ok(WriteResult { revision, changed, lagging, warnings, unprotected, guarded, ..WriteResult::default() })
+    Ok(WriteResult {
+        revision,
+        changed,
+        lagging,
+        warnings,
+        unprotected,
+        guarded,
+        ..WriteResult::default()
+    })
 }
 
 /// Fails if the next save of the files of `gwnode serve` would undo the edit. An open change can
 /// still be reverted, because it blocks all saves.
-fn check_served_files(node: &Node, member: &Member, call: &Context, edit: &Edit) -> Result<(), Refusal> {
+fn check_served_files(
+    node: &Node,
+    member: &Member,
+    call: &Context,
+    edit: &Edit,
+) -> Result<(), Refusal> {
     let has_grown = member.consensus.cluster().borrow().nodes.len() > 1;
     if has_grown || call.action.request == SERVE_REQUEST || edit.reverts_unconfirmed.is_some() {
         return Ok(());
@@ -298,12 +414,23 @@ fn check_served_files(node: &Node, member: &Member, call: &Context, edit: &Edit)
 fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Refusal> {
     let peers = member.gossip.peers();
     let reachable = peers.iter().filter(|peer| peer.health.is_reachable());
-    let builds: Vec<_> =
-        reachable.filter_map(|peer| Some((peer.node_id, &peer.facts.as_ref()?.policy_types))).collect();
+    let builds: Vec<_> = reachable
+        .filter_map(|peer| Some((peer.node_id, &peer.facts.as_ref()?.policy_types)))
+        .collect();
     for op in ops {
-        let Op::Put { kind: Kind::Policy, name, doc } = op else { continue };
-        let Ok(Policy { kind, .. }) = serde_json::from_slice(doc) else { continue };
-        let lacks_type = |types: &str| !types.is_empty() && !types.split(' ').any(|known| known == kind);
+        let Op::Put {
+            kind: Kind::Policy,
+            name,
+            doc,
+        } = op
+        else {
+            continue;
+        };
+        let Ok(Policy { kind, .. }) = serde_json::from_slice(doc) else {
+            continue;
+        };
+        let lacks_type =
+            |types: &str| !types.is_empty() && !types.split(' ').any(|known| known == kind);
         if let Some((id, _)) = builds.iter().find(|(_, types)| lacks_type(types))
             && node.catalog.get(&kind).is_some()
         {

@@ -23,7 +23,10 @@ use crate::{
 #[derive(Debug, Clone)]
 enum Credential {
     Token(Secret<String>),
-    Session { cookie: Secret<String>, key: Secret<String> },
+    Session {
+        cookie: Secret<String>,
+        key: Secret<String>,
+    },
 }
 
 impl Credential {
@@ -37,7 +40,13 @@ impl Credential {
         }?;
         let (label, token_id) = (token.label.clone(), id.to_owned());
         let upstream = token.upstream.clone();
-        Some(Caller { label, role: token.role, token_id, upstream, credential: Some(self.clone()) })
+        Some(Caller {
+            label,
+            role: token.role,
+            token_id,
+            upstream,
+            credential: Some(self.clone()),
+        })
     }
 }
 
@@ -59,21 +68,35 @@ pub(crate) struct Caller {
 impl Caller {
     /// Returns a caller that needs no credential.
     pub(crate) fn new(label: &str, role: Role) -> Self {
-        Self { label: label.to_owned(), role, token_id: String::new(), upstream: None, credential: None }
+        Self {
+            label: label.to_owned(),
+            role,
+            token_id: String::new(),
+            upstream: None,
+            credential: None,
+        }
     }
 
     /// True if the request registers or deregisters a target of this registrar's upstream.
     fn may_register(&self, operation: &Declaration, path: &str) -> bool {
-        let Some(upstream) = self.upstream.as_ref().filter(|_| operation.admits_registrar) else {
+        let Some(upstream) = self
+            .upstream
+            .as_ref()
+            .filter(|_| operation.admits_registrar)
+        else {
             return false;
         };
-        operation.match_path(path).is_some_and(|values| values.contains(&("name", upstream.to_string())))
+        operation
+            .match_path(path)
+            .is_some_and(|values| values.contains(&("name", upstream.to_string())))
     }
 
     /// Fails if the caller's token or session has expired or was deleted since the request began,
     /// or if this node was removed. Long-running and streaming requests must repeat this check.
     pub(crate) fn check_credential(&self, member: &Member) -> Result<(), Refusal> {
-        let Some(credential) = &self.credential else { return Ok(()) };
+        let Some(credential) = &self.credential else {
+            return Ok(());
+        };
         if member.consensus.was_removed_itself() {
             return Err(Refusal::removed());
         }
@@ -86,7 +109,10 @@ impl Caller {
 
 /// True if the caller asks to be restricted to the viewer role.
 fn is_read_only<B>(request: &Request<B>) -> bool {
-    request.headers().get(ROLE_HEADER).is_some_and(|role| role == "viewer")
+    request
+        .headers()
+        .get(ROLE_HEADER)
+        .is_some_and(|role| role == "viewer")
 }
 
 /// Returns the caller if the operation is allowed. Records refused tokens and roles for the audit
@@ -106,7 +132,8 @@ pub(crate) fn check_access(
 /// Fails if this node was removed, because its data and its list of tokens are out of date. It
 /// still reports its own state, and answers all requests on the local socket.
 fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
-    if matches!(origin, Origin::Socket) || operation.role.is_none() || operation.works_when_removed {
+    if matches!(origin, Origin::Socket) || operation.role.is_none() || operation.works_when_removed
+    {
         return Ok(());
     }
     match node.member.get() {
@@ -126,12 +153,16 @@ fn authorize(
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
             let identified = match operation {
-                Declaration { is_socket_only: true, .. } => {
-                    let detail =
-                        "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
+                Declaration {
+                    is_socket_only: true,
+                    ..
+                } => {
+                    let detail = "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
                     Err(Refusal::denied(detail))
                 }
-                Declaration { role: None, path, .. } if *path != GetSession::declaration().path => Ok(None),
+                Declaration {
+                    role: None, path, ..
+                } if *path != GetSession::declaration().path => Ok(None),
                 _ => identify(node, request, *address, operation.role.is_some(), action),
             };
             origin.set_has_token(matches!(identified, Ok(Some(_))));
@@ -143,7 +174,11 @@ fn authorize(
         if !is_read_only && caller.may_register(operation, request.uri().path()) {
             return Ok(caller);
         }
-        node.refusals.add(RefusalReason::RoleTooLow, Some(&caller.label), action.clone());
+        node.refusals.add(
+            RefusalReason::RoleTooLow,
+            Some(&caller.label),
+            action.clone(),
+        );
         let upstream = caller.upstream.as_ref().map_or("", Name::as_str);
         return Err(Refusal::denied(format!(
             "the token has the role registrar, and may only register and deregister targets of upstream {upstream}"
@@ -152,12 +187,25 @@ fn authorize(
     if is_read_only {
         caller.role = Role::Viewer;
     }
-    if let Some(needed) = operation.role_at(request.uri().path()).filter(|needed| caller.role < *needed) {
+    if let Some(needed) = operation
+        .role_at(request.uri().path())
+        .filter(|needed| caller.role < *needed)
+    {
         let role = format!("{:?}", caller.role).to_lowercase();
         let needed = format!("{needed:?}").to_lowercase();
-        let who = if is_read_only { "the request is limited to" } else { "the token has" };
-        node.refusals.add(RefusalReason::RoleTooLow, Some(&caller.label), action.clone());
-        return Err(Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}")));
+        let who = if is_read_only {
+            "the request is limited to"
+        } else {
+            "the token has"
+        };
+        node.refusals.add(
+            RefusalReason::RoleTooLow,
+            Some(&caller.label),
+            action.clone(),
+        );
+        return Err(Refusal::denied(format!(
+            "this needs the role {needed}, but {who} the role {role}"
+        )));
     }
     Ok(caller)
 }
@@ -172,27 +220,46 @@ fn identify(
     action: &Action,
 ) -> Result<Option<Caller>, Refusal> {
     let refuse = |owner: Option<&str>, detail: &str| {
-        node.auth_failures.refuse(ADMIN_PORT, address, owner, detail);
-        node.refusals.add(RefusalReason::TokenInvalid, owner, action.clone());
+        node.auth_failures
+            .refuse(ADMIN_PORT, address, owner, detail);
+        node.refusals
+            .add(RefusalReason::TokenInvalid, owner, action.clone());
         Refusal::unauthenticated(detail)
     };
     let token = credentials::bearer(request.headers());
     let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
     if token.is_none() && cookie.is_none() && requires_token {
-        node.auth_failures.refuse(ADMIN_PORT, address, None, "the request has no admin token");
-        node.refusals.add(RefusalReason::TokenMissing, None, action.clone());
-        return Err(Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…"));
+        node.auth_failures
+            .refuse(ADMIN_PORT, address, None, "the request has no admin token");
+        node.refusals
+            .add(RefusalReason::TokenMissing, None, action.clone());
+        return Err(Refusal::unauthenticated(
+            "an admin token is needed: Authorization: Bearer gwa1.…",
+        ));
     }
     let member = &*node.member()?;
-    let (cluster, secret) =
-        (member.consensus.cluster().borrow().clone(), |text: &str| Secret(text.to_owned()));
+    let (cluster, secret) = (member.consensus.cluster().borrow().clone(), |text: &str| {
+        Secret(text.to_owned())
+    });
     if let Some(token) = token {
-        return Credential::Token(secret(token)).verify(&cluster).map(Some).ok_or_else(|| {
-            refuse(admin_label(&cluster, token), "the admin token is unknown, expired or mistyped")
-        });
+        return Credential::Token(secret(token))
+            .verify(&cluster)
+            .map(Some)
+            .ok_or_else(|| {
+                refuse(
+                    admin_label(&cluster, token),
+                    "the admin token is unknown, expired or mistyped",
+                )
+            });
     }
     let key = secret(credentials::key(request.headers()));
-    match cookie.and_then(|cookie| Credential::Session { cookie: secret(cookie), key }.verify(&cluster)) {
+    match cookie.and_then(|cookie| {
+        Credential::Session {
+            cookie: secret(cookie),
+            key,
+        }
+        .verify(&cluster)
+    }) {
         Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
         _ if !requires_token => Ok(None),
         Some(caller) => {

@@ -57,13 +57,21 @@ impl Connections {
             open.remote.evict();
         }
         open.limiter(address).add(address, evicted.clone());
-        Permit { connections: self.clone(), address, evicted }
+        Permit {
+            connections: self.clone(),
+            address,
+            evicted,
+        }
     }
 }
 
 impl Open {
     fn limiter(&mut self, address: IpAddr) -> &mut ConnectionLimiter<IpAddr, Eviction> {
-        if address.is_loopback() { &mut self.local } else { &mut self.remote }
+        if address.is_loopback() {
+            &mut self.local
+        } else {
+            &mut self.remote
+        }
     }
 }
 
@@ -107,7 +115,10 @@ mod tests {
     /// Counts the tracked connections from the addresses that the tests use.
     fn open_count(connections: &Connections) -> usize {
         let open = connections.0.lock();
-        (0..=255).map(|last| open.remote.count(address(last))).sum::<usize>() + open.token_holders.len()
+        (0..=255)
+            .map(|last| open.remote.count(address(last)))
+            .sum::<usize>()
+            + open.token_holders.len()
     }
 
     #[test]
@@ -118,8 +129,9 @@ mod tests {
         // A token that has expired no longer protects its connection.
         first.set_has_token(true);
         first.set_has_token(false);
-        let more: Vec<Permit> =
-            (0..PREAUTH_PER_ADDRESS_MAX).map(|_| connections.admit(address(2), false)).collect();
+        let more: Vec<Permit> = (0..PREAUTH_PER_ADDRESS_MAX)
+            .map(|_| connections.admit(address(2), false))
+            .collect();
         assert!(first.evicted.is_cancelled() && !other.evicted.is_cancelled());
         assert!(more.iter().all(|permit| !permit.evicted.is_cancelled()));
         drop((first, more));
@@ -129,23 +141,39 @@ mod tests {
     #[test]
     fn a_flood_evicts_no_token_holder_and_no_local_caller() {
         let connections = Arc::new(Connections::new());
-        let (here, with_token) =
-            (connections.admit("::1".parse().unwrap(), false), connections.admit(address(0), false));
+        let (here, with_token) = (
+            connections.admit("::1".parse().unwrap(), false),
+            connections.admit(address(0), false),
+        );
         with_token.set_has_token(true);
         let balancer = connections.admit(address(1), false);
-        let flood: Vec<Permit> =
-            (0..2 * PREAUTH_MAX).map(|n| connections.admit(address(2 + n % 64), false)).collect();
+        let flood: Vec<Permit> = (0..2 * PREAUTH_MAX)
+            .map(|n| connections.admit(address(2 + n % 64), false))
+            .collect();
         assert!(!here.evicted.is_cancelled() && !with_token.evicted.is_cancelled());
-        assert!(!balancer.evicted.is_cancelled(), "it is not from the address with the most connections");
-        let open = flood.iter().filter(|permit| !permit.evicted.is_cancelled()).count();
+        assert!(
+            !balancer.evicted.is_cancelled(),
+            "it is not from the address with the most connections"
+        );
+        let open = flood
+            .iter()
+            .filter(|permit| !permit.evicted.is_cancelled())
+            .count();
         assert_eq!(open, PREAUTH_MAX - 1);
         assert!(
-            !connections.admit(address(100), false).evicted.is_cancelled(),
+            !connections
+                .admit(address(100), false)
+                .evicted
+                .is_cancelled(),
             "a newcomer always gets a permit"
         );
         let count = || open_count(&connections);
         let before = count();
         let _newcomer = connections.admit(address(101), true);
-        assert_eq!(count(), before, "without file descriptors, another connection is closed");
+        assert_eq!(
+            count(),
+            before,
+            "without file descriptors, another connection is closed"
+        );
     }
 }

@@ -33,7 +33,12 @@ pub struct Issued {
 
 /// Returns the bearer token of a request.
 pub fn bearer(headers: &HeaderMap) -> Option<&str> {
-    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
+    headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .strip_prefix("Bearer ")
+        .map(str::trim)
 }
 
 /// Returns the value of the session cookie. Proxies may split cookies into several header lines.
@@ -44,26 +49,47 @@ pub fn cookie(headers: &HeaderMap) -> Option<&str> {
 /// True for a same-origin request. Browsers also send the cookie with requests from other ports and
 /// hosts of the same site.
 pub fn is_same_origin<B>(request: &Request<B>) -> bool {
-    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let header = |name: &str| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
     if let Some(site) = header("sec-fetch-site") {
         return site == "same-origin";
     }
-    let host = request.uri().authority().map(http::uri::Authority::as_str).or_else(|| header("host"));
+    let host = request
+        .uri()
+        .authority()
+        .map(http::uri::Authority::as_str)
+        .or_else(|| header("host"));
     let origin = header("origin").and_then(|origin| origin.strip_prefix("https://"));
     origin.is_some() && origin == host
 }
 
 /// Returns the session key, or an empty string.
 pub fn key(headers: &HeaderMap) -> &str {
-    headers.get(KEY_HEADER).and_then(|key| key.to_str().ok()).unwrap_or_default()
+    headers
+        .get(KEY_HEADER)
+        .and_then(|key| key.to_str().ok())
+        .unwrap_or_default()
 }
 
 /// Creates a session for this admin token. Returns `None` if the cluster is not formed.
 pub fn issue(cluster: &Cluster, token: &str, expires_s: u64) -> Option<Issued> {
-    let (key, expires_s, mut sealed) = (tokens::secret().0, expires_s.to_string(), token.as_bytes().to_vec());
+    let (key, expires_s, mut sealed) = (
+        tokens::secret().0,
+        expires_s.to_string(),
+        token.as_bytes().to_vec(),
+    );
     let nonce = Nonce::assume_unique_for_key(NONCE);
-    derive_cipher(cluster, &key)?.seal_in_place_append_tag(nonce, Aad::from(&expires_s), &mut sealed).ok()?;
-    Some(Issued { cookie: format!("{expires_s}.{}", hex::encode(&sealed)), key })
+    derive_cipher(cluster, &key)?
+        .seal_in_place_append_tag(nonce, Aad::from(&expires_s), &mut sealed)
+        .ok()?;
+    Some(Issued {
+        cookie: format!("{expires_s}.{}", hex::encode(&sealed)),
+        key,
+    })
 }
 
 /// Returns the session's token with its id, or `None` if the session is invalid at `now_ms`.
@@ -74,19 +100,29 @@ pub fn verify<'c>(
     now_ms: u64,
 ) -> Option<(&'c str, &'c AdminToken)> {
     let (expires_s, digits) = cookie.split_once('.')?;
-    expires_s.parse::<u64>().ok().filter(|expires_s| now_ms / 1_000 < *expires_s)?;
+    expires_s
+        .parse::<u64>()
+        .ok()
+        .filter(|expires_s| now_ms / 1_000 < *expires_s)?;
     let mut sealed = hex::decode(digits).filter(|sealed| hex::encode(sealed) == digits)?;
     let nonce = Nonce::assume_unique_for_key(NONCE);
-    let token = derive_cipher(cluster, key)?.open_in_place(nonce, Aad::from(expires_s), &mut sealed).ok()?;
+    let token = derive_cipher(cluster, key)?
+        .open_in_place(nonce, Aad::from(expires_s), &mut sealed)
+        .ok()?;
     tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now_ms)
 }
 
 /// Derives the cipher of a session from its key and the pepper, so that `rotate-secrets` ends the
 /// session.
 fn derive_cipher(cluster: &Cluster, key: &str) -> Option<LessSafeKey> {
-    let pepper = hmac::Key::new(hmac::HMAC_SHA256, cluster.founding.as_ref()?.pepper.0.as_bytes());
+    let pepper = hmac::Key::new(
+        hmac::HMAC_SHA256,
+        cluster.founding.as_ref()?.pepper.0.as_bytes(),
+    );
     let derived = hmac::sign(&pepper, format!("phalanx session {key}").as_bytes());
-    UnboundKey::new(&AES_256_GCM, derived.as_ref()).ok().map(LessSafeKey::new)
+    UnboundKey::new(&AES_256_GCM, derived.as_ref())
+        .ok()
+        .map(LessSafeKey::new)
 }
 
 #[cfg(test)]
@@ -109,8 +145,19 @@ mod tests {
             restored_revision: 0,
         };
         let token = Admin::generate();
-        let admin_tokens = [(token.id.clone(), token.stored(Role::Viewer, "ana".into(), Some(9_000)))].into();
-        (Cluster { founding: Some(founding), admin_tokens, ..Cluster::default() }, token)
+        let admin_tokens = [(
+            token.id.clone(),
+            token.stored(Role::Viewer, "ana".into(), Some(9_000)),
+        )]
+        .into();
+        (
+            Cluster {
+                founding: Some(founding),
+                admin_tokens,
+                ..Cluster::default()
+            },
+            token,
+        )
     }
 
     #[test]
@@ -119,9 +166,16 @@ mod tests {
             verify(cluster, &session.cookie, &session.key, now_ms).map(|(_, token)| token.role)
         };
         let (mut cluster, token) = cluster();
-        let [short, long] = [5, 50].map(|expires_s| issue(&cluster, &token.text(), expires_s).unwrap());
-        assert_eq!([4_999, 5_000].map(|now_ms| role(&cluster, &short, now_ms)), [Some(Role::Viewer), None]);
-        assert_eq!([8_999, 9_000].map(|now_ms| role(&cluster, &long, now_ms)), [Some(Role::Viewer), None]);
+        let [short, long] =
+            [5, 50].map(|expires_s| issue(&cluster, &token.text(), expires_s).unwrap());
+        assert_eq!(
+            [4_999, 5_000].map(|now_ms| role(&cluster, &short, now_ms)),
+            [Some(Role::Viewer), None]
+        );
+        assert_eq!(
+            [8_999, 9_000].map(|now_ms| role(&cluster, &long, now_ms)),
+            [Some(Role::Viewer), None]
+        );
         let mut rotated = cluster.clone();
         rotated.founding.as_mut().unwrap().pepper = tokens::secret();
         assert_eq!(role(&rotated, &long, 0), None);
@@ -134,7 +188,11 @@ mod tests {
         let (cluster, token) = cluster();
         let mut guessed = Admin::generate();
         guessed.id.clone_from(&token.id);
-        for text in [guessed.text(), token.id.clone(), cluster.admin_tokens[&token.id].digest.clone()] {
+        for text in [
+            guessed.text(),
+            token.id.clone(),
+            cluster.admin_tokens[&token.id].digest.clone(),
+        ] {
             let Issued { cookie, key } = issue(&cluster, &text, 5).unwrap();
             assert_eq!(verify(&cluster, &cookie, &key, 0), None);
         }
@@ -146,9 +204,18 @@ mod tests {
         let Issued { cookie, key } = issue(&cluster, &token.text(), 5).unwrap();
         let sealed = cookie.strip_prefix("5.").unwrap();
         for head in ["6", "+5", "05", "", "5.", "99999999999999999999999"] {
-            assert_eq!(verify(&cluster, &format!("{head}.{sealed}"), &key, 0), None, "{head}");
+            assert_eq!(
+                verify(&cluster, &format!("{head}.{sealed}"), &key, 0),
+                None,
+                "{head}"
+            );
         }
-        for changed in ["5", "5.", &cookie[..cookie.len() - 2], &cookie.to_uppercase()] {
+        for changed in [
+            "5",
+            "5.",
+            &cookie[..cookie.len() - 2],
+            &cookie.to_uppercase(),
+        ] {
             assert_eq!(verify(&cluster, changed, &key, 0), None, "{changed}");
         }
     }
@@ -166,22 +233,34 @@ mod tests {
     fn only_requests_of_the_own_page_count() {
         let is_own = |headers: &[(&str, &str)]| {
             let request = Request::builder().header("host", "gw.example:9000");
-            let request =
-                headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+            let request = headers.iter().fold(request, |request, (name, value)| {
+                request.header(*name, *value)
+            });
             is_same_origin(&request.body(()).unwrap())
         };
         let own = ("origin", "https://gw.example:9000");
         assert!(is_own(&[("sec-fetch-site", "same-origin")]) && is_own(&[own]));
         assert!(!is_own(&[]) && !is_own(&[("origin", "https://gw.example")]));
-        assert!(!is_own(&[("sec-fetch-site", "same-site"), own]) && !is_own(&[("sec-fetch-site", "none")]));
+        assert!(
+            !is_own(&[("sec-fetch-site", "same-site"), own])
+                && !is_own(&[("sec-fetch-site", "none")])
+        );
     }
 
     #[test]
     fn the_cookie_is_found_among_others() {
         let mut headers = HeaderMap::new();
-        headers.try_append(header::COOKIE, HeaderValue::from_static("__Host-phalanx2=no")).unwrap();
         headers
-            .try_append(header::COOKIE, HeaderValue::from_bytes(b"a=\xff; __Host-phalanx=yes; b=2").unwrap())
+            .try_append(
+                header::COOKIE,
+                HeaderValue::from_static("__Host-phalanx2=no"),
+            )
+            .unwrap();
+        headers
+            .try_append(
+                header::COOKIE,
+                HeaderValue::from_bytes(b"a=\xff; __Host-phalanx=yes; b=2").unwrap(),
+            )
             .unwrap();
         assert_eq!(cookie(&headers), Some("yes"));
     }

@@ -43,8 +43,9 @@ impl<O: Operation> Deref for Call<O> {
 }
 
 /// Parses the parameters and the body of a request, and starts the handler.
-type Start =
-    dyn Fn(Arc<Node>, Context, &Value, &[u8]) -> Result<BoxFuture<'static, Answer<()>>, String> + Send + Sync;
+type Start = dyn Fn(Arc<Node>, Context, &Value, &[u8]) -> Result<BoxFuture<'static, Answer<()>>, String>
+    + Send
+    + Sync;
 
 /// An operation with its handler.
 pub(crate) struct Endpoint {
@@ -54,14 +55,25 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Creates an endpoint. The signature of `handler` determines the operation.
-    pub(crate) fn new<O, F>(handler: impl Fn(Arc<Node>, Call<O>) -> F + Send + Sync + 'static) -> Self
+    pub(crate) fn new<O, F>(
+        handler: impl Fn(Arc<Node>, Call<O>) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         O: Operation,
         F: Future<Output = Answer<O::Response>> + Send + 'static,
     {
         let start: Box<Start> = Box::new(move |node, context, parameters, body| {
             let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
-            Ok(handler(node, Call { context, parameters, body }).map_ok(Reply::untyped).boxed())
+            Ok(handler(
+                node,
+                Call {
+                    context,
+                    parameters,
+                    body,
+                },
+            )
+            .map_ok(Reply::untyped)
+            .boxed())
         });
         Self::untyped(Signature::new::<O>(), start)
     }
@@ -80,7 +92,10 @@ impl Endpoint {
         body: Bytes,
     ) -> Result<Response<Body>, Refusal> {
         let declaration = &self.signature.declaration;
-        let (common, parameters) = self.signature.decode(path, query).map_err(Refusal::invalid)?;
+        let (common, parameters) = self
+            .signature
+            .decode(path, query)
+            .map_err(Refusal::invalid)?;
         context.common = common;
         if declaration.creates_secret {
             context.headers.remove("idempotency-key");

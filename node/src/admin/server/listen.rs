@@ -52,8 +52,13 @@ pub(crate) trait Api: Clone + Send + Sync + 'static {
 
 /// Serves the local socket until `stop` is cancelled.
 pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: CancellationToken) {
-    let (slots, connections) = (Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX)), TaskTracker::new());
-    while let Some(Ok(slot)) = stop.run_until_cancelled(slots.clone().acquire_owned()).await
+    let (slots, connections) = (
+        Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX)),
+        TaskTracker::new(),
+    );
+    while let Some(Ok(slot)) = stop
+        .run_until_cancelled(slots.clone().acquire_owned())
+        .await
         && let Some(accepted) = stop.run_until_cancelled(listener.accept()).await
     {
         let Ok((stream, _)) = accepted else {
@@ -133,7 +138,8 @@ async fn serve<S>(api: impl Api, stream: S, origin: Origin, stop: CancellationTo
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let service = service_fn(|request| async { Ok::<_, Infallible>(api.answer(request, &origin).await) });
+    let service =
+        service_fn(|request| async { Ok::<_, Infallible>(api.answer(request, &origin).await) });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
@@ -168,7 +174,12 @@ mod tests {
 
     impl Api for Slow {
         fn descriptors(&self) -> &Descriptors {
-            &Descriptors { proxy_end: 0, admin_end: 0, peer_end: 0, clients_max: 0 }
+            &Descriptors {
+                proxy_end: 0,
+                admin_end: 0,
+                peer_end: 0,
+                clients_max: 0,
+            }
         }
 
         async fn answer(&self, _: Request<Incoming>, _: &Origin) -> Response<Body> {
@@ -180,23 +191,38 @@ mod tests {
     #[tokio::test]
     async fn the_kernel_keeps_little_for_a_client_that_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (server, _) = listener.accept().await.unwrap();
         limit_unsent(&server).unwrap();
         server.writable().await.unwrap();
-        let sent: usize = std::iter::from_fn(|| server.try_write(&[0; BUFFER_BYTES_MAX]).ok()).sum();
+        let sent: usize =
+            std::iter::from_fn(|| server.try_write(&[0; BUFFER_BYTES_MAX]).ok()).sum();
         // This includes the client's own buffer.
         assert!(sent < 512 << 10, "{sent} bytes");
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_connection_is_closed_but_a_slow_request_is_answered() {
-        for (sent, responses) in [("", 0), ("GET / HTTP/1.1\r\n", 0), ("GET / HTTP/1.1\r\n\r\n", 1)] {
+        for (sent, responses) in [
+            ("", 0),
+            ("GET / HTTP/1.1\r\n", 0),
+            ("GET / HTTP/1.1\r\n\r\n", 1),
+        ] {
             let ((mut client, server), mut received) = (duplex(1_024), String::new());
-            tokio::spawn(serve(Slow, server, Origin::Socket, CancellationToken::new()));
+            tokio::spawn(serve(
+                Slow,
+                server,
+                Origin::Socket,
+                CancellationToken::new(),
+            ));
             client.write_all(sent.as_bytes()).await.unwrap();
             let closed = timeout(IDLE_TIMEOUT * 4, client.read_to_string(&mut received)).await;
-            assert!(closed.is_ok(), "the connection is still open after {sent:?}");
+            assert!(
+                closed.is_ok(),
+                "the connection is still open after {sent:?}"
+            );
             assert_eq!(received.matches("200 OK").count(), responses, "{sent:?}");
         }
     }

@@ -36,7 +36,11 @@ pub(crate) async fn for_body(bytes: usize) -> Result<Share, Refusal> {
 /// Reserves memory to read and apply a document of this size. Small ones don't wait for a large
 /// one.
 pub(crate) async fn for_document(bytes: usize) -> Result<Share, Refusal> {
-    if bytes > SMALL_BYTES_MAX { wait(&LARGE, 1).await } else { wait(&SMALL_KIB, kib(bytes)).await }
+    if bytes > SMALL_BYTES_MAX {
+        wait(&LARGE, 1).await
+    } else {
+        wait(&SMALL_KIB, kib(bytes)).await
+    }
 }
 
 /// Reserves memory for a response with many objects.

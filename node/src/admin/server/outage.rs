@@ -43,7 +43,11 @@ impl Api for Outage {
                 return refusal.response(&hex::encode(&tokens::random::<8>()));
             }
         };
-        let reply = reply::json(&ProbeResult { status: status.to_owned() });
-        reply.map(|reply| reply.into_response(&CheckLiveness::declaration())).unwrap_or_default()
+        let reply = reply::json(&ProbeResult {
+            status: status.to_owned(),
+        });
+        reply
+            .map(|reply| reply.into_response(&CheckLiveness::declaration()))
+            .unwrap_or_default()
     }
 }

@@ -31,8 +31,12 @@ pub(crate) fn with_public_certificate(
     config: watch::Receiver<Arc<Config>>,
 ) -> Arc<ServerConfig> {
     let mut tls = tls.clone();
-    tls.cert_resolver =
-        Arc::new(Resolver { own: tls.cert_resolver.clone(), name, config, loaded: Mutex::default() });
+    tls.cert_resolver = Arc::new(Resolver {
+        own: tls.cert_resolver.clone(),
+        name,
+        config,
+        loaded: Mutex::default(),
+    });
     Arc::new(tls)
 }
 
@@ -41,9 +45,14 @@ impl Resolver {
         let entry = self.config.borrow().certificates.get(&self.name).cloned();
         let changed = entry.as_ref().map(|entry| entry.changed);
         let mut loaded = self.loaded.lock();
-        if loaded.as_ref().is_none_or(|(revision, _)| *revision != changed) {
-            let read = entry
-                .map_or_else(|| Err(anyhow::anyhow!("it is not in the config")), |entry| read(&entry.spec));
+        if loaded
+            .as_ref()
+            .is_none_or(|(revision, _)| *revision != changed)
+        {
+            let read = entry.map_or_else(
+                || Err(anyhow::anyhow!("it is not in the config")),
+                |entry| read(&entry.spec),
+            );
             let read = read.inspect_err(|error| {
                 tracing::warn!(certificate = %self.name, %error, "admin_certificate can't be used");
             });
@@ -60,15 +69,21 @@ impl Resolver {
         let host = ServerName::try_from(hello.server_name()?).ok()?;
         let public = self.public()?;
         let leaf = ParsedCertificate::try_from(public.cert.first()?).ok()?;
-        rustls::client::verify_server_name(&leaf, &host).is_ok().then(|| public.clone())
+        rustls::client::verify_server_name(&leaf, &host)
+            .is_ok()
+            .then(|| public.clone())
     }
 }
 
 fn read(certificate: &Certificate) -> anyhow::Result<CertifiedKey> {
-    let chain =
-        CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+    let chain = CertificateDer::pem_slice_iter(certificate.chain.as_bytes())
+        .collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(certificate.key.0.as_bytes())?;
-    Ok(CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider())?)
+    Ok(CertifiedKey::from_der(
+        chain,
+        key,
+        &rustls::crypto::aws_lc_rs::default_provider(),
+    )?)
 }
 
 impl ResolvesServerCert for Resolver {

@@ -35,7 +35,12 @@ pub(crate) struct Refusal {
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, code: &str, detail: impl Into<String>) -> Self {
-        Self { status, code: code.to_owned(), detail: detail.into(), violations: Vec::new() }
+        Self {
+            status,
+            code: code.to_owned(),
+            detail: detail.into(),
+            violations: Vec::new(),
+        }
     }
 
     /// Replaces `no_quorum` if `fault` returns a fault of this node's disk. Such a node may not
@@ -61,12 +66,19 @@ impl Refusal {
             1 => "the request has 1 error; nothing was changed".to_owned(),
             many => format!("the request has {many} errors; nothing was changed"),
         };
-        Self { violations, ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail) }
+        Self {
+            violations,
+            ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
+        }
     }
 
     /// Returns the violations, or the reason if the request was refused for something else.
     pub(crate) fn into_violations(self) -> Result<Vec<Violation>, String> {
-        if self.violations.is_empty() { Err(self.detail) } else { Ok(self.violations) }
+        if self.violations.is_empty() {
+            Err(self.detail)
+        } else {
+            Ok(self.violations)
+        }
     }
 
     /// True for a conflict with a concurrent config change.
@@ -88,7 +100,11 @@ impl Refusal {
     }
 
     pub(crate) fn draining() -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", "the node is draining")
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "draining",
+            "the node is draining",
+        )
     }
 
     pub(crate) fn unauthenticated(detail: impl Into<String>) -> Self {
@@ -123,13 +139,16 @@ impl Refusal {
             request_id: request_id.to_owned(),
             more: Default::default(),
         };
-        let mut response = Response::new(full_body(serde_json::to_vec(&problem).unwrap_or_default()));
+        let mut response =
+            Response::new(full_body(serde_json::to_vec(&problem).unwrap_or_default()));
         *response.status_mut() = self.status;
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         if self.status == StatusCode::UNAUTHORIZED {
             let challenge = HeaderValue::from_static("Bearer realm=\"phalanx\"");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, challenge);
         }
         response
     }
@@ -140,8 +159,12 @@ impl From<raft::Error> for Refusal {
         let detail = error.to_string();
         match error {
             raft::Error::Invalid(violations) => Self::violations(violations),
-            raft::Error::NoQuorum => Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail),
-            raft::Error::TimedOut(_) => Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", detail),
+            raft::Error::NoQuorum => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail)
+            }
+            raft::Error::TimedOut(_) => {
+                Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", detail)
+            }
             raft::Error::Unconfirmed(_) => Self::new(StatusCode::CONFLICT, "unconfirmed", detail),
             // Status 412 is only for a failed If-Match or If-None-Match (RFC 9110, section
             // 15.5.13). The handlers know whether the request had one.
@@ -157,20 +180,39 @@ impl From<identity::Error> for Refusal {
 }
 
 impl From<Failure> for Refusal {
-    fn from(Failure { status, code, detail }: Failure) -> Self {
+    fn from(
+        Failure {
+            status,
+            code,
+            detail,
+        }: Failure,
+    ) -> Self {
         Self::new(status, &code, detail)
     }
 }
 
 impl From<Refusal> for Failure {
-    fn from(Refusal { status, code, detail, .. }: Refusal) -> Self {
-        Self { status, code, detail }
+    fn from(
+        Refusal {
+            status,
+            code,
+            detail,
+            ..
+        }: Refusal,
+    ) -> Self {
+        Self {
+            status,
+            code,
+            detail,
+        }
     }
 }
 
 /// Returns a fully buffered body.
 pub(crate) fn full_body(body: impl Into<Bytes>) -> Body {
-    Full::new(body.into()).map_err(|never| match never {}).boxed_unsync()
+    Full::new(body.into())
+        .map_err(|never| match never {})
+        .boxed_unsync()
 }
 
 /// A successful response whose body is a `T`. The declaration of the operation gives the default
@@ -185,15 +227,27 @@ pub(crate) struct Reply<T> {
 impl<T> Reply<T> {
     /// Returns a response whose body is already encoded.
     pub(crate) fn raw(body: Body) -> Self {
-        Self { status: None, headers: HeaderMap::new(), body, content: PhantomData }
+        Self {
+            status: None,
+            headers: HeaderMap::new(),
+            body,
+            content: PhantomData,
+        }
     }
 
     /// Overrides the default status with another declared status.
     pub(crate) fn with_status(self, status: StatusCode) -> Self {
-        Self { status: Some(status), ..self }
+        Self {
+            status: Some(status),
+            ..self
+        }
     }
 
-    pub(crate) fn with_header(mut self, name: impl IntoHeaderName, value: impl Into<HeaderValue>) -> Self {
+    pub(crate) fn with_header(
+        mut self,
+        name: impl IntoHeaderName,
+        value: impl Into<HeaderValue>,
+    ) -> Self {
         self.headers.insert(name, value.into());
         self
     }
@@ -207,16 +261,30 @@ impl<T> Reply<T> {
     }
 
     pub(super) fn untyped(self) -> Reply<()> {
-        Reply { status: self.status, headers: self.headers, body: self.body, content: PhantomData }
+        Reply {
+            status: self.status,
+            headers: self.headers,
+            body: self.body,
+            content: PhantomData,
+        }
     }
 
     pub(crate) fn into_response(self, operation: &Declaration) -> Response<Body> {
-        let declared = operation.statuses.first().and_then(|status| StatusCode::from_u16(*status).ok());
-        let (status, mut response) = (self.status.or(declared).unwrap_or_default(), Response::new(self.body));
+        let declared = operation
+            .statuses
+            .first()
+            .and_then(|status| StatusCode::from_u16(*status).ok());
+        let (status, mut response) = (
+            self.status.or(declared).unwrap_or_default(),
+            Response::new(self.body),
+        );
         (*response.status_mut(), *response.headers_mut()) = (status, self.headers);
         if matches!(status, StatusCode::OK | StatusCode::CREATED) {
             let media_type = HeaderValue::from_static(operation.media_type);
-            response.headers_mut().entry(header::CONTENT_TYPE).or_insert(media_type);
+            response
+                .headers_mut()
+                .entry(header::CONTENT_TYPE)
+                .or_insert(media_type);
         }
         response
     }
@@ -225,7 +293,10 @@ impl<T> Reply<T> {
 /// Returns a JSON response.
 pub(crate) fn json<T: Serialize>(value: &T) -> Answer<T> {
     let body = serde_json::to_vec(value).map_err(|error| {
-        Refusal::from_code(Code::Internal, format!("the answer can't be written: {error}"))
+        Refusal::from_code(
+            Code::Internal,
+            format!("the answer can't be written: {error}"),
+        )
     })?;
     Ok(Reply::raw(full_body(body)))
 }

@@ -24,8 +24,10 @@ async fn start_provider(key: &Ed25519KeyPair) -> String {
         "authorization_response_iss_parameter_supported": true,
     });
     let body = body.to_string();
-    let response =
-        format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let response = format!(
+        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let mut lines = BufReader::new(stream).lines();
@@ -38,8 +40,15 @@ async fn start_provider(key: &Ed25519KeyPair) -> String {
 
 fn sign(key: &Ed25519KeyPair, algorithm: &str, claims: &Value) -> String {
     let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
-    let message = format!("{}.{}", encode(&json!({"alg": algorithm, "kid": "k"})), encode(claims));
-    format!("{message}.{}", URL_SAFE_NO_PAD.encode(key.sign(message.as_bytes()).as_ref()))
+    let message = format!(
+        "{}.{}",
+        encode(&json!({"alg": algorithm, "kid": "k"})),
+        encode(claims)
+    );
+    format!(
+        "{message}.{}",
+        URL_SAFE_NO_PAD.encode(key.sign(message.as_bytes()).as_ref())
+    )
 }
 
 async fn send(data: &Path, method: Method, path: &str, body: Value) -> (u16, Value) {
@@ -48,7 +57,10 @@ async fn send(data: &Path, method: Method, path: &str, body: Value) -> (u16, Val
 }
 
 async fn count(data: &Path, path: &str) -> usize {
-    send(data, Method::GET, path, Value::Null).await.1["items"].as_array().unwrap().len()
+    send(data, Method::GET, path, Value::Null).await.1["items"]
+        .as_array()
+        .unwrap()
+        .len()
 }
 
 async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
@@ -57,7 +69,10 @@ async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
         ("audience", json!(["prod", "people"])),
         ("lifetime", json!("25h")),
         ("scopes", json!(["email"])),
-        ("grants", json!([{"when": "request.path == '/'", "role": "admin"}])),
+        (
+            "grants",
+            json!([{"when": "request.path == '/'", "role": "admin"}]),
+        ),
         ("grants", json!([{"when": "'platform'", "role": "admin"}])),
         ("tls", json!({})),
         ("client", json!({"id": "people", "secret": "none"})),
@@ -65,22 +80,35 @@ async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
         let mut invalid = sso.clone();
         invalid[field] = value;
         let (status, problem) = send(data, Method::PUT, "/v1/sso/ci", invalid).await;
-        assert!(status == 422 && problem.to_string().contains(&format!("sso.ci.{field}")), "{problem}");
+        assert!(
+            status == 422 && problem.to_string().contains(&format!("sso.ci.{field}")),
+            "{problem}"
+        );
     }
 
     let mut for_pipelines = sso.clone();
     for_pipelines.as_object_mut().unwrap().remove("client");
     for_pipelines["scopes"] = json!(["openid", "deploy"]);
     let (_, problem) = send(data, Method::PUT, "/v1/sso/ci", for_pipelines).await;
-    assert!(problem.to_string().contains("no effect without client"), "{problem}");
+    assert!(
+        problem.to_string().contains("no effect without client"),
+        "{problem}"
+    );
 
     let viewer = [("x-phalanx-role", "viewer")];
-    assert_eq!(ask(data, Method::GET, "/v1/sso", &viewer, Value::Null).await.unwrap().0, 403);
+    assert_eq!(
+        ask(data, Method::GET, "/v1/sso", &viewer, Value::Null)
+            .await
+            .unwrap()
+            .0,
+        403
+    );
 }
 
 async fn codes_go_only_to_their_provider(data: &Path, issuer: &str) {
     let redeem = |sso: &str, iss: Option<&str>| {
-        let mut body = json!({"sso": sso, "code": "c", "verifier": "v", "nonce": "n", "redirect_uri": "r"});
+        let mut body =
+            json!({"sso": sso, "code": "c", "verifier": "v", "nonce": "n", "redirect_uri": "r"});
         if let Some(iss) = iss {
             body["iss"] = json!(iss);
         }
@@ -102,7 +130,10 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     let grants = json!([{"when": "claims.ref == 'main'", "role": "operator"}]);
     let sso = json!({"issuer": issuer, "client": {"id": "people"}, "audience": ["prod"], "grants": grants});
     invalid_objects_are_refused(data, &sso).await;
-    assert_eq!(send(data, Method::PUT, "/v1/sso/ci?wait=all", sso).await.0, 200);
+    assert_eq!(
+        send(data, Method::PUT, "/v1/sso/ci?wait=all", sso).await.0,
+        200
+    );
 
     let exp = base::clock::unix_s() + 3_600;
     let claims = json!({"iss": issuer, "aud": "prod", "sub": "job\n1", "ref": "main", "exp": exp});
@@ -112,7 +143,10 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
         sign(&key, "EdDSA", &claims)
     };
     let log_in = |jwt: String| send(data, Method::POST, "/v1/login", json!({"jwt": jwt}));
-    let (events, refused) = (count(data, "/v1/audit").await, count(data, "/v1/audit/refused").await);
+    let (events, refused) = (
+        count(data, "/v1/audit").await,
+        count(data, "/v1/audit/refused").await,
+    );
     let attempts = [
         (sign(&other_key, "EdDSA", &claims), 401),
         (sign(&key, "none", &claims), 401),
@@ -128,17 +162,29 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     }
     assert_eq!(log_in("x".repeat(40_000)).await.0, 413);
     assert_eq!(count(data, "/v1/audit").await, events);
-    assert_eq!(count(data, "/v1/audit/refused").await, refused + attempts.len());
+    assert_eq!(
+        count(data, "/v1/audit/refused").await,
+        refused + attempts.len()
+    );
 
     let tokens = count(data, "/v1/tokens").await;
     for number in 0..101 {
         let (_, login) = log_in(with("jti", json!(number.to_string()))).await;
-        assert_eq!((&login["label"], &login["role"]), (&json!("ci:job%0A1"), &json!("operator")), "{login}");
+        assert_eq!(
+            (&login["label"], &login["role"]),
+            (&json!("ci:job%0A1"), &json!("operator")),
+            "{login}"
+        );
     }
     assert_eq!(count(data, "/v1/tokens").await, tokens + 100);
     let (_, listed) = send(data, Method::GET, "/v1/login", Value::Null).await;
     assert_eq!(listed["providers"][0]["authorization_url"], issuer);
     codes_go_only_to_their_provider(data, &issuer).await;
-    assert_eq!(send(data, Method::DELETE, "/v1/sso/ci?wait=all", Value::Null).await.0, 200);
+    assert_eq!(
+        send(data, Method::DELETE, "/v1/sso/ci?wait=all", Value::Null)
+            .await
+            .0,
+        200
+    );
     assert_eq!(count(data, "/v1/tokens").await, tokens);
 }

@@ -26,20 +26,30 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
         let inner = examples(inner, components).into_iter();
         found.extend(inner.map(|(path, value)| (format!("{step}{path}"), wrap(value))));
     };
-    if let Some(name) = schema["$ref"].as_str().and_then(|reference| reference.rsplit('/').next()) {
+    if let Some(name) = schema["$ref"]
+        .as_str()
+        .and_then(|reference| reference.rsplit('/').next())
+    {
         add(&components[name], "", &|value| value);
     }
-    let choices = ["oneOf", "anyOf", "allOf"].into_iter().filter_map(|word| schema[word].as_array());
+    let choices = ["oneOf", "anyOf", "allOf"]
+        .into_iter()
+        .filter_map(|word| schema[word].as_array());
     for inner in choices.flatten().chain(schema.get("then")) {
         add(inner, "", &|value| value);
     }
     // These fields identify a variant, or a type of policy.
-    let is_required =
-        |name: &str| schema["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
+    let is_required = |name: &str| {
+        schema["required"]
+            .as_array()
+            .is_some_and(|names| names.contains(&json!(name)))
+    };
     let fields = || schema["properties"].as_object().into_iter().flatten();
-    let identifying = fields().filter(|(name, inner)| is_required(name) || inner.get("const").is_some());
-    let base: Map<String, Value> =
-        identifying.map(|(name, inner)| (name.clone(), inner["const"].clone())).collect();
+    let identifying =
+        fields().filter(|(name, inner)| is_required(name) || inner.get("const").is_some());
+    let base: Map<String, Value> = identifying
+        .map(|(name, inner)| (name.clone(), inner["const"].clone()))
+        .collect();
     for (name, inner) in fields() {
         add(inner, &format!(".{name}"), &|value| {
             let mut object = base.clone();
@@ -47,7 +57,10 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
             object.into()
         });
     }
-    let by_pattern = schema["patternProperties"].as_object().into_iter().flat_map(Map::values);
+    let by_pattern = schema["patternProperties"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::values);
     for inner in by_pattern.chain(schema.get("additionalProperties")) {
         add(inner, ".*", &|value| json!({"a": value}));
     }
@@ -74,8 +87,14 @@ fn each_text_is_known_to_be_public_or_to_be_a_credential() {
     let (mut hidden, mut wrong) = (0, Vec::new());
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
         for (path, spec) in examples(&components[schema::component(kind)], &components) {
-            let (path, text) = (format!(".{kind}{path}"), shown(kind, spec, &Config::default()).to_string());
-            let is_in = |list: &str| list.split(' ').any(|end| path.ends_with(&format!(".{end}")));
+            let (path, text) = (
+                format!(".{kind}{path}"),
+                shown(kind, spec, &Config::default()).to_string(),
+            );
+            let is_in = |list: &str| {
+                list.split(' ')
+                    .any(|end| path.ends_with(&format!(".{end}")))
+            };
             hidden += usize::from(!text.contains("hush"));
             if text.contains("hush") && (!is_in(PUBLIC) || path == ".sink.path") {
                 wrong.push(format!("viewers see {path}"));
@@ -84,7 +103,10 @@ fn each_text_is_known_to_be_public_or_to_be_a_credential() {
             }
         }
     }
-    assert!(wrong.is_empty(), "correct the `x-text` of these fields, or list them here: {wrong:#?}");
+    assert!(
+        wrong.is_empty(),
+        "correct the `x-text` of these fields, or list them here: {wrong:#?}"
+    );
     assert!(hidden > 50, "the schema has only {hidden} hidden fields");
 }
 
@@ -92,7 +114,11 @@ fn each_text_is_known_to_be_public_or_to_be_a_credential() {
 fn policies_and_their_overrides_keep_their_structure() {
     let mut config = Config::default();
     let doc = document::canonical(&json!({"type": "quota"}));
-    let stored = StoredObject { created: Revision(1), changed: Revision(1), doc };
+    let stored = StoredObject {
+        created: Revision(1),
+        changed: Revision(1),
+        doc,
+    };
     config.insert(Kind::Policy, Name::new("q").unwrap(), stored);
     let edit = json!({"set": {"path": "'%'"}, "rename": {"body": "a"}});
     let client = json!({"id": "a", "secret": "name"});
@@ -102,17 +128,36 @@ fn policies_and_their_overrides_keep_their_structure() {
             Kind::Policy,
             json!({"type": "transform", "request": {"when": "a == '%'", "edit": edit, "max": "1KiB"}}),
         ),
-        (Kind::Policy, json!({"type": "introspect", "client": client, "url": "https://%@a.example/b?%"})),
-        (Kind::Policy, json!({"type": "jwt", "keys": {"set": {"keys": [{"kty": "EC", "d": "%"}]}}})),
-        (Kind::Policy, json!({"type": "jwt", "keys": {"url": "https://keycloak-prod-7:8443/keys/%/jwks"}})),
-        (Kind::Policy, json!({"type": "cors", "origins": ["https://a", {"regex": "https://(www.)?a"}]})),
+        (
+            Kind::Policy,
+            json!({"type": "introspect", "client": client, "url": "https://%@a.example/b?%"}),
+        ),
+        (
+            Kind::Policy,
+            json!({"type": "jwt", "keys": {"set": {"keys": [{"kty": "EC", "d": "%"}]}}}),
+        ),
+        (
+            Kind::Policy,
+            json!({"type": "jwt", "keys": {"url": "https://keycloak-prod-7:8443/keys/%/jwks"}}),
+        ),
+        (
+            Kind::Policy,
+            json!({"type": "cors", "origins": ["https://a", {"regex": "https://(www.)?a"}]}),
+        ),
         (
             Kind::Policy,
             json!({"type": "rate-limit", "by": [{"header": "a"}], "limit": {"requests": 1, "per": "1s"}}),
         ),
-        (Kind::Group, json!({"policies": {"q": quota, "deleted": {"limit": {"per": "%"}}}})),
+        (
+            Kind::Group,
+            json!({"policies": {"q": quota, "deleted": {"limit": {"per": "%"}}}}),
+        ),
     ] {
-        let with = |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();
-        assert_eq!(shown(kind, with("x7Kq2hushhushhush"), &config), with(credential::HIDDEN));
+        let with =
+            |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();
+        assert_eq!(
+            shown(kind, with("x7Kq2hushhushhush"), &config),
+            with(credential::HIDDEN)
+        );
     }
 }

@@ -29,12 +29,19 @@ pub(super) async fn serve(listener: TcpListener) {
     loop {
         let stream = origin::accept(&listener).await;
         // Errors only mean that the gateway closed the connection.
-        tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service_fn(greet)));
+        tokio::spawn(
+            http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service_fn(greet)),
+        );
     }
 }
 
-async fn greet(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
-    let body = Limited::new(request.into_body(), 1 << 10).collect().await.map(|body| body.to_bytes());
+async fn greet(
+    request: Request<Incoming>,
+) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
+    let body = Limited::new(request.into_body(), 1 << 10)
+        .collect()
+        .await
+        .map(|body| body.to_bytes());
     let body = body.unwrap_or_default();
     let name = match body.get(MESSAGE_PREFIX_BYTES..) {
         Some([STRING_FIELD_1_TAG, _, name @ ..]) => {
@@ -44,12 +51,24 @@ async fn greet(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Inf
     };
     let text = format!("Hello, {name}!");
     let length = |length: usize| u8::try_from(length).unwrap_or(u8::MAX);
-    let head = [0, 0, 0, 0, length(text.len() + 2), STRING_FIELD_1_TAG, length(text.len())];
+    let head = [
+        0,
+        0,
+        0,
+        0,
+        length(text.len() + 2),
+        STRING_FIELD_1_TAG,
+        length(text.len()),
+    ];
     let message = [&head[..], text.as_bytes()].concat();
     let mut status = HeaderMap::new();
     status.insert("grpc-status", HeaderValue::from_static("0"));
     let frames = [Frame::data(Bytes::from(message)), Frame::trailers(status)];
-    let mut response = Response::new(StreamBody::new(futures::stream::iter(frames.map(Ok))).boxed());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    let mut response =
+        Response::new(StreamBody::new(futures::stream::iter(frames.map(Ok))).boxed());
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
     Ok(response)
 }

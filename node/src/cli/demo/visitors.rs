@@ -39,10 +39,16 @@ pub(super) async fn visit(proxies: &[SocketAddr], key: &str) {
 /// Sends the requests to the nodes in turn, each as another user.
 async fn repeat(requests: &[&str], per_second: u32, proxies: &[SocketAddr], key: &str) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second);
-    for (user, (request, proxy)) in requests.iter().cycle().zip(proxies.iter().cycle()).enumerate() {
+    for (user, (request, proxy)) in requests
+        .iter()
+        .cycle()
+        .zip(proxies.iter().cycle())
+        .enumerate()
+    {
         ticks.tick().await;
         // A node may have been stopped on purpose.
-        let _ = tokio::time::timeout(Duration::from_secs(2), send(*proxy, request, key, user)).await;
+        let _ =
+            tokio::time::timeout(Duration::from_secs(2), send(*proxy, request, key, user)).await;
     }
 }
 

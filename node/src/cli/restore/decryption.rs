@@ -42,10 +42,14 @@ impl Key {
     pub(super) fn open(&self, file: &Path) -> anyhow::Result<Box<dyn Read>> {
         let mut input: Box<dyn Read> = match file == Path::new("-") {
             true => Box::new(io::stdin()),
-            false => Box::new(File::open(file).with_context(|| format!("can't open {}", file.display()))?),
+            false => Box::new(
+                File::open(file).with_context(|| format!("can't open {}", file.display()))?,
+            ),
         };
         let mut start = Vec::new();
-        let read = (&mut input).take(MAGIC.len() as u64).read_to_end(&mut start);
+        let read = (&mut input)
+            .take(MAGIC.len() as u64)
+            .read_to_end(&mut start);
         read.with_context(|| format!("can't read {}", file.display()))?;
         let encrypted = start == MAGIC;
         let input = Cursor::new(start).chain(input);
@@ -53,7 +57,10 @@ impl Key {
             (false, true) => Ok(Box::new(input)),
             // A key was given for a plaintext file: someone may have swapped the encrypted backup.
             (false, false) => {
-                bail!("{} is not encrypted: leave out the key to read it anyway", file.display())
+                bail!(
+                    "{} is not encrypted: leave out the key to read it anyway",
+                    file.display()
+                )
             }
             (true, _) => self.decrypt(file, input),
         }
@@ -61,12 +68,18 @@ impl Key {
 
     fn decrypt(&self, file: &Path, input: impl Read + 'static) -> anyhow::Result<Box<dyn Read>> {
         let left = Rc::new(Cell::new(HEADER_BYTES_MAX));
-        let input = BufReader::new(Limited { input, left: left.clone() });
-        let decryptor = Decryptor::new_buffered(input)
-            .map_err(|error| anyhow::anyhow!("{}: the header can't be read: {error}", file.display()))?;
+        let input = BufReader::new(Limited {
+            input,
+            left: left.clone(),
+        });
+        let decryptor = Decryptor::new_buffered(input).map_err(|error| {
+            anyhow::anyhow!("{}: the header can't be read: {error}", file.display())
+        })?;
         left.set(u64::MAX);
         let identities = self.identities(file, decryptor.is_scrypt())?;
-        let identities = identities.iter().map(|identity| &**identity as &dyn Identity);
+        let identities = identities
+            .iter()
+            .map(|identity| &**identity as &dyn Identity);
         let decrypted = decryptor.decrypt(identities).map_err(|error| match (error, self) {
             (DecryptError::ExcessiveWork { required, .. }, _) => anyhow::anyhow!(
                 "{} needs 2^{required} steps to try a passphrase, and at most 2^{WORK_FACTOR_MAX} are accepted: if you \
@@ -154,21 +167,33 @@ mod tests {
     }
 
     fn refused(key: &Key, content: &[u8]) -> String {
-        format!("{:#}", key.open(file(content).path()).err().expect("it is refused"))
+        format!(
+            "{:#}",
+            key.open(file(content).path()).err().expect("it is refused")
+        )
     }
 
     #[test]
     fn a_hostile_header_takes_neither_much_memory_nor_much_work() {
         let passphrase = file(b"secret\n");
-        let key = Key { passphrase_file: Some(passphrase.path().to_owned()), identity: None };
+        let key = Key {
+            passphrase_file: Some(passphrase.path().to_owned()),
+            identity: None,
+        };
         for endless in ["-> x\n\n", "-> x ", "--- "] {
             let header = format!("age-encryption.org/v1\n{endless}{}", "a".repeat(1 << 20));
             let error = refused(&key, header.as_bytes());
-            assert!(error.contains("larger than 64 KiB") || error.contains("invalid"), "{error}");
+            assert!(
+                error.contains("larger than 64 KiB") || error.contains("invalid"),
+                "{error}"
+            );
         }
         let header = |work: u8| {
             let (salt, body, mac) = ("A".repeat(22), "A".repeat(43), "A".repeat(43));
-            format!("age-encryption.org/v1\n-> scrypt {salt} {work}\n{body}\n--- {mac}\n{}", "x".repeat(64))
+            format!(
+                "age-encryption.org/v1\n-> scrypt {salt} {work}\n{body}\n--- {mac}\n{}",
+                "x".repeat(64)
+            )
         };
         let error = refused(&key, header(30).as_bytes());
         assert!(error.contains("needs 2^30 steps"), "{error}");
@@ -180,10 +205,17 @@ mod tests {
     fn a_plain_file_is_read_whole_unless_a_key_was_given() {
         for content in [&b"PHXSNAP1 and more than nineteen bytes"[..], b"short", b""] {
             let (file, mut read) = (file(content), Vec::new());
-            Key::default().open(file.path()).unwrap().read_to_end(&mut read).unwrap();
+            Key::default()
+                .open(file.path())
+                .unwrap()
+                .read_to_end(&mut read)
+                .unwrap();
             assert_eq!(read, content);
         }
-        let key = Key { identity: Some(PathBuf::from("key")), passphrase_file: None };
+        let key = Key {
+            identity: Some(PathBuf::from("key")),
+            passphrase_file: None,
+        };
         assert!(refused(&key, b"PHXSNAP1").contains("is not encrypted"));
     }
 }

@@ -70,7 +70,8 @@ impl Metrics {
     /// Counts a datagram that was sent to this many nodes.
     pub(super) fn count_sent(&self, datagram: &Datagram, receivers: usize) {
         self.sent.inc_by((receivers * datagram.records) as u64);
-        self.sent_bytes.inc_by((receivers * (datagram.body.len() + DATAGRAM_OVERHEAD_BYTES)) as u64);
+        self.sent_bytes
+            .inc_by((receivers * (datagram.body.len() + DATAGRAM_OVERHEAD_BYTES)) as u64);
     }
 
     /// Copies the state of the limiter, and the statistics of its pusher.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use limits::{Key, KeyName, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore};
+use limits::{
+    Key, KeyName, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
+};
 use model::{
     NodeId, Usage,
     usage::{Count, NodeProcess, QuotaUsage},
@@ -23,11 +25,18 @@ impl UsageStore for CommittedUsage {
     fn get(&self, key: Key) -> Option<StoredUsage> {
         let stored = self.usage.get(key.get())?;
         let counts = stored.counts.iter().map(|(process, count)| ProcessCount {
-            process: if *process == self.me { Process::LOCAL } else { to_process(*process) },
+            process: if *process == self.me {
+                Process::LOCAL
+            } else {
+                to_process(*process)
+            },
             used: u32::try_from(count.used).unwrap_or(u32::MAX),
             refunds: count.refunds,
         });
-        Some(StoredUsage { resets: stored.resets, counts: counts.collect() })
+        Some(StoredUsage {
+            resets: stored.resets,
+            counts: counts.collect(),
+        })
     }
 
     fn is_full(&self) -> bool {
@@ -39,14 +48,22 @@ impl View {
     /// Passes the newest committed usage to the limiter.
     pub(crate) fn set_usage(&self, usage: Usage) {
         let changed = usage.changed_since(&self.usage.borrow());
-        let committed = CommittedUsage { usage: usage.clone(), me: self.start() };
-        self.limiter.set_store(committed, changed.into_iter().filter_map(Key::new));
+        let committed = CommittedUsage {
+            usage: usage.clone(),
+            me: self.start(),
+        };
+        self.limiter
+            .set_store(committed, changed.into_iter().filter_map(Key::new));
         self.usage.send_replace(usage);
     }
 
     /// Waits until the limiter has applied this number of resets to a key.
     pub(crate) async fn until_reset(&self, key: Key, resets: u32) {
-        let is_reset = |usage: &Usage| usage.get(key.get()).is_some_and(|used| used.resets >= resets);
+        let is_reset = |usage: &Usage| {
+            usage
+                .get(key.get())
+                .is_some_and(|used| used.resets >= resets)
+        };
         // The sender is a field, so this can't fail.
         let _ = self.usage.subscribe().wait_for(is_reset).await;
     }
@@ -56,12 +73,22 @@ impl View {
     pub(crate) fn unreported(&self, keys_max: usize) -> Vec<QuotaUsage> {
         let reachable = self.members.lock().reachable.clone();
         let is_silent = |process| !reachable.contains(&process);
-        let unstored = self.limiter.unstored_usage(keys_max, is_silent, Timestamp::now());
-        unstored.into_iter().filter_map(|one| self.to_report(one)).collect()
+        let unstored = self
+            .limiter
+            .unstored_usage(keys_max, is_silent, Timestamp::now());
+        unstored
+            .into_iter()
+            .filter_map(|one| self.to_report(one))
+            .collect()
     }
 
     fn to_report(&self, unstored: UnstoredUsage) -> Option<QuotaUsage> {
-        let UnstoredUsage { key, rule, name, usage } = unstored;
+        let UnstoredUsage {
+            key,
+            rule,
+            name,
+            usage,
+        } = unstored;
         let described = match name {
             Some(name) => describe(key, rule, &name),
             // Only another node has had requests for the key.
@@ -69,9 +96,19 @@ impl View {
         };
 
         let counts = usage.counts.iter().map(|count| {
-            (self.to_node_process(count.process), Count { refunds: count.refunds, used: count.used.into() })
+            (
+                self.to_node_process(count.process),
+                Count {
+                    refunds: count.refunds,
+                    used: count.used.into(),
+                },
+            )
         });
-        Some(QuotaUsage { resets: usage.resets, counts: counts.collect(), ..described })
+        Some(QuotaUsage {
+            resets: usage.resets,
+            counts: counts.collect(),
+            ..described
+        })
     }
 
     fn to_node_process(&self, process: Process) -> NodeProcess {

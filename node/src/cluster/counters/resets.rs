@@ -31,7 +31,10 @@ impl Question for FindKeys {
 }
 
 /// Answers [`FindKeys`].
-pub(super) async fn respond(view: Arc<View>, question: FindKeys) -> Result<Vec<QuotaUsage>, String> {
+pub(super) async fn respond(
+    view: Arc<View>,
+    question: FindKeys,
+) -> Result<Vec<QuotaUsage>, String> {
     view.scan(move |view| view.find_keys(&question)).await
 }
 
@@ -45,7 +48,10 @@ impl View {
 
         let mut found = Vec::new();
         self.limiter.for_each_key(now, |usage, name| {
-            let Some(name) = name.filter(|_| found.len() < KEYS_MAX && is_wanted(usage.rule)) else { return };
+            let Some(name) = name.filter(|_| found.len() < KEYS_MAX && is_wanted(usage.rule))
+            else {
+                return;
+            };
             if question.selection.matches(&name.limit.policy, &name.by) {
                 found.push(describe(usage.key, usage.rule, name));
             }

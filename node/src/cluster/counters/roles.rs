@@ -18,8 +18,16 @@ impl Roles {
     /// Reads the roles as this node knows them.
     pub(crate) fn read(consensus: &Consensus) -> Self {
         let cluster = consensus.cluster().borrow().clone();
-        let stopped = cluster.nodes.keys().copied().filter(|id| cluster.is_stopped(*id)).collect();
-        Self { voters: consensus.status().voters, stopped }
+        let stopped = cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| cluster.is_stopped(*id))
+            .collect();
+        Self {
+            voters: consensus.status().voters,
+            stopped,
+        }
     }
 
     /// True if the member votes. While the voters are unknown, all members count as voters.
@@ -70,8 +78,15 @@ mod tests {
     /// True if the first node in `side` is isolated. The nodes 1 to 3 vote.
     fn is_isolated(members: u64, stopped: &[u64], side: &[u64]) -> bool {
         let stopped = stopped.iter().copied().map(NodeId).collect();
-        let roles = Roles { voters: (1..=3).map(NodeId).collect(), stopped };
-        roles.is_isolated(NodeId(side[0]), &(1..=members).map(NodeId).collect(), |id| side.contains(&id.0))
+        let roles = Roles {
+            voters: (1..=3).map(NodeId).collect(),
+            stopped,
+        };
+        roles.is_isolated(
+            NodeId(side[0]),
+            &(1..=members).map(NodeId).collect(),
+            |id| side.contains(&id.0),
+        )
     }
 
     #[test]

@@ -4,8 +4,14 @@ use model::{Usage, api::KeySelection};
 use super::*;
 
 /// The tests use the real clock, so the window must not end during a test.
-const DAY: Span = Span::Window { length_ms: 86_400_000, scope: Scope::Cluster };
-const FAR_PERIOD: Span = Span::Period(Period { number: 1, ends_at_minute: u32::MAX });
+const DAY: Span = Span::Window {
+    length_ms: 86_400_000,
+    scope: Scope::Cluster,
+};
+const FAR_PERIOD: Span = Span::Period(Period {
+    number: 1,
+    ends_at_minute: u32::MAX,
+});
 
 impl Counters {
     /// Counters with room for a few keys.
@@ -16,7 +22,10 @@ impl Counters {
 }
 
 fn process(node: u64, at_ms: u64) -> NodeProcess {
-    NodeProcess { node: NodeId(node), at_ms }
+    NodeProcess {
+        node: NodeId(node),
+        at_ms,
+    }
 }
 
 fn counters(me: NodeProcess) -> Counters {
@@ -32,12 +41,27 @@ fn members(count: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
 /// Tries `times` requests under a limit of 100. Returns how many are admitted.
 fn admitted(counters: &Counters, span: Span, times: usize) -> usize {
     let rule = Rule::new(100, span, PolicyId::default()).unwrap();
-    let request = Request { key: Key::MIN, rule, cost: 1 };
+    let request = Request {
+        key: Key::MIN,
+        rule,
+        cost: 1,
+    };
     let limiter = &counters.view.limiter;
-    let admitted = (0..times).filter_map(|_| limiter.acquire(request, Timestamp::now()).admission).count();
+    let admitted = (0..times)
+        .filter_map(|_| limiter.acquire(request, Timestamp::now()).admission)
+        .count();
 
-    let limit = Arc::new(LimitName { policy: "all".to_owned(), limit: None });
-    limiter.set_name(Key::MIN, KeyName { limit, by: "".into() });
+    let limit = Arc::new(LimitName {
+        policy: "all".to_owned(),
+        limit: None,
+    });
+    limiter.set_name(
+        Key::MIN,
+        KeyName {
+            limit,
+            by: "".into(),
+        },
+    );
     admitted
 }
 
@@ -52,8 +76,15 @@ fn deliver(from: &mut Counters, to: &mut Counters) {
 }
 
 fn usage_by_node(counters: &Counters) -> Vec<(u64, u64)> {
-    let most_used = counters.view.most_used(1, |_| true, &KeySelection::default(), &Default::default());
-    most_used.items[0].by_node.iter().map(|(node, used)| (node.0, *used)).collect()
+    let most_used =
+        counters
+            .view
+            .most_used(1, |_| true, &KeySelection::default(), &Default::default());
+    most_used.items[0]
+        .by_node
+        .iter()
+        .map(|(node, used)| (node.0, *used))
+        .collect()
 }
 
 #[test]
@@ -67,7 +98,10 @@ fn an_idle_node_sends_nothing_and_is_isolated_when_the_timeouts_have_passed() {
     let mut at = start;
     for (nodes, next_at) in [(3, start + PEER_TIMEOUT), (2, start + 3 * PEER_TIMEOUT)] {
         at = counters.send_due(&members(3), at, |_, _| panic!("nothing is due"));
-        assert_eq!((limiter.nodes(), limiter.is_isolated(), at), (nodes, false, next_at));
+        assert_eq!(
+            (limiter.nodes(), limiter.is_isolated(), at),
+            (nodes, false, next_at)
+        );
     }
     counters.send_due(&members(3), at, |_, _| ());
     assert_eq!((limiter.nodes(), limiter.is_isolated()), (1, true));
@@ -81,7 +115,11 @@ fn a_starting_node_is_not_isolated_while_distant_members_confirm_their_boots() {
         let now = counters.began_at + waited;
         counters.await_members(now);
         counters.send_due(&members(3), now, |_, _| ());
-        assert_eq!(counters.view.limiter.is_isolated(), waited >= PEER_TIMEOUT_MAX, "{waited:?}");
+        assert_eq!(
+            counters.view.limiter.is_isolated(),
+            waited >= PEER_TIMEOUT_MAX,
+            "{waited:?}"
+        );
     }
 }
 
@@ -98,7 +136,9 @@ fn a_node_that_starts_learns_its_own_counts_and_those_of_silent_nodes() {
 
     let starting = counters(process(2, 2));
     for _ in 0..2 {
-        starting.view.learn_windows(running.view.windows_for(NodeId(2)));
+        starting
+            .view
+            .learn_windows(running.view.windows_for(NodeId(2)));
     }
     assert_eq!(usage_by_node(&starting), [(1, 5), (2, 40), (3, 25)]);
     assert_eq!(admitted(&starting, DAY, 100), 30);
@@ -115,7 +155,10 @@ fn the_quota_usage_of_a_silent_process_is_reported_once_and_counts_once() {
     let mut committed = Usage::default();
     committed.apply(&survivor.view.unreported(10));
     let counts = &committed.get(Key::MIN.get()).unwrap().counts;
-    let used: Vec<_> = counts.iter().map(|(process, count)| (*process, count.used)).collect();
+    let used: Vec<_> = counts
+        .iter()
+        .map(|(process, count)| (*process, count.used))
+        .collect();
     assert_eq!(used, [(process(1, 7), 5), (process(2, 9), 40)]);
 
     survivor.view.set_usage(committed);
@@ -125,5 +168,8 @@ fn the_quota_usage_of_a_silent_process_is_reported_once_and_counts_once() {
 
 #[test]
 fn a_malformed_datagram_is_refused() {
-    assert_eq!(counters(process(1, 1)).receive(process(2, 1), b"?"), Err(Malformed));
+    assert_eq!(
+        counters(process(1, 1)).receive(process(2, 1), b"?"),
+        Err(Malformed)
+    );
 }

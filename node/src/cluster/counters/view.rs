@@ -87,7 +87,10 @@ impl View {
 
     /// The running process of this node.
     pub(super) fn start(&self) -> NodeProcess {
-        NodeProcess { node: self.me(), at_ms: self.started_ms.load(Relaxed) }
+        NodeProcess {
+            node: self.me(),
+            at_ms: self.started_ms.load(Relaxed),
+        }
     }
 
     /// Sets the id of this node and the start time of its process.
@@ -124,20 +127,38 @@ impl View {
 
         let items = selected.into_iter().map(|usage| NamedKeyUsage {
             usage,
-            name: self.limiter.name(usage.key).or_else(|| found.get(&usage.key).cloned()),
+            name: self
+                .limiter
+                .name(usage.key)
+                .or_else(|| found.get(&usage.key).cloned()),
             by_node: self.usage_by_node(usage.key),
         });
-        MostUsed { items: items.collect(), keys }
+        MostUsed {
+            items: items.collect(),
+            keys,
+        }
     }
 
     fn usage_by_node(&self, key: Key) -> BTreeMap<NodeId, u64> {
-        let to_id = |node: Node| if node == Node::LOCAL { self.me() } else { NodeId(node.id()) };
-        self.limiter.usage_by_node(key).into_iter().map(|(node, used)| (to_id(node), used)).collect()
+        let to_id = |node: Node| {
+            if node == Node::LOCAL {
+                self.me()
+            } else {
+                NodeId(node.id())
+            }
+        };
+        self.limiter
+            .usage_by_node(key)
+            .into_iter()
+            .map(|(node, used)| (to_id(node), used))
+            .collect()
     }
 }
 
 /// Of equally used keys, those with more refusals come first.
 fn most_used_first(one: &Usage, other: &Usage) -> Ordering {
     let by_use = other.used_fraction().total_cmp(&one.used_fraction());
-    by_use.then(other.refused.cmp(&one.refused)).then(one.key.cmp(&other.key))
+    by_use
+        .then(other.refused.cmp(&one.refused))
+        .then(one.key.cmp(&other.key))
 }

@@ -30,33 +30,51 @@ impl Question for GetWindows {
 }
 
 /// Answers [`GetWindows`].
-pub(super) async fn respond(view: Arc<View>, GetWindows(asking): GetWindows) -> Result<Snapshots, String> {
+pub(super) async fn respond(
+    view: Arc<View>,
+    GetWindows(asking): GetWindows,
+) -> Result<Snapshots, String> {
     view.scan(move |view| view.windows_for(asking)).await
 }
 
 impl View {
     /// Saves this node's counts in the data directory `data`. Blocks on file I/O.
     pub(crate) fn save_windows(&self, data: &Path) {
-        FILE.save(data, &self.limiter.snapshot(Node::LOCAL, usize::MAX, Timestamp::now()));
+        FILE.save(
+            data,
+            &self
+                .limiter
+                .snapshot(Node::LOCAL, usize::MAX, Timestamp::now()),
+        );
     }
 
     /// Continues with the counts that a former process of this node has saved in the data directory
     /// `data`. Blocks on file I/O.
     pub(crate) fn load_windows(&self, data: &Path) {
-        FILE.load(data, |snapshot| Ok(self.limiter.restore_saved(snapshot, Timestamp::now())?));
+        FILE.load(data, |snapshot| {
+            Ok(self.limiter.restore_saved(snapshot, Timestamp::now())?)
+        });
     }
 
     /// Answers [`GetWindows`] from the node `asking`. This node's own counts come last, because it
     /// also pushes them.
     pub(super) fn windows_for(&self, asking: NodeId) -> Snapshots {
         let mut nodes = vec![asking];
-        nodes.extend(self.members.lock().silent.iter().filter(|node| **node != asking));
+        nodes.extend(
+            self.members
+                .lock()
+                .silent
+                .iter()
+                .filter(|node| **node != asking),
+        );
         nodes.push(self.me());
 
         let mut snapshots = Vec::new();
         let mut room = ANSWER_BYTES_MAX;
         for node in nodes {
-            let snapshot = self.limiter.snapshot(self.to_node(node), room, Timestamp::now());
+            let snapshot = self
+                .limiter
+                .snapshot(self.to_node(node), room, Timestamp::now());
             room = room.saturating_sub(snapshot.len());
             snapshots.push((NodeProcess { node, at_ms: 0 }, STANDARD.encode(snapshot)));
         }
@@ -67,7 +85,9 @@ impl View {
     pub(crate) fn learn_windows(&self, answer: Snapshots) {
         for (process, text) in answer {
             let snapshot = STANDARD.decode(text).unwrap_or_default();
-            if let Err(error) = self.limiter.restore(self.to_node(process.node), &snapshot, Timestamp::now())
+            if let Err(error) =
+                self.limiter
+                    .restore(self.to_node(process.node), &snapshot, Timestamp::now())
             {
                 tracing::debug!(node = %process.node, %error, "the counts of a node are ignored");
             }
@@ -75,6 +95,10 @@ impl View {
     }
 
     fn to_node(&self, id: NodeId) -> Node {
-        if id == self.me() { Node::LOCAL } else { Node::from_id(id.0) }
+        if id == self.me() {
+            Node::LOCAL
+        } else {
+            Node::from_id(id.0)
+        }
     }
 }

@@ -13,7 +13,9 @@ pub fn virtual_address(node: NodeId) -> SocketAddr {
 
 /// The node with this virtual address.
 pub(super) fn node_of(address: SocketAddr) -> Option<NodeId> {
-    let SocketAddr::V6(address) = address else { return None };
+    let SocketAddr::V6(address) = address else {
+        return None;
+    };
     let bits = u128::from(*address.ip());
     let node = NodeId(u64::try_from(bits & u128::from(u64::MAX)).ok()?);
     (virtual_address(node) == SocketAddr::V6(address)).then_some(node)

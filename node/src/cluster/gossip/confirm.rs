@@ -23,7 +23,8 @@ const ASK_INTERVAL: Duration = Duration::from_millis(250);
 const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks one member over TLS.
-pub(crate) type Ask = Arc<dyn Fn(NodeId) -> BoxFuture<'static, anyhow::Result<Session>> + Send + Sync>;
+pub(crate) type Ask =
+    Arc<dyn Fn(NodeId) -> BoxFuture<'static, anyhow::Result<Session>> + Send + Sync>;
 
 /// The pending session queries.
 pub(super) struct Confirmations {
@@ -35,13 +36,21 @@ pub(super) struct Confirmations {
 
 impl Confirmations {
     pub(super) fn new(ask: Ask) -> Self {
-        Self { ask, asked: HashMap::new(), answers: JoinSet::new() }
+        Self {
+            ask,
+            asked: HashMap::new(),
+            answers: JoinSet::new(),
+        }
     }
 
     /// Queries this member, unless it was queried recently.
     pub(super) fn request(&mut self, node: NodeId) {
         let now = Instant::now();
-        if self.asked.get(&node).is_some_and(|asked_at| now < *asked_at + ASK_INTERVAL) {
+        if self
+            .asked
+            .get(&node)
+            .is_some_and(|asked_at| now < *asked_at + ASK_INTERVAL)
+        {
             return;
         }
         // While the query is pending, store its deadline instead.
@@ -49,7 +58,10 @@ impl Confirmations {
         let asking = (self.ask)(node);
         self.answers.spawn(async move {
             let answer = timeout(ASK_TIMEOUT, asking).await;
-            (node, answer.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer within {ASK_TIMEOUT:?}"))))
+            (
+                node,
+                answer.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer within {ASK_TIMEOUT:?}"))),
+            )
         });
     }
 
@@ -62,10 +74,14 @@ impl Confirmations {
                     match answer {
                         Ok(session) => return (node, session),
                         // The member is asked again with its next datagram.
-                        Err(error) => tracing::debug!(%node, %error, "a member did not confirm its start"),
+                        Err(error) => {
+                            tracing::debug!(%node, %error, "a member did not confirm its start")
+                        }
                     }
                 }
-                Some(Err(error)) => tracing::error!(%error, "asking a member for its start has failed"),
+                Some(Err(error)) => {
+                    tracing::error!(%error, "asking a member for its start has failed")
+                }
                 None => std::future::pending().await,
             }
         }

@@ -58,7 +58,15 @@ pub(super) struct Contact {
 impl Contact {
     pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
         let longest_gaps = [Duration::ZERO; 2];
-        Self { boot, at: now, direct_at: now, runs_checks: false, from, longest_gaps, period_began_at: now }
+        Self {
+            boot,
+            at: now,
+            direct_at: now,
+            runs_checks: false,
+            from,
+            longest_gaps,
+            period_began_at: now,
+        }
     }
 
     /// Records a valid datagram.
@@ -73,7 +81,8 @@ impl Contact {
     /// Records a sign of life: a datagram of the member, or of a hub that vouches for it.
     pub(super) fn hear(&mut self, now: Instant) {
         if now.saturating_duration_since(self.period_began_at) >= PERIOD {
-            (self.longest_gaps, self.period_began_at) = ([Duration::ZERO, self.longest_gaps[0]], now);
+            (self.longest_gaps, self.period_began_at) =
+                ([Duration::ZERO, self.longest_gaps[0]], now);
         }
         // A longer gap was an outage, which says nothing about the link while it works.
         let gap = now.saturating_duration_since(self.at);
@@ -85,7 +94,8 @@ impl Contact {
 
     /// Returns how long the member may be silent before it counts as unreachable.
     pub(super) fn timeout(&self) -> Duration {
-        (self.longest_gaps[0].max(self.longest_gaps[1]) * GAP_FACTOR).clamp(PEER_TIMEOUT, PEER_TIMEOUT_MAX)
+        (self.longest_gaps[0].max(self.longest_gaps[1]) * GAP_FACTOR)
+            .clamp(PEER_TIMEOUT, PEER_TIMEOUT_MAX)
     }
 
     pub(super) fn health(&self, now: Instant) -> Health {
@@ -101,7 +111,10 @@ impl Contact {
 mod tests {
     use super::{HEARTBEAT_INTERVAL as INTERVAL, *};
 
-    const BOOT: Boot = Boot { started_ms: 1, nonce: 1 };
+    const BOOT: Boot = Boot {
+        started_ms: 1,
+        nonce: 1,
+    };
 
     fn contact() -> Contact {
         Contact::new(BOOT, SocketAddr::from(([127, 0, 0, 1], 1)), Instant::now())
@@ -116,7 +129,12 @@ mod tests {
         let mut contact = contact();
         (0..100).for_each(|_| hear_after(&mut contact, INTERVAL));
         let health = |ms| contact.health(contact.at + Duration::from_millis(ms));
-        let expected = [Health::Healthy, Health::Suspect, Health::Suspect, Health::Down];
+        let expected = [
+            Health::Healthy,
+            Health::Suspect,
+            Health::Suspect,
+            Health::Down,
+        ];
         assert_eq!([999, 1_000, 9_999, 10_000].map(health), expected);
     }
 
@@ -126,7 +144,9 @@ mod tests {
         let start = contact.at;
         for beat in 1..=14_400_u32 {
             // The linear congruential generator of Knuth's MMIX.
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             let now = start + INTERVAL * beat;
             assert_eq!(contact.health(now), Health::Healthy, "at heartbeat {beat}");
             if random >> 62 != 0 {
@@ -149,7 +169,14 @@ mod tests {
         let mut contact = contact();
         hear_after(&mut contact, PEER_TIMEOUT_MAX);
         assert_eq!(contact.timeout(), PEER_TIMEOUT);
-        contact.record(Boot { started_ms: 2, nonce: 2 }, contact.from, contact.at + Duration::from_secs(3));
+        contact.record(
+            Boot {
+                started_ms: 2,
+                nonce: 2,
+            },
+            contact.from,
+            contact.at + Duration::from_secs(3),
+        );
         assert_eq!(contact.timeout(), PEER_TIMEOUT);
     }
 }

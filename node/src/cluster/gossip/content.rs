@@ -108,8 +108,13 @@ impl Content {
     /// Limits how many boots each member may add to chitchat.
     fn admit(&mut self, sender: Start, members: usize, now: Instant) -> Result<(), Drop> {
         if !self.starts.contains_key(&sender) {
-            self.starts.retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
-            let known = self.starts.keys().filter(|(node, _)| *node == sender.0).count();
+            self.starts
+                .retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
+            let known = self
+                .starts
+                .keys()
+                .filter(|(node, _)| *node == sender.0)
+                .count();
             if known >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
                 return Err(Drop::Busy);
             }
@@ -130,7 +135,9 @@ impl Content {
             SYN => {
                 self.rewrite_digest(&mut input, sender, &mut output)?;
                 // chitchat would log a warning for each message of another cluster.
-                let cluster_id = input.text().filter(|cluster_id| *cluster_id == self.cluster_id)?;
+                let cluster_id = input
+                    .text()
+                    .filter(|cluster_id| *cluster_id == self.cluster_id)?;
                 cluster_id.serialize(&mut output);
             }
             SYN_ACK => {
@@ -145,7 +152,12 @@ impl Content {
 
     /// Rewrites the digest: the nodes that the sender knows, each with its heartbeat and fact
     /// version.
-    fn rewrite_digest(&self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
+    fn rewrite_digest(
+        &self,
+        input: &mut Input<'_>,
+        sender: Start,
+        output: &mut Vec<u8>,
+    ) -> Option<()> {
         // The highest version keeps chitchat from sending the facts of third nodes.
         let others = self.starts.keys().filter(|start| **start != sender);
         let mut nodes: Vec<_> = others.map(|start| (*start, 0, u64::MAX)).collect();
@@ -163,13 +175,20 @@ impl Content {
             id(start).serialize(output);
             // The middle field is the last garbage-collected version. It is 0: facts are never
             // deleted.
-            [heartbeat, 0, version].iter().for_each(|number| number.serialize(output));
+            [heartbeat, 0, version]
+                .iter()
+                .for_each(|number| number.serialize(output));
         }
         Some(())
     }
 
     /// Rewrites the delta: the facts that the receiver lacks, by node.
-    fn rewrite_delta(&mut self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
+    fn rewrite_delta(
+        &mut self,
+        input: &mut Input<'_>,
+        sender: Start,
+        output: &mut Vec<u8>,
+    ) -> Option<()> {
         let length = unpack(input, &mut self.unpacked)?;
         let mut input = Input(&self.unpacked[..length]);
         let (mut facts, mut own) = (Vec::new(), None);
@@ -210,7 +229,9 @@ impl Content {
         if let Some((after, newest)) = own {
             let mut block = vec![NODE];
             id(sender).serialize(&mut block);
-            [0, after].iter().for_each(|number: &u64| number.serialize(&mut block));
+            [0, after]
+                .iter()
+                .for_each(|number: &u64| number.serialize(&mut block));
             for (name, value, version) in facts {
                 block.push(FACT);
                 name.serialize(&mut block);
@@ -233,7 +254,10 @@ impl Content {
 /// has no digest.
 pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> {
     let mut input = Input(message);
-    let mut output = input.take(4).filter(|head| matches!(head[3], SYN | SYN_ACK))?.to_vec();
+    let mut output = input
+        .take(4)
+        .filter(|head| matches!(head[3], SYN | SYN_ACK))?
+        .to_vec();
     let mut entries = Vec::new();
     for _ in 0..input.read_u16()? {
         let (rest, start) = (input.0, input.start()?);

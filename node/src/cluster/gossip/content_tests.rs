@@ -5,17 +5,27 @@ const ME: Start = (NodeId(1), 10);
 const TWO: Start = (NodeId(2), 20);
 const THREE: Start = (NodeId(3), 30);
 /// Node 2 in each digest from node 3: chitchat has no newer facts to send.
-const THIRD: Known = Known { start: TWO, heartbeat: 0, version: u64::MAX };
+const THIRD: Known = Known {
+    start: TWO,
+    heartbeat: 0,
+    version: u64::MAX,
+};
 
 fn known(start: Start, heartbeat: u64, version: u64) -> Known {
-    Known { start, heartbeat, version }
+    Known {
+        start,
+        heartbeat,
+        version,
+    }
 }
 
 /// Checks messages of a cluster of three, in which nodes 2 and 3 were heard before.
 fn content() -> Content {
     let mut content = Content::new("c", ME);
     for sender in [TWO, THREE] {
-        content.check(&forge::syn("c", &[]), sender, 3, Instant::now()).unwrap();
+        content
+            .check(&forge::syn("c", &[]), sender, 3, Instant::now())
+            .unwrap();
     }
     content
 }
@@ -24,7 +34,10 @@ fn content() -> Content {
 #[track_caller]
 fn assert_rewritten(message: &[u8], expected: &[u8]) {
     let checked = content().check(message, THREE, 3, Instant::now()).unwrap();
-    assert_eq!(checked, ChitchatMessage::deserialize(&mut &expected[..]).unwrap());
+    assert_eq!(
+        checked,
+        ChitchatMessage::deserialize(&mut &expected[..]).unwrap()
+    );
 }
 
 fn refusal(message: &[u8]) -> Option<Drop> {
@@ -35,25 +48,43 @@ fn refusal(message: &[u8]) -> Option<Drop> {
 fn a_member_can_only_change_its_own_facts() {
     let message = forge::syn(
         "c",
-        &[known(ME, 5, 6), known(TWO, u64::MAX, 7), known((NodeId(9), 1), 1, 1), known(THREE, 8, 9)],
+        &[
+            known(ME, 5, 6),
+            known(TWO, u64::MAX, 7),
+            known((NodeId(9), 1), 1, 1),
+            known(THREE, 8, 9),
+        ],
     );
-    assert_rewritten(&message, &forge::syn("c", &[known(ME, 0, 6), THIRD, known(THREE, 8, 9)]));
+    assert_rewritten(
+        &message,
+        &forge::syn("c", &[known(ME, 0, 6), THIRD, known(THREE, 8, 9)]),
+    );
 
     let own = |delta: Delta| delta.node(THREE, 0).fact("phase", "ready", 1, 0);
-    let others = own(Delta::default().node(TWO, 0).fact("phase", "draining", u64::MAX, 0))
-        .node(ME, 0)
-        .fact("phase", "draining", 5, 0)
-        .max_version(u64::MAX);
+    let others = own(Delta::default()
+        .node(TWO, 0)
+        .fact("phase", "draining", u64::MAX, 0))
+    .node(ME, 0)
+    .fact("phase", "draining", 5, 0)
+    .max_version(u64::MAX);
     let expected = own(Delta::default()).max_version(1);
     assert_rewritten(&forge::ack(&others), &forge::ack(&expected));
-    assert_rewritten(&forge::syn_ack(&[], &others), &forge::syn_ack(&[THIRD], &expected));
+    assert_rewritten(
+        &forge::syn_ack(&[], &others),
+        &forge::syn_ack(&[THIRD], &expected),
+    );
 }
 
 #[test]
 fn former_starts_are_left_out() {
     let former = (THREE.0, THREE.1 - 1);
-    assert_rewritten(&forge::syn("c", &[known(former, 5, 6)]), &forge::syn("c", &[THIRD]));
-    let delta = Delta::default().node(former, 0).fact("phase", "ready", 1, 0);
+    assert_rewritten(
+        &forge::syn("c", &[known(former, 5, 6)]),
+        &forge::syn("c", &[THIRD]),
+    );
+    let delta = Delta::default()
+        .node(former, 0)
+        .fact("phase", "ready", 1, 0);
     assert_rewritten(&forge::ack(&delta), &forge::ack(&Delta::default()));
 }
 
@@ -67,7 +98,10 @@ fn only_known_facts_of_a_limited_size_are_left() {
         .fact("version", &long, 3, 0)
         .fact("ca", "\u{1b}[2J", 4, 0)
         .fact("policy_types", "", 5, 1);
-    let expected = Delta::default().node(THREE, 0).fact("phase", "ready", 1, 0).max_version(5);
+    let expected = Delta::default()
+        .node(THREE, 0)
+        .fact("phase", "ready", 1, 0)
+        .max_version(5);
     assert_rewritten(&forge::ack(&delta), &forge::ack(&expected));
 }
 
@@ -75,10 +109,16 @@ fn only_known_facts_of_a_limited_size_are_left() {
 fn versions_that_would_end_the_process_are_corrected_or_refused() {
     let facts = |delta: Delta| delta.node(THREE, 0).fact("phase", "ready", 7, 0);
     let lower = facts(Delta::default()).max_version(3);
-    assert_rewritten(&forge::ack(&lower), &forge::ack(&facts(Delta::default()).max_version(7)));
+    assert_rewritten(
+        &forge::ack(&lower),
+        &forge::ack(&facts(Delta::default()).max_version(7)),
+    );
     let again = facts(Delta::default()).fact("version", "1", 7, 0);
     assert_eq!(refusal(&forge::ack(&again)), Some(Drop::Message));
-    assert_eq!(refusal(&forge::ack(&facts(facts(Delta::default())))), Some(Drop::Message));
+    assert_eq!(
+        refusal(&forge::ack(&facts(facts(Delta::default())))),
+        Some(Drop::Message)
+    );
 }
 
 #[test]
@@ -101,7 +141,11 @@ fn messages_that_are_cut_or_of_another_kind_or_cluster_are_refused() {
     let delta = Delta::default().node(THREE, 0).fact("phase", "ready", 1, 0);
     let message = forge::syn_ack(&[known(THREE, 1, 1)], &delta);
     for length in 0..message.len() {
-        assert_eq!(refusal(&message[..length]), Some(Drop::Message), "{length} bytes");
+        assert_eq!(
+            refusal(&message[..length]),
+            Some(Drop::Message),
+            "{length} bytes"
+        );
     }
     assert_eq!(refusal(&forge::syn("other", &[])), Some(Drop::Message));
     // The answer to a message of another cluster.
@@ -113,8 +157,11 @@ fn messages_that_are_cut_or_of_another_kind_or_cluster_are_refused() {
 #[test]
 fn a_member_that_starts_too_often_takes_no_place_from_others() {
     let (mut content, now) = (Content::new("c", ME), Instant::now());
-    let mut check =
-        |node, started_ms, at| content.check(&forge::syn("c", &[]), (NodeId(node), started_ms), 64, at).err();
+    let mut check = |node, started_ms, at| {
+        content
+            .check(&forge::syn("c", &[]), (NodeId(node), started_ms), 64, at)
+            .err()
+    };
     let each = u64::try_from(STARTS_MAX / 64).unwrap();
     for start in 0..each {
         assert_eq!(check(3, start, now), None);
@@ -124,15 +171,30 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
     for node in (2..=64).filter(|node| *node != 3) {
         assert_eq!(check(node, 1, now), None);
     }
-    assert_eq!(check(3, each, now + FORGOTTEN_AFTER), None, "the others are forgotten");
+    assert_eq!(
+        check(3, each, now + FORGOTTEN_AFTER),
+        None,
+        "the others are forgotten"
+    );
 }
 
 #[test]
 fn an_outgoing_digest_names_only_its_sender_and_its_receiver() {
-    let all: Vec<_> = (1..=256).map(|node| known((NodeId(node), 1), 2, 3)).collect();
-    let (kept, delta) = ([NodeId(1), NodeId(2)], Delta::default().node(ME, 0).fact("phase", "ready", 1, 0));
-    assert_eq!(trim_digest(&forge::syn("c", &all), kept), Some(forge::syn("c", &all[..2])));
-    assert_eq!(trim_digest(&forge::syn_ack(&all, &delta), kept), Some(forge::syn_ack(&all[..2], &delta)));
+    let all: Vec<_> = (1..=256)
+        .map(|node| known((NodeId(node), 1), 2, 3))
+        .collect();
+    let (kept, delta) = (
+        [NodeId(1), NodeId(2)],
+        Delta::default().node(ME, 0).fact("phase", "ready", 1, 0),
+    );
+    assert_eq!(
+        trim_digest(&forge::syn("c", &all), kept),
+        Some(forge::syn("c", &all[..2]))
+    );
+    assert_eq!(
+        trim_digest(&forge::syn_ack(&all, &delta), kept),
+        Some(forge::syn_ack(&all[..2], &delta))
+    );
     assert_eq!(trim_digest(&forge::ack(&delta), kept), None);
 }
 

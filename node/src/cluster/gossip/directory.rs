@@ -37,8 +37,11 @@ impl Directory {
         local: SocketAddr,
         cluster: watch::Receiver<Arc<Cluster>>,
     ) -> Self {
-        let members =
-            Members { keyring: Keyring::new(cluster_id, &[]), version: 0, addresses: BTreeMap::new() };
+        let members = Members {
+            keyring: Keyring::new(cluster_id, &[]),
+            version: 0,
+            addresses: BTreeMap::new(),
+        };
         let members = Arc::new(ArcSwap::from_pointee(members));
         Self {
             node_id,
@@ -68,8 +71,10 @@ impl Directory {
     async fn follow(&self, cluster: &Cluster) {
         let before = self.members.load_full();
         let known = |node: &NodeId| before.addresses.get(node).copied().flatten();
-        let parsed =
-            cluster.nodes.iter().map(|(id, node)| (*id, node.address.parse().ok().or_else(|| known(id))));
+        let parsed = cluster
+            .nodes
+            .iter()
+            .map(|(id, node)| (*id, node.address.parse().ok().or_else(|| known(id))));
         self.publish(cluster, parsed.collect());
         let mut look_ups = Vec::new();
         for (id, node) in &cluster.nodes {
@@ -115,6 +120,10 @@ impl Directory {
     fn publish(&self, cluster: &Cluster, addresses: BTreeMap<NodeId, Option<SocketAddr>>) {
         let version = self.members.load().version + 1;
         let keyring = Keyring::new(&self.cluster_id, &cluster.gossip_keys);
-        self.members.store(Arc::new(Members { keyring, version, addresses }));
+        self.members.store(Arc::new(Members {
+            keyring,
+            version,
+            addresses,
+        }));
     }
 }

@@ -86,10 +86,18 @@ impl Exchange {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let transport = Sealed { port: port.clone(), messages: Mutex::new(Some(messages)) };
+        let transport = Sealed {
+            port: port.clone(),
+            messages: Mutex::new(Some(messages)),
+        };
         let facts = write(&announcements.borrow_and_update());
         let handle = spawn_chitchat(config, facts, &transport).await?;
-        Ok(Self { port, handle, announcements, known: KnownFacts::default() })
+        Ok(Self {
+            port,
+            handle,
+            announcements,
+            known: KnownFacts::default(),
+        })
     }
 
     /// Runs until chitchat fails, and returns the reason.
@@ -150,8 +158,16 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
         facts.installed.to_string(),
         facts.certificate_expires_at_ms.to_string(),
         facts.ca.clone(),
-        facts.admin_certificate.as_ref().map(ToString::to_string).unwrap_or_default(),
-        if facts.policy_types.len() <= FACT_BYTES_MAX { facts.policy_types.clone() } else { String::new() },
+        facts
+            .admin_certificate
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        if facts.policy_types.len() <= FACT_BYTES_MAX {
+            facts.policy_types.clone()
+        } else {
+            String::new()
+        },
     ];
     FACTS.iter().map(ToString::to_string).zip(values).collect()
 }
@@ -167,7 +183,9 @@ fn read(state: &NodeState) -> Option<Facts> {
         installed: Revision(number("installed")),
         certificate_expires_at_ms: number("certificate_expires_at_ms"),
         ca: text("ca"),
-        admin_certificate: state.get("admin_certificate").and_then(|name| Name::new(name).ok()),
+        admin_certificate: state
+            .get("admin_certificate")
+            .and_then(|name| Name::new(name).ok()),
         policy_types: text("policy_types"),
     })
 }

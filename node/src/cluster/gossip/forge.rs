@@ -22,7 +22,9 @@ impl Delta {
         let mut bytes = self.0;
         bytes.push(0);
         id(start).serialize(&mut bytes);
-        [0, after].iter().for_each(|number: &u64| number.serialize(&mut bytes));
+        [0, after]
+            .iter()
+            .for_each(|number: &u64| number.serialize(&mut bytes));
         Self(bytes)
     }
 
@@ -48,7 +50,9 @@ impl Delta {
     fn write(&self, output: &mut Vec<u8>) {
         for block in self.0.chunks(16_384) {
             output.push(2);
-            u16::try_from(block.len()).expect("a small block").serialize(output);
+            u16::try_from(block.len())
+                .expect("a small block")
+                .serialize(output);
             output.extend(block);
         }
         output.push(0);
@@ -85,9 +89,18 @@ fn begin(kind: u8) -> Vec<u8> {
 }
 
 fn digest(known: &[Known], output: &mut Vec<u8>) {
-    u16::try_from(known.len()).expect("few nodes").serialize(output);
-    for Known { start, heartbeat, version } in known {
+    u16::try_from(known.len())
+        .expect("few nodes")
+        .serialize(output);
+    for Known {
+        start,
+        heartbeat,
+        version,
+    } in known
+    {
         id(*start).serialize(output);
-        [*heartbeat, 0, *version].iter().for_each(|number| number.serialize(output));
+        [*heartbeat, 0, *version]
+            .iter()
+            .for_each(|number| number.serialize(output));
     }
 }

@@ -43,9 +43,18 @@ impl Heartbeat {
     /// Returns the heartbeat and the report about floating IPs, or `None` if the body is too short.
     pub(super) fn decode(mut body: &[u8]) -> Option<(Self, &[u8])> {
         let flags = *body.split_off_first()?;
-        let count = if flags & IS_HUB == 0 { 0 } else { *body.split_off_first()? };
+        let count = if flags & IS_HUB == 0 {
+            0
+        } else {
+            *body.split_off_first()?
+        };
         let (ids, report) = body.split_at_checked(8 * usize::from(count))?;
-        let listed = ids.as_chunks::<8>().0.iter().map(|id| NodeId(u64::from_be_bytes(*id))).collect();
+        let listed = ids
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .map(|id| NodeId(u64::from_be_bytes(*id)))
+            .collect();
         Some((Self { flags, listed }, report))
     }
 
@@ -107,8 +116,11 @@ impl Heartbeats {
         let (me, roles) = (self.me, &self.roles);
         // After a restart without a quorum, running members are still listed as stopped.
         let is_new = now < self.changed_at + PEER_TIMEOUT_MAX || roles.is_stopped(me);
-        let is_healthy =
-            |node: &NodeId| contacts.get(node).is_some_and(|it| it.health(now) == Health::Healthy);
+        let is_healthy = |node: &NodeId| {
+            contacts
+                .get(node)
+                .is_some_and(|it| it.health(now) == Health::Healthy)
+        };
         let mut receivers: Vec<NodeId> = members
             .filter(|node| *node != me && (is_new || !roles.is_stopped(*node) || is_healthy(node)))
             .collect();
@@ -125,8 +137,9 @@ impl Heartbeats {
         }
         self.turn = self.turn.wrapping_add(1);
         let next = self.followers.get(self.turn % self.followers.len().max(1));
-        receivers
-            .retain(|node| roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next);
+        receivers.retain(|node| {
+            roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next
+        });
         (vec![flags], receivers)
     }
 
@@ -148,10 +161,16 @@ impl Heartbeats {
         }
         let rotation = HEARTBEAT_INTERVAL * u32::try_from(self.followers.len()).unwrap_or(u32::MAX);
         let silence_max = PEER_TIMEOUT + rotation * ROTATIONS_MISSED_MAX;
-        for node in
-            self.followers.iter().copied().filter(|node| *node != from && heartbeat.vouches_for(*node))
+        for node in self
+            .followers
+            .iter()
+            .copied()
+            .filter(|node| *node != from && heartbeat.vouches_for(*node))
         {
-            if let Some(contact) = contacts.get_mut(&node).filter(|it| now < it.direct_at + silence_max) {
+            if let Some(contact) = contacts
+                .get_mut(&node)
+                .filter(|it| now < it.direct_at + silence_max)
+            {
                 contact.hear(now);
                 hear(node, contact);
             } else {
@@ -168,12 +187,25 @@ fn encode_as_hub(
     contacts: &HashMap<NodeId, Contact>,
     now: Instant,
 ) -> Vec<u8> {
-    let is_heard = |node: &NodeId| contacts.get(node).is_some_and(|it| now < it.direct_at + it.timeout());
+    let is_heard = |node: &NodeId| {
+        contacts
+            .get(node)
+            .is_some_and(|it| now < it.direct_at + it.timeout())
+    };
     let (heard, missing): (Vec<NodeId>, Vec<NodeId>) = members.iter().copied().partition(is_heard);
-    let (list_flag, listed) = if heard.len() < missing.len() { (LISTS_HEARD, heard) } else { (0, missing) };
+    let (list_flag, listed) = if heard.len() < missing.len() {
+        (LISTS_HEARD, heard)
+    } else {
+        (0, missing)
+    };
     let count = u8::try_from(listed.len()).unwrap_or(u8::MAX);
     let mut body = vec![flags | IS_HUB | list_flag, count];
-    body.extend(listed.iter().take(count.into()).flat_map(|node| node.0.to_be_bytes()));
+    body.extend(
+        listed
+            .iter()
+            .take(count.into())
+            .flat_map(|node| node.0.to_be_bytes()),
+    );
     body
 }
 

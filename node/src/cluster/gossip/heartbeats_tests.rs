@@ -24,25 +24,42 @@ impl Network {
             heartbeats.roles.voters = (0..3).map(NodeId).collect();
             (heartbeats, HashMap::new())
         };
-        let mut network = Self { nodes: (0..size).map(node).collect(), now, receivers: Vec::new() };
+        let mut network = Self {
+            nodes: (0..size).map(node).collect(),
+            now,
+            receivers: Vec::new(),
+        };
         network.run(15, |_, _| true);
         network
     }
 
     fn run(&mut self, seconds: u32, is_linked: impl Fn(u64, u64) -> bool) {
-        let (boot, address) = (Boot { started_ms: 1, nonce: 1 }, SocketAddr::from(([127, 0, 0, 1], 1)));
-        let members: Vec<NodeId> = self.nodes.iter().map(|(heartbeats, _)| heartbeats.me).collect();
+        let (boot, address) = (
+            Boot {
+                started_ms: 1,
+                nonce: 1,
+            },
+            SocketAddr::from(([127, 0, 0, 1], 1)),
+        );
+        let members: Vec<NodeId> = self
+            .nodes
+            .iter()
+            .map(|(heartbeats, _)| heartbeats.me)
+            .collect();
         for _ in 0..4 * seconds {
             self.now += HEARTBEAT_INTERVAL;
             self.receivers.clear();
             let now = self.now;
             for from in members.iter().copied() {
                 let (heartbeats, contacts) = &mut self.nodes[index(from)];
-                let (body, receivers) = heartbeats.prepare(members.iter().copied(), contacts, false, now);
+                let (body, receivers) =
+                    heartbeats.prepare(members.iter().copied(), contacts, false, now);
                 let (heartbeat, _) = Heartbeat::decode(&body).unwrap();
                 for to in receivers.iter().filter(|to| is_linked(from.0, to.0)) {
                     let (heartbeats, contacts) = &mut self.nodes[index(*to)];
-                    let contact = contacts.entry(from).or_insert_with(|| Contact::new(boot, address, now));
+                    let contact = contacts
+                        .entry(from)
+                        .or_insert_with(|| Contact::new(boot, address, now));
                     contact.record(boot, address, now);
                     heartbeats.receive(from, &heartbeat, contacts, now, |_, _| ());
                 }
@@ -53,7 +70,11 @@ impl Network {
 
     /// Returns how many other members a node counts as healthy.
     fn reached(&self, node: usize) -> usize {
-        self.nodes[node].1.values().filter(|contact| contact.health(self.now) == Health::Healthy).count()
+        self.nodes[node]
+            .1
+            .values()
+            .filter(|contact| contact.health(self.now) == Health::Healthy)
+            .count()
     }
 }
 
@@ -62,7 +83,11 @@ fn a_follower_sends_four_heartbeats_and_reaches_all_members_at_any_size() {
     for size in [5, 25, 50] {
         let network = Network::new(size);
         let others = network.nodes.len() - 1;
-        assert!(network.receivers[3..].iter().all(|receivers| receivers.len() == 4));
+        assert!(
+            network.receivers[3..]
+                .iter()
+                .all(|receivers| receivers.len() == 4)
+        );
         assert!((0..=others).all(|node| network.reached(node) == others));
     }
 }
@@ -81,7 +106,11 @@ fn without_voters_one_follower_becomes_the_hub() {
         network.run(1, |from, to| from > 2 && to > 2);
         assert!((3..25).all(|node| network.reached(node) == 21));
     }
-    assert!(network.receivers[4..].iter().all(|receivers| receivers.len() <= 5));
+    assert!(
+        network.receivers[4..]
+            .iter()
+            .all(|receivers| receivers.len() <= 5)
+    );
 }
 
 #[test]
@@ -100,7 +129,12 @@ fn a_stopped_member_gets_no_heartbeats_until_it_is_heard() {
         heartbeats.roles.stopped = vec![NodeId(9)];
     }
     network.run(3, |from, to| from != 9 && to != 9);
-    assert!(network.receivers.iter().all(|receivers| !receivers.contains(&NodeId(9))));
+    assert!(
+        network
+            .receivers
+            .iter()
+            .all(|receivers| !receivers.contains(&NodeId(9)))
+    );
     network.run(1, |_, _| true);
     assert!((0..10).all(|node| network.reached(node) == 9));
 }

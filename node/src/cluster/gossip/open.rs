@@ -40,14 +40,27 @@ impl Opener {
     /// Drops former members and all derived keys, since the gossip keys may have changed.
     pub fn rekey(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.senders.retain(|node, _| is_member(*node));
-        let inboxes = self.senders.values_mut().flat_map(|sender| &mut sender.inboxes);
+        let inboxes = self
+            .senders
+            .values_mut()
+            .flat_map(|sender| &mut sender.inboxes);
         inboxes.for_each(|inbox| inbox.keys.clear());
     }
 
     /// Stores the session that a member confirmed.
     pub fn confirm(&mut self, node: NodeId, session: Session) {
-        if self.senders.get(&node).is_none_or(|known| known.session != session) {
-            self.senders.insert(node, Sender { session, inboxes: Default::default() });
+        if self
+            .senders
+            .get(&node)
+            .is_none_or(|known| known.session != session)
+        {
+            self.senders.insert(
+                node,
+                Sender {
+                    session,
+                    inboxes: Default::default(),
+                },
+            );
         }
     }
 
@@ -66,10 +79,20 @@ impl Opener {
         if !is_member(head.node) {
             return Err(Drop::NotMember);
         }
-        let known = self.senders.get_mut(&head.node).filter(|sender| sender.session.boot == head.boot);
-        let length = known.ok_or(Drop::Boot)?.open(keyring, &head, datagram, now)?;
+        let known = self
+            .senders
+            .get_mut(&head.node)
+            .filter(|sender| sender.session.boot == head.boot);
+        let length = known
+            .ok_or(Drop::Boot)?
+            .open(keyring, &head, datagram, now)?;
         let body = &datagram[HEAD_BYTES..HEAD_BYTES + length];
-        Ok(Opened { kind: head.kind, from: head.node, boot: head.boot, body })
+        Ok(Opened {
+            kind: head.kind,
+            from: head.node,
+            boot: head.boot,
+            body,
+        })
     }
 }
 
@@ -98,14 +121,23 @@ impl Sender {
         datagram: &mut [u8],
         now: Instant,
     ) -> Result<usize, Drop> {
-        let index = Kind::ALL.iter().position(|kind| *kind == head.kind).ok_or(Drop::Version)?;
+        let index = Kind::ALL
+            .iter()
+            .position(|kind| *kind == head.kind)
+            .ok_or(Drop::Version)?;
         let inbox = &mut self.inboxes[index];
         inbox.window.check(head.counter)?;
         if !inbox.keys.iter().any(|(id, _)| *id == head.key_id) {
-            let key = keyring.derive(head.kind, head.key_id, head.node, &self.session).ok_or(Drop::Key)?;
+            let key = keyring
+                .derive(head.kind, head.key_id, head.node, &self.session)
+                .ok_or(Drop::Key)?;
             inbox.keys.push((head.key_id, key));
         }
-        let (_, key) = inbox.keys.iter().find(|(id, _)| *id == head.key_id).ok_or(Drop::Key)?;
+        let (_, key) = inbox
+            .keys
+            .iter()
+            .find(|(id, _)| *id == head.key_id)
+            .ok_or(Drop::Key)?;
         let length = head.open(key, datagram)?;
         inbox.window.take(head.counter);
         inbox.check_rate(interval(head.kind), now)?;
@@ -116,7 +148,9 @@ impl Sender {
 impl Inbox {
     /// Refuses the datagram if the sender exceeds its rate limit.
     fn check_rate(&mut self, interval: Duration, now: Instant) -> Result<(), Drop> {
-        let next_arrival = self.next_arrival.map_or(now, |next_arrival| next_arrival.max(now));
+        let next_arrival = self
+            .next_arrival
+            .map_or(now, |next_arrival| next_arrival.max(now));
         if next_arrival > now + BURST {
             return Err(Drop::Busy);
         }

@@ -28,7 +28,12 @@ impl Pair {
         let boot = LocalBoot::new(1_000);
         let mut opener = Opener::default();
         opener.confirm(TWO, boot.session(ME));
-        Self { keyring, sealer: Sealer::new(Kind::Gossip, TWO, boot.clone()), boot, opener }
+        Self {
+            keyring,
+            sealer: Sealer::new(Kind::Gossip, TWO, boot.clone()),
+            boot,
+            opener,
+        }
     }
 
     fn seal(&mut self, body: &[u8]) -> Vec<u8> {
@@ -94,7 +99,9 @@ fn keys_clusters_and_kinds_are_told_apart() {
     assert_eq!(open_with("c", tokens::gossip_key(2)), Err(Drop::Key));
     assert_eq!(open_with("d", key.clone()), Err(Drop::Cluster));
     let mut copy = datagram.clone();
-    let refused = pair.opener.open(&pair.keyring, &mut copy, |_| false, Instant::now());
+    let refused = pair
+        .opener
+        .open(&pair.keyring, &mut copy, |_| false, Instant::now());
     assert_eq!(refused.err(), Some(Drop::NotMember));
     let plain = b"PGsome plain text that is long enough to have a head and a tag";
     assert_eq!(pair.open(plain), Err(Drop::Version));
@@ -150,7 +157,10 @@ fn a_start_is_believed_once_it_is_confirmed() {
     let first = sealer.seal(&pair.keyring, ME, b"x").unwrap();
     assert_eq!(pair.open(&first), Err(Drop::Boot));
     let before = pair.seal(b"x");
-    assert!(pair.open(&before).is_ok(), "the start before is still valid");
+    assert!(
+        pair.open(&before).is_ok(),
+        "the start before is still valid"
+    );
     pair.opener.confirm(TWO, restarted.session(ME));
     assert!(pair.open(&first).is_ok());
     // Confirmed again, it does not open again.
@@ -166,9 +176,24 @@ fn a_datagram_of_another_implementation_opens() {
     let datagram = "504701052e7d2c03000000000000000200000000000003e80000000000000007\
                     0000000000000001094d21eb13e1df797a67a39ebf01ba7878ce3bdf2a";
     let secret = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
-    let mut pair = Pair::new(&GossipKey { id: 5, secret: Secret(secret.to_owned()) });
-    pair.opener.confirm(TWO, Session { boot: Boot { started_ms: 1_000, nonce: 7 }, secret: Vec::new() });
-    assert_eq!(pair.open(&hex::decode(datagram).unwrap()), Ok((Kind::Gossip, b"hello".to_vec())));
+    let mut pair = Pair::new(&GossipKey {
+        id: 5,
+        secret: Secret(secret.to_owned()),
+    });
+    pair.opener.confirm(
+        TWO,
+        Session {
+            boot: Boot {
+                started_ms: 1_000,
+                nonce: 7,
+            },
+            secret: Vec::new(),
+        },
+    );
+    assert_eq!(
+        pair.open(&hex::decode(datagram).unwrap()),
+        Ok((Kind::Gossip, b"hello".to_vec()))
+    );
 }
 
 #[test]
@@ -177,9 +202,13 @@ fn a_member_that_floods_is_slowed_down() {
     let now = Instant::now();
     let take = |pair: &mut Pair, at| {
         let mut datagram = pair.seal(b"x");
-        pair.opener.open(&pair.keyring, &mut datagram, |_| true, at).map(drop)
+        pair.opener
+            .open(&pair.keyring, &mut datagram, |_| true, at)
+            .map(drop)
     };
-    let taken = std::iter::from_fn(|| take(&mut pair, now).ok()).take(10_000).count();
+    let taken = std::iter::from_fn(|| take(&mut pair, now).ok())
+        .take(10_000)
+        .count();
     assert!((100..10_000).contains(&taken), "{taken} were taken");
     assert_eq!(take(&mut pair, now), Err(Drop::Busy));
     assert_eq!(take(&mut pair, now + BURST), Ok(()));

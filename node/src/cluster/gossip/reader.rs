@@ -16,7 +16,9 @@ use super::{
     open::Opener,
     removed::RemovedSenderLog,
     seal::{Drop, Head, Kind},
-    transport::{DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, Messages, is_transient},
+    transport::{
+        DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, Messages, is_transient,
+    },
 };
 use crate::cluster::{counters::Counters, floating_ips::FloatingIps, health_gossip::HealthGossip};
 
@@ -93,7 +95,10 @@ impl Reader {
             }
             // Always read first. If this process was paused, the other members only seem silent.
             for _ in 0..READ_BATCH_MAX {
-                match first.take().unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer)) {
+                match first
+                    .take()
+                    .unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer))
+                {
                     // Catch panics, because anyone can send a datagram. Dropping a caught panic
                     // reports it.
                     Ok((length, from)) => drop(panics::catch(|| self.take(length, from))),
@@ -131,12 +136,17 @@ impl Reader {
         let datagram = &mut self.buffer[..length];
         let opened = match self.opener.open(&members.keyring, datagram, is_member, now) {
             Err(Drop::Boot) => {
-                self.confirmations.request(Head::read(datagram, &members.keyring)?.node);
+                self.confirmations
+                    .request(Head::read(datagram, &members.keyring)?.node);
                 self.counters.await_members(now);
                 return Err(Drop::Boot);
             }
             Err(Drop::NotMember) => {
-                self.removed_senders.report(Head::read(datagram, &members.keyring)?.node, from, now);
+                self.removed_senders.report(
+                    Head::read(datagram, &members.keyring)?.node,
+                    from,
+                    now,
+                );
                 return Err(Drop::NotMember);
             }
             opened => opened?,
@@ -145,31 +155,61 @@ impl Reader {
         let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
-                let process = NodeProcess { node: sender, at_ms: started_ms };
-                self.counters.receive(process, opened.body).map_err(|_| Drop::Message)?;
+                let process = NodeProcess {
+                    node: sender,
+                    at_ms: started_ms,
+                };
+                self.counters
+                    .receive(process, opened.body)
+                    .map_err(|_| Drop::Message)?;
             }
-            Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
+            Kind::Health => self
+                .health
+                .receive(sender, opened.body, now)
+                .map_err(|_| Drop::Message)?,
             Kind::Heartbeat => {
                 let (decoded, report) = Heartbeat::decode(opened.body).ok_or(Drop::Message)?;
-                self.floating.receive(sender, report).map_err(|_| Drop::Message)?;
+                self.floating
+                    .receive(sender, report)
+                    .map_err(|_| Drop::Message)?;
                 heartbeat = Some(decoded);
             }
             Kind::Gossip => {
-                let message =
-                    self.content.check(opened.body, (sender, started_ms), members.addresses.len(), now)?;
-                self.messages.try_send((sender, message)).map_err(|_| Drop::Busy)?;
+                let message = self.content.check(
+                    opened.body,
+                    (sender, started_ms),
+                    members.addresses.len(),
+                    now,
+                )?;
+                self.messages
+                    .try_send((sender, message))
+                    .map_err(|_| Drop::Busy)?;
             }
         }
         let mut contacts = self.port.contacts.lock();
-        let contact = contacts.entry(sender).or_insert_with(|| Contact::new(opened.boot, from, now));
+        let contact = contacts
+            .entry(sender)
+            .or_insert_with(|| Contact::new(opened.boot, from, now));
         contact.record(opened.boot, from, now);
-        contact.runs_checks = heartbeat.as_ref().map_or(contact.runs_checks, Heartbeat::runs_checks);
-        let mut heard =
-            vec![(sender, started_ms, contact.timeout(), heartbeat.is_some() && contact.runs_checks)];
+        contact.runs_checks = heartbeat
+            .as_ref()
+            .map_or(contact.runs_checks, Heartbeat::runs_checks);
+        let mut heard = vec![(
+            sender,
+            started_ms,
+            contact.timeout(),
+            heartbeat.is_some() && contact.runs_checks,
+        )];
         if let Some(heartbeat) = &heartbeat {
-            self.heartbeats.receive(sender, heartbeat, &mut contacts, now, |node, contact| {
-                heard.push((node, contact.boot.started_ms, contact.timeout(), contact.runs_checks));
-            });
+            self.heartbeats
+                .receive(sender, heartbeat, &mut contacts, now, |node, contact| {
+                    heard.push((
+                        node,
+                        contact.boot.started_ms,
+                        contact.timeout(),
+                        contact.runs_checks,
+                    ));
+                });
         }
         drop(contacts);
         for (node, boot_ms, timeout, runs_checks) in heard {
@@ -189,20 +229,28 @@ impl Reader {
             self.send_heartbeats(&members, now);
         }
         let send_counters = |body: &[u8], to: &[NodeId]| self.outlet.try_send(&members, body, to);
-        let send_health = |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);
+        let send_health =
+            |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);
         let counters_at = self.counters.send_due(addresses, now, send_counters);
-        let health_at = self.health.send_due(self.port.node, addresses, now, send_health);
-        health_at.into_iter().fold(counters_at.min(self.heartbeats_due_at), Instant::min)
+        let health_at = self
+            .health
+            .send_due(self.port.node, addresses, now, send_health);
+        health_at
+            .into_iter()
+            .fold(counters_at.min(self.heartbeats_due_at), Instant::min)
     }
 
     fn send_heartbeats(&mut self, members: &Members, now: Instant) {
         self.heartbeats.roles = self.counters.roles();
-        self.heartbeats.set_runs_checks(self.health.checks().is_running(), now);
+        self.heartbeats
+            .set_runs_checks(self.health.checks().is_running(), now);
         let (nodes, may_hold_ips) = (members.addresses.keys().copied(), self.floating.may_hold());
         let (mut heartbeat, receivers) =
-            self.heartbeats.prepare(nodes, &self.port.contacts.lock(), may_hold_ips, now);
+            self.heartbeats
+                .prepare(nodes, &self.port.contacts.lock(), may_hold_ips, now);
         self.floating.write_report(&mut heartbeat);
-        self.heartbeat_outlet.try_send(members, &heartbeat, &receivers);
+        self.heartbeat_outlet
+            .try_send(members, &heartbeat, &receivers);
         self.heartbeats_due_at = now + HEARTBEAT_INTERVAL;
     }
 }

@@ -21,7 +21,10 @@ pub(crate) struct RemovedSenderLog {
 impl RemovedSenderLog {
     /// `is_gone` must only return `true` for a node that is safe to stop.
     pub(crate) fn new(is_gone: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { is_gone: Box::new(is_gone), limit: LogLimit::new(1, INTERVAL) }
+        Self {
+            is_gone: Box::new(is_gone),
+            limit: LogLimit::new(1, INTERVAL),
+        }
     }
 
     /// Reports a datagram in the name of a node that is not a member.
@@ -43,7 +46,10 @@ mod tests {
 
     #[test]
     fn removed_nodes_share_one_line_per_interval_and_new_members_get_none() {
-        let (mut log, now) = (RemovedSenderLog::new(|node| node < NodeId(10)), Instant::now());
+        let (mut log, now) = (
+            RemovedSenderLog::new(|node| node < NodeId(10)),
+            Instant::now(),
+        );
         assert!(!log.may_log(NodeId(10), now));
         assert!(log.may_log(NodeId(2), now));
         assert!(!log.may_log(NodeId(3), now + INTERVAL / 2));

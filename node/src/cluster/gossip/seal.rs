@@ -114,7 +114,9 @@ pub struct Session {
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session").field("boot", &self.boot).finish_non_exhaustive()
+        f.debug_struct("Session")
+            .field("boot", &self.boot)
+            .finish_non_exhaustive()
     }
 }
 
@@ -130,7 +132,10 @@ impl LocalBoot {
     /// Creates a boot at this time, in milliseconds since the Unix epoch.
     pub fn new(started_ms: u64) -> Self {
         let nonce = u64::from_be_bytes(tokens::random());
-        Self { boot: Boot { started_ms, nonce }, root: tokens::random() }
+        Self {
+            boot: Boot { started_ms, nonce },
+            root: tokens::random(),
+        }
     }
 
     /// Returns the time and the nonce of this boot.
@@ -142,7 +147,10 @@ impl LocalBoot {
     pub fn session(&self, receiver: NodeId) -> Session {
         let root = hmac::Key::new(hmac::HMAC_SHA256, &self.root);
         let secret = hmac::sign(&root, &receiver.0.to_be_bytes());
-        Session { boot: self.boot, secret: secret.as_ref().to_vec() }
+        Session {
+            boot: self.boot,
+            secret: secret.as_ref().to_vec(),
+        }
     }
 }
 
@@ -160,9 +168,17 @@ impl Keyring {
         let hash = digest::digest(&digest::SHA256, cluster_id.as_bytes());
         let mut cluster = [0; 4];
         cluster.copy_from_slice(&hash.as_ref()[..4]);
-        let bytes =
-            |key: &GossipKey| Some((key.id, hex::decode(&key.secret.0).filter(|key| key.len() == 32)?));
-        Self { cluster, cluster_id: cluster_id.to_owned(), keys: keys.iter().filter_map(bytes).collect() }
+        let bytes = |key: &GossipKey| {
+            Some((
+                key.id,
+                hex::decode(&key.secret.0).filter(|key| key.len() == 32)?,
+            ))
+        };
+        Self {
+            cluster,
+            cluster_id: cluster_id.to_owned(),
+            keys: keys.iter().filter_map(bytes).collect(),
+        }
     }
 
     fn newest(&self) -> Option<u8> {
@@ -184,7 +200,10 @@ impl Keyring {
         let numbers = [sender.0, started_ms, nonce].map(u64::to_be_bytes);
         let info: [&[u8]; 4] = [kind.label(), &numbers[0], &numbers[1], &numbers[2]];
         let mut key = [0; 32];
-        prk.expand(&info, hkdf::HKDF_SHA256).ok()?.fill(&mut key).ok()?;
+        prk.expand(&info, hkdf::HKDF_SHA256)
+            .ok()?
+            .fill(&mut key)
+            .ok()?;
         Some(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).ok()?))
     }
 }
@@ -207,12 +226,19 @@ struct Receiver {
 
 impl Sealer {
     pub fn new(kind: Kind, node: NodeId, boot: LocalBoot) -> Self {
-        Self { kind, node, boot, receivers: HashMap::new() }
+        Self {
+            kind,
+            node,
+            boot,
+            receivers: HashMap::new(),
+        }
     }
 
     /// Drops all derived keys, since the gossip keys may have changed.
     pub fn rekey(&mut self) {
-        self.receivers.values_mut().for_each(|receiver| receiver.key = None);
+        self.receivers
+            .values_mut()
+            .for_each(|receiver| receiver.key = None);
     }
 
     /// Encrypts a body for one member. Returns `None` while there is no gossip key.
@@ -234,7 +260,9 @@ impl Sealer {
         }
         datagram.extend(body);
         let (head, body) = datagram.split_at_mut(HEAD_BYTES);
-        let tag = key.seal_in_place_separate_tag(nonce(receiver.counter), Aad::from(&*head), body).ok()?;
+        let tag = key
+            .seal_in_place_separate_tag(nonce(receiver.counter), Aad::from(&*head), body)
+            .ok()?;
         datagram.extend(tag.as_ref());
         Some(datagram)
     }
@@ -254,7 +282,10 @@ impl Head {
         if datagram.len() < ADDED_BYTES || datagram[..2] != MAGIC {
             return Err(Drop::Unsealed);
         }
-        let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == datagram[2]).ok_or(Drop::Version)?;
+        let kind = Kind::ALL
+            .into_iter()
+            .find(|kind| *kind as u8 == datagram[2])
+            .ok_or(Drop::Version)?;
         if datagram[4..8] != keyring.cluster {
             return Err(Drop::Cluster);
         }
@@ -267,7 +298,10 @@ impl Head {
             kind,
             key_id: datagram[3],
             node: NodeId(number(8)),
-            boot: Boot { started_ms: number(16), nonce: number(24) },
+            boot: Boot {
+                started_ms: number(16),
+                nonce: number(24),
+            },
             counter: number(32),
         })
     }

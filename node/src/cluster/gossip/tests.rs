@@ -27,7 +27,11 @@ fn node(address: SocketAddr) -> Node {
 }
 
 fn facts(phase: &str) -> Facts {
-    Facts { phase: phase.to_owned(), installed: Revision(7), ..Facts::default() }
+    Facts {
+        phase: phase.to_owned(),
+        installed: Revision(7),
+        ..Facts::default()
+    }
 }
 
 /// Starts of nodes, which members of the test ask for here instead of over TLS.
@@ -53,20 +57,41 @@ impl Ring {
         ring.boots.lock().insert(NodeId(3), boot.clone());
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
         let start = (NodeId(3), boot.boot.started_ms);
-        (ring, Attacker { socket, keyring, start, sealer: Sealer::new(Kind::Gossip, NodeId(3), boot) })
+        (
+            ring,
+            Attacker {
+                socket,
+                keyring,
+                start,
+                sealer: Sealer::new(Kind::Gossip, NodeId(3), boot),
+            },
+        )
     }
 
     async fn with_attacker(is_attacked: bool) -> (Self, Option<UdpSocket>) {
         let mut sockets = Vec::new();
-        let mut cluster = Cluster { gossip_keys: vec![tokens::gossip_key(1)], ..Cluster::default() };
+        let mut cluster = Cluster {
+            gossip_keys: vec![tokens::gossip_key(1)],
+            ..Cluster::default()
+        };
         for id in 1..=3 {
             let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            cluster.nodes.insert(NodeId(id), node(socket.local_addr().unwrap()));
+            cluster
+                .nodes
+                .insert(NodeId(id), node(socket.local_addr().unwrap()));
             sockets.push((NodeId(id), socket));
         }
         let (cluster, _) = watch::channel(Arc::new(cluster));
-        let mut ring = Self { cluster, gossips: Vec::new(), data: Vec::new(), boots: Boots::default() };
-        let attacker = is_attacked.then(|| sockets.pop()).flatten().map(|(_, socket)| socket);
+        let mut ring = Self {
+            cluster,
+            gossips: Vec::new(),
+            data: Vec::new(),
+            boots: Boots::default(),
+        };
+        let attacker = is_attacked
+            .then(|| sockets.pop())
+            .flatten()
+            .map(|(_, socket)| socket);
         for (id, socket) in sockets {
             ring.data.push(tempfile::tempdir().unwrap());
             let gossip = ring.start(id, ring.data.len() - 1, socket).await;
@@ -85,12 +110,26 @@ impl Ring {
         });
         let watch = self.cluster.subscribe();
         let registry = Registry::new();
-        let exchanges =
-            (Counters::for_tests(&registry), HealthGossip::without_targets(&registry), Arc::default());
+        let exchanges = (
+            Counters::for_tests(&registry),
+            HealthGossip::without_targets(&registry),
+            Arc::default(),
+        );
         let removed = RemovedSenderLog::new(|_| false);
-        Gossip::start(id, "c", boot, ask, removed, socket, watch, facts("starting"), exchanges, &registry)
-            .await
-            .unwrap()
+        Gossip::start(
+            id,
+            "c",
+            boot,
+            ask,
+            removed,
+            socket,
+            watch,
+            facts("starting"),
+            exchanges,
+            &registry,
+        )
+        .await
+        .unwrap()
     }
 
     /// Checks that nodes 1 and 2 still run and receive each other's new facts.
@@ -100,7 +139,10 @@ impl Ring {
         two.announce(facts("draining"));
         until("the facts of node 2", || hears(one, 2, "draining")).await;
         until("the facts of node 1", || hears(two, 1, "ready")).await;
-        assert_eq!((&*one.failed().borrow(), &*two.failed().borrow()), (&None, &None));
+        assert_eq!(
+            (&*one.failed().borrow(), &*two.failed().borrow()),
+            (&None, &None)
+        );
     }
 }
 
@@ -120,8 +162,11 @@ impl Attacker {
 
     /// Sends initial messages until the receiver accepts one. Then it has the secret of node 3.
     async fn is_heard(&mut self, by: &Gossip) {
-        let is_heard =
-            || by.peers().iter().any(|peer| peer.node_id == NodeId(3) && peer.last_contact.is_some());
+        let is_heard = || {
+            by.peers()
+                .iter()
+                .any(|peer| peer.node_id == NodeId(3) && peer.last_contact.is_some())
+        };
         while !is_heard() {
             self.send(by, &forge::syn("c", &[])).await;
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -142,17 +187,33 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 
 fn hears(gossip: &Gossip, node: u64, phase: &str) -> bool {
     let heard = |peer: &PeerFacts| {
-        peer.health == Health::Healthy && peer.facts.as_ref().is_some_and(|facts| facts.phase == phase)
+        peer.health == Health::Healthy
+            && peer
+                .facts
+                .as_ref()
+                .is_some_and(|facts| facts.phase == phase)
     };
-    gossip.peers().iter().any(|peer| peer.node_id == NodeId(node) && heard(peer))
+    gossip
+        .peers()
+        .iter()
+        .any(|peer| peer.node_id == NodeId(node) && heard(peer))
 }
 
 fn health(gossip: &Gossip, node: u64) -> Option<Health> {
-    gossip.peers().iter().find(|peer| peer.node_id == NodeId(node)).map(|peer| peer.health)
+    gossip
+        .peers()
+        .iter()
+        .find(|peer| peer.node_id == NodeId(node))
+        .map(|peer| peer.health)
 }
 
 fn dropped(gossip: &Gossip, reason: &str) -> u64 {
-    gossip.dropped().iter().find(|(word, _)| *word == reason).unwrap().1
+    gossip
+        .dropped()
+        .iter()
+        .find(|(word, _)| *word == reason)
+        .unwrap()
+        .1
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -160,10 +221,16 @@ async fn nodes_exchange_facts_and_notice_a_missing_node() {
     let mut ring = Ring::new().await;
     for (at, gossip) in ring.gossips.iter().enumerate() {
         for other in (0..3).filter(|other| *other != at) {
-            until("everyone's first facts", || hears(gossip, other as u64 + 1, "starting")).await;
+            until("everyone's first facts", || {
+                hears(gossip, other as u64 + 1, "starting")
+            })
+            .await;
         }
         assert_eq!(gossip.peers().len(), 2);
-        assert_eq!(gossip.peers()[0].facts.as_ref().unwrap().installed, Revision(7));
+        assert_eq!(
+            gossip.peers()[0].facts.as_ref().unwrap().installed,
+            Revision(7)
+        );
     }
     ring.gossips[0].announce(facts("ready"));
     for gossip in &ring.gossips[1..] {
@@ -174,12 +241,18 @@ async fn nodes_exchange_facts_and_notice_a_missing_node() {
     let address = third.address();
     third.leave().await;
     drop(third);
-    until("the third to be missed", || health(&ring.gossips[0], 3) != Some(Health::Healthy)).await;
+    until("the third to be missed", || {
+        health(&ring.gossips[0], 3) != Some(Health::Healthy)
+    })
+    .await;
     assert_eq!(health(&ring.gossips[0], 2), Some(Health::Healthy));
 
     let socket = UdpSocket::bind(address).await.unwrap();
     let third = ring.start(NodeId(3), 2, socket).await;
-    until("the third to be back", || hears(&ring.gossips[0], 3, "starting")).await;
+    until("the third to be back", || {
+        hears(&ring.gossips[0], 3, "starting")
+    })
+    .await;
     until("the third to hear", || hears(&third, 1, "ready")).await;
 }
 
@@ -192,11 +265,24 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
         cluster.apply(&ClusterChange::Remove { node_id: NodeId(3) }, 10, 0);
         let (gossip, tickets) = (tokens::gossip_key(2).secret, tokens::gossip_key(2).secret);
         let secrets = MemberSecrets { gossip, tickets };
-        cluster.apply(&ClusterChange::Release { node_ids: vec![NodeId(3)], secrets }, 11, 0);
+        cluster.apply(
+            &ClusterChange::Release {
+                node_ids: vec![NodeId(3)],
+                secrets,
+            },
+            11,
+            0,
+        );
     });
     ring.gossips[1].announce(facts("ready"));
-    until("facts under the new key", || hears(&ring.gossips[0], 2, "ready")).await;
-    until("the removed node to be forgotten", || health(&ring.gossips[0], 3).is_none()).await;
+    until("facts under the new key", || {
+        hears(&ring.gossips[0], 2, "ready")
+    })
+    .await;
+    until("the removed node to be forgotten", || {
+        health(&ring.gossips[0], 3).is_none()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,9 +291,15 @@ async fn unsealed_datagrams_are_dropped_and_counted() {
     let outsider = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let gossip = &ring.gossips[0];
     outsider.send_to(b"hello", gossip.address()).await.unwrap();
-    outsider.send_to(&[0; 1200], gossip.address()).await.unwrap();
+    outsider
+        .send_to(&[0; 1200], gossip.address())
+        .await
+        .unwrap();
     until("both to be counted", || dropped(gossip, "unsealed") == 2).await;
-    until("the others all the same", || hears(gossip, 2, "starting") && hears(gossip, 3, "starting")).await;
+    until("the others all the same", || {
+        hears(gossip, 2, "starting") && hears(gossip, 3, "starting")
+    })
+    .await;
     assert_eq!(dropped(gossip, "forged"), 0);
 }
 
@@ -218,9 +310,17 @@ async fn a_member_that_invents_nodes_changes_nothing() {
     attacker.is_heard(one).await;
     // chitchat ends the process once it knows 1,140 nodes.
     for datagram in 0..17_u64 {
-        let invented =
-            |node| Known { start: (NodeId(1_000 + datagram * 70 + node), 1), heartbeat: 1, version: 1 };
-        attacker.send(one, &forge::syn("c", &(0..70).map(invented).collect::<Vec<_>>())).await;
+        let invented = |node| Known {
+            start: (NodeId(1_000 + datagram * 70 + node), 1),
+            heartbeat: 1,
+            version: 1,
+        };
+        attacker
+            .send(
+                one,
+                &forge::syn("c", &(0..70).map(invented).collect::<Vec<_>>()),
+            )
+            .await;
     }
     ring.still_works().await;
     assert_eq!(one.peers().len(), 2);
@@ -253,8 +353,14 @@ async fn a_forged_start_does_not_silence_the_real_node() {
     let later = LocalBoot::new(clock::unix_ms() + 3_600_000);
     let mut forger = Sealer::new(Kind::Gossip, NodeId(2), later);
     let before = dropped(one, "boot");
-    let datagram = forger.seal(&attacker.keyring, NodeId(1), &forge::syn("c", &[])).unwrap();
-    attacker.socket.send_to(&datagram, one.address()).await.unwrap();
+    let datagram = forger
+        .seal(&attacker.keyring, NodeId(1), &forge::syn("c", &[]))
+        .unwrap();
+    attacker
+        .socket
+        .send_to(&datagram, one.address())
+        .await
+        .unwrap();
     until("it to be dropped", || dropped(one, "boot") > before).await;
     ring.still_works().await;
 }
@@ -269,7 +375,11 @@ async fn a_member_can_not_change_facts_of_others() {
     let (me, two) = (start(NodeId(1)), start(NodeId(2)));
     // The highest heartbeat and version would make chitchat ignore every later one. Of this node
     // itself, the next change of a fact would end the process.
-    let known = |start| Known { start, heartbeat: u64::MAX, version: u64::MAX };
+    let known = |start| Known {
+        start,
+        heartbeat: u64::MAX,
+        version: u64::MAX,
+    };
     let delta = Delta::default()
         .node(two, 0)
         .fact("phase", "forged", u64::MAX, 0)
@@ -278,13 +388,21 @@ async fn a_member_can_not_change_facts_of_others() {
         .node(attacker.start, 0)
         .fact("phase", "ready", u64::MAX, 0)
         .max_version(1);
-    attacker.send(one, &forge::syn_ack(&[known(two), known(me), known(attacker.start)], &delta)).await;
+    attacker
+        .send(
+            one,
+            &forge::syn_ack(&[known(two), known(me), known(attacker.start)], &delta),
+        )
+        .await;
     let phase = |node| {
         let peers = one.peers();
         let peer = peers.iter().find(|peer| peer.node_id == node)?;
         peer.facts.as_ref().map(|facts| facts.phase.clone())
     };
-    until("what node 3 says of itself", || phase(NodeId(3)).as_deref() == Some("ready")).await;
+    until("what node 3 says of itself", || {
+        phase(NodeId(3)).as_deref() == Some("ready")
+    })
+    .await;
     assert_eq!(phase(NodeId(2)).as_deref(), Some("starting"));
     ring.still_works().await;
 }
@@ -299,7 +417,11 @@ async fn a_member_may_need_many_slow_round_trips_to_confirm_its_boot() {
     });
     let mut confirmations = confirm::Confirmations::new(ask);
     confirmations.request(NodeId(2));
-    assert!(tokio::time::timeout(Duration::from_secs(9), confirmations.next()).await.is_ok());
+    assert!(
+        tokio::time::timeout(Duration::from_secs(9), confirmations.next())
+            .await
+            .is_ok()
+    );
 }
 
 #[test]

@@ -67,7 +67,10 @@ impl Metrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let metrics = Self {
             sent: IntCounter::new("phalanx_gossip_sent_total", "Gossip datagrams sent.")?,
-            received: IntCounter::new("phalanx_gossip_received_total", "Gossip datagrams accepted.")?,
+            received: IntCounter::new(
+                "phalanx_gossip_received_total",
+                "Gossip datagrams accepted.",
+            )?,
             dropped: IntCounterVec::new(
                 Opts::new(
                     "phalanx_gossip_dropped_total",
@@ -89,7 +92,10 @@ impl Metrics {
 
     pub(super) fn dropped(&self) -> Vec<(&'static str, u64)> {
         let count = |reason: &Drop| self.dropped.with_label_values(&[reason]).get();
-        Drop::VARIANTS.iter().map(|reason| (reason.as_ref(), count(reason))).collect()
+        Drop::VARIANTS
+            .iter()
+            .map(|reason| (reason.as_ref(), count(reason)))
+            .collect()
     }
 
     pub(super) fn drop(&self, reason: Drop) {
@@ -112,7 +118,10 @@ impl Transport for Sealed {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let messages = self.messages.lock().take();
         let messages = messages.context("gossip is opened once")?;
-        Ok(Box::new(SealedSocket { outlet: DatagramSender::new(Kind::Gossip, &self.port), messages }))
+        Ok(Box::new(SealedSocket {
+            outlet: DatagramSender::new(Kind::Gossip, &self.port),
+            messages,
+        }))
     }
 }
 
@@ -124,7 +133,9 @@ struct SealedSocket {
 #[async_trait]
 impl Socket for SealedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let Some(node) = node_of(to) else { return Ok(()) };
+        let Some(node) = node_of(to) else {
+            return Ok(());
+        };
         let port = &self.outlet.port;
         let is_reachable = |contact: &Contact| contact.health(Instant::now()).is_reachable();
         // chitchat would start rounds with a stopped member for minutes.
@@ -145,7 +156,11 @@ impl Socket for SealedSocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let (node, message) = self.messages.recv().await.context("the socket is not read any more")?;
+        let (node, message) = self
+            .messages
+            .recv()
+            .await
+            .context("the socket is not read any more")?;
         Ok((virtual_address(node), message))
     }
 }
@@ -160,14 +175,20 @@ pub(super) struct DatagramSender {
 
 impl DatagramSender {
     pub(super) fn new(kind: Kind, port: &Arc<GossipSocket>) -> Self {
-        Self { port: port.clone(), sealer: Sealer::new(kind, port.node, port.boot.clone()), version: 0 }
+        Self {
+            port: port.clone(),
+            sealer: Sealer::new(kind, port.node, port.boot.clone()),
+            version: 0,
+        }
     }
 
     /// Sends `body` to the members in `to`. A datagram that can't be sent now counts as lost: later
     /// ones replace it.
     pub(super) fn try_send(&mut self, members: &Members, body: &[u8], to: &[NodeId]) {
         for node in to {
-            let Some((datagram, address)) = self.seal(members, *node, body) else { continue };
+            let Some((datagram, address)) = self.seal(members, *node, body) else {
+                continue;
+            };
             match self.port.socket.try_send_to(&datagram, address) {
                 Ok(_) => self.port.metrics.sent.inc(),
                 // Gossip itself detects unreachable members, so this error is not reported.
@@ -178,7 +199,12 @@ impl DatagramSender {
 
     /// Returns the encrypted datagram for a member, and the member's address. Returns `None` if
     /// there is no gossip key, the name does not resolve, or the node was removed.
-    fn seal(&mut self, members: &Members, node: NodeId, body: &[u8]) -> Option<(Vec<u8>, SocketAddr)> {
+    fn seal(
+        &mut self,
+        members: &Members,
+        node: NodeId,
+        body: &[u8],
+    ) -> Option<(Vec<u8>, SocketAddr)> {
         if members.version != self.version {
             self.version = members.version;
             self.sealer.rekey();

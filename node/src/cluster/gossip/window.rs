@@ -23,7 +23,11 @@ impl Window {
             return Err(Drop::Old);
         }
         let (word, bit) = Self::bit_position(counter);
-        if self.taken[word] & bit == 0 { Ok(()) } else { Err(Drop::Replay) }
+        if self.taken[word] & bit == 0 {
+            Ok(())
+        } else {
+            Err(Drop::Replay)
+        }
     }
 
     /// Marks a counter as accepted.
@@ -41,6 +45,9 @@ impl Window {
 
     fn bit_position(counter: u64) -> (usize, u64) {
         let at = counter % WINDOW;
-        (usize::try_from(at / 64).expect("less than 16"), 1 << (at % 64))
+        (
+            usize::try_from(at / 64).expect("less than 16"),
+            1 << (at % 64),
+        )
     }
 }

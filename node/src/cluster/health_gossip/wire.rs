@@ -26,7 +26,9 @@ pub fn encode(results: &[CheckResult]) -> Vec<u8> {
 
 /// Decodes a body. Returns `None` if any part of it is invalid.
 pub fn decode(bytes: &[u8]) -> Option<Vec<CheckResult>> {
-    let (&RESULTS_TYPE, rest) = bytes.split_first()? else { return None };
+    let (&RESULTS_TYPE, rest) = bytes.split_first()? else {
+        return None;
+    };
     let (results, left) = rest.as_chunks::<RESULT_BYTES>();
     if !left.is_empty() || results.len() > RESULTS_MAX {
         return None;
@@ -38,7 +40,10 @@ fn decode_result(bytes: &[u8; RESULT_BYTES]) -> Option<CheckResult> {
     let [t0, t1, t2, t3, t4, t5, t6, t7, is_healthy] = *bytes;
     let target = u64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
     match is_healthy {
-        0 | 1 => Some(CheckResult { target, is_healthy: is_healthy == 1 }),
+        0 | 1 => Some(CheckResult {
+            target,
+            is_healthy: is_healthy == 1,
+        }),
         _ => None,
     }
 }
@@ -67,12 +72,24 @@ mod tests {
 
     #[test]
     fn truncated_overlong_and_foreign_bodies_are_rejected() {
-        let one = encode(&[CheckResult { target: 7, is_healthy: true }]);
+        let one = encode(&[CheckResult {
+            target: 7,
+            is_healthy: true,
+        }]);
         assert_eq!(decode(&one[..9]), None);
         assert_eq!(decode(&[]), None);
         assert_eq!(decode(&[2]), None);
         assert_eq!(decode(&[&one[..9], &[2]].concat()), None);
         assert_eq!(decode(&[&[1][..], &[0; 121 * 9]].concat()), None);
-        assert_eq!(encode(&[CheckResult { target: 7, is_healthy: true }; 200]).len(), 1 + RESULTS_MAX * 9);
+        assert_eq!(
+            encode(
+                &[CheckResult {
+                    target: 7,
+                    is_healthy: true
+                }; 200]
+            )
+            .len(),
+            1 + RESULTS_MAX * 9
+        );
     }
 }

@@ -46,7 +46,11 @@ pub(crate) struct Calls {
 
 impl Calls {
     pub(crate) fn new(secret: JoinSecret) -> Self {
-        Self { secret, caller: Arc::default(), dropped_at: Arc::default() }
+        Self {
+            secret,
+            caller: Arc::default(),
+            dropped_at: Arc::default(),
+        }
     }
 
     /// The address of the last member that has called.
@@ -61,22 +65,34 @@ impl Calls {
 
     /// True if a connection was dropped within the last [`LISTEN_TIME`].
     pub(crate) fn may_have_missed_call(&self) -> bool {
-        self.dropped_at.lock().is_some_and(|time| time.elapsed() < LISTEN_TIME)
+        self.dropped_at
+            .lock()
+            .is_some_and(|time| time.elapsed() < LISTEN_TIME)
     }
 
     /// Records the call on this connection. Returns `None` if there is no valid one.
     pub(super) async fn receive(&self, mut stream: TlsStream<TcpStream>) -> Option<()> {
         let mut text = String::new();
-        (&mut stream).take(BYTES_MAX).read_to_string(&mut text).await.ok()?;
+        (&mut stream)
+            .take(BYTES_MAX)
+            .read_to_string(&mut text)
+            .await
+            .ok()?;
         let (address, shown) = text.split_once(' ')?;
         let expected = prove(&self.secret, stream.get_ref().1, address)?;
-        tokens::constant_time_eq(shown, &expected).then(|| *self.caller.lock() = Some(address.to_owned()))
+        tokens::constant_time_eq(shown, &expected)
+            .then(|| *self.caller.lock() = Some(address.to_owned()))
     }
 }
 
 /// Returns a proof that is only valid for this connection and address, so it can't be replayed.
-fn prove<D>(secret: &JoinSecret, connection: &ConnectionCommon<D>, address: &str) -> Option<String> {
-    let binding = connection.export_keying_material([0_u8; 32], b"phalanx call", Some(address.as_bytes()));
+fn prove<D>(
+    secret: &JoinSecret,
+    connection: &ConnectionCommon<D>,
+    address: &str,
+) -> Option<String> {
+    let binding =
+        connection.export_keying_material([0_u8; 32], b"phalanx call", Some(address.as_bytes()));
     Some(secret.proof(&binding.ok()?))
 }
 
@@ -93,9 +109,15 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
             Role::Voter | Role::Learner => continue,
         };
         let cluster = consensus.cluster().borrow().clone();
-        let Some(own) = cluster.nodes.get(&me) else { continue };
-        let answering = followers.iter().filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT));
-        let members = answering.filter_map(|(id, _)| cluster.nodes.get(id)).chain([own]);
+        let Some(own) = cluster.nodes.get(&me) else {
+            continue;
+        };
+        let answering = followers
+            .iter()
+            .filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT));
+        let members = answering
+            .filter_map(|(id, _)| cluster.nodes.get(id))
+            .chain([own]);
         let taken: Vec<&String> = members.map(|node| &node.address).collect();
         let mut calls = Vec::new();
         for address in addresses.iter().filter(|address| !taken.contains(address)) {
@@ -107,7 +129,10 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
 
 /// Sends `own`, the address of this member, to the node at `address` if that is in no cluster.
 async fn call(address: &str, own: &str, secret: &JoinSecret) -> Option<()> {
-    let mut stream = connect(address, None).await.ok().filter(|stream| server_ca_sha256(stream).is_none())?;
+    let mut stream = connect(address, None)
+        .await
+        .ok()
+        .filter(|stream| server_ca_sha256(stream).is_none())?;
     let text = format!("{own} {}", prove(secret, stream.get_ref().1, own)?);
     stream.write_all(text.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()?;
@@ -125,7 +150,10 @@ mod tests {
     #[tokio::test]
     async fn only_a_call_with_the_join_secret_counts() {
         let [secret, other] = ["a", "b"].map(|letter| JoinSecret::new(&letter.repeat(32)).unwrap());
-        let (listener, calls) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Calls::new(secret.clone()));
+        let (listener, calls) = (
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            Calls::new(secret.clone()),
+        );
         let address = listener.local_addr().unwrap().to_string();
         let calling = async {
             call(&address, "attacker:7000", &other).await;
@@ -148,7 +176,11 @@ mod tests {
             let mut idle = Vec::new();
             while !calls.may_have_missed_call() {
                 assert!(idle.len() < 16 * HANDSHAKES_MAX, "no drop was recorded");
-                idle.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+                idle.push(
+                    TcpStream::connect(listener.local_addr().unwrap())
+                        .await
+                        .unwrap(),
+                );
                 tokio::task::yield_now().await;
             }
         };

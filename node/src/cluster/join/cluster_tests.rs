@@ -58,34 +58,82 @@ async fn port() -> (TcpListener, UdpSocket, NodeInfo) {
     }
 }
 
-async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, socket: UdpSocket) -> Member {
+async fn start(
+    identity: NodeIdentity,
+    data: TempDir,
+    listener: TcpListener,
+    socket: UdpSocket,
+) -> Member {
     let storage = Storage::open(data.path()).unwrap();
-    let settings = Settings { promote_after: Duration::from_millis(100), ..Settings::default() };
+    let settings = Settings {
+        promote_after: Duration::from_millis(100),
+        ..Settings::default()
+    };
     let tls = identity.peer_tls().unwrap();
-    let (who, members) = (identity.raft_identity(String::new()), (*identity.members).clone());
-    let consensus =
-        Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings).await.unwrap();
+    let (who, members) = (
+        identity.raft_identity(String::new()),
+        (*identity.members).clone(),
+    );
+    let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings)
+        .await
+        .unwrap();
     let boot = gossip::record_start(data.path()).unwrap();
     let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
     let responders = questions::Responders::default();
-    let routes = peer_service::routes(&consensus, &identity, boot.clone(), responders, (auth_failures, None));
+    let routes = peer_service::routes(
+        &consensus,
+        &identity,
+        boot.clone(),
+        responders,
+        (auth_failures, None),
+    );
     let serving = consensus.clone();
     tokio::spawn(async move {
-        serving.serve(listener, &tls, routes, Arc::new(|_, _| {}), CancellationToken::new()).await
+        serving
+            .serve(
+                listener,
+                &tls,
+                routes,
+                Arc::new(|_, _| {}),
+                CancellationToken::new(),
+            )
+            .await
     });
-    let facts = Facts { phase: "ready".to_owned(), ..Facts::default() };
+    let facts = Facts {
+        phase: "ready".to_owned(),
+        ..Facts::default()
+    };
     let cluster = consensus.cluster();
     let (id, name) = (identity.node_id, identity.cluster_id.clone());
     let registry = Registry::new();
     let rates = crate::cluster::counters::Counters::for_tests(&registry);
-    let exchanges =
-        (rates, crate::cluster::health_gossip::HealthGossip::without_targets(&registry), Default::default());
+    let exchanges = (
+        rates,
+        crate::cluster::health_gossip::HealthGossip::without_targets(&registry),
+        Default::default(),
+    );
     let ask = member::ask(&consensus, &boot);
     let removed = RemovedSenderLog::new(|_| false);
-    let starting =
-        Gossip::start(id, &name, boot.clone(), ask, removed, socket, cluster, facts, exchanges, &registry);
+    let starting = Gossip::start(
+        id,
+        &name,
+        boot.clone(),
+        ask,
+        removed,
+        socket,
+        cluster,
+        facts,
+        exchanges,
+        &registry,
+    );
     let gossip = starting.await.unwrap();
-    Member { identity, consensus, gossip, boot, _data: data }
+    Member {
+        identity,
+        consensus,
+        gossip,
+        boot,
+        _data: data,
+    }
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
@@ -94,7 +142,9 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(Duration::from_secs(60), waiting).await.unwrap_or_else(|_| panic!("never came: {what}"));
+    timeout(Duration::from_secs(60), waiting)
+        .await
+        .unwrap_or_else(|_| panic!("never came: {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,30 +154,62 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     let founded = identity::found(data.path(), &info).unwrap();
     founded.identity.store().unwrap();
     let one = start(founded.identity, data, listener, socket).await;
-    one.consensus.form(&info.advertise, founded.change).await.unwrap();
+    one.consensus
+        .form(&info.advertise, founded.change)
+        .await
+        .unwrap();
 
     let token = tokens::Join::generate(one.identity.ca_sha256().unwrap());
     let stored = token.stored(clock::unix_ms() + 3_600_000, 2);
-    let change = ClusterChange::PutJoinToken { id: token.id.clone(), token: stored };
-    assert_eq!(one.consensus.propose(change, "test").await.unwrap(), ClusterOutcome::Done);
+    let change = ClusterChange::PutJoinToken {
+        id: token.id.clone(),
+        token: stored,
+    };
+    assert_eq!(
+        one.consensus.propose(change, "test").await.unwrap(),
+        ClusterOutcome::Done
+    );
 
     let mut members = vec![one];
     let mut address = info.advertise;
     for _ in 0..2 {
         let (listener, socket, info) = port().await;
         let data = tempfile::tempdir().unwrap();
-        let joined =
-            join(data.path(), &address, &Invitation::Token(&token.text()), &info, &listener).await.unwrap();
+        let joined = join(
+            data.path(),
+            &address,
+            &Invitation::Token(&token.text()),
+            &info,
+            &listener,
+        )
+        .await
+        .unwrap();
         let member = start(joined, data, listener, socket).await;
         // The next node joins through this one, once it knows the leader.
-        until("the leader", || member.consensus.status().leader == Some(NodeId(1))).await;
-        until("the cluster", || member.consensus.cluster().borrow().founding.is_some()).await;
+        until("the leader", || {
+            member.consensus.status().leader == Some(NodeId(1))
+        })
+        .await;
+        until("the cluster", || {
+            member.consensus.cluster().borrow().founding.is_some()
+        })
+        .await;
         address = info.advertise;
         members.push(member);
     }
     for member in &members {
-        until("three voters", || member.consensus.status().voters.len() == 3).await;
-        let healthy = || member.gossip.peers().iter().filter(|peer| peer.health == Health::Healthy).count();
+        until("three voters", || {
+            member.consensus.status().voters.len() == 3
+        })
+        .await;
+        let healthy = || {
+            member
+                .gossip
+                .peers()
+                .iter()
+                .filter(|peer| peer.health == Health::Healthy)
+                .count()
+        };
         until("two healthy peers", || healthy() == 2).await;
     }
 
@@ -135,6 +217,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     let before = last.identity.certificate_pem();
     renew::renew(&last.identity, &last.consensus.cluster().borrow()).unwrap();
     assert_ne!(before, last.identity.certificate_pem());
-    let session = peer_service::confirm_start(&leader.consensus, last.identity.node_id, &leader.boot).await;
+    let session =
+        peer_service::confirm_start(&leader.consensus, last.identity.node_id, &leader.boot).await;
     assert!(session.unwrap().boot == last.boot.boot());
 }

@@ -29,7 +29,11 @@ pub(crate) trait Group: Clone + Send + Sync + 'static {
     fn members(&self) -> Vec<KnownMember>;
 
     /// Proposes a change and waits until it is applied here.
-    async fn propose(&self, change: ClusterChange, author: &str) -> Result<ClusterOutcome, raft::Error>;
+    async fn propose(
+        &self,
+        change: ClusterChange,
+        author: &str,
+    ) -> Result<ClusterOutcome, raft::Error>;
 }
 
 #[async_trait]
@@ -50,7 +54,12 @@ impl Group for Consensus {
         self.known_members()
     }
 
-    async fn propose(&self, change: ClusterChange, author: &str) -> Result<ClusterOutcome, raft::Error> {
-        self.cluster_change(change, author, None, PROPOSE_TIMEOUT).await
+    async fn propose(
+        &self,
+        change: ClusterChange,
+        author: &str,
+    ) -> Result<ClusterOutcome, raft::Error> {
+        self.cluster_change(change, author, None, PROPOSE_TIMEOUT)
+            .await
     }
 }

@@ -22,21 +22,34 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// On the leader, creates the join token derived from this secret whenever it is missing:
 /// initially, after the removal of a node that used it, and after a CA rotation.
 pub(crate) async fn keep_invitation(member: Arc<Member>, secret: JoinSecret) {
-    member.while_leader(|| INTERVAL, |()| invite(&member.consensus, &secret)).await;
+    member
+        .while_leader(|| INTERVAL, |()| invite(&member.consensus, &secret))
+        .await;
 }
 
 async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     let cluster = consensus.cluster().borrow().clone();
-    let Some(founding) = &cluster.founding else { return };
-    let Ok(ca_sha256) = identity::certificate_sha256(&founding.ca_certificate) else { return };
+    let Some(founding) = &cluster.founding else {
+        return;
+    };
+    let Ok(ca_sha256) = identity::certificate_sha256(&founding.ca_certificate) else {
+        return;
+    };
     let (token, now_ms) = (secret.token(ca_sha256), clock::unix_ms());
     let known = cluster.join_tokens.get(&token.id);
-    if known.is_some_and(|known| known.expires_at_ms > now_ms + TTL_MS / 2 && known.uses_left > USES / 2) {
+    if known.is_some_and(|known| {
+        known.expires_at_ms > now_ms + TTL_MS / 2 && known.uses_left > USES / 2
+    }) {
         return;
     }
-    let change =
-        ClusterChange::PutJoinToken { id: token.id.clone(), token: token.stored(now_ms + TTL_MS, USES) };
-    if let Err(error) = consensus.cluster_change(change, AUTHOR, None, TIMEOUT).await {
+    let change = ClusterChange::PutJoinToken {
+        id: token.id.clone(),
+        token: token.stored(now_ms + TTL_MS, USES),
+    };
+    if let Err(error) = consensus
+        .cluster_change(change, AUTHOR, None, TIMEOUT)
+        .await
+    {
         tracing::debug!(%error, "nodes with the join secret can't join yet");
     }
 }

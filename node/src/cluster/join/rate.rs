@@ -25,7 +25,10 @@ struct Window {
 
 impl AddressRates {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(Window { started: Instant::now(), requests: HashMap::new() }))
+        Self(Mutex::new(Window {
+            started: Instant::now(),
+            requests: HashMap::new(),
+        }))
     }
 
     /// Counts a request from this address at the time `now`. Returns `false` if it must be refused.
@@ -33,7 +36,10 @@ impl AddressRates {
         let address = base::address::network(address);
         let mut window = self.0.lock();
         if now.saturating_duration_since(window.started) >= WINDOW {
-            *window = Window { started: now, requests: HashMap::new() };
+            *window = Window {
+                started: now,
+                requests: HashMap::new(),
+            };
         }
         if window.requests.len() >= ADDRESSES_MAX && !window.requests.contains_key(&address) {
             return false;
@@ -67,7 +73,10 @@ mod tests {
             rates.admit(IpAddr::from(address.to_be_bytes()), now);
         }
         assert_eq!(rates.0.lock().requests.len(), ADDRESSES_MAX);
-        assert!(rates.admit(IpAddr::from([0, 0, 0, 1]), now), "a known address is still served");
+        assert!(
+            rates.admit(IpAddr::from([0, 0, 0, 1]), now),
+            "a known address is still served"
+        );
         assert!(rates.admit(IpAddr::from([192, 0, 2, 1]), now + WINDOW));
     }
 }

@@ -17,7 +17,9 @@ use cluster_proto::{
 };
 use model::{
     Code, NodeId,
-    cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, NODES_MAX, Node, Presence, Voting},
+    cluster::{
+        Cluster, ClusterChange, ClusterOutcome, JoinToken, NODES_MAX, Node, Presence, Voting,
+    },
 };
 use rustls::CertificateError;
 use tokio::{
@@ -26,7 +28,9 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Group, JOIN_TIMEOUT, connect_checked, rate::AddressRates, status, surplus::is_spare, tls_error};
+use super::{
+    Group, JOIN_TIMEOUT, connect_checked, rate::AddressRates, status, surplus::is_spare, tls_error,
+};
 use crate::{
     auth_failures::{AuthFailures, PEER_PORT},
     identity::{self, NodeIdentity, ServerCheck},
@@ -72,12 +76,18 @@ struct Queue {
 
 impl Queue {
     fn new() -> Self {
-        Self { slots: Arc::new(Semaphore::new(JOINS_MAX)), rates: AddressRates::new() }
+        Self {
+            slots: Arc::new(Semaphore::new(JOINS_MAX)),
+            rates: AddressRates::new(),
+        }
     }
 
     async fn enter(&self, address: IpAddr) -> Result<OwnedSemaphorePermit, Status> {
         if !self.rates.admit(address, Instant::now()) {
-            return Err(status(Code::Exhausted, "too many join requests: try again in 10 s"));
+            return Err(status(
+                Code::Exhausted,
+                "too many join requests: try again in 10 s",
+            ));
         }
         let slot = self.slots.clone().acquire_owned().await;
         slot.map_err(|_| status(Code::Unavailable, "this node is shutting down"))
@@ -115,23 +125,45 @@ impl<G: Group> JoinService<G> {
         forwarded: bool,
         slot: OwnedSemaphorePermit,
     ) -> Result<JoinReply, Status> {
-        let nobody = || status(Code::Unavailable, "the cluster has no leader now: try again");
-        let leader = self.group.leader().filter(|_| !forwarded).ok_or_else(nobody)?;
+        let nobody = || {
+            status(
+                Code::Unavailable,
+                "the cluster has no leader now: try again",
+            )
+        };
+        let leader = self
+            .group
+            .leader()
+            .filter(|_| !forwarded)
+            .ok_or_else(nobody)?;
         let channel = self.group.channel(leader).map_err(refusal)?;
         let mut request = Request::new(request);
-        request.metadata_mut().insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
+        request
+            .metadata_mut()
+            .insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
         // The caller must not be able to cancel the call. After many cancelled calls, the leader
         // would close the connection, which Raft uses too.
         let call = tokio::spawn(panics::catch_future(async move {
             let _slot = slot;
-            timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request)).await.ok()
+            timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request))
+                .await
+                .ok()
         }));
         let silent = || status(Code::Unavailable, "the leader did not answer: try again");
-        match call.await.ok().and_then(Result::ok).flatten().ok_or_else(silent)? {
+        match call
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .flatten()
+            .ok_or_else(silent)?
+        {
             // Only errors of the connection have a source. Refusals of the leader have none.
             Err(error) if std::error::Error::source(&error).is_some() => {
                 let cause = "the leader can't be reached, so the cluster may have lost its quorum";
-                Err(status(Code::Unavailable, format!("{cause} ({})", error.message())))
+                Err(status(
+                    Code::Unavailable,
+                    format!("{cause} ({})", error.message()),
+                ))
             }
             reply => reply.map(Response::into_inner),
         }
@@ -139,36 +171,54 @@ impl<G: Group> JoinService<G> {
 
     async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
         check_addresses(&request)?;
-        let public_key = identity::csr_public_key(&request.csr_der)
-            .map_err(|error| status(Code::Invalid, format!("the signing request is invalid: {error}")))?;
+        let public_key = identity::csr_public_key(&request.csr_der).map_err(|error| {
+            status(
+                Code::Invalid,
+                format!("the signing request is invalid: {error}"),
+            )
+        })?;
         let cluster = self.cluster.borrow().clone();
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
         let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
         if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
             let (name, address) = (cluster.name_of(id), &request.advertise);
-            let reason = format!("node {name} already has the address {address}: remove that node first");
+            let reason =
+                format!("node {name} already has the address {address}: remove that node first");
             return Err(status(Code::Conflict, reason));
         }
         let checked = cluster.check_feature_level(request.feature_level);
         checked.map_err(|reason| status(Code::Conflict, reason))?;
         let authority = identity::authority(&cluster).map_err(refusal)?;
-        dial_back(&request.advertise, &public_key).await.map_err(|reason| {
-            let (address, advice) =
-                (&request.advertise, "check --advertise, and the network between the nodes");
-            status(Code::Invalid, format!("address {address} can't be dialled back: {reason}; {advice}"))
-        })?;
+        dial_back(&request.advertise, &public_key)
+            .await
+            .map_err(|reason| {
+                let (address, advice) = (
+                    &request.advertise,
+                    "check --advertise, and the network between the nodes",
+                );
+                status(
+                    Code::Invalid,
+                    format!("address {address} can't be dialled back: {reason}; {advice}"),
+                )
+            })?;
         if request.dry_run {
             return Ok(self.describe(&cluster));
         }
         if let Some(node_id) = replaced {
             // The new node answers at the member's address, so the member has lost its data. The
             // removal deletes the token, which the leader creates again (docs/adr/0066).
-            let removed = self.group.propose(ClusterChange::Remove { node_id }, "join").await;
+            let removed = self
+                .group
+                .propose(ClusterChange::Remove { node_id }, "join")
+                .await;
             removed.map_err(refusal)?;
             tracing::warn!(node = %node_id, "removed a member, because a new node has its address");
             let name = cluster.name_of(node_id);
-            return Err(status(Code::Unavailable, format!("node {name} had this address: try again")));
+            return Err(status(
+                Code::Unavailable,
+                format!("node {name} had this address: try again"),
+            ));
         }
         self.make_room(&public_key).await?;
         let node = Node {
@@ -189,7 +239,12 @@ impl<G: Group> JoinService<G> {
         // fail before the node is admitted.
         let sign = |id| {
             let signed = authority.sign(&request.csr_der, id, &node);
-            signed.map_err(|error| status(Code::Invalid, format!("no certificate can be made: {error}")))
+            signed.map_err(|error| {
+                status(
+                    Code::Invalid,
+                    format!("no certificate can be made: {error}"),
+                )
+            })
         };
         sign(self.identity.node_id)?;
         let change = ClusterChange::Admit {
@@ -203,7 +258,10 @@ impl<G: Group> JoinService<G> {
             ClusterOutcome::Admitted(id) => id,
             ClusterOutcome::Refused { code, reason } => return Err(status(code, reason)),
             ClusterOutcome::Done | ClusterOutcome::Purged(_) => {
-                return Err(status(Code::Unavailable, "the node was not admitted: try again"));
+                return Err(status(
+                    Code::Unavailable,
+                    "the node was not admitted: try again",
+                ));
             }
         };
         tracing::info!(node = %id, name = node.name, address = node.address, "a node was admitted");
@@ -211,7 +269,11 @@ impl<G: Group> JoinService<G> {
             node_id: id.0,
             certificate_pem: sign(id)?,
             ca_pem: authority.certificate_pem.clone(),
-            addresses: cluster.nodes.values().map(|node| node.address.clone()).collect(),
+            addresses: cluster
+                .nodes
+                .values()
+                .map(|node| node.address.clone())
+                .collect(),
             members: self.group.members(),
             ..self.describe(&cluster)
         })
@@ -220,11 +282,24 @@ impl<G: Group> JoinService<G> {
     /// Evicts the oldest stopped member if the cluster is too full for the node with this key.
     async fn make_room(&self, public_key: &str) -> Result<(), Status> {
         let (cluster, voters) = (self.cluster.borrow().clone(), self.group.voters());
-        let is_full =
-            cluster.nodes.values().filter(|node| node.public_key != public_key).count() >= NODES_MAX;
-        let mut stopped = cluster.nodes.keys().copied().filter(|id| is_full && cluster.is_stopped(*id));
-        let Some(node_id) = stopped.find(|id| is_spare(&cluster, &voters, *id)) else { return Ok(()) };
-        self.group.propose(ClusterChange::Evict { node_id }, "join").await.map_err(refusal)?;
+        let is_full = cluster
+            .nodes
+            .values()
+            .filter(|node| node.public_key != public_key)
+            .count()
+            >= NODES_MAX;
+        let mut stopped = cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| is_full && cluster.is_stopped(*id));
+        let Some(node_id) = stopped.find(|id| is_spare(&cluster, &voters, *id)) else {
+            return Ok(());
+        };
+        self.group
+            .propose(ClusterChange::Evict { node_id }, "join")
+            .await
+            .map_err(refusal)?;
         tracing::warn!(node = %node_id, "removed a stopped member, because the cluster is full");
         Ok(())
     }
@@ -234,7 +309,10 @@ impl<G: Group> JoinService<G> {
         JoinReply {
             cluster_id: self.identity.cluster_id.clone(),
             epoch: self.identity.epoch,
-            restored_revision: cluster.founding.as_ref().map_or(0, |founding| founding.restored_revision),
+            restored_revision: cluster
+                .founding
+                .as_ref()
+                .map_or(0, |founding| founding.restored_revision),
             ..JoinReply::default()
         }
     }
@@ -262,16 +340,29 @@ impl<G: Group> JoinService<G> {
         validate_request(&request)?;
         let leads = self.group.leader() == Some(self.identity.node_id);
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
-        let is_usable = |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > clock::unix_ms();
+        let is_usable =
+            |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > clock::unix_ms();
         let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(is_usable);
         let slot = match invited {
             Err(unknown) if leads => return Err(unknown),
             Ok(true) => self.invited.enter(address).await?,
             // All addresses share one rate limit, so that they can't keep the leader busy.
-            Ok(false) => self.spent_tokens.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
-            Err(_) => self.unauthenticated.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+            Ok(false) => {
+                self.spent_tokens
+                    .enter(Ipv4Addr::UNSPECIFIED.into())
+                    .await?
+            }
+            Err(_) => {
+                self.unauthenticated
+                    .enter(Ipv4Addr::UNSPECIFIED.into())
+                    .await?
+            }
         };
-        if leads { self.admit(request).await } else { self.forward(request, forwarded, slot).await }
+        if leads {
+            self.admit(request).await
+        } else {
+            self.forward(request, forwarded, slot).await
+        }
     }
 }
 
@@ -279,7 +370,9 @@ impl<G: Group> JoinService<G> {
 impl<G: Group> Join for JoinService<G> {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         let connection = request.extensions().get::<raft::PeerConnection>();
-        let address = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |connection| connection.address.ip());
+        let address = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |connection| {
+            connection.address.ip()
+        });
         let forwarded = request.metadata().contains_key(FORWARDED)
             && connection.is_some_and(|connection| self.is_member(connection));
         let reply = self.answer(request.into_inner(), address, forwarded).await;
@@ -289,12 +382,18 @@ impl<G: Group> Join for JoinService<G> {
             && refused.code() == tonic::Code::Unauthenticated
             && !forwarded
         {
-            self.auth_failures.refuse(PEER_PORT, address, None, refused.message());
+            self.auth_failures
+                .refuse(PEER_PORT, address, None, refused.message());
         }
         reply.map(|reply| {
             let proof = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
-            let secret_proof = proof.map(|(secret, ca_sha256)| secret.proof(&ca_sha256)).unwrap_or_default();
-            Response::new(JoinReply { secret_proof, ..reply })
+            let secret_proof = proof
+                .map(|(secret, ca_sha256)| secret.proof(&ca_sha256))
+                .unwrap_or_default();
+            Response::new(JoinReply {
+                secret_proof,
+                ..reply
+            })
         })
     }
 
@@ -302,7 +401,11 @@ impl<G: Group> Join for JoinService<G> {
         &self,
         request: Request<EvictionRequest>,
     ) -> Result<Response<EvictionReply>, Status> {
-        let is_evicted = self.cluster.borrow().evicted.contains(&NodeId(request.get_ref().node_id));
+        let is_evicted = self
+            .cluster
+            .borrow()
+            .evicted
+            .contains(&NodeId(request.get_ref().node_id));
         Ok(Response::new(EvictionReply { is_evicted }))
     }
 }
@@ -322,11 +425,34 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
         return Err(status(Code::Invalid, reason));
     }
     if request.csr_der.len() > identity::CSR_BYTES_MAX {
-        return Err(status(Code::Invalid, "the signing request is larger than 1 KiB"));
+        return Err(status(
+            Code::Invalid,
+            "the signing request is larger than 1 KiB",
+        ));
     }
-    let JoinRequest { name, advertise, admin, version, token_id, token_secret, zone, .. } = request;
-    let texts = [name, advertise, admin, version, token_id, token_secret, zone];
-    if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control)) {
+    let JoinRequest {
+        name,
+        advertise,
+        admin,
+        version,
+        token_id,
+        token_secret,
+        zone,
+        ..
+    } = request;
+    let texts = [
+        name,
+        advertise,
+        admin,
+        version,
+        token_id,
+        token_secret,
+        zone,
+    ];
+    if texts
+        .iter()
+        .any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control))
+    {
         return Err(status(
             Code::Invalid,
             "a name, address, zone, version or token is longer than 300 bytes or contains control characters",
@@ -343,9 +469,13 @@ fn check_addresses(request: &JoinRequest) -> Result<(), Status> {
 /// Finds the token with this id and the SHA-256 of its secret, whether or not it still admits
 /// nodes.
 fn find_token<'c>(cluster: &'c Cluster, id: &str, digest: &str) -> Result<&'c JoinToken, Status> {
-    let token = cluster.join_tokens.get(id).filter(|token| tokens::constant_time_eq(&token.digest, digest));
+    let token = cluster
+        .join_tokens
+        .get(id)
+        .filter(|token| tokens::constant_time_eq(&token.digest, digest));
     token.ok_or_else(|| {
-        let reason = "the join token is unknown, or was deleted or used up long ago: create another one";
+        let reason =
+            "the join token is unknown, or was deleted or used up long ago: create another one";
         status(Code::Unauthenticated, reason)
     })
 }
@@ -354,7 +484,11 @@ fn find_token<'c>(cluster: &'c Cluster, id: &str, digest: &str) -> Result<&'c Jo
 fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> Result<(), Status> {
     let refused = |reason: &str| Err(status(Code::Unauthenticated, reason));
     let token = find_token(cluster, id, digest)?;
-    if cluster.nodes.values().any(|node| node.public_key == public_key) {
+    if cluster
+        .nodes
+        .values()
+        .any(|node| node.public_key == public_key)
+    {
         return Ok(());
     }
     if token.expires_at_ms <= clock::unix_ms() {
@@ -369,21 +503,29 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
 /// Returns the member that already uses this address with a different key.
 fn find_address_owner(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> {
     let mut members = cluster.nodes.iter();
-    members.find(|(_, node)| node.address == address && node.public_key != public_key).map(|(id, _)| *id)
+    members
+        .find(|(_, node)| node.address == address && node.public_key != public_key)
+        .map(|(id, _)| *id)
 }
 
 /// Connects to this address, and checks that the server has the private key for `public_key`.
 async fn dial_back(address: &str, public_key: &str) -> Result<(), String> {
     let expected = public_key.to_owned();
-    let check: Box<ServerCheck> = Box::new(move |leaf, _, _| match identity::leaf_public_key(leaf) {
-        Ok(found) if found == expected => Ok(()),
-        _ => Err(CertificateError::ApplicationVerificationFailure.into()),
-    });
+    let check: Box<ServerCheck> =
+        Box::new(move |leaf, _, _| match identity::leaf_public_key(leaf) {
+            Ok(found) if found == expected => Ok(()),
+            _ => Err(CertificateError::ApplicationVerificationFailure.into()),
+        });
     let dialled = timeout(DIAL_BACK_TIMEOUT, connect_checked(address, check)).await;
-    dialled.map_err(|_| "no answer within 3 s")?.map(drop).map_err(|error| match tls_error(&error) {
-        Some(rustls::Error::InvalidCertificate(_)) => "another node or program answers there".to_owned(),
-        _ => error.to_string(),
-    })
+    dialled
+        .map_err(|_| "no answer within 3 s")?
+        .map(drop)
+        .map_err(|error| match tls_error(&error) {
+            Some(rustls::Error::InvalidCertificate(_)) => {
+                "another node or program answers there".to_owned()
+            }
+            _ => error.to_string(),
+        })
 }
 
 fn refusal(error: impl Into<identity::Error>) -> Status {

@@ -27,25 +27,53 @@ type FirstSeen = BTreeMap<NodeId, Instant>;
 /// On the leader, removes members that have been silent for `remove_after`, until `size` members
 /// are left.
 pub(crate) async fn remove_surplus(member: Arc<Member>, size: usize, remove_after: Duration) {
-    member.while_leader(|| INTERVAL, |seen| remove_one(&member.consensus, seen, size, remove_after)).await;
+    member
+        .while_leader(
+            || INTERVAL,
+            |seen| remove_one(&member.consensus, seen, size, remove_after),
+        )
+        .await;
 }
 
-async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, after: Duration) -> FirstSeen {
-    let Some(followers) = consensus.followers(INTERVAL).await else { return seen };
+async fn remove_one(
+    consensus: &Consensus,
+    mut seen: FirstSeen,
+    size: usize,
+    after: Duration,
+) -> FirstSeen {
+    let Some(followers) = consensus.followers(INTERVAL).await else {
+        return seen;
+    };
     let cluster = consensus.cluster().borrow().clone();
     seen.retain(|id, _| followers.contains_key(id));
-    let answers =
-        |id: NodeId| followers.get(&id).copied().flatten().is_some_and(|silence| silence < 2 * INTERVAL);
+    let answers = |id: NodeId| {
+        followers
+            .get(&id)
+            .copied()
+            .flatten()
+            .is_some_and(|silence| silence < 2 * INTERVAL)
+    };
     let voters = needed_voters(&cluster, consensus.status().voters, answers);
-    let members = followers.into_iter().filter(|(id, _)| is_spare(&cluster, &voters, *id));
+    let members = followers
+        .into_iter()
+        .filter(|(id, _)| is_spare(&cluster, &voters, *id));
     let silences = members.map(|(id, silence)| {
         let known_for = seen.entry(id).or_insert_with(Instant::now).elapsed();
         (id, silence.unwrap_or(known_for))
     });
-    let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, after) else { return seen };
-    match consensus.cluster_change(ClusterChange::Evict { node_id }, AUTHOR, None, TIMEOUT).await {
-        Ok(_) => tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`"),
-        Err(error) => tracing::debug!(node = %node_id, %error, "a silent member is not removed yet"),
+    let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, after) else {
+        return seen;
+    };
+    match consensus
+        .cluster_change(ClusterChange::Evict { node_id }, AUTHOR, None, TIMEOUT)
+        .await
+    {
+        Ok(_) => {
+            tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`")
+        }
+        Err(error) => {
+            tracing::debug!(node = %node_id, %error, "a silent member is not removed yet")
+        }
     }
     seen
 }
@@ -58,8 +86,16 @@ fn needed_voters(
     mut voters: Vec<NodeId>,
     answers: impl Fn(NodeId) -> bool,
 ) -> Vec<NodeId> {
-    let may_vote = |id: NodeId| cluster.nodes.get(&id).is_some_and(|node| !node.voting.never_votes);
-    if cluster.serving().any(|id| !voters.contains(&id) && may_vote(id) && answers(id)) {
+    let may_vote = |id: NodeId| {
+        cluster
+            .nodes
+            .get(&id)
+            .is_some_and(|node| !node.voting.never_votes)
+    };
+    if cluster
+        .serving()
+        .any(|id| !voters.contains(&id) && may_vote(id) && answers(id))
+    {
         voters.retain(|id| !cluster.is_stopped(*id));
     }
     voters
@@ -69,7 +105,11 @@ fn needed_voters(
 /// `voters` is spare: it loses its vote first, if another member can take it.
 pub(super) fn is_spare(cluster: &Cluster, voters: &[NodeId], id: NodeId) -> bool {
     let has_enough = cluster.possible_voters() > cluster.voters_max();
-    !voters.contains(&id) && cluster.nodes.get(&id).is_some_and(|node| node.voting.never_votes || has_enough)
+    !voters.contains(&id)
+        && cluster
+            .nodes
+            .get(&id)
+            .is_some_and(|node| node.voting.never_votes || has_enough)
 }
 
 /// Returns the follower to remove, given the time since each one last answered.
@@ -79,7 +119,9 @@ fn choose(
     size: usize,
     remove_after: Duration,
 ) -> Option<NodeId> {
-    let (id, silence) = silences.into_iter().max_by_key(|(id, silence)| (*silence, *id))?;
+    let (id, silence) = silences
+        .into_iter()
+        .max_by_key(|(id, silence)| (*silence, *id))?;
     (members > size && silence >= remove_after).then_some(id)
 }
 
@@ -99,7 +141,9 @@ mod tests {
                 cluster.nodes.insert(NodeId(id), node);
             }
             let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-            (1..=6).filter(|id| is_spare(&cluster, &voters, NodeId(*id))).collect::<Vec<u64>>()
+            (1..=6)
+                .filter(|id| is_spare(&cluster, &voters, NodeId(*id)))
+                .collect::<Vec<u64>>()
         };
         assert_eq!(spare(3, &[1, 2, 3]), [4, 5]);
         assert_eq!(spare(3, &[1, 2]), [4, 5]);
@@ -110,21 +154,41 @@ mod tests {
     fn a_stopped_voter_is_needed_until_another_member_can_take_its_vote() {
         let mut cluster = Cluster::default();
         for id in 1..=5 {
-            let presence = if id == 3 { Presence::Stopped } else { Presence::Running };
-            let mut node = Node { presence, ..Node::default() };
+            let presence = if id == 3 {
+                Presence::Stopped
+            } else {
+                Presence::Running
+            };
+            let mut node = Node {
+                presence,
+                ..Node::default()
+            };
             node.voting.never_votes = id == 5;
             cluster.nodes.insert(NodeId(id), node);
         }
         let voters = [1, 2, 3].map(NodeId);
-        assert_eq!(needed_voters(&cluster, voters.to_vec(), |id| id.0 != 4), voters);
-        assert_eq!(needed_voters(&cluster, voters.to_vec(), |id| id.0 == 4), [1, 2].map(NodeId));
+        assert_eq!(
+            needed_voters(&cluster, voters.to_vec(), |id| id.0 != 4),
+            voters
+        );
+        assert_eq!(
+            needed_voters(&cluster, voters.to_vec(), |id| id.0 == 4),
+            [1, 2].map(NodeId)
+        );
     }
 
     #[test]
     fn only_a_surplus_member_is_removed_and_the_longest_silence_counts() {
         let chosen = |silences_s: &[u64]| {
-            let silences = (2..).zip(silences_s).map(|(id, s)| (NodeId(id), Duration::from_secs(*s)));
-            choose(silences.collect(), silences_s.len() + 1, 3, Duration::from_secs(60))
+            let silences = (2..)
+                .zip(silences_s)
+                .map(|(id, s)| (NodeId(id), Duration::from_secs(*s)));
+            choose(
+                silences.collect(),
+                silences_s.len() + 1,
+                3,
+                Duration::from_secs(60),
+            )
         };
         assert_eq!(chosen(&[0, 1_000]), None);
         assert_eq!(chosen(&[0, 59, 0]), None);

@@ -35,7 +35,9 @@ struct Shared {
 #[async_trait]
 impl Group for Shared {
     fn leader(&self) -> Option<NodeId> {
-        Some(self.leader.load(Ordering::SeqCst)).filter(|leader| *leader != 0).map(NodeId)
+        Some(self.leader.load(Ordering::SeqCst))
+            .filter(|leader| *leader != 0)
+            .map(NodeId)
     }
 
     fn voters(&self) -> Vec<NodeId> {
@@ -47,8 +49,11 @@ impl Group for Shared {
         let client = self.identity.peer_tls().unwrap().client;
         let name = server_name(node, &self.identity.cluster_id);
         let connector = tower::service_fn(move |_| {
-            let (address, connector, name) =
-                (address.clone(), TlsConnector::from(client.clone()), name.clone());
+            let (address, connector, name) = (
+                address.clone(),
+                TlsConnector::from(client.clone()),
+                name.clone(),
+            );
             async move {
                 let stream = TcpStream::connect(address).await?;
                 let name = ServerName::try_from(name).map_err(std::io::Error::other)?;
@@ -56,7 +61,10 @@ impl Group for Shared {
             }
         });
         let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
-        Ok(raft::Channel::new(tower::ServiceExt::map_err(channel, |error| raft::CallError(error.into()))))
+        Ok(raft::Channel::new(tower::ServiceExt::map_err(
+            channel,
+            |error| raft::CallError(error.into()),
+        )))
     }
 
     fn members(&self) -> Vec<KnownMember> {
@@ -96,15 +104,25 @@ async fn listen() -> TcpListener {
 fn serve(group: &Shared, listener: TcpListener) {
     let cluster = group.cluster.subscribe();
     let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
-    let joins =
-        JoinService::new(group.clone(), group.identity.clone(), cluster, auth_failures, None).server();
+    let joins = JoinService::new(
+        group.clone(),
+        group.identity.clone(),
+        cluster,
+        auth_failures,
+        None,
+    )
+    .server();
     let acceptor = TlsAcceptor::from(group.identity.peer_tls().unwrap().server);
     let incoming = TcpListenerStream::new(listener).then(move |stream| {
         let acceptor = acceptor.clone();
         async move { acceptor.accept(stream?).await }
     });
     let incoming = incoming.filter(Result::is_ok);
-    tokio::spawn(Server::builder().add_routes(Routes::new(joins)).serve_with_incoming(incoming));
+    tokio::spawn(
+        Server::builder()
+            .add_routes(Routes::new(joins))
+            .serve_with_incoming(incoming),
+    );
 }
 
 /// A cluster with one running node.
@@ -134,7 +152,12 @@ impl Fixture {
             identity: founded.identity,
         };
         serve(&group, listener);
-        Self { group, address: info.advertise, token, data }
+        Self {
+            group,
+            address: info.advertise,
+            token,
+            data,
+        }
     }
 
     fn before(&self) -> Arc<Cluster> {
@@ -148,20 +171,40 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
     let info = node_info("two", &listener);
     let text = fixture.token.text();
-    let two = join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.unwrap();
+    let two = join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&text),
+        &info,
+        &listener,
+    )
+    .await
+    .unwrap();
     assert_eq!(two.node_id, NodeId(101));
     assert_eq!(fixture.before().join_tokens[&fixture.token.id].uses_left, 1);
     let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
-    assert_eq!((loaded.node_id, &loaded.cluster_id), (two.node_id, &fixture.group.identity.cluster_id));
+    assert_eq!(
+        (loaded.node_id, &loaded.cluster_id),
+        (two.node_id, &fixture.group.identity.cluster_id)
+    );
     assert!(!joining_file(data.path()).exists());
 
     // Simulates that the first answer was lost: the key is stored, but the identity is not.
     let file = data.path().join(identity::FILE);
-    let stored = identity::read_file::<serde_json::Value>(&file).unwrap().unwrap();
+    let stored = identity::read_file::<serde_json::Value>(&file)
+        .unwrap()
+        .unwrap();
     let key_pem = Secret(stored["key_pem"].as_str().unwrap().to_owned());
     identity::write_file(&joining_file(data.path()), &Joining { key_pem }).unwrap();
-    let again =
-        join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.unwrap();
+    let again = join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&text),
+        &info,
+        &listener,
+    )
+    .await
+    .unwrap();
     assert_eq!(again.node_id, two.node_id);
     assert_eq!(fixture.before().join_tokens[&fixture.token.id].uses_left, 1);
 }
@@ -172,17 +215,33 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
     let second_info = node_info("two", &listener);
     let text = fixture.token.text();
-    let two = join(data.path(), &fixture.address, &Invitation::Token(&text), &second_info, &listener)
-        .await
-        .unwrap();
-    let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
+    let two = join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&text),
+        &second_info,
+        &listener,
+    )
+    .await
+    .unwrap();
+    let follower = Shared {
+        me: two.node_id,
+        identity: two.clone(),
+        ..fixture.group.clone()
+    };
     serve(&follower, listener);
 
     let (other, listener) = (tempfile::tempdir().unwrap(), listen().await);
     let third_info = node_info("three", &listener);
-    let three = join(other.path(), &second_info.advertise, &Invitation::Token(&text), &third_info, &listener)
-        .await
-        .unwrap();
+    let three = join(
+        other.path(),
+        &second_info.advertise,
+        &Invitation::Token(&text),
+        &third_info,
+        &listener,
+    )
+    .await
+    .unwrap();
     assert_eq!(three.node_id, NodeId(102));
     assert!(three.node_id != follower.me);
 
@@ -190,12 +249,30 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     let before = two.certificate_pem();
     renew::renew(&two, &cluster.borrow()).unwrap();
     assert_ne!(before, two.certificate_pem());
-    assert_eq!(NodeIdentity::load(data.path()).unwrap().unwrap().certificate_pem(), two.certificate_pem());
+    assert_eq!(
+        NodeIdentity::load(data.path())
+            .unwrap()
+            .unwrap()
+            .certificate_pem(),
+        two.certificate_pem()
+    );
 
-    fixture.group.propose(ClusterChange::Remove { node_id: two.node_id }, "").await.unwrap();
+    fixture
+        .group
+        .propose(
+            ClusterChange::Remove {
+                node_id: two.node_id,
+            },
+            "",
+        )
+        .await
+        .unwrap();
     let error = renew::renew(&two, &cluster.borrow()).unwrap_err();
     assert_eq!(
-        (error.code(), error.to_string().contains("no longer a member")),
+        (
+            error.code(),
+            error.to_string().contains("no longer a member")
+        ),
         (Code::Denied, true),
         "{error}"
     );
@@ -204,17 +281,29 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
 #[tokio::test]
 async fn a_dry_run_checks_the_address_and_changes_nothing() {
     let (restored, old) = (Fixture::new().await, Fixture::new().await);
-    let (before, text, closed) =
-        (restored.before(), restored.token.text(), node_info("two", &listen().await));
-    let at = |address: &str| NodeInfo { advertise: address.to_owned(), ..closed.clone() };
+    let (before, text, closed) = (
+        restored.before(),
+        restored.token.text(),
+        node_info("two", &listen().await),
+    );
+    let at = |address: &str| NodeInfo {
+        advertise: address.to_owned(),
+        ..closed.clone()
+    };
     let identity = &old.group.identity;
-    for (info, expected) in
-        [(closed.clone(), "can't be dialled back"), (at(&restored.address), "has the address")]
-    {
-        let error = dry_run(&restored.address, &text, &info, identity).await.err().unwrap();
+    for (info, expected) in [
+        (closed.clone(), "can't be dialled back"),
+        (at(&restored.address), "has the address"),
+    ] {
+        let error = dry_run(&restored.address, &text, &info, identity)
+            .await
+            .err()
+            .unwrap();
         assert!(error.to_string().contains(expected), "{error}");
     }
-    let reply = dry_run(&restored.address, &text, &at(&old.address), identity).await.unwrap();
+    let reply = dry_run(&restored.address, &text, &at(&old.address), identity)
+        .await
+        .unwrap();
     assert_eq!(reply.cluster_id, restored.group.identity.cluster_id);
     assert_eq!(restored.before(), before);
 }
@@ -224,13 +313,31 @@ async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
     let fixture = Fixture::new().await;
     fixture.group.cluster.send_modify(|cluster| {
         for id in (10_000..).take(NODES_MAX - 1) {
-            let presence = if id == 10_000 { Presence::Running } else { Presence::Stopped };
-            Arc::make_mut(cluster).nodes.insert(NodeId(id), Node { presence, ..Node::default() });
+            let presence = if id == 10_000 {
+                Presence::Running
+            } else {
+                Presence::Stopped
+            };
+            Arc::make_mut(cluster).nodes.insert(
+                NodeId(id),
+                Node {
+                    presence,
+                    ..Node::default()
+                },
+            );
         }
     });
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
     let (info, text) = (node_info("two", &listener), fixture.token.text());
-    join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.unwrap();
+    join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&text),
+        &info,
+        &listener,
+    )
+    .await
+    .unwrap();
     assert_eq!(fixture.before().evicted, [NodeId(10_001)]);
 }
 
@@ -242,18 +349,37 @@ async fn invalid_joins_are_rejected_with_a_reason() {
     let elsewhere = listen().await;
     let now = clock::unix_ms();
     let (used, late) = (
-        tokens::Join { id: "used".to_owned(), ..fixture.token.clone() },
-        tokens::Join { id: "late".to_owned(), ..fixture.token.clone() },
+        tokens::Join {
+            id: "used".to_owned(),
+            ..fixture.token.clone()
+        },
+        tokens::Join {
+            id: "late".to_owned(),
+            ..fixture.token.clone()
+        },
     );
     fixture.group.cluster.send_modify(|cluster| {
         let cluster = Arc::make_mut(cluster);
-        cluster.join_tokens.insert("used".to_owned(), used.stored(now + 3_600_000, 0));
-        cluster.join_tokens.insert("late".to_owned(), late.stored(now - 1, 1));
+        cluster
+            .join_tokens
+            .insert("used".to_owned(), used.stored(now + 3_600_000, 0));
+        cluster
+            .join_tokens
+            .insert("late".to_owned(), late.stored(now - 1, 1));
     });
     let unknown = tokens::Join::generate(fixture.token.ca_sha256);
-    let forged = tokens::Join { secret: unknown.secret.clone(), ..fixture.token.clone() };
-    let foreign = tokens::Join { ca_sha256: [9; 32], ..fixture.token.clone() };
-    let at = |advertise: String| NodeInfo { advertise, ..good.clone() };
+    let forged = tokens::Join {
+        secret: unknown.secret.clone(),
+        ..fixture.token.clone()
+    };
+    let foreign = tokens::Join {
+        ca_sha256: [9; 32],
+        ..fixture.token.clone()
+    };
+    let at = |advertise: String| NodeInfo {
+        advertise,
+        ..good.clone()
+    };
     let nobody = {
         let gone = listen().await;
         gone.local_addr().unwrap().to_string()
@@ -265,22 +391,55 @@ async fn invalid_joins_are_rejected_with_a_reason() {
         (forged.text(), good.clone(), "the join token is unknown"),
         (used.text(), good.clone(), "the join token is used up"),
         (late.text(), good.clone(), "the join token has expired"),
-        (foreign.text(), good.clone(), "is not the token's: wrong address or someone in between"),
-        (fixture.token.text().replace('.', ","), good.clone(), "this is no join token"),
-        (format!("{}0", fixture.token.text()), good.clone(), "mistyped"),
-        (fixture.token.text(), at("0.0.0.0:7080".to_owned()), "can't be reached from other nodes"),
-        (fixture.token.text(), at(fixture.address.clone()), "has the address"),
+        (
+            foreign.text(),
+            good.clone(),
+            "is not the token's: wrong address or someone in between",
+        ),
+        (
+            fixture.token.text().replace('.', ","),
+            good.clone(),
+            "this is no join token",
+        ),
+        (
+            format!("{}0", fixture.token.text()),
+            good.clone(),
+            "mistyped",
+        ),
+        (
+            fixture.token.text(),
+            at("0.0.0.0:7080".to_owned()),
+            "can't be reached from other nodes",
+        ),
+        (
+            fixture.token.text(),
+            at(fixture.address.clone()),
+            "has the address",
+        ),
         (fixture.token.text(), at(nobody), "can't be dialled back"),
-        (fixture.token.text(), at(other_server.address.clone()), "another node or program answers there"),
+        (
+            fixture.token.text(),
+            at(other_server.address.clone()),
+            "another node or program answers there",
+        ),
     ];
     let before = fixture.before();
     for (token, info, expected) in cases {
         let data = tempfile::tempdir().unwrap();
-        let error = join(data.path(), &fixture.address, &Invitation::Token(&token), &info, &listener)
-            .await
-            .err()
-            .unwrap();
-        assert!(error.to_string().contains(expected), "{error} (not {expected:?})");
+        let error = join(
+            data.path(),
+            &fixture.address,
+            &Invitation::Token(&token),
+            &info,
+            &listener,
+        )
+        .await
+        .err()
+        .unwrap();
+        assert!(
+            error.to_string().contains(expected),
+            "{error} (not {expected:?})"
+        );
         assert!(NodeIdentity::load(data.path()).unwrap().is_none());
         assert_eq!(fixture.before(), before, "{expected}");
     }
@@ -294,23 +453,51 @@ async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
     let info = node_info("two", &listener);
     fixture.group.leader.store(0, Ordering::SeqCst);
     let text = fixture.token.text();
-    let error =
-        join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.err().unwrap();
+    let error = join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&text),
+        &info,
+        &listener,
+    )
+    .await
+    .err()
+    .unwrap();
     assert_eq!(error.code(), Code::Unavailable);
     assert!(error.to_string().contains("no leader"), "{error}");
 
     fixture.group.leader.store(1, Ordering::SeqCst);
-    let request =
-        JoinRequest { version: "9.0.0".to_owned(), protocol_min: 90, protocol_max: 91, ..Default::default() };
-    let stream = connect_with_timeout(&fixture.address, Some(fixture.token.ca_sha256)).await.unwrap();
+    let request = JoinRequest {
+        version: "9.0.0".to_owned(),
+        protocol_min: 90,
+        protocol_max: 91,
+        ..Default::default()
+    };
+    let stream = connect_with_timeout(&fixture.address, Some(fixture.token.ca_sha256))
+        .await
+        .unwrap();
     let error = ask(&fixture.address, stream, request).await.err().unwrap();
-    assert!(error.to_string().starts_with("version 9.0.0 speaks protocols 90 to 91"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .starts_with("version 9.0.0 speaks protocols 90 to 91"),
+        "{error}"
+    );
 }
 
 #[test]
 fn outcomes_cross_the_wire() {
-    for code in [Code::Invalid, Code::Denied, Code::Conflict, Code::Unavailable, Code::Timeout] {
+    for code in [
+        Code::Invalid,
+        Code::Denied,
+        Code::Conflict,
+        Code::Unavailable,
+        Code::Timeout,
+    ] {
         assert_eq!(status_to_code(&status(code, "")), code);
     }
-    assert_eq!(status_to_code(&tonic::Status::internal("")), Code::Unavailable);
+    assert_eq!(
+        status_to_code(&tonic::Status::internal("")),
+        Code::Unavailable
+    );
 }

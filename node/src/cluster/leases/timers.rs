@@ -18,7 +18,9 @@ impl Expiry {
     /// Returns the message for the audit log.
     pub(super) fn describe(self) -> &'static str {
         match self {
-            Self::Held => "the lease has expired, but is held, because no host of the upstream renews",
+            Self::Held => {
+                "the lease has expired, but is held, because no host of the upstream renews"
+            }
             Self::Ended => "the lease has expired",
             Self::NotAdmitted => "the upstream no longer lets this address register",
         }
@@ -48,7 +50,10 @@ struct Timer {
 
 impl Timer {
     fn new(now: Instant) -> Self {
-        Self { renewed: now, others_resumed: None }
+        Self {
+            renewed: now,
+            others_resumed: None,
+        }
     }
 }
 
@@ -57,7 +62,10 @@ impl Timers {
     pub(super) fn renew(&mut self, upstream: &Name, address: SocketAddr, now: Instant) {
         if let Some(timers) = self.upstreams.get_mut(upstream) {
             timers.renewed = Some(now);
-            timers.leases.entry(address).and_modify(|timer| *timer = Timer::new(now));
+            timers
+                .leases
+                .entry(address)
+                .and_modify(|timer| *timer = Timer::new(now));
         }
     }
 
@@ -71,10 +79,15 @@ impl Timers {
         now: Instant,
     ) -> BTreeMap<(Name, Expiry), Vec<SocketAddr>> {
         if term != self.term {
-            *self = Self { term, upstreams: BTreeMap::new() };
+            *self = Self {
+                term,
+                upstreams: BTreeMap::new(),
+            };
         }
         self.upstreams.retain(|upstream, timers| {
-            timers.leases.retain(|address, _| leases.find(upstream, *address).is_some());
+            timers
+                .leases
+                .retain(|address, _| leases.find(upstream, *address).is_some());
             leases.get(upstream).is_some()
         });
         let mut due: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -88,7 +101,9 @@ impl Timers {
                 None => Some(Expiry::NotAdmitted),
             };
             if let Some(expiry) = expiry {
-                due.entry((upstream.clone(), expiry)).or_default().push(address);
+                due.entry((upstream.clone(), expiry))
+                    .or_default()
+                    .push(address);
             }
         }
         due
@@ -96,10 +111,21 @@ impl Timers {
 }
 
 impl UpstreamTimers {
-    fn check(&mut self, address: SocketAddr, lease: Lease, hold: Duration, now: Instant) -> Option<Expiry> {
-        let timer = self.leases.entry(address).or_insert_with(|| Timer::new(now));
+    fn check(
+        &mut self,
+        address: SocketAddr,
+        lease: Lease,
+        hold: Duration,
+        now: Instant,
+    ) -> Option<Expiry> {
+        let timer = self
+            .leases
+            .entry(address)
+            .or_insert_with(|| Timer::new(now));
         let overdue = (now - timer.renewed).checked_sub(lease.ttl)?;
-        let others_renew = self.renewed.is_some_and(|renewed| now - renewed < lease.ttl / 2);
+        let others_renew = self
+            .renewed
+            .is_some_and(|renewed| now - renewed < lease.ttl / 2);
         match (lease.is_held, others_renew) {
             _ if overdue >= hold => Some(Expiry::Ended),
             (false, true) => Some(Expiry::Ended),
@@ -140,7 +166,13 @@ mod tests {
     impl Leader {
         fn new() -> Self {
             let (timers, leases, hold) = (Timers::default(), Leases::default(), Some(TTL * 4));
-            let mut leader = Self { timers, leases, start: Instant::now(), term: Some(1), hold };
+            let mut leader = Self {
+                timers,
+                leases,
+                start: Instant::now(),
+                term: Some(1),
+                hold,
+            };
             leader.renew(1, 0);
             leader.renew(2, 0);
             assert_eq!(leader.expire(0), []);
@@ -148,17 +180,35 @@ mod tests {
         }
 
         fn renew(&mut self, port: u16, at: u64) {
-            self.timers.renew(&name(), address(port), self.start + Duration::from_secs(at));
-            self.leases.insert(name(), address(port), Lease { ttl: TTL, is_held: false });
+            self.timers
+                .renew(&name(), address(port), self.start + Duration::from_secs(at));
+            self.leases.insert(
+                name(),
+                address(port),
+                Lease {
+                    ttl: TTL,
+                    is_held: false,
+                },
+            );
         }
 
         fn expire(&mut self, at: u64) -> Vec<(u16, Expiry)> {
             let (now, hold) = (self.start + Duration::from_secs(at), self.hold);
             let mut changes = Vec::new();
-            for ((_, expiry), addresses) in self.timers.find_due(self.term, &self.leases, |_, _| hold, now) {
+            for ((_, expiry), addresses) in
+                self.timers
+                    .find_due(self.term, &self.leases, |_, _| hold, now)
+            {
                 for address in addresses {
                     match expiry {
-                        Held => self.leases.insert(name(), address, Lease { ttl: TTL, is_held: true }),
+                        Held => self.leases.insert(
+                            name(),
+                            address,
+                            Lease {
+                                ttl: TTL,
+                                is_held: true,
+                            },
+                        ),
                         Ended | NotAdmitted => self.leases.remove(&name(), address),
                     }
                     changes.push((address.port(), expiry));
@@ -200,7 +250,13 @@ mod tests {
     #[test]
     fn a_new_term_and_a_regained_quorum_give_each_lease_a_full_ttl() {
         let mut leader = Leader::new();
-        for (term, at) in [(Some(2), 40), (None, 100), (None, 200), (Some(2), 300), (Some(2), 329)] {
+        for (term, at) in [
+            (Some(2), 40),
+            (None, 100),
+            (None, 200),
+            (Some(2), 300),
+            (Some(2), 329),
+        ] {
             leader.term = term;
             assert_eq!(leader.expire(at), []);
         }
@@ -210,7 +266,10 @@ mod tests {
     #[test]
     fn nothing_is_held_without_a_hold_or_outside_the_networks() {
         for (hold, at, expiry) in [(Some(Duration::ZERO), 30, Ended), (None, 1, NotAdmitted)] {
-            let mut leader = Leader { hold, ..Leader::new() };
+            let mut leader = Leader {
+                hold,
+                ..Leader::new()
+            };
             assert_eq!(leader.expire(at), [(1, expiry), (2, expiry)]);
         }
     }

@@ -42,15 +42,37 @@ impl Load {
         for from_s in (NOW_S - 120..NOW_S).step_by(3) {
             let route = recorder.route_id("shop");
             let policy = recorder.key_id("limit");
-            let success = Record { route, status: 200, ..Record::default() };
-            let refusal =
-                Record { policy, status: self.status, code: 1, fault: Some(Fault::Client), ..success };
-            let refused = if self.refusing_s.contains(&from_s) { self.refused } else { 0 };
+            let success = Record {
+                route,
+                status: 200,
+                ..Record::default()
+            };
+            let refusal = Record {
+                policy,
+                status: self.status,
+                code: 1,
+                fault: Some(Fault::Client),
+                ..success
+            };
+            let refused = if self.refusing_s.contains(&from_s) {
+                self.refused
+            } else {
+                0
+            };
             for (record, count) in [(success, self.admitted), (refusal, refused)] {
                 for number in 0..count {
-                    let address =
-                        if self.has_one_address { BALANCER } else { IpAddr::from([10, 0, 0, number]) };
-                    recorder.record(recorder.epoch(), Record { address: Some(address), ..record });
+                    let address = if self.has_one_address {
+                        BALANCER
+                    } else {
+                        IpAddr::from([10, 0, 0, number])
+                    };
+                    recorder.record(
+                        recorder.epoch(),
+                        Record {
+                            address: Some(address),
+                            ..record
+                        },
+                    );
                 }
             }
             history.add(from_s, Some(&recorder.take()));
@@ -69,24 +91,46 @@ impl Load {
 #[test]
 fn a_limit_that_refuses_most_requests_is_named_with_its_route() {
     let problem = Load::default().problem().unwrap();
-    assert_eq!(problem.what, "policy limit refuses most requests of route shop");
-    assert_eq!(problem.clients, "60 % of the requests to shop were refused in the last minute");
-    assert!(!problem.next.contains("trusted_proxies"), "{}", problem.next);
+    assert_eq!(
+        problem.what,
+        "policy limit refuses most requests of route shop"
+    );
+    assert_eq!(
+        problem.clients,
+        "60 % of the requests to shop were refused in the last minute"
+    );
+    assert!(
+        !problem.next.contains("trusted_proxies"),
+        "{}",
+        problem.next
+    );
 }
 
 #[test]
 fn refusals_of_one_address_point_to_trusted_proxies() {
-    let load = Load { has_one_address: true, ..Load::default() };
+    let load = Load {
+        has_one_address: true,
+        ..Load::default()
+    };
     let next = load.problem().unwrap().next;
-    assert!(next.contains("10.0.0.1") && next.contains("trusted_proxies"), "{next}");
+    assert!(
+        next.contains("10.0.0.1") && next.contains("trusted_proxies"),
+        "{next}"
+    );
 }
 
 #[test]
 fn the_reason_of_a_refusal_counts_and_not_its_status() {
-    for (reason, status, is_reported) in
-        [("rate_limited", 503, true), ("too_many_in_flight", 403, true), ("key_missing", 429, false)]
-    {
-        let load = Load { reason, status, ..Load::default() };
+    for (reason, status, is_reported) in [
+        ("rate_limited", 503, true),
+        ("too_many_in_flight", 403, true),
+        ("key_missing", 429, false),
+    ] {
+        let load = Load {
+            reason,
+            status,
+            ..Load::default()
+        };
         assert_eq!(load.problem().is_some(), is_reported, "{reason}");
     }
 }
@@ -95,23 +139,38 @@ fn the_reason_of_a_refusal_counts_and_not_its_status() {
 fn the_limits_have_these_reasons() {
     let _catalog = policies_standard::standard();
     for name in LIMIT_REASONS {
-        assert!(Reason::all().any(|reason| reason.as_str() == name), "{name}");
+        assert!(
+            Reason::all().any(|reason| reason.as_str() == name),
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn half_of_the_requests_and_a_handful_are_no_problem() {
-    let half = Load { admitted: 54, ..Load::default() };
+    let half = Load {
+        admitted: 54,
+        ..Load::default()
+    };
     assert!(half.problem().is_none());
 
-    let handful = Load { admitted: 0, refused: 1, refusing_s: NOW_S - 66..NOW_S - 21, ..Load::default() };
+    let handful = Load {
+        admitted: 0,
+        refused: 1,
+        refusing_s: NOW_S - 66..NOW_S - 21,
+        ..Load::default()
+    };
     assert!(handful.problem().is_none());
 }
 
 #[test]
 fn refusals_that_are_new_or_have_ended_are_no_problem() {
     for refusing_s in [NOW_S - 51..NOW_S, NOW_S - 120..NOW_S - 33] {
-        let load = Load { admitted: 1, refusing_s, ..Load::default() };
+        let load = Load {
+            admitted: 1,
+            refusing_s,
+            ..Load::default()
+        };
         assert!(load.problem().is_none(), "{:?}", load.refusing_s);
     }
 }

@@ -40,8 +40,13 @@ impl Incidents {
         for (((kind, subject), has_ended), mut incidents) in by_cause {
             incidents.sort_by(|one, other| other.harmed_per_s.total_cmp(&one.harmed_per_s));
             incidents.sort_by_key(|incident| incident.has_failed_steps());
-            let Some(problem) = describe(&incidents) else { continue };
-            match found.iter_mut().find(|known| (known.problem, &known.subject) == (kind, &subject)) {
+            let Some(problem) = describe(&incidents) else {
+                continue;
+            };
+            match found
+                .iter_mut()
+                .find(|known| (known.problem, &known.subject) == (kind, &subject))
+            {
                 Some(_) if has_ended => {}
                 Some(known) => *known = problem,
                 None => found.push(problem),
@@ -61,16 +66,26 @@ impl Incident {
                 && (problem.severity == Severity::Critical || is_new)
                 && self.row.routes.iter().all(|route| problem.routes.iter().any(|own| own.as_str() == route))
         };
-        found.iter().filter(explains).min_by_key(|problem| (problem.severity, problem.problem))
+        found
+            .iter()
+            .filter(explains)
+            .min_by_key(|problem| (problem.severity, problem.problem))
     }
 
     /// Returns the impact on the incident's own routes.
     fn impact(&self) -> Impact {
-        let Self { regression, own_usual, harmed_per_s, .. } = self;
+        let Self {
+            regression,
+            own_usual,
+            harmed_per_s,
+            ..
+        } = self;
         let pooled = regression.harm.usual;
         // Only the row's own routes add successes, so their share falls by the same factor in both sums.
         let own = |share: f64| match *own_usual {
-            Some(usual) => (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(0.01)).max(0.0),
+            Some(usual) => {
+                (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(0.01)).max(0.0)
+            }
             None => share,
         };
         Impact {
@@ -84,7 +99,9 @@ impl Incident {
 
     /// Returns the kind and the subject of the incident's problem.
     fn cause(&self) -> (ProblemKind, String) {
-        let Harm { consumer, failure, .. } = self.harm();
+        let Harm {
+            consumer, failure, ..
+        } = self.harm();
         let subject = match (&self.dependency, &self.change, &self.only_node) {
             (Some(dependency), ..) => return (dependency.problem, dependency.subject.clone()),
             (_, Some(change), _) => format!("revision {}", change.revision),
@@ -105,7 +122,11 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     let first = *incidents.first()?;
     let mut routes: Vec<Name> = Vec::new();
     for route in incidents.iter().flat_map(|incident| &incident.row.routes) {
-        routes.extend(Name::new(route).ok().filter(|route| !routes.contains(route)));
+        routes.extend(
+            Name::new(route)
+                .ok()
+                .filter(|route| !routes.contains(route)),
+        );
     }
     let impacts: Vec<Impact> = incidents.iter().map(|incident| incident.impact()).collect();
     // Each incident counts by its rate of requests.
@@ -133,15 +154,26 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         percent(impact.usual),
         percent(impact.peak)
     );
-    let rise =
-        rise + &first.only_node.as_ref().map(|node| format!(", only on node {node}")).unwrap_or_default();
+    let rise = rise
+        + &first
+            .only_node
+            .as_ref()
+            .map(|node| format!(", only on node {node}"))
+            .unwrap_or_default();
     let mut problem = match &first.dependency {
-        Some(dependency) => FoundProblem { clients: rise, ..dependency.clone() },
+        Some(dependency) => FoundProblem {
+            clients: rise,
+            ..dependency.clone()
+        },
         None => describe_own(first, route, &rise),
     };
     // The check of a broken dependency has better evidence about revisions than their time.
     let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
-    if let Some(change) = first.change.as_ref().filter(|change| change.can_revert && !is_explained) {
+    if let Some(change) = first
+        .change
+        .as_ref()
+        .filter(|change| change.can_revert && !is_explained)
+    {
         if first.dependency.is_some() {
             problem.what += &format!(", just after {}", revision(change));
         }
@@ -166,11 +198,20 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
 
 /// Describes an incident that no other problem explains.
 fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
-    let Harm { symptom, failure, consumer, .. } = incident.harm();
+    let Harm {
+        symptom,
+        failure,
+        consumer,
+        ..
+    } = incident.harm();
     let source = outliers(incident).unwrap_or_else(|| source(incident));
     let what = match &incident.change {
         Some(change) => {
-            format!("{rise}, just after {}{}", revision(change), outliers(incident).unwrap_or_default())
+            format!(
+                "{rise}, just after {}{}",
+                revision(change),
+                outliers(incident).unwrap_or_default()
+            )
         }
         None => format!("{rise}{source}. No revision has caused this"),
     };
@@ -189,36 +230,71 @@ fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
         _ if *symptom == Symptom::Slow => format!("gwctl traffic --route {route} --by target"),
         _ => format!("gwctl requests --route {route}"),
     };
-    let reason = failure.reason.as_deref().filter(|_| *symptom != Symptom::Slow);
-    let (clients, advice) = match Reason::all().find(|known| Some(known.as_str()) == reason).map(Reason::help)
+    let reason = failure
+        .reason
+        .as_deref()
+        .filter(|_| *symptom != Symptom::Slow);
+    let (clients, advice) = match Reason::all()
+        .find(|known| Some(known.as_str()) == reason)
+        .map(Reason::help)
     {
-        Some(help) => (format!("{clients}. {}", help.meaning.trim_end_matches('.')), help.next + " "),
+        Some(help) => (
+            format!("{clients}. {}", help.meaning.trim_end_matches('.')),
+            help.next + " ",
+        ),
         None => (clients.to_owned(), String::new()),
     };
     let next = format!("{next}. {advice}If this is intended: gwctl doctor --accept {route}");
-    FoundProblem::new(ProblemKind::ErrorsUp, incident.cause().1, what, clients, next)
+    FoundProblem::new(
+        ProblemKind::ErrorsUp,
+        incident.cause().1,
+        what,
+        clients,
+        next,
+    )
 }
 
 /// Names the servers of the harm's policy, and the expired keys of its consumer, as the end of a sentence.
 pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u64) -> String {
-    let Some(policy) = harm.failure.policy.as_deref().and_then(|name| Name::new(name).ok()) else {
+    let Some(policy) = harm
+        .failure
+        .policy
+        .as_deref()
+        .and_then(|name| Name::new(name).ok())
+    else {
         return String::new();
     };
     let used = Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
-    let upstreams =
-        used.iter().filter(|(kind, _)| *kind == Kind::Upstream).map(|(_, name)| format!("upstream {name}"));
+    let upstreams = used
+        .iter()
+        .filter(|(kind, _)| *kind == Kind::Upstream)
+        .map(|(_, name)| format!("upstream {name}"));
     let spec = config
         .get(Kind::Policy, &policy)
         .and_then(|object| serde_json::from_slice::<Value>(&object.doc).ok());
-    let issuer =
-        spec.and_then(|spec| Some(format!("provider {}", hide_in_urls(spec.get("issuer")?.as_str()?))));
+    let issuer = spec.and_then(|spec| {
+        Some(format!(
+            "provider {}",
+            hide_in_urls(spec.get("issuer")?.as_str()?)
+        ))
+    });
     let mut names: Vec<String> = upstreams.chain(issuer).collect();
-    if let Some(consumer) = harm.consumer.as_deref().filter(|_| harm.failure.status == Some(401)) {
-        let expired =
-            config.keys.iter().filter(|key| key.consumer.as_str() == consumer && key.is_expired(now_s));
+    if let Some(consumer) = harm
+        .consumer
+        .as_deref()
+        .filter(|_| harm.failure.status == Some(401))
+    {
+        let expired = config
+            .keys
+            .iter()
+            .filter(|key| key.consumer.as_str() == consumer && key.is_expired(now_s));
         names.extend(expired.map(|key| format!("expired key {}", key.id())));
     }
-    if names.is_empty() { String::new() } else { format!(" ({})", list_names(&names)) }
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", list_names(&names))
+    }
 }
 
 /// Formats a share from 0 to 1.
@@ -235,7 +311,14 @@ pub(super) fn is_abandoned(reason: Option<&str>) -> bool {
 }
 
 /// Names the bad responses, for example `refusals (401 key_missing)`.
-fn symptom(Harm { symptom, failure: Failure { status, reason, .. }, consumer, .. }: &Harm) -> String {
+fn symptom(
+    Harm {
+        symptom,
+        failure: Failure { status, reason, .. },
+        consumer,
+        ..
+    }: &Harm,
+) -> String {
     let kind = match (symptom, reason) {
         (Symptom::Slow, _) => return "slow responses".to_owned(),
         _ if is_abandoned(reason.as_deref()) => return "requests that clients abandon".to_owned(),
@@ -245,7 +328,10 @@ fn symptom(Harm { symptom, failure: Failure { status, reason, .. }, consumer, ..
         (Symptom::Redirects, _) if status.is_none() => "preflights",
         (Symptom::Redirects, _) => "redirects",
     };
-    let consumer = consumer.as_ref().map(|name| format!(" of consumer {name}")).unwrap_or_default();
+    let consumer = consumer
+        .as_ref()
+        .map(|name| format!(" of consumer {name}"))
+        .unwrap_or_default();
     match (status, reason) {
         (Some(status), Some(reason)) => format!("{kind} ({status} {reason}){consumer}"),
         (Some(status), None) => format!("{kind} ({status})"),
@@ -255,16 +341,46 @@ fn symptom(Harm { symptom, failure: Failure { status, reason, .. }, consumer, ..
 }
 
 /// Names the targets from which the bad responses come, as the end of a sentence.
-fn outliers(Incident { only_targets, regression, .. }: &Incident) -> Option<String> {
-    let upstream = regression.harm.failure.upstream.as_ref().filter(|_| !only_targets.is_empty())?;
-    let noun = if only_targets.len() == 1 { "target" } else { "targets" };
-    Some(format!(": they come from {noun} {} of upstream {upstream}", list_names(only_targets)))
+fn outliers(
+    Incident {
+        only_targets,
+        regression,
+        ..
+    }: &Incident,
+) -> Option<String> {
+    let upstream = regression
+        .harm
+        .failure
+        .upstream
+        .as_ref()
+        .filter(|_| !only_targets.is_empty())?;
+    let noun = if only_targets.len() == 1 {
+        "target"
+    } else {
+        "targets"
+    };
+    Some(format!(
+        ": they come from {noun} {} of upstream {upstream}",
+        list_names(only_targets)
+    ))
 }
 
 /// Says where the bad responses come from, as the end of a sentence.
-fn source(incident @ Incident { details, slow_upstream, .. }: &Incident) -> String {
-    let Harm { symptom, failure, .. } = incident.harm();
-    let source = match (&failure.policy, &failure.upstream, failure.reason.as_deref()) {
+fn source(
+    incident @ Incident {
+        details,
+        slow_upstream,
+        ..
+    }: &Incident,
+) -> String {
+    let Harm {
+        symptom, failure, ..
+    } = incident.harm();
+    let source = match (
+        &failure.policy,
+        &failure.upstream,
+        failure.reason.as_deref(),
+    ) {
         (Some(policy), ..) => format!(": they come from policy {policy}{details}"),
         (_, None, _) => String::new(),
         (_, Some(upstream), _) if *symptom == Symptom::Slow => {
@@ -279,15 +395,29 @@ fn source(incident @ Incident { details, slow_upstream, .. }: &Incident) -> Stri
         (_, Some(upstream), Some(reason)) if reason == Reason::Overflow.as_str() => {
             format!(": upstream {upstream} has reached its `limits`")
         }
-        (_, Some(upstream), Some(_)) => format!(": requests to the targets of upstream {upstream} fail"),
+        (_, Some(upstream), Some(_)) => {
+            format!(": requests to the targets of upstream {upstream} fail")
+        }
         (_, Some(upstream), None) => format!(": they come from the targets of upstream {upstream}"),
     };
-    let slow =
-        slow_upstream.as_ref().map(|upstream| format!(", and the targets of upstream {upstream} are slow"));
+    let slow = slow_upstream
+        .as_ref()
+        .map(|upstream| format!(", and the targets of upstream {upstream} are slow"));
     source + &slow.unwrap_or_default()
 }
 
-fn revision(Change { revision, author, message, .. }: &Change) -> String {
-    let message = if message.is_empty() { String::new() } else { format!(" (\"{message}\")") };
+fn revision(
+    Change {
+        revision,
+        author,
+        message,
+        ..
+    }: &Change,
+) -> String {
+    let message = if message.is_empty() {
+        String::new()
+    } else {
+        format!(" (\"{message}\")")
+    };
     format!("revision {revision} by {author}{message}")
 }

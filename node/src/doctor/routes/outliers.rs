@@ -45,20 +45,49 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     let Some(since_s) = since_s else { return };
     let now_s = clock::unix_s();
     let times_s = since_s.max(now_s.saturating_sub(COMPARED_S))..now_s + 1;
-    let answers =
-        ask_for(&node.traffic, member, Span::new(times_s, Query::new(By::Target).parts())).await.answers;
+    let answers = ask_for(
+        &node.traffic,
+        member,
+        Span::new(times_s, Query::new(By::Target).parts()),
+    )
+    .await
+    .answers;
     let mut sum = Sum::default();
     summaries(&answers, 0).for_each(|(_, summary)| sum.add("", summary));
-    for incident in doctor.incidents.lock().0.iter_mut().filter(|one| one.needs_outliers()) {
+    for incident in doctor
+        .incidents
+        .lock()
+        .0
+        .iter_mut()
+        .filter(|one| one.needs_outliers())
+    {
         let (route, upstream) = (
             incident.row.routes.first().cloned(),
-            incident.harm().failure.upstream.as_deref().map(str::to_owned),
+            incident
+                .harm()
+                .failure
+                .upstream
+                .as_deref()
+                .map(str::to_owned),
         );
-        let query = Query { route, upstream, top: usize::MAX, ..Query::new(By::Target) };
-        let Ok(answer) = query.answer(&sum, |_| None) else { continue };
+        let query = Query {
+            route,
+            upstream,
+            top: usize::MAX,
+            ..Query::new(By::Target)
+        };
+        let Ok(answer) = query.answer(&sum, |_| None) else {
+            continue;
+        };
         let is_late = is_abandoned(incident.harm().failure.reason.as_deref());
-        incident.only_targets =
-            select(answer.rows, if is_late { Symptom::Slow } else { incident.harm().symptom });
+        incident.only_targets = select(
+            answer.rows,
+            if is_late {
+                Symptom::Slow
+            } else {
+                incident.harm().symptom
+            },
+        );
     }
 }
 
@@ -77,13 +106,40 @@ impl Incident {
 
 /// Returns the targets that have the symptom, or none if the targets are alike.
 fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
-    let targets = rows.into_iter().filter_map(|Row { keys, requests, columns, .. }| {
-        let Columns::Part { client_errors, errors, times } = columns else { return None };
-        let bad = if symptom == Symptom::ClientErrors { client_errors } else { errors };
-        Some(Attempts { target: keys.into_iter().next()?, all: requests, bad, times })
-    });
+    let targets = rows.into_iter().filter_map(
+        |Row {
+             keys,
+             requests,
+             columns,
+             ..
+         }| {
+            let Columns::Part {
+                client_errors,
+                errors,
+                times,
+            } = columns
+            else {
+                return None;
+            };
+            let bad = if symptom == Symptom::ClientErrors {
+                client_errors
+            } else {
+                errors
+            };
+            Some(Attempts {
+                target: keys.into_iter().next()?,
+                all: requests,
+                bad,
+                times,
+            })
+        },
+    );
     let targets: Vec<Attempts> = targets.collect();
-    let slow = if symptom == Symptom::Slow { find_slow(&targets) } else { None };
+    let slow = if symptom == Symptom::Slow {
+        find_slow(&targets)
+    } else {
+        None
+    };
     // A timeout at one target, and a retry at another, also make a response slow.
     let outliers = slow.or_else(|| find_failing(&targets)).unwrap_or_default();
     let mut names: Vec<String> = outliers.iter().map(|one| one.target.clone()).collect();
@@ -98,10 +154,17 @@ fn split(targets: &[Attempts], badness: fn(&Attempts) -> f64) -> (Vec<&Attempts>
 }
 
 fn find_failing(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
-    let (failing, others) =
-        split(targets, |one| if one.bad < BAD_MIN { 0.0 } else { one.bad as f64 / one.all as f64 });
+    let (failing, others) = split(targets, |one| {
+        if one.bad < BAD_MIN {
+            0.0
+        } else {
+            one.bad as f64 / one.all as f64
+        }
+    });
     let add_up = |group: &[&Attempts]| {
-        group.iter().fold((0.0, 0.0), |(bad, all), one| (bad + one.bad as f64, all + one.all as f64))
+        group.iter().fold((0.0, 0.0), |(bad, all), one| {
+            (bad + one.bad as f64, all + one.all as f64)
+        })
     };
     let ((bad, all), (others_bad, others_all)) = (add_up(&failing), add_up(&others));
     let expected = others_all * bad / f64::max(all, 1.0);
@@ -109,7 +172,11 @@ fn find_failing(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
 }
 
 fn find_slow(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
-    let median = |one: &Attempts| one.times.filter(|_| one.all >= BAD_MIN).map_or(0.0, |times| times.p50);
+    let median = |one: &Attempts| {
+        one.times
+            .filter(|_| one.all >= BAD_MIN)
+            .map_or(0.0, |times| times.p50)
+    };
     let (slow, others) = split(targets, median);
     let usual = others
         .iter()
@@ -127,12 +194,20 @@ mod tests {
     /// Each target has 20 attempts, and is given by its errors and its response time in milliseconds.
     fn outliers(symptom: Symptom, targets: &[(u64, f64)]) -> String {
         let rows = ('a'..='z').zip(targets).map(|(name, &(errors, ms))| {
-            let times = Some(Quantiles { p50: ms * 1_000.0, p95: ms * 1_500.0, p99: ms * 2_000.0 });
+            let times = Some(Quantiles {
+                p50: ms * 1_000.0,
+                p95: ms * 1_500.0,
+                p99: ms * 2_000.0,
+            });
             Row {
                 keys: vec![name.to_string()],
                 requests: 20,
                 cost: 0,
-                columns: Columns::Part { client_errors: 0, errors, times },
+                columns: Columns::Part {
+                    client_errors: 0,
+                    errors,
+                    times,
+                },
             }
         });
         select(rows.collect(), symptom).concat()
@@ -140,8 +215,14 @@ mod tests {
 
     #[test]
     fn targets_are_named_only_if_the_others_work_well() {
-        assert_eq!(outliers(Symptom::Errors, &[(0, 5.0), (20, 5.0), (1, 5.0), (18, 5.0)]), "bd");
-        assert_eq!(outliers(Symptom::Errors, &[(4, 5.0), (12, 5.0), (5, 900.0)]), "");
+        assert_eq!(
+            outliers(Symptom::Errors, &[(0, 5.0), (20, 5.0), (1, 5.0), (18, 5.0)]),
+            "bd"
+        );
+        assert_eq!(
+            outliers(Symptom::Errors, &[(4, 5.0), (12, 5.0), (5, 900.0)]),
+            ""
+        );
         assert_eq!(outliers(Symptom::Errors, &[(20, 5.0)]), "");
         assert_eq!(outliers(Symptom::Slow, &[(0, 5.0), (0, 900.0)]), "b");
         assert_eq!(outliers(Symptom::Slow, &[(0, 5.0), (20, 5.0)]), "b");

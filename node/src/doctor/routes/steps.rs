@@ -10,8 +10,15 @@ use super::{Incident, Incidents};
 
 /// Returns the upstreams of a route's steps. Other routes have none.
 pub(super) fn called_upstreams(config: &Config, route: &str) -> BTreeSet<String> {
-    let composed = config.routes.get(route).filter(|route| route.spec.compose.is_some());
-    composed.into_iter().flat_map(|route| route.spec.calls()).map(|(_, name)| name.to_string()).collect()
+    let composed = config
+        .routes
+        .get(route)
+        .filter(|route| route.spec.compose.is_some());
+    composed
+        .into_iter()
+        .flat_map(|route| route.spec.calls())
+        .map(|(_, name)| name.to_string())
+        .collect()
 }
 
 impl Incidents {
@@ -40,7 +47,10 @@ impl Incidents {
         }
         let alike = self.0.iter().filter(|other| {
             other.harm().symptom == incident.harm().symptom
-                && other.regression.ended_s.is_none_or(|ended_s| ended_s > incident.regression.since_s)
+                && other
+                    .regression
+                    .ended_s
+                    .is_none_or(|ended_s| ended_s > incident.regression.since_s)
         });
         alike
             .filter_map(|other| other.harm().failure.upstream.as_deref())

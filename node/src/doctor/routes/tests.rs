@@ -13,10 +13,20 @@ fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
     let (mut history, mut recorder) = (History::default(), Recorder::new(&[]));
     for from_s in (SINCE_S - 60..NOW_S).step_by(3) {
         let [requests, errors, client_errors] = if from_s < SINCE_S { before } else { after };
-        for (status, count) in [(200, requests - errors - client_errors), (500, errors), (404, client_errors)]
-        {
-            (0..count)
-                .for_each(|_| recorder.record(recorder.epoch(), Record { status, ..Record::default() }));
+        for (status, count) in [
+            (200, requests - errors - client_errors),
+            (500, errors),
+            (404, client_errors),
+        ] {
+            (0..count).for_each(|_| {
+                recorder.record(
+                    recorder.epoch(),
+                    Record {
+                        status,
+                        ..Record::default()
+                    },
+                )
+            });
         }
         history.add(from_s, Some(&recorder.take()));
     }
@@ -26,17 +36,28 @@ fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
 
 /// Returns the answers with these nodes, routes and series.
 fn answers(all: &[(u16, &str, &Responses)]) -> ClusterTraffic {
-    let mut traffic = ClusterTraffic { asked: BTreeSet::new(), nodes: BTreeMap::new() };
+    let mut traffic = ClusterTraffic {
+        asked: BTreeSet::new(),
+        nodes: BTreeMap::new(),
+    };
     for &(node, route, series) in all {
         traffic.asked.insert(route.to_owned());
-        traffic.nodes.entry(NodeId(node.into())).or_default().insert(route.to_owned(), series.clone());
+        traffic
+            .nodes
+            .entry(NodeId(node.into()))
+            .or_default()
+            .insert(route.to_owned(), series.clone());
     }
     traffic
 }
 
 fn row(routes: &[&str], receivers: &[&str]) -> Row {
-    let owned = |names: &[&str]| -> Vec<String> { names.iter().map(|name| (*name).to_owned()).collect() };
-    Row { routes: owned(routes), receivers: owned(receivers) }
+    let owned =
+        |names: &[&str]| -> Vec<String> { names.iter().map(|name| (*name).to_owned()).collect() };
+    Row {
+        routes: owned(routes),
+        receivers: owned(receivers),
+    }
 }
 
 fn open_incident(row: Row, traffic: &ClusterTraffic) -> Incident {
@@ -50,21 +71,38 @@ fn open_incident(row: Row, traffic: &ClusterTraffic) -> Incident {
 fn assert_impact(incident: Incident, expected: [f64; 3]) {
     let mut found = Vec::new();
     Incidents(vec![incident]).add_to(&mut found);
-    let Impact { usual, peak, harmed_per_s, .. } = found[0].impact.unwrap();
+    let Impact {
+        usual,
+        peak,
+        harmed_per_s,
+        ..
+    } = found[0].impact.unwrap();
     let is_near = |(one, other): (f64, f64)| (one - other).abs() < 0.001;
-    assert!([usual, peak, harmed_per_s].into_iter().zip(expected).all(is_near), "{found:?}");
+    assert!(
+        [usual, peak, harmed_per_s]
+            .into_iter()
+            .zip(expected)
+            .all(is_near),
+        "{found:?}"
+    );
 }
 
 #[test]
 fn the_harm_is_the_rate_of_bad_requests_above_the_baseline() {
     let traffic = answers(&[(1, "shop", &series([1_800, 150, 300], [1_800, 750, 300]))]);
-    assert_impact(open_incident(row(&["shop"], &[]), &traffic), [0.1, 0.5, 200.0]);
+    assert_impact(
+        open_incident(row(&["shop"], &[]), &traffic),
+        [0.1, 0.5, 200.0],
+    );
 }
 
 #[test]
 fn the_shares_of_a_moved_route_leave_out_a_scanner() {
     // Half of the requests have lost their route.
-    let (old, unrouted) = (series([300, 0, 30], [150, 0, 15]), series([100, 0, 100], [250, 0, 250]));
+    let (old, unrouted) = (
+        series([300, 0, 30], [150, 0, 15]),
+        series([100, 0, 100], [250, 0, 250]),
+    );
     let traffic = answers(&[(1, "old", &old), (1, NONE, &unrouted)]);
     let mut incident = open_incident(row(&["old"], &[NONE]), &traffic);
     incident.own_usual = Some(0.1);
@@ -73,13 +111,19 @@ fn the_shares_of_a_moved_route_leave_out_a_scanner() {
 
 #[test]
 fn an_incident_is_not_judged_without_its_traffic() {
-    let (good, bad) = (series([100, 0, 0], [100, 0, 0]), series([100, 0, 0], [100, 100, 0]));
+    let (good, bad) = (
+        series([100, 0, 0], [100, 0, 0]),
+        series([100, 0, 0], [100, 100, 0]),
+    );
     let complete = answers(&[(1, "shop", &good), (2, "shop", &bad)]);
     let mut incidents = Incidents(vec![open_incident(row(&["shop"], &[]), &complete)]);
     let mut is_judged =
         |traffic: &ClusterTraffic, now_s: u64| incidents.measurable(traffic, now_s).count() == 1;
     assert!(is_judged(&complete, NOW_S));
-    assert!(!is_judged(&answers(&[(1, "other", &good), (2, "other", &good)]), NOW_S + SILENCE_MAX_S));
+    assert!(!is_judged(
+        &answers(&[(1, "other", &good), (2, "other", &good)]),
+        NOW_S + SILENCE_MAX_S
+    ));
     let without_failing_node = answers(&[(1, "shop", &good)]);
     assert!(!is_judged(&without_failing_node, NOW_S + SLICE_S));
     assert!(is_judged(&without_failing_node, NOW_S + SILENCE_MAX_S));
@@ -89,8 +133,17 @@ fn an_incident_is_not_judged_without_its_traffic() {
 fn incidents_take_turns_if_their_routes_do_not_fit_into_one_query() {
     let traffic = answers(&[(1, "shop", &series([100, 0, 0], [100, 100, 0]))]);
     let small = open_incident(row(&["shop"], &[]), &traffic);
-    let routes = (0..ROUTES_MAX).map(|number| format!("route-{number}")).collect();
-    let large = Incident::new(Row { routes, receivers: Vec::new() }, small.regression.clone(), None);
+    let routes = (0..ROUTES_MAX)
+        .map(|number| format!("route-{number}"))
+        .collect();
+    let large = Incident::new(
+        Row {
+            routes,
+            receivers: Vec::new(),
+        },
+        small.regression.clone(),
+        None,
+    );
     let mut incidents = Incidents(vec![small, large]);
     assert_eq!(incidents.watched().len(), ROUTES_MAX);
     incidents.0[1].measured_s = NOW_S + SLICE_S;
@@ -104,15 +157,25 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
             let traffic = answers(&[(1, route, &series([100, 0, 0], [100, errors, 0]))]);
             let (reason, upstream) = (Some(reason.into()), upstream.map(Into::into));
             let mut incident = open_incident(row(&[route], &[]), &traffic);
-            incident.regression.harm.failure =
-                Failure { status: Some(503), reason, upstream, ..Failure::default() };
+            incident.regression.harm.failure = Failure {
+                status: Some(503),
+                reason,
+                upstream,
+                ..Failure::default()
+            };
             incident
         };
         let mut incidents = Incidents(vec![
             incident("overview", 100, "step_failed", None),
-            incident("shop", 90, gateway_proxy::Reason::NoTarget.as_str(), Some("demo")),
+            incident(
+                "shop",
+                90,
+                gateway_proxy::Reason::NoTarget.as_str(),
+                Some("demo"),
+            ),
         ]);
-        incidents.find_upstreams_of_steps(|_| called.iter().map(|name| (*name).to_owned()).collect());
+        incidents
+            .find_upstreams_of_steps(|_| called.iter().map(|name| (*name).to_owned()).collect());
         let mut found = Vec::new();
         incidents.add_to(&mut found);
         found
@@ -120,9 +183,19 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
     for called in [&["demo"][..], &["accounts", "demo"][..]] {
         let found = find_problems(called);
         assert!(found.len() == 1 && found[0].routes.len() == 2, "{found:?}");
-        assert!(found[0].what.contains("upstream demo has no available target"), "{found:?}");
+        assert!(
+            found[0]
+                .what
+                .contains("upstream demo has no available target"),
+            "{found:?}"
+        );
         let help = gateway_proxy::Reason::NoTarget.help();
-        assert!(found[0].clients.contains(help.meaning.trim_end_matches('.')), "{found:?}");
+        assert!(
+            found[0]
+                .clients
+                .contains(help.meaning.trim_end_matches('.')),
+            "{found:?}"
+        );
         assert!(found[0].next.contains(&help.next), "{found:?}");
     }
     assert_eq!(find_problems(&["accounts", "billing"]).len(), 2);

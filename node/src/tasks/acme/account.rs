@@ -35,16 +35,25 @@ impl Accounts {
         let config = session.handles.cluster.config();
         // The other stored accounts are probably gone as well.
         let stored = || find_stored(&config, acme).filter(|_| gone.is_none());
-        if let Some(known) = created.clone().filter(|known| Some(known) != gone).or_else(stored) {
+        if let Some(known) = created
+            .clone()
+            .filter(|known| Some(known) != gone)
+            .or_else(stored)
+        {
             return Ok(known);
         }
         let contact = contact(acme);
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
-        let new =
-            NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+        let new = NewAccount {
+            contact: &contact,
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
         let external = external_key(&config, acme)?;
         let builder = session.builder(Scope::NewAccount);
-        let (_, credentials) = builder.create(&new, acme.directory.clone(), external.as_ref()).await?;
+        let (_, credentials) = builder
+            .create(&new, acme.directory.clone(), external.as_ref())
+            .await?;
         let credentials = Secret(serde_json::to_string(&credentials)?);
         *created = Some(credentials.clone());
         Ok(credentials)
@@ -63,10 +72,15 @@ impl Accounts {
 
 /// Returns the account of the certificate with these settings that has changed last.
 fn find_stored(config: &Config, acme: &Acme) -> Option<Credentials> {
-    let same = config.certificates.values().filter(|entry| entry.spec.acme.as_ref() == Some(acme));
+    let same = config
+        .certificates
+        .values()
+        .filter(|entry| entry.spec.acme.as_ref() == Some(acme));
     let stored = same.filter_map(|entry| Some((entry.changed, entry.spec.acme_account.as_ref()?)));
     let usable = stored.filter(|(_, credentials)| is_at(credentials, acme));
-    usable.max_by_key(|(changed, _)| *changed).map(|(_, credentials)| credentials.clone())
+    usable
+        .max_by_key(|(changed, _)| *changed)
+        .map(|(_, credentials)| credentials.clone())
 }
 
 /// Opens an account for requests of this scope.
@@ -75,12 +89,17 @@ pub(super) async fn open(
     scope: Scope<'_>,
     credentials: &Credentials,
 ) -> anyhow::Result<Account> {
-    Ok(session.builder(scope).from_credentials(serde_json::from_str(&credentials.0)?).await?)
+    Ok(session
+        .builder(scope)
+        .from_credentials(serde_json::from_str(&credentials.0)?)
+        .await?)
 }
 
 /// Sends the contact, which an admin may have changed. A refusal must not block the order.
 pub(super) async fn update_contact(account: &Account, acme: &Acme) -> Result<(), Error> {
-    let Some(contact) = contact(acme) else { return Ok(()) };
+    let Some(contact) = contact(acme) else {
+        return Ok(());
+    };
     match account.update_contacts(&[contact.as_str()]).await {
         Err(error) if session::is_unavailable(&error) => return Err(error),
         Err(error) => tracing::debug!(%error, "the authority has not accepted the contact"),
@@ -95,20 +114,39 @@ pub(super) async fn update_contact(account: &Account, acme: &Acme) -> Result<(),
 ///
 /// Accounts with an external account binding stay active, because the binding key may be
 /// single-use.
-pub(crate) async fn deactivate_accounts(handles: &Handles, config: &Config, deadline: Instant) -> Vec<Name> {
+pub(crate) async fn deactivate_accounts(
+    handles: &Handles,
+    config: &Config,
+    deadline: Instant,
+) -> Vec<Name> {
     let mut accounts = BTreeMap::<&str, (Option<&Acme>, Vec<Name>)>::new();
     for (name, entry) in &config.certificates {
         if let Some(credentials) = &entry.spec.acme_account {
-            let acme = entry.spec.acme.as_ref().filter(|acme| acme.external_account.is_none());
-            accounts.entry(&credentials.0).or_insert((acme, Vec::new())).1.push(name.clone());
+            let acme = entry
+                .spec
+                .acme
+                .as_ref()
+                .filter(|acme| acme.external_account.is_none());
+            accounts
+                .entry(&credentials.0)
+                .or_insert((acme, Vec::new()))
+                .1
+                .push(name.clone());
         }
     }
     let mut deactivations = Vec::new();
     for (credentials, (acme, certificates)) in accounts {
         deactivations.push(async move {
-            let Some(acme) = acme else { return certificates };
-            let (session, credentials) = (Session::new(handles, acme, 0), Secret(credentials.to_owned()));
-            let Err(error) = deactivate(&session, &credentials, deadline).await else { return Vec::new() };
+            let Some(acme) = acme else {
+                return certificates;
+            };
+            let (session, credentials) = (
+                Session::new(handles, acme, 0),
+                Secret(credentials.to_owned()),
+            );
+            let Err(error) = deactivate(&session, &credentials, deadline).await else {
+                return Vec::new();
+            };
             tracing::warn!(
                 authority = acme.directory,
                 ?certificates,
@@ -121,7 +159,11 @@ pub(crate) async fn deactivate_accounts(handles: &Handles, config: &Config, dead
     futures::future::join_all(deactivations).await.concat()
 }
 
-async fn deactivate(session: &Session, credentials: &Credentials, deadline: Instant) -> anyhow::Result<()> {
+async fn deactivate(
+    session: &Session,
+    credentials: &Credentials,
+    deadline: Instant,
+) -> anyhow::Result<()> {
     let deactivating = async {
         let account = open(session, Scope::Deactivation, credentials).await?;
         match account.deactivate().await {
@@ -129,13 +171,20 @@ async fn deactivate(session: &Session, credentials: &Credentials, deadline: Inst
             _ => Ok(()),
         }
     };
-    tokio::time::timeout_at(deadline, deactivating).await.context("wait for the authority")?
+    tokio::time::timeout_at(deadline, deactivating)
+        .await
+        .context("wait for the authority")?
 }
 
 /// True if the account is unknown or deactivated (RFC 8555, sections 6.7 and 7.3.6).
 pub(super) fn is_account_gone(error: &Error) -> bool {
-    let Error::Api(problem) = error else { return false };
-    let kind = problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next());
+    let Error::Api(problem) = error else {
+        return false;
+    };
+    let kind = problem
+        .r#type
+        .as_deref()
+        .and_then(|kind| kind.rsplit(':').next());
     matches!(kind, Some("accountDoesNotExist" | "unauthorized"))
 }
 
@@ -147,18 +196,33 @@ pub(super) fn is_at(credentials: &Credentials, acme: &Acme) -> bool {
 
 /// Returns the key for the external account binding (EAB) of a new account.
 fn external_key(config: &Config, acme: &Acme) -> anyhow::Result<Option<ExternalAccountKey>> {
-    let Some(account) = &acme.external_account else { return Ok(None) };
+    let Some(account) = &acme.external_account else {
+        return Ok(None);
+    };
     let name = &account.secret;
-    let secret = config.secrets.get(name).with_context(|| format!("there is no secret {name}"))?;
+    let secret = config
+        .secrets
+        .get(name)
+        .with_context(|| format!("there is no secret {name}"))?;
     // Normalize the key, because authorities differ in Base64 alphabet and padding.
-    let text = secret.spec.value.0.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let text = secret
+        .spec
+        .value
+        .0
+        .trim()
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
     // Discard the decoder's error, which would reveal a byte of the secret.
     let key = URL_SAFE_NO_PAD.decode(text).ok();
-    let key =
-        key.with_context(|| format!("secret {name} is not in Base64: store the HMAC key of the authority"))?;
+    let key = key.with_context(|| {
+        format!("secret {name} is not in Base64: store the HMAC key of the authority")
+    })?;
     Ok(Some(ExternalAccountKey::new(account.key_id.clone(), &key)))
 }
 
 fn contact(acme: &Acme) -> Option<String> {
-    acme.contact.as_ref().map(|contact| format!("mailto:{contact}"))
+    acme.contact
+        .as_ref()
+        .map(|contact| format!("mailto:{contact}"))
 }

@@ -37,18 +37,28 @@ pub(super) async fn run(
     target: &Target,
     mut order: Order,
 ) -> Result<(), raft::Error> {
-    let (name, session) = (&target.name, Session::new(handles, &target.acme, order.attempts));
+    let (name, session) = (
+        &target.name,
+        Session::new(handles, &target.acme, order.attempts),
+    );
     // The attempt counts before it begins, so that leaders that crash don't flood the authority.
     order.attempts = order.attempts.saturating_add(1);
     let backoff_s = backoff_s(order.attempts, target.lifetime_s);
     order.retry_at_s = clock::unix_s() + backoff_s;
-    handles.record(OrderChange::Put { name: name.clone(), order: order.clone() }).await?;
+    handles
+        .record(OrderChange::Put {
+            name: name.clone(),
+            order: order.clone(),
+        })
+        .await?;
 
     let Err(error) = replace(&session, accounts, target, &mut order).await else {
         return handles.consensus.read_barrier(COMMIT_TIMEOUT).await;
     };
     // Try the other challenge next, because one of the two ports may be blocked.
-    order.uses_tls ^= !error.downcast_ref::<instant_acme::Error>().is_some_and(session::is_unavailable);
+    order.uses_tls ^= !error
+        .downcast_ref::<instant_acme::Error>()
+        .is_some_and(session::is_unavailable);
     let (mut error, now_s) = (format!("{error:#}"), clock::unix_s());
     let wait_s = target.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
     tracing::warn!(
@@ -62,7 +72,12 @@ pub(super) async fn run(
     }
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
     (order.error, order.retry_at_s) = (Some(error), now_s + backoff_s);
-    handles.record(OrderChange::Put { name: name.clone(), order }).await
+    handles
+        .record(OrderChange::Put {
+            name: name.clone(),
+            order,
+        })
+        .await
 }
 
 /// Orders and stores a certificate. If the new one is due already, `order` continues with it.
@@ -74,15 +89,24 @@ async fn replace(
 ) -> anyhow::Result<()> {
     let handles = &session.handles;
     let is_early = !order.is_requested && clock::unix_s() < target.due_at_s;
-    let kind = if order.uses_tls { ChallengeType::TlsAlpn01 } else { ChallengeType::Http01 };
+    let kind = if order.uses_tls {
+        ChallengeType::TlsAlpn01
+    } else {
+        ChallengeType::Http01
+    };
     let issued = Box::pin(order::order(session, accounts, target, kind)).await?;
     if is_early {
         let interval_s = (target.lifetime_s / 10).min(EARLY_ORDER_INTERVAL_MAX_S);
-        handles.record_wait(target.early_key.clone(), interval_s).await;
+        handles
+            .record_wait(target.early_key.clone(), interval_s)
+            .await;
     }
     // Keep the certificate until it is stored, because the authority limits duplicates.
     while let Err(error) = store(handles, target, &issued).await {
-        if matches!(error.downcast_ref::<raft::Error>(), Some(raft::Error::Invalid(_))) {
+        if matches!(
+            error.downcast_ref::<raft::Error>(),
+            Some(raft::Error::Invalid(_))
+        ) {
             return Err(error);
         }
         tracing::warn!(certificate = %target.name, error = format!("{error:#}"), "a new certificate is not stored yet");
@@ -106,18 +130,48 @@ async fn replace(
 async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::Result<()> {
     let (config, name) = (handles.cluster.config(), &target.name);
     let is_same = |now: &Target| now.leaf == target.leaf && now.settings == target.settings;
-    let Some(now) = Target::find(&config, name).filter(is_same) else { return Ok(()) };
-    let Issued { chain, key, account } = issued.clone();
-    let spec = Certificate { chain, key, acme_account: Some(account), ..Certificate::clone(&now.spec) };
+    let Some(now) = Target::find(&config, name).filter(is_same) else {
+        return Ok(());
+    };
+    let Issued {
+        chain,
+        key,
+        account,
+    } = issued.clone();
+    let spec = Certificate {
+        chain,
+        key,
+        acme_account: Some(account),
+        ..Certificate::clone(&now.spec)
+    };
     let doc = document::canonical(&serde_json::to_value(&spec)?);
     let changed = config.certificates.get(name).map(|entry| entry.changed);
     let edit = Edit {
-        ops: vec![Op::Put { kind: Kind::Certificate, name: name.clone(), doc }],
-        expect: vec![Expect { kind: Kind::Certificate, name: name.clone(), changed }],
+        ops: vec![Op::Put {
+            kind: Kind::Certificate,
+            name: name.clone(),
+            doc,
+        }],
+        expect: vec![Expect {
+            kind: Kind::Certificate,
+            name: name.clone(),
+            changed,
+        }],
         author: AUTHOR.to_owned(),
         ..Edit::default()
     };
-    let outcome = handles.consensus.change(edit, COMMIT_TIMEOUT).await.context("store the certificate")?;
-    ensure!(!matches!(outcome, Outcome::Conflict(_)), "the config has changed in the meantime");
-    handles.consensus.read_barrier(COMMIT_TIMEOUT).await.context("read the stored certificate")
+    let outcome = handles
+        .consensus
+        .change(edit, COMMIT_TIMEOUT)
+        .await
+        .context("store the certificate")?;
+    ensure!(
+        !matches!(outcome, Outcome::Conflict(_)),
+        "the config has changed in the meantime"
+    );
+    handles
+        .consensus
+        .read_barrier(COMMIT_TIMEOUT)
+        .await
+        .context("read the stored certificate")
 }

@@ -50,22 +50,31 @@ impl Provider {
     fn new(handles: &Handles, dns: &AcmeDns) -> anyhow::Result<Self> {
         let config = handles.cluster.config();
         let read = |name: &model::Name| {
-            let secret = config.secrets.get(name).with_context(|| format!("there is no secret {name}"))?;
+            let secret = config
+                .secrets
+                .get(name)
+                .with_context(|| format!("there is no secret {name}"))?;
             anyhow::Ok(secret.spec.value.0.trim().to_owned())
         };
         let secret = dns.secret.as_ref().map(read).transpose()?;
-        Ok(match (&dns.webhook, &dns.server, &dns.key, secret.as_deref()) {
-            (Some(url), _, _, secret) => {
-                let client = HttpClient::new(handles.connector.clone());
-                Self::Webhook(Box::new(Webhook::new(url, secret, client)?))
-            }
-            (None, Some(server), Some(key), Some(secret)) => {
-                let key = update::Key::new(key, secret, dns.algorithm.unwrap_or_default())?;
-                let resolver = handles.connector.resolver.clone();
-                Self::Update(Box::new(Updater { server: server.clone(), key, resolver }))
-            }
-            _ => bail!("acme.dns needs a webhook, or a server with a key and a secret"),
-        })
+        Ok(
+            match (&dns.webhook, &dns.server, &dns.key, secret.as_deref()) {
+                (Some(url), _, _, secret) => {
+                    let client = HttpClient::new(handles.connector.clone());
+                    Self::Webhook(Box::new(Webhook::new(url, secret, client)?))
+                }
+                (None, Some(server), Some(key), Some(secret)) => {
+                    let key = update::Key::new(key, secret, dns.algorithm.unwrap_or_default())?;
+                    let resolver = handles.connector.resolver.clone();
+                    Self::Update(Box::new(Updater {
+                        server: server.clone(),
+                        key,
+                        resolver,
+                    }))
+                }
+                _ => bail!("acme.dns needs a webhook, or a server with a key and a secret"),
+            },
+        )
     }
 
     async fn apply(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
@@ -80,7 +89,11 @@ impl Provider {
         while let Some(txt) = records.last() {
             if let Err(error) = self.apply(Action::Delete, txt).await {
                 let (name, error) = (txt.name.to_ascii(), format!("{error:#}"));
-                tracing::warn!(name, error, "can't delete the TXT record of an ACME challenge");
+                tracing::warn!(
+                    name,
+                    error,
+                    "can't delete the TXT record of an ACME challenge"
+                );
             }
             records.pop();
         }
@@ -103,7 +116,12 @@ impl Records {
     pub(super) fn new(handles: &Handles, dns: &AcmeDns, attempts: usize) -> anyhow::Result<Self> {
         let provider = Arc::new(Provider::new(handles, dns)?);
         let resolver = handles.connector.resolver.clone();
-        Ok(Self { provider, resolver, published: Vec::new(), wait: Wait::after_attempts(attempts) })
+        Ok(Self {
+            provider,
+            resolver,
+            published: Vec::new(),
+            wait: Wait::after_attempts(attempts),
+        })
     }
 
     /// Returns the longest time that [`Self::wait_for_name_servers`] takes.
@@ -124,8 +142,14 @@ impl Records {
         // the resolver's cached CNAME would then look like a real one.
         let mut records = Vec::new();
         for (host, value) in values {
-            let name = Name::from_ascii(format!("_acme-challenge.{}.", host.trim_start_matches("*.")))?;
-            records.push(Txt { name: lookup::follow_cnames(&self.sources(), name).await?, value });
+            let name = Name::from_ascii(format!(
+                "_acme-challenge.{}.",
+                host.trim_start_matches("*.")
+            ))?;
+            records.push(Txt {
+                name: lookup::follow_cnames(&self.sources(), name).await?,
+                value,
+            });
         }
         for txt in records {
             // The record may exist even if the response is lost.
@@ -143,7 +167,8 @@ impl Records {
         let waiting = async {
             let mut confirmed = Vec::new();
             for records in self.published.chunks(POLLED_MAX) {
-                confirmed.extend(join_all(records.iter().map(|txt| self.wait_for(txt, start))).await);
+                confirmed
+                    .extend(join_all(records.iter().map(|txt| self.wait_for(txt, start))).await);
             }
             !confirmed.contains(&false)
         };
@@ -170,7 +195,11 @@ impl Records {
 
     /// Deletes the records. The next attempt may get the same values, so it should start afterwards.
     pub(super) async fn delete(mut self) {
-        let _ = timeout(CLEANUP_TIMEOUT, self.provider.delete_all(&mut self.published)).await;
+        let _ = timeout(
+            CLEANUP_TIMEOUT,
+            self.provider.delete_all(&mut self.published),
+        )
+        .await;
     }
 }
 

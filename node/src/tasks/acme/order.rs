@@ -10,7 +10,8 @@ use anyhow::{Context, bail};
 use futures::future::join_all;
 use gateway_proxy::{ChallengeAnswer, Challenges};
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus,
+    RetryPolicy,
 };
 use model::{NodeId, cluster::Secret};
 use policy::cluster::ANSWER_TIMEOUT;
@@ -29,7 +30,9 @@ use crate::cluster::questions::{Question, Responders};
 /// How long an order may take, besides the wait for its TXT records.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 /// The polling policy for the order status. Validating a blocked port takes over ten seconds.
-const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(120));
+const POLLING: RetryPolicy = RetryPolicy::new()
+    .backoff(1.3)
+    .timeout(Duration::from_secs(120));
 
 /// A certificate that an authority has issued.
 #[derive(Clone)]
@@ -50,10 +53,13 @@ impl Question for AddChallenge {
 
 /// Adds the responder that stores challenge responses on this node.
 pub(super) fn add_responder(responders: &mut Responders, challenges: &Arc<Challenges>) {
-    responders.add(challenges, |challenges, AddChallenge(answer): AddChallenge| async move {
-        challenges.add(answer);
-        Ok(())
-    });
+    responders.add(
+        challenges,
+        |challenges, AddChallenge(answer): AddChallenge| async move {
+            challenges.add(answer);
+            Ok(())
+        },
+    );
 }
 
 /// Orders a certificate, whose hosts the authority checks with this kind of challenge. With
@@ -64,7 +70,11 @@ pub(super) async fn order(
     target: &Target,
     kind: ChallengeType,
 ) -> anyhow::Result<Issued> {
-    let records = target.acme.dns.as_ref().map(|dns| Records::new(&session.handles, dns, session.attempts));
+    let records = target
+        .acme
+        .dns
+        .as_ref()
+        .map(|dns| Records::new(&session.handles, dns, session.attempts));
     let mut records = records.transpose()?;
     let timeout = ORDER_TIMEOUT + records.as_ref().map_or(Duration::ZERO, Records::wait_max);
     let ordering = Box::pin(async {
@@ -75,7 +85,9 @@ pub(super) async fn order(
         }
         match order.poll_ready(&POLLING).await {
             Ok(OrderStatus::Ready) => {}
-            Err(error @ Error::Timeout(Some(_))) => return Err(error).context("wait for the checks"),
+            Err(error @ Error::Timeout(Some(_))) => {
+                return Err(error).context("wait for the checks");
+            }
             status => {
                 // Only the challenges say which host has failed, and why.
                 if let Some(reason) = failed_challenge(&mut order).await {
@@ -85,8 +97,15 @@ pub(super) async fn order(
             }
         }
         let key = order.finalize().await.context("request the certificate")?;
-        let chain = order.poll_certificate(&POLLING).await.context("get the certificate")?;
-        Ok::<_, anyhow::Error>(Issued { chain, key: Secret(key), account })
+        let chain = order
+            .poll_certificate(&POLLING)
+            .await
+            .context("get the certificate")?;
+        Ok::<_, anyhow::Error>(Issued {
+            chain,
+            key: Secret(key),
+            account,
+        })
     });
     let ordered = tokio::time::timeout(timeout, ordering).await;
     if let Some(records) = records {
@@ -98,7 +117,10 @@ pub(super) async fn order(
         && let Some(Error::Timeout(Some(until))) = error.downcast_ref::<Error>()
     {
         let wait_s = until.saturating_duration_since(Instant::now()).as_secs();
-        session.handles.record_wait(Scope::Order(&target.hosts).key(&target.acme), wait_s).await;
+        session
+            .handles
+            .record_wait(Scope::Order(&target.hosts).key(&target.acme), wait_s)
+            .await;
     }
     ordered
 }
@@ -111,10 +133,15 @@ async fn create_order(
 ) -> anyhow::Result<(Order, Credentials)> {
     let mut gone = None;
     loop {
-        let credentials = accounts.find_or_create(session, gone.as_ref()).await.context("open an account")?;
+        let credentials = accounts
+            .find_or_create(session, gone.as_ref())
+            .await
+            .context("open an account")?;
         let opening = account::open(session, Scope::Order(&target.hosts), &credentials);
         let account = opening.await.context("open an account")?;
-        account::update_contact(&account, &target.acme).await.context("open an account")?;
+        account::update_contact(&account, &target.acme)
+            .await
+            .context("open an account")?;
         match place(&account, target).await {
             Err(error) if is_account_gone(&error) && gone.is_none() => gone = Some(credentials),
             placed => return Ok((placed.context("place the order")?, credentials)),
@@ -130,7 +157,9 @@ async fn place(account: &Account, target: &Target) -> Result<Order, Error> {
         match account.new_order(&NewOrder::new(&hosts).replaces(id)).await {
             // Authorities refuse the field with various errors: without ARI, for another account,
             // or after an earlier order with it.
-            Err(error) if !is_unavailable(&error) => tracing::debug!(%error, "ordering without `replaces`"),
+            Err(error) if !is_unavailable(&error) => {
+                tracing::debug!(%error, "ordering without `replaces`")
+            }
             placed => return placed,
         }
     }
@@ -138,8 +167,15 @@ async fn place(account: &Account, target: &Target) -> Result<Order, Error> {
 }
 
 /// Distributes the challenge responses to all nodes, and asks the authority to validate them.
-async fn answer_challenges(handles: &Handles, order: &mut Order, kind: ChallengeType) -> anyhow::Result<()> {
-    let members = handles.cluster.members().context("the node is in no cluster")?;
+async fn answer_challenges(
+    handles: &Handles,
+    order: &mut Order,
+    kind: ChallengeType,
+) -> anyhow::Result<()> {
+    let members = handles
+        .cluster
+        .members()
+        .context("the node is in no cluster")?;
     let mut nodes = [vec![members.me], members.others].concat();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -154,11 +190,16 @@ async fn answer_challenges(handles: &Handles, order: &mut Order, kind: Challenge
         let proof = challenge.key_authorization();
         let answer = match kind {
             ChallengeType::TlsAlpn01 => tls_answer(host, proof.digest().as_ref())?,
-            _ => ChallengeAnswer::Http { token: challenge.token.clone(), content: proof.as_str().to_owned() },
+            _ => ChallengeAnswer::Http {
+                token: challenge.token.clone(),
+                content: proof.as_str().to_owned(),
+            },
         };
         let stored = distribute(handles, nodes.clone(), &AddChallenge(answer)).await;
         // A dead node would otherwise cost a timeout for each of up to 100 hosts.
-        nodes.retain(|node| stored.contains(node) || members.reachable.contains(node) || *node == members.me);
+        nodes.retain(|node| {
+            stored.contains(node) || members.reachable.contains(node) || *node == members.me
+        });
         challenge.set_ready().await.context("start a check")?;
     }
     Ok(())
@@ -186,20 +227,33 @@ async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Resu
         if authorization.status == AuthorizationStatus::Valid {
             continue;
         }
-        let mut challenge = authorization.challenge(ChallengeType::Dns01).context("get a challenge")?;
+        let mut challenge = authorization
+            .challenge(ChallengeType::Dns01)
+            .context("get a challenge")?;
         challenge.set_ready().await.context("start a check")?;
     }
     Ok(())
 }
 
 /// Sends a challenge response to these nodes, and returns those that have stored it.
-async fn distribute(handles: &Handles, nodes: Vec<NodeId>, challenge: &AddChallenge) -> Vec<NodeId> {
+async fn distribute(
+    handles: &Handles,
+    nodes: Vec<NodeId>,
+    challenge: &AddChallenge,
+) -> Vec<NodeId> {
     let send = |node: NodeId| async move {
         let sent = handles.cluster.ask(node, challenge, ANSWER_TIMEOUT).await;
-        sent.inspect_err(|error| tracing::debug!(%node, %error, "a node can't answer the authority")).ok()?;
+        sent.inspect_err(
+            |error| tracing::debug!(%node, %error, "a node can't answer the authority"),
+        )
+        .ok()?;
         Some(node)
     };
-    join_all(nodes.into_iter().map(send)).await.into_iter().flatten().collect()
+    join_all(nodes.into_iter().map(send))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Returns the first host whose check has failed, with the reason that the authority gives.
@@ -207,9 +261,19 @@ async fn failed_challenge(order: &mut Order) -> Option<String> {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         let state = authorization.refresh().await.ok()?;
-        if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
-            let reason = problem.detail.clone().unwrap_or_else(|| problem.to_string());
-            return Some(format!("the authority's check of {} has failed: {reason}", state.identifier()));
+        if let Some(problem) = state
+            .challenges
+            .iter()
+            .find_map(|challenge| challenge.error.as_ref())
+        {
+            let reason = problem
+                .detail
+                .clone()
+                .unwrap_or_else(|| problem.to_string());
+            return Some(format!(
+                "the authority's check of {} has failed: {reason}",
+                state.identifier()
+            ));
         }
     }
     None
@@ -221,5 +285,9 @@ fn tls_answer(host: String, digest: &[u8]) -> anyhow::Result<ChallengeAnswer> {
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
     let key = KeyPair::generate()?;
     let certificate = params.self_signed(&key)?.der().to_vec();
-    Ok(ChallengeAnswer::Tls { host, certificate, key: key.serialize_der() })
+    Ok(ChallengeAnswer::Tls {
+        host,
+        certificate,
+        key: key.serialize_der(),
+    })
 }

@@ -53,15 +53,26 @@ impl Question for AcmeRequest {
 
 /// Adds the responder for [`AcmeRequest`].
 pub(super) fn add_responder(responders: &mut Responders, connector: Connector) {
-    let relay = Arc::new(Relay { client: HttpClient::new(connector), permits: Semaphore::new(REQUESTS_MAX) });
+    let relay = Arc::new(Relay {
+        client: HttpClient::new(connector),
+        permits: Semaphore::new(REQUESTS_MAX),
+    });
     responders.add(&relay, |relay, request: AcmeRequest| async move {
-        relay.send(request).await.map_err(|error| format!("{error:#}"))
+        relay
+            .send(request)
+            .await
+            .map_err(|error| format!("{error:#}"))
     });
 }
 
 /// Returns the headers that ACME needs.
 pub(super) fn select_headers(headers: &HeaderMap) -> Vec<(String, String)> {
-    let read = |name: &str| Some((name.to_owned(), headers.get(name)?.to_str().ok()?.to_owned()));
+    let read = |name: &str| {
+        Some((
+            name.to_owned(),
+            headers.get(name)?.to_str().ok()?.to_owned(),
+        ))
+    };
     HEADERS.into_iter().filter_map(read).collect()
 }
 
@@ -73,21 +84,39 @@ struct Relay {
 
 impl Relay {
     async fn send(&self, request: AcmeRequest) -> anyhow::Result<AcmeResponse> {
-        let _permit = self.permits.try_acquire().context("this node is sending too many ACME requests")?;
-        let AcmeRequest { ca, method, uri, headers, body } = request;
+        let _permit = self
+            .permits
+            .try_acquire()
+            .context("this node is sending too many ACME requests")?;
+        let AcmeRequest {
+            ca,
+            method,
+            uri,
+            headers,
+            body,
+        } = request;
         let mut request = Request::builder().method(method.as_str()).uri(uri);
         for (name, value) in headers {
             request = request.header(name, value);
         }
         let request = request.body(Bytes::from(body))?;
-        ensure!(request.uri().scheme_str() == Some("https"), "the URLs of an authority must use https://");
+        ensure!(
+            request.uri().scheme_str() == Some("https"),
+            "the URLs of an authority must use https://"
+        );
         let options = RequestOptions {
             ca: ca.as_deref(),
             timeout: REQUEST_TIMEOUT,
             bytes_max: RESPONSE_BYTES_MAX,
             is_repeatable: false,
         };
-        Ok(read(&self.client.send(request, options).await.context("reach the authority")?))
+        Ok(read(
+            &self
+                .client
+                .send(request, options)
+                .await
+                .context("reach the authority")?,
+        ))
     }
 }
 
@@ -107,15 +136,32 @@ mod tests {
 
     #[test]
     fn the_wait_of_a_response_is_limited() {
-        let response = Response::builder().header("retry-after", u64::MAX).body(Bytes::new()).unwrap();
+        let response = Response::builder()
+            .header("retry-after", u64::MAX)
+            .body(Bytes::new())
+            .unwrap();
         assert_eq!(read(&response).retry_after_s, Some(WAIT_MAX_S));
     }
 
     #[tokio::test]
     async fn a_member_can_send_no_plain_http_through_this_node() {
-        let relay = Relay { client: HttpClient::default(), permits: Semaphore::new(1) };
+        let relay = Relay {
+            client: HttpClient::default(),
+            permits: Semaphore::new(1),
+        };
         let (method, uri) = ("GET".to_owned(), "http://127.0.0.1:1/".to_owned());
-        let request = AcmeRequest { ca: None, method, uri, headers: Vec::new(), body: String::new() };
-        assert!(relay.send(request).await.is_err_and(|error| error.to_string().contains("https://")));
+        let request = AcmeRequest {
+            ca: None,
+            method,
+            uri,
+            headers: Vec::new(),
+            body: String::new(),
+        };
+        assert!(
+            relay
+                .send(request)
+                .await
+                .is_err_and(|error| error.to_string().contains("https://"))
+        );
     }
 }

@@ -30,15 +30,24 @@ pub(super) struct Advice {
 impl Advice {
     /// Returns the result of a lookup that may never succeed, for example without ARI.
     pub(super) fn none() -> Self {
-        Self { renew_at_s: None, look_up_at_s: clock::unix_s() + LOOKUP_INTERVAL_S }
+        Self {
+            renew_at_s: None,
+            look_up_at_s: clock::unix_s() + LOOKUP_INTERVAL_S,
+        }
     }
 }
 
 /// Returns the id of the current certificate, if it is from the current authority.
 pub(super) fn identifier(target: &Target) -> Option<CertificateIdentifier<'static>> {
-    target.spec.acme_account.as_ref().filter(|credentials| account::is_at(credentials, &target.acme))?;
+    target
+        .spec
+        .acme_account
+        .as_ref()
+        .filter(|credentials| account::is_at(credentials, &target.acme))?;
     let leaf = CertificateDer::from_pem_slice(target.spec.chain.as_bytes()).ok()?;
-    CertificateIdentifier::try_from(&leaf).ok().map(CertificateIdentifier::into_owned)
+    CertificateIdentifier::try_from(&leaf)
+        .ok()
+        .map(CertificateIdentifier::into_owned)
 }
 
 /// Gets the advice for a certificate.
@@ -54,21 +63,32 @@ pub(super) async fn look_up(handles: &Handles, target: &Target) -> Advice {
 
 async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
     let id = identifier(target).context("the certificate has no authority key identifier")?;
-    let credentials = target.spec.acme_account.as_ref().context("the certificate has no account")?;
+    let credentials = target
+        .spec
+        .acme_account
+        .as_ref()
+        .context("the certificate has no account")?;
     let session = Session::new(handles, &target.acme, 0);
     let account = account::open(&session, Scope::RenewalInfo, credentials).await?;
     let (info, interval) = account.renewal_info(&id).await?;
     let (window, now_s) = (info.suggested_window, clock::unix_s());
     let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or_default();
-    let (start_s, end_s) = (seconds(window.start.unix_timestamp()), seconds(window.end.unix_timestamp()));
-    let renew_at_s = pick_time(start_s, end_s, &target.leaf).context("the window ends before it starts")?;
+    let (start_s, end_s) = (
+        seconds(window.start.unix_timestamp()),
+        seconds(window.end.unix_timestamp()),
+    );
+    let renew_at_s =
+        pick_time(start_s, end_s, &target.leaf).context("the window ends before it starts")?;
     if renew_at_s <= now_s {
         let explanation = info.explanation_url;
         tracing::info!(certificate = %target.name, ?explanation, "the authority asks for a renewal now");
     }
     // The library rounds the interval down.
     let interval_s = (interval.as_secs() + 1).clamp(INTERVAL_MIN_S, INTERVAL_MAX_S);
-    Ok(Advice { renew_at_s: Some(renew_at_s), look_up_at_s: now_s + interval_s })
+    Ok(Advice {
+        renew_at_s: Some(renew_at_s),
+        look_up_at_s: now_s + interval_s,
+    })
 }
 
 /// Picks a random time in the window (RFC 9773, section 4.2). The fingerprint is the source of

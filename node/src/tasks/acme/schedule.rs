@@ -79,18 +79,30 @@ impl Schedule {
     /// Follows the config. Cancels the jobs for hosts or settings that an admin has changed.
     pub(super) fn update(&mut self, config: &Config) {
         let changed = |name: &Name| config.certificates.get(name).map(|entry| entry.changed);
-        self.tracked.retain(|name, tracked| changed(name) == Some(tracked.changed));
+        self.tracked
+            .retain(|name, tracked| changed(name) == Some(tracked.changed));
         for (name, entry) in &config.certificates {
             if !self.tracked.contains_key(name)
                 && let Some(target) = Target::find(config, name)
             {
                 let (target, advice) = (Arc::new(target), Advice::default());
-                self.tracked.insert(name.clone(), Tracked { changed: entry.changed, target, advice });
+                self.tracked.insert(
+                    name.clone(),
+                    Tracked {
+                        changed: entry.changed,
+                        target,
+                        advice,
+                    },
+                );
             }
         }
         for Running { target, cancel, .. } in self.running.values() {
             let Some(old) = target else { continue };
-            if self.tracked.get(&old.name).is_none_or(|now| now.target.settings != old.settings) {
+            if self
+                .tracked
+                .get(&old.name)
+                .is_none_or(|now| now.target.settings != old.settings)
+            {
                 cancel.cancel();
             }
         }
@@ -98,15 +110,28 @@ impl Schedule {
 
     /// Returns the most urgent job with the token that cancels it. The job counts as running until
     /// [`Self::finish`].
-    pub(super) fn start_next(&mut self, orders: &Orders, now_s: u64) -> Option<(Job, CancellationToken)> {
-        let job = self.next_order(orders, now_s).or_else(|| self.next_deletion(orders));
+    pub(super) fn start_next(
+        &mut self,
+        orders: &Orders,
+        now_s: u64,
+    ) -> Option<(Job, CancellationToken)> {
+        let job = self
+            .next_order(orders, now_s)
+            .or_else(|| self.next_deletion(orders));
         let job = job.or_else(|| self.next_lookup(now_s))?;
         let target = match &job {
             Job::Order(target, _) | Job::LookUp(target) => Some(target.clone()),
             Job::Delete(..) => None,
         };
         let cancel = CancellationToken::new();
-        self.running.insert(job.id(), Running { target, cancel: cancel.clone(), started_at_s: now_s });
+        self.running.insert(
+            job.id(),
+            Running {
+                target,
+                cancel: cancel.clone(),
+                started_at_s: now_s,
+            },
+        );
         Some((job, cancel))
     }
 
@@ -114,11 +139,15 @@ impl Schedule {
     pub(super) fn finish(&mut self, id: &JobId, advice: Option<Advice>) {
         let target = self.running.remove(id).and_then(|running| running.target);
         // The advice for a replaced certificate would renew its successor at once.
-        if let (Some(target), Some(advice), Some(tracked)) = (target, advice, self.tracked.get_mut(&id.1))
+        if let (Some(target), Some(advice), Some(tracked)) =
+            (target, advice, self.tracked.get_mut(&id.1))
             && tracked.target.leaf == target.leaf
         {
             let renew_at_s = advice.renew_at_s.or(tracked.advice.renew_at_s);
-            tracked.advice = Advice { renew_at_s, ..advice };
+            tracked.advice = Advice {
+                renew_at_s,
+                ..advice
+            };
         }
     }
 
@@ -137,33 +166,47 @@ impl Schedule {
             }
         }
         let is_free = |target: &Target| {
-            counts.get(target.acme.directory.as_str()).is_none_or(|count| *count < JOBS_MAX)
+            counts
+                .get(target.acme.directory.as_str())
+                .is_none_or(|count| *count < JOBS_MAX)
                 && !self.is_running(kind, &target.name)
         };
-        self.tracked.values().filter(|tracked| is_free(&tracked.target)).collect()
+        self.tracked
+            .values()
+            .filter(|tracked| is_free(&tracked.target))
+            .collect()
     }
 
     fn next_order(&self, orders: &Orders, now_s: u64) -> Option<Job> {
-        let due = self.with_free_slot(JobKind::Order, now_s).into_iter().filter_map(|tracked| {
-            let Tracked { target, advice, .. } = tracked;
-            let is_advised = advice.renew_at_s.is_some_and(|at_s| at_s <= now_s)
-                && orders.wait_s(&target.early_key, now_s) == 0;
-            let is_due = target.due_at_s <= now_s || is_advised;
-            let order = target.order(orders).or_else(|| is_due.then(|| target.new_order()))?;
-            // A backoff that ends much too late was recorded under a wrong clock.
-            let left_s = order.retry_at_s.saturating_sub(now_s);
-            let is_backing_off = (1..=2 * backoff_s(usize::MAX, u64::MAX)).contains(&left_s);
-            (!is_backing_off && target.wait_s(orders, now_s) == 0).then_some((target, order))
-        });
+        let due = self
+            .with_free_slot(JobKind::Order, now_s)
+            .into_iter()
+            .filter_map(|tracked| {
+                let Tracked { target, advice, .. } = tracked;
+                let is_advised = advice.renew_at_s.is_some_and(|at_s| at_s <= now_s)
+                    && orders.wait_s(&target.early_key, now_s) == 0;
+                let is_due = target.due_at_s <= now_s || is_advised;
+                let order = target
+                    .order(orders)
+                    .or_else(|| is_due.then(|| target.new_order()))?;
+                // A backoff that ends much too late was recorded under a wrong clock.
+                let left_s = order.retry_at_s.saturating_sub(now_s);
+                let is_backing_off = (1..=2 * backoff_s(usize::MAX, u64::MAX)).contains(&left_s);
+                (!is_backing_off && target.wait_s(orders, now_s) == 0).then_some((target, order))
+            });
         // Orders that keep failing must not take the slots of the others.
-        let (target, order) = due.min_by_key(|(target, order)| (order.attempts, target.due_at_s))?;
+        let (target, order) =
+            due.min_by_key(|(target, order)| (order.attempts, target.due_at_s))?;
         Some(Job::Order(target.clone(), order))
     }
 
     fn next_deletion(&self, orders: &Orders) -> Option<Job> {
         let is_needed = |name: &Name| {
             self.is_running(JobKind::Order, name)
-                || self.tracked.get(name).is_some_and(|tracked| tracked.target.order(orders).is_some())
+                || self
+                    .tracked
+                    .get(name)
+                    .is_some_and(|tracked| tracked.target.order(orders).is_some())
         };
         if self.running.keys().any(|id| id.0 == JobKind::Delete) {
             return None;
@@ -173,10 +216,15 @@ impl Schedule {
     }
 
     fn next_lookup(&self, now_s: u64) -> Option<Job> {
-        let tracked = self.with_free_slot(JobKind::LookUp, now_s).into_iter().find(|tracked| {
-            let Tracked { target, advice, .. } = tracked;
-            advice.look_up_at_s <= now_s && now_s < target.due_at_s && target.spec.acme_account.is_some()
-        })?;
+        let tracked = self
+            .with_free_slot(JobKind::LookUp, now_s)
+            .into_iter()
+            .find(|tracked| {
+                let Tracked { target, advice, .. } = tracked;
+                advice.look_up_at_s <= now_s
+                    && now_s < target.due_at_s
+                    && target.spec.acme_account.is_some()
+            })?;
         Some(Job::LookUp(tracked.target.clone()))
     }
 }

@@ -12,7 +12,9 @@ use futures::future::BoxFuture;
 use gateway_proxy::outside::Connector;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
-use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem};
+use instant_acme::{
+    Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem,
+};
 use model::{
     Acme, NodeId,
     cluster::ClusterChange,
@@ -48,7 +50,14 @@ pub(crate) struct Handles {
 impl Handles {
     /// Commits a change, and waits until this node has applied it.
     pub(super) async fn record(&self, change: OrderChange) -> Result<(), raft::Error> {
-        self.consensus.cluster_change(ClusterChange::Order { change }, AUTHOR, None, COMMIT_TIMEOUT).await?;
+        self.consensus
+            .cluster_change(
+                ClusterChange::Order { change },
+                AUTHOR,
+                None,
+                COMMIT_TIMEOUT,
+            )
+            .await?;
         self.consensus.read_barrier(COMMIT_TIMEOUT).await
     }
 
@@ -56,7 +65,13 @@ impl Handles {
     pub(super) async fn record_wait(&self, key: String, wait_s: u64) {
         // The extra second makes up for the fraction that the clock drops.
         let until_s = clock::unix_s() + wait_s.min(WAIT_MAX_S) + 1;
-        while let Err(error) = self.record(OrderChange::Wait { key: key.clone(), until_s }).await {
+        while let Err(error) = self
+            .record(OrderChange::Wait {
+                key: key.clone(),
+                until_s,
+            })
+            .await
+        {
             tracing::debug!(%error, "a wait for an ACME authority is not stored yet");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -116,13 +131,22 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(handles: &Handles, acme: &Acme, attempts: usize) -> Self {
-        Self { handles: handles.clone(), acme: Arc::new(acme.clone()), attempts, node: Arc::default() }
+        Self {
+            handles: handles.clone(),
+            acme: Arc::new(acme.clone()),
+            attempts,
+            node: Arc::default(),
+        }
     }
 
     /// Returns a builder for an account whose requests have this scope.
     pub(super) fn builder(&self, scope: Scope<'_>) -> AccountBuilder {
         let (key, is_lookup) = (scope.key(&self.acme), matches!(scope, Scope::RenewalInfo));
-        Account::builder_with_http(Box::new(ScopedClient { session: self.clone(), key, is_lookup }))
+        Account::builder_with_http(Box::new(ScopedClient {
+            session: self.clone(),
+            key,
+            is_lookup,
+        }))
     }
 
     /// Sends a request. The first request picks the node. It gets the directory, so several nodes
@@ -131,13 +155,27 @@ impl Session {
         if let Some(node) = self.node.get() {
             return self.send_through(*node, request).await;
         }
-        let members = self.handles.cluster.members().ok_or("the node is in no cluster")?;
+        let members = self
+            .handles
+            .cluster
+            .members()
+            .ok_or("the node is in no cluster")?;
         let mut nodes = vec![members.me];
-        nodes.extend(members.others.iter().filter(|node| members.reachable.contains(node)));
+        nodes.extend(
+            members
+                .others
+                .iter()
+                .filter(|node| members.reachable.contains(node)),
+        );
         let first = self.attempts % nodes.len();
         nodes.rotate_left(first);
         // Gossip may be blocked while TCP works.
-        nodes.extend(members.others.iter().filter(|node| !members.reachable.contains(node)));
+        nodes.extend(
+            members
+                .others
+                .iter()
+                .filter(|node| !members.reachable.contains(node)),
+        );
         let send = |node: NodeId| async move {
             match self.send_through(node, request).await? {
                 // A firewall or the authority blocks the address of this node.
@@ -155,9 +193,17 @@ impl Session {
         Ok(response)
     }
 
-    async fn send_through(&self, node: NodeId, request: &AcmeRequest) -> Result<AcmeResponse, String> {
+    async fn send_through(
+        &self,
+        node: NodeId,
+        request: &AcmeRequest,
+    ) -> Result<AcmeResponse, String> {
         let name = self.handles.cluster.name_of(node);
-        let asked = self.handles.cluster.ask(node, request, relay::REQUEST_TIMEOUT + RELAY_MARGIN).await;
+        let asked = self
+            .handles
+            .cluster
+            .ask(node, request, relay::REQUEST_TIMEOUT + RELAY_MARGIN)
+            .await;
         asked.map_err(|error| format!("node {name}: {error}"))
     }
 }
@@ -185,10 +231,15 @@ impl HttpClient for ScopedClient {
                 head = head.header(name, value);
             }
             // The library needs the header in renewal information, and panics for a huge value.
-            if let Some(wait_s) = response.retry_after_s.or(client.is_lookup.then_some(LOOKUP_INTERVAL_S)) {
+            if let Some(wait_s) = response
+                .retry_after_s
+                .or(client.is_lookup.then_some(LOOKUP_INTERVAL_S))
+            {
                 head = head.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX_S));
             }
-            Ok(BytesResponse::from(head.body(Full::new(Bytes::from(response.body)))?))
+            Ok(BytesResponse::from(
+                head.body(Full::new(Bytes::from(response.body)))?,
+            ))
         })
     }
 }
@@ -197,10 +248,18 @@ impl ScopedClient {
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<AcmeResponse, String> {
         let Session { handles, acme, .. } = &self.session;
         let authority = Scope::Authority.key(acme);
-        let (state, now_s) = (handles.consensus.cluster().borrow().clone(), clock::unix_s());
-        let wait_s = state.orders.wait_s(&authority, now_s).max(state.orders.wait_s(&self.key, now_s));
+        let (state, now_s) = (
+            handles.consensus.cluster().borrow().clone(),
+            clock::unix_s(),
+        );
+        let wait_s = state
+            .orders
+            .wait_s(&authority, now_s)
+            .max(state.orders.wait_s(&self.key, now_s));
         if wait_s > 0 {
-            return Err(format!("the authority has asked to wait for another {wait_s}s"));
+            return Err(format!(
+                "the authority has asked to wait for another {wait_s}s"
+            ));
         }
         let (head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
@@ -212,19 +271,29 @@ impl ScopedClient {
             body: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         };
         let response = self.session.send(&request).await?;
-        let AcmeResponse { status, retry_after_s, .. } = response;
+        let AcmeResponse {
+            status,
+            retry_after_s,
+            ..
+        } = response;
         if status < 400 {
             return Ok(response);
         }
         let problem = serde_json::from_str::<Problem>(&response.body).ok();
-        let kind = problem.as_ref().and_then(|problem| problem.r#type.as_deref());
+        let kind = problem
+            .as_ref()
+            .and_then(|problem| problem.r#type.as_deref());
         if status != 429 && status < 500 && kind != Some("urn:ietf:params:acme:error:rateLimited") {
             return Ok(response);
         }
         if let Some(wait_s) = retry_after_s.filter(|wait_s| *wait_s > 0) {
             // 503 is about the whole service (RFC 9110, section 15.6.4). A rate limit may be about
             // these hosts only.
-            let key = if status == 503 && !self.is_lookup { authority } else { self.key.clone() };
+            let key = if status == 503 && !self.is_lookup {
+                authority
+            } else {
+                self.key.clone()
+            };
             handles.record_wait(key, wait_s).await;
         }
         Err(match problem.and_then(|problem| problem.detail) {

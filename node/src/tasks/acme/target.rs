@@ -53,8 +53,15 @@ impl Target {
         hosts.dedup();
         let (mut leaf, mut lifetime_s, mut due_at_s) = (String::new(), 0, 0);
         if let Ok(info) = CertificateInfo::from_chain(&spec.chain) {
-            let is_named = |host: &String| info.hosts.iter().any(|name| name.eq_ignore_ascii_case(host));
-            let is_from_authority = spec.acme_account.as_ref().is_none_or(|at| account::is_at(at, &acme));
+            let is_named = |host: &String| {
+                info.hosts
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(host))
+            };
+            let is_from_authority = spec
+                .acme_account
+                .as_ref()
+                .is_none_or(|at| account::is_at(at, &acme));
             lifetime_s = info.not_after_s.saturating_sub(info.not_before_s);
             if !is_provisional(&info) && hosts.iter().all(is_named) && is_from_authority {
                 due_at_s = info.not_after_s - lifetime_s / 3;
@@ -65,25 +72,50 @@ impl Target {
         let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
         let early_key = Scope::EarlyOrder(&hosts).key(&acme);
         let name = name.clone();
-        Some(Self { name, spec, acme, hosts, leaf, settings, lifetime_s, due_at_s, wait_keys, early_key })
+        Some(Self {
+            name,
+            spec,
+            acme,
+            hosts,
+            leaf,
+            settings,
+            lifetime_s,
+            due_at_s,
+            wait_keys,
+            early_key,
+        })
     }
 
     /// Returns the unfinished order for this certificate and its current settings.
     pub(crate) fn order(&self, orders: &Orders) -> Option<Order> {
-        let order = orders.pending.get(&self.name).filter(|order| order.leaf == self.leaf)?;
+        let order = orders
+            .pending
+            .get(&self.name)
+            .filter(|order| order.leaf == self.leaf)?;
         if order.settings == self.settings {
             return Some(order.clone());
         }
-        order.is_requested.then(|| Order { is_requested: true, ..self.new_order() })
+        order.is_requested.then(|| Order {
+            is_requested: true,
+            ..self.new_order()
+        })
     }
 
     /// Returns an order without attempts.
     pub(super) fn new_order(&self) -> Order {
-        Order { leaf: self.leaf.clone(), settings: self.settings.clone(), ..Order::default() }
+        Order {
+            leaf: self.leaf.clone(),
+            settings: self.settings.clone(),
+            ..Order::default()
+        }
     }
 
     /// Returns the seconds until the authority accepts an order again, or 0.
     pub(crate) fn wait_s(&self, orders: &Orders, now_s: u64) -> u64 {
-        self.wait_keys.iter().map(|key| orders.wait_s(key, now_s)).max().unwrap_or_default()
+        self.wait_keys
+            .iter()
+            .map(|key| orders.wait_s(key, now_s))
+            .max()
+            .unwrap_or_default()
     }
 }

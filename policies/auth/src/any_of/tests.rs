@@ -8,7 +8,11 @@ use super::*;
 use crate::KIT;
 
 fn put(name: &str, policy: Value) -> Op {
-    Op::Put { kind: Kind::Policy, name: Name::new(name).unwrap(), doc: model::document::canonical(&policy) }
+    Op::Put {
+        kind: Kind::Policy,
+        name: Name::new(name).unwrap(),
+        doc: model::document::canonical(&policy),
+    }
 }
 
 /// Returns the violations after a change of a config with some policies.
@@ -17,12 +21,31 @@ fn violations(ops: Vec<Op>) -> Vec<String> {
     let policies = vec![
         put("keys", json!({"type": "api-key"})),
         put("logins", json!({"type": "basic"})),
-        put("may", json!({"type": "authorize", "allow": [{"groups": ["ops"]}]})),
-        put("callers", json!({"type": "any-of", "policies": ["keys", "logins"]})),
+        put(
+            "may",
+            json!({"type": "authorize", "allow": [{"groups": ["ops"]}]}),
+        ),
+        put(
+            "callers",
+            json!({"type": "any-of", "policies": ["keys", "logins"]}),
+        ),
     ];
-    config.apply(&Change { base: config.revision, ops: policies });
-    let violations = gateway_proxy::check(KIT.catalog(), &config, &Change { base: config.revision, ops });
-    violations.iter().map(|violation| violation.to_string()).collect()
+    config.apply(&Change {
+        base: config.revision,
+        ops: policies,
+    });
+    let violations = gateway_proxy::check(
+        KIT.catalog(),
+        &config,
+        &Change {
+            base: config.revision,
+            ops,
+        },
+    );
+    violations
+        .iter()
+        .map(|violation| violation.to_string())
+        .collect()
 }
 
 #[test]
@@ -31,21 +54,39 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
     assert_eq!(violations(list(json!(["logins", "keys"]))), [""; 0]);
     for (ops, want) in [
         (list(json!([])), "policies.x.policies: must not be empty"),
-        (list(json!(["keys", "gone"])), "policies.x.policies[1]: there is no policy gone"),
-        (list(json!(["keys", "keys"])), "policies.x.policies[1]: keys is in the list already"),
+        (
+            list(json!(["keys", "gone"])),
+            "policies.x.policies[1]: there is no policy gone",
+        ),
+        (
+            list(json!(["keys", "keys"])),
+            "policies.x.policies[1]: keys is in the list already",
+        ),
         (
             list(json!(["may"])),
             "policies.x.policies[0]: may has the type authorize, which can't be in this list",
         ),
-        (list(json!(["callers"])), "policies.x.policies[0]: callers has the type any-of, which"),
-        (list(json!(["x"])), "policies.x.policies[0]: x has the type any-of, which"),
         (
-            vec![put("keys", json!({"type": "authorize", "deny": [{"addresses": ["::/0"]}]}))],
+            list(json!(["callers"])),
+            "policies.x.policies[0]: callers has the type any-of, which",
+        ),
+        (
+            list(json!(["x"])),
+            "policies.x.policies[0]: x has the type any-of, which",
+        ),
+        (
+            vec![put(
+                "keys",
+                json!({"type": "authorize", "deny": [{"addresses": ["::/0"]}]}),
+            )],
             "policies.callers.policies[0]: keys has the type authorize, which",
         ),
     ] {
         let found = violations(ops);
-        assert!(found.len() == 1 && found[0].starts_with(want), "{want}: {found:?}");
+        assert!(
+            found.len() == 1 && found[0].starts_with(want),
+            "{want}: {found:?}"
+        );
     }
 }
 
@@ -59,20 +100,54 @@ fn a_certificate_can_be_one_of_the_credentials() {
     let plan = KIT
         .plan()
         .install(&config(&[
-            (Kind::Policy, "certificates", r#"{"type": "client-certificate"}"#),
-            (Kind::Policy, "others", &format!(r#"{{"type": "client-certificate", "allow": {allow}}}"#)),
+            (
+                Kind::Policy,
+                "certificates",
+                r#"{"type": "client-certificate"}"#,
+            ),
+            (
+                Kind::Policy,
+                "others",
+                &format!(r#"{{"type": "client-certificate", "allow": {allow}}}"#),
+            ),
             (Kind::Policy, "keys", r#"{"type": "api-key"}"#),
-            (Kind::Policy, "all", r#"{"type": "any-of", "policies": ["others", "certificates", "keys"]}"#),
-            (Kind::Policy, "only", r#"{"type": "any-of", "policies": ["others"]}"#),
+            (
+                Kind::Policy,
+                "all",
+                r#"{"type": "any-of", "policies": ["others", "certificates", "keys"]}"#,
+            ),
+            (
+                Kind::Policy,
+                "only",
+                r#"{"type": "any-of", "policies": ["others"]}"#,
+            ),
         ]))
         .unwrap();
     let send = |policy: &str, certificate| {
         let policy = plan.policies.get(policy).unwrap().for_groups(&[]);
-        let sent = run_in(&plan, policy, |exchange| exchange.certificate = certificate, |_| ());
+        let sent = run_in(
+            &plan,
+            policy,
+            |exchange| exchange.certificate = certificate,
+            |_| (),
+        );
         sent.map_err(|refusal| (refusal.code, refusal.reason, refusal.headers.len()))
     };
-    assert_eq!(send("all", Some(certificate)), Ok(()), "the second policy allows this certificate");
-    assert_eq!(send("all", None), Err((Code::Unauthenticated, reasons::CREDENTIAL_MISSING, 1)));
-    assert_eq!(send("only", Some(certificate)), Err((Code::Denied, reasons::CERTIFICATE_NOT_ALLOWED, 0)));
-    assert_eq!(send("only", None), Err((Code::Denied, reasons::CREDENTIAL_MISSING, 0)));
+    assert_eq!(
+        send("all", Some(certificate)),
+        Ok(()),
+        "the second policy allows this certificate"
+    );
+    assert_eq!(
+        send("all", None),
+        Err((Code::Unauthenticated, reasons::CREDENTIAL_MISSING, 1))
+    );
+    assert_eq!(
+        send("only", Some(certificate)),
+        Err((Code::Denied, reasons::CERTIFICATE_NOT_ALLOWED, 0))
+    );
+    assert_eq!(
+        send("only", None),
+        Err((Code::Denied, reasons::CREDENTIAL_MISSING, 0))
+    );
 }

@@ -19,12 +19,22 @@ fn config_with_keys() -> Config {
     let hmac = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &secrets.pepper);
     let doc = |seed: u8, consumer: &str, more: &str| {
         let tag = aws_lc_rs::hmac::sign(&hmac, credential(seed).as_bytes());
-        let digest: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        format!(r#"{{"consumer":"{consumer}","digest":"{digest}","hint":"abcd","issued_at_s":1{more}}}"#)
+        let digest: String = tag
+            .as_ref()
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        format!(
+            r#"{{"consumer":"{consumer}","digest":"{digest}","hint":"abcd","issued_at_s":1{more}}}"#
+        )
     };
     let mut config = config(&[
         (Kind::Consumer, "acme", r#"{"groups":["gold"]}"#),
-        (Kind::Consumer, "off", r#"{"groups":["gold"],"disabled":true}"#),
+        (
+            Kind::Consumer,
+            "off",
+            r#"{"groups":["gold"],"disabled":true}"#,
+        ),
         (Kind::Consumer, "plain", "{}"),
         (Kind::Key, "k1", &doc(1, "acme", "")),
         (Kind::Key, "k2", &doc(2, "off", "")),
@@ -42,7 +52,10 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
         for (name, value) in headers {
             exchange
                 .headers
-                .try_append(HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
+                .try_append(
+                    HeaderName::from_static(name),
+                    HeaderValue::from_str(value).unwrap(),
+                )
                 .unwrap();
         }
     };
@@ -52,7 +65,10 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
 #[test]
 fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
     let plan = KIT.plan().install(&config_with_keys()).unwrap();
-    let (closed, key) = (r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#, credential(1));
+    let (closed, key) = (
+        r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#,
+        credential(1),
+    );
     let isolated = Err((Code::Unavailable, Reason::Isolated));
     assert_eq!(run(&plan, closed, &[("x-api-key", &key)]), isolated);
     // Requests without a key get the same response.
@@ -66,13 +82,18 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append("x-api-key", value).unwrap();
         };
-        run_under(&world, &plan, &built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
+        run_under(&world, &plan, &built, prepare, |_| ())
+            .map_err(|refusal| (refusal.code, refusal.reason))
     };
     assert_eq!(with_lease(closed), Ok(()));
-    let refused =
-        KIT.policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#).unwrap_err();
+    let refused = KIT
+        .policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#)
+        .unwrap_err();
     assert_eq!(refused[0].path, "policies.p.partition_after");
-    assert!(KIT.policy(r#"{"type":"api-key","on_partition":"ajar"}"#).is_err());
+    assert!(
+        KIT.policy(r#"{"type":"api-key","on_partition":"ajar"}"#)
+            .is_err()
+    );
 }
 
 #[test]
@@ -85,14 +106,35 @@ fn only_valid_keys_of_permitted_consumers_pass() {
     assert_eq!(with(any, &credential(1)), Ok(()));
     assert_eq!(with(gold, &credential(1)), Ok(()));
     assert_eq!(with(named, &credential(3)), Ok(()));
-    assert_eq!(with(gold, &credential(3)), Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED)));
-    assert_eq!(with(named, &credential(1)), Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED)));
-    assert_eq!(with(any, &credential(2)), Err((Code::Denied, Reason::ConsumerDisabled)));
-    assert_eq!(with(any, &credential(4)), Err((Code::Unauthenticated, reasons::KEY_EXPIRED)));
+    assert_eq!(
+        with(gold, &credential(3)),
+        Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED))
+    );
+    assert_eq!(
+        with(named, &credential(1)),
+        Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED))
+    );
+    assert_eq!(
+        with(any, &credential(2)),
+        Err((Code::Denied, Reason::ConsumerDisabled))
+    );
+    assert_eq!(
+        with(any, &credential(4)),
+        Err((Code::Unauthenticated, reasons::KEY_EXPIRED))
+    );
     assert_eq!(with(any, &credential(5)), Ok(()));
-    assert_eq!(with(any, &credential(6)), Err((Code::Unauthenticated, reasons::KEY_UNKNOWN)));
-    assert_eq!(with(any, "gw_live_x"), Err((Code::Unauthenticated, reasons::KEY_MALFORMED)));
-    assert_eq!(run(&plan, any, &[]), Err((Code::Unauthenticated, reasons::KEY_MISSING)));
+    assert_eq!(
+        with(any, &credential(6)),
+        Err((Code::Unauthenticated, reasons::KEY_UNKNOWN))
+    );
+    assert_eq!(
+        with(any, "gw_live_x"),
+        Err((Code::Unauthenticated, reasons::KEY_MALFORMED))
+    );
+    assert_eq!(
+        run(&plan, any, &[]),
+        Err((Code::Unauthenticated, reasons::KEY_MISSING))
+    );
     let (one, other) = (credential(1), credential(3));
     let twice = run(&plan, any, &[("x-api-key", &one), ("x-api-key", &other)]);
     assert_eq!(twice, Err((Code::Unauthenticated, reasons::KEY_REPEATED)));
@@ -105,7 +147,10 @@ fn a_revoked_key_is_refused_after_the_next_config() {
     config.remove(Kind::Key, &Name::new("k1").unwrap());
     let next = plan.install(&config).unwrap();
     let key = credential(1);
-    assert_eq!(run(&plan, r#"{"type":"api-key"}"#, &[("x-api-key", &key)]), Ok(()));
+    assert_eq!(
+        run(&plan, r#"{"type":"api-key"}"#, &[("x-api-key", &key)]),
+        Ok(())
+    );
     assert!(run(&next, r#"{"type":"api-key"}"#, &[("x-api-key", &key)]).is_err());
 }
 
@@ -115,28 +160,60 @@ fn the_target_gets_the_consumer_but_not_the_key() {
     let key = credential(1);
     for (doc, header, value) in [
         (r#"{"type":"api-key"}"#, "x-api-key", key.clone()),
-        (r#"{"type":"api-key","in":"bearer"}"#, "authorization", format!("bearer {key}")),
-        (r#"{"type":"api-key","in":{"cookie":"k"}}"#, "cookie", format!("k={key}")),
+        (
+            r#"{"type":"api-key","in":"bearer"}"#,
+            "authorization",
+            format!("bearer {key}"),
+        ),
+        (
+            r#"{"type":"api-key","in":{"cookie":"k"}}"#,
+            "cookie",
+            format!("k={key}"),
+        ),
     ] {
         let prepare = |exchange: &mut Exchange<'_>| {
-            exchange.headers.insert(HeaderName::from_static(header), HeaderValue::from_str(&value).unwrap());
-            exchange.headers.insert("x-consumer", HeaderValue::from_static("forged"));
+            exchange.headers.insert(
+                HeaderName::from_static(header),
+                HeaderValue::from_str(&value).unwrap(),
+            );
+            exchange
+                .headers
+                .insert("x-consumer", HeaderValue::from_static("forged"));
         };
         let seen = |exchange: &Exchange<'_>| {
             assert_eq!(exchange.headers.get(header), None);
-            assert_eq!(exchange.headers.get_all("x-consumer").iter().collect::<Vec<_>>(), ["acme"]);
             assert_eq!(
-                exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()).map(Name::as_str),
+                exchange
+                    .headers
+                    .get_all("x-consumer")
+                    .iter()
+                    .collect::<Vec<_>>(),
+                ["acme"]
+            );
+            assert_eq!(
+                exchange
+                    .caller
+                    .as_ref()
+                    .and_then(|caller| caller.consumer.as_ref())
+                    .map(Name::as_str),
                 Some("acme")
             );
         };
-        assert_eq!(run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
+        assert_eq!(
+            run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen),
+            Ok(())
+        );
     }
     let doc = r#"{"type":"api-key","in":{"query":"k"}}"#;
-    let prepare = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("a=1&%6b={key}&b").into());
+    let prepare =
+        |exchange: &mut Exchange<'_>| exchange.query = Some(format!("a=1&%6b={key}&b").into());
     let seen = |exchange: &Exchange<'_>| assert_eq!(exchange.query.as_deref(), Some("a=1&b"));
-    assert_eq!(run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
-    let twice = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
+    assert_eq!(
+        run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen),
+        Ok(())
+    );
+    let twice =
+        |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
     let refusal = run_in(&plan, &KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
     assert_eq!(refusal.reason, reasons::KEY_REPEATED);
 }
@@ -147,12 +224,21 @@ fn basic_accepts_only_the_keys_that_allow_names_and_none_if_it_has_users() {
 
     let plan = KIT.plan().install(&config_with_keys()).unwrap();
     let with = |doc: &str, user: &str, seed: u8| {
-        let value = format!("Basic {}", STANDARD.encode(format!("{user}:{}", credential(seed))));
+        let value = format!(
+            "Basic {}",
+            STANDARD.encode(format!("{user}:{}", credential(seed)))
+        );
         run(&plan, doc, &[("authorization", &value)])
     };
     let gold = r#"{"type":"basic","allow":{"groups":["gold"]}}"#;
     assert_eq!(with(gold, "acme", 1), Ok(()));
-    assert_eq!(with(gold, "plain", 3), Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED)));
+    assert_eq!(
+        with(gold, "plain", 3),
+        Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED))
+    );
     let users = r#"{"type":"basic","users":{"secret":"s"}}"#;
-    assert_eq!(with(users, "acme", 1), Err((Code::Unauthenticated, reasons::PASSWORD_WRONG)));
+    assert_eq!(
+        with(users, "acme", 1),
+        Err((Code::Unauthenticated, reasons::PASSWORD_WRONG))
+    );
 }

@@ -31,7 +31,12 @@ impl Authorize {
     /// Checks the request as if it had this method. The first matching rule decides, so the body is
     /// only needed if the request gets as far as a rule that uses it.
     pub(super) fn check(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
-        for (at, rule) in self.deny.iter().enumerate().filter(|(_, rule)| rule.matches_scopes(exchange)) {
+        for (at, rule) in self
+            .deny
+            .iter()
+            .enumerate()
+            .filter(|(_, rule)| rule.matches_scopes(exchange))
+        {
             let doubt = match rule.compare(exchange, method, IfUndecidable::Matches)? {
                 None if rule.addresses.is_some() && exchange.client.exact().is_none() => {
                     Some(Mismatch::Addresses)
@@ -41,7 +46,9 @@ impl Authorize {
             };
             return Err(Objection::Denied(Denial::Deny(at, doubt)));
         }
-        let Some(allow) = &self.allow else { return Ok(()) };
+        let Some(allow) = &self.allow else {
+            return Ok(());
+        };
         // The first rule that matches in all fields except `scopes`, and the first that fails.
         let (mut missing, mut failed) = (None, None);
         for (at, rule) in allow.iter().enumerate() {
@@ -56,7 +63,9 @@ impl Authorize {
                 Some(_) => {}
             }
         }
-        Err(Objection::Denied(missing.unwrap_or(Denial::NotAllowed(failed))))
+        Err(Objection::Denied(
+            missing.unwrap_or(Denial::NotAllowed(failed)),
+        ))
     }
 }
 

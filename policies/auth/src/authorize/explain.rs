@@ -15,7 +15,11 @@ const RULES_MAX: usize = 10;
 impl Authorize {
     /// Explains which rule decides the request, or why none does.
     pub(super) fn explain_decision(&self, exchange: &Exchange<'_>) -> String {
-        let refused = |method: &str| self.check(exchange, method).err().map(|_| method.to_owned());
+        let refused = |method: &str| {
+            self.check(exchange, method)
+                .err()
+                .map(|_| method.to_owned())
+        };
         match self.find_for_methods(exchange, refused) {
             Ok(Some(method)) if method != exchange.method.as_str() => {
                 let rule = self.explain_decision_for(exchange, &method);
@@ -28,18 +32,30 @@ impl Authorize {
 
     fn explain_decision_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
         if let Err(Objection::Denied(Denial::Deny(at, doubt))) = self.check(exchange, method) {
-            let doubt = doubt.map(|doubt| format!(", because {}", doubt.describe(exchange, method)));
+            let doubt =
+                doubt.map(|doubt| format!(", because {}", doubt.describe(exchange, method)));
             return format!("`deny[{at}]` refuses it{}", doubt.unwrap_or_default());
         }
-        let Some(allow) = &self.allow else { return "no rule of `deny` matches".to_owned() };
-        let reasons: Vec<Option<String>> = allow.iter().map(|rule| rule.explain(exchange, method)).collect();
+        let Some(allow) = &self.allow else {
+            return "no rule of `deny` matches".to_owned();
+        };
+        let reasons: Vec<Option<String>> = allow
+            .iter()
+            .map(|rule| rule.explain(exchange, method))
+            .collect();
         if let Some(at) = reasons.iter().position(Option::is_none) {
             return format!("`allow[{at}]` accepts it");
         }
         let left_out = reasons.len().saturating_sub(RULES_MAX);
         let reasons = reasons.into_iter().flatten().take(RULES_MAX).enumerate();
-        let reasons: Vec<String> = reasons.map(|(at, why)| format!("`allow[{at}]`: {why}")).collect();
-        let more = if left_out > 0 { format!("; and {left_out} more") } else { String::new() };
+        let reasons: Vec<String> = reasons
+            .map(|(at, why)| format!("`allow[{at}]`: {why}"))
+            .collect();
+        let more = if left_out > 0 {
+            format!("; and {left_out} more")
+        } else {
+            String::new()
+        };
         format!("no rule of `allow` matches: {}{more}", reasons.join("; "))
     }
 }
@@ -50,9 +66,14 @@ impl Rule {
         if let Some(mismatch) = self.mismatch(exchange, method, IfUndecidable::Differs) {
             return Some(mismatch.describe(exchange, method));
         }
-        let token = exchange.caller.as_ref().and_then(|caller| caller.token.as_ref());
-        let missing =
-            self.scopes.iter().filter(|scope| !token.is_some_and(|token| token.scopes.contains(scope)));
+        let token = exchange
+            .caller
+            .as_ref()
+            .and_then(|caller| caller.token.as_ref());
+        let missing = self
+            .scopes
+            .iter()
+            .filter(|scope| !token.is_some_and(|token| token.scopes.contains(scope)));
         let missing = list(missing.map(|scope| quoted(scope)), "and");
         (!missing.is_empty()).then(|| format!("the token lacks the scope {missing}"))
     }
@@ -68,7 +89,11 @@ impl Mismatch {
                 let groups = exchange.groups().iter().map(|group| quoted(group.as_str()));
                 format!("the caller is only in {}", list(groups, "and"))
             }
-            Self::Consumers => match exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()) {
+            Self::Consumers => match exchange
+                .caller
+                .as_ref()
+                .and_then(|caller| caller.consumer.as_ref())
+            {
                 Some(consumer) => format!("the caller is `{consumer}`"),
                 None => "the caller is no consumer".to_owned(),
             },
@@ -77,7 +102,9 @@ impl Mismatch {
                 None => "the client's address can't be read".to_owned(),
             },
             Self::UnreadBody => "`when` needs the body".to_owned(),
-            Self::AmbiguousBody(ambiguous) | Self::AmbiguousHead(ambiguous) => ambiguous.to_string(),
+            Self::AmbiguousBody(ambiguous) | Self::AmbiguousHead(ambiguous) => {
+                ambiguous.to_string()
+            }
             Self::Failed(failure) => format!("`when` has failed: {}", without_literals(failure)),
             Self::When => "`when` is false".to_owned(),
         }
@@ -90,17 +117,30 @@ impl fmt::Display for Denial<'_> {
         match self {
             Self::Deny(at, None) => write!(f, "`deny[{at}]` matches"),
             Self::Deny(at, Some(Mismatch::Failed(failure))) => {
-                write!(f, "`deny[{at}].when` has failed: {}", without_literals(failure))
+                write!(
+                    f,
+                    "`deny[{at}].when` has failed: {}",
+                    without_literals(failure)
+                )
             }
             Self::Deny(at, Some(Mismatch::Addresses)) => {
-                write!(f, "`deny[{at}]` may match, because the client's address can't be read")
+                write!(
+                    f,
+                    "`deny[{at}]` may match, because the client's address can't be read"
+                )
             }
-            Self::Deny(at, Some(_)) => write!(f, "`deny[{at}]` may match, because the request is ambiguous"),
+            Self::Deny(at, Some(_)) => write!(
+                f,
+                "`deny[{at}]` may match, because the request is ambiguous"
+            ),
             Self::Scopes(at, _) => write!(f, "the token lacks a scope of `allow[{at}]`"),
             Self::NotAllowed(None) => f.write_str("no rule of `allow` matches"),
             Self::NotAllowed(Some((at, failure))) => {
                 let failure = without_literals(failure);
-                write!(f, "no rule of `allow` matches, and `allow[{at}].when` has failed: {failure}")
+                write!(
+                    f,
+                    "no rule of `allow` matches, and `allow[{at}].when` has failed: {failure}"
+                )
             }
             Self::TooManyMethods => f.write_str("the request has too many method overrides"),
         }
@@ -110,6 +150,8 @@ impl fmt::Display for Denial<'_> {
 /// Formats a failure without the literals of its expression, which viewers must not see.
 fn without_literals(failure: &Failure) -> String {
     let text = failure.to_string();
-    let Some((quote, reason)) = text.rsplit_once('`') else { return text };
+    let Some((quote, reason)) = text.rsplit_once('`') else {
+        return text;
+    };
     format!("{}`{reason}", credential::hide_in_expression(quote))
 }

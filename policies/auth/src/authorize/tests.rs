@@ -25,7 +25,9 @@ fn caller() -> Caller<'static> {
 
 fn decide(rules: serde_json::Value, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Reason> {
     let mut spec = json!({"type": "authorize"});
-    spec.as_object_mut().unwrap().extend(rules.as_object().unwrap().clone());
+    spec.as_object_mut()
+        .unwrap()
+        .extend(rules.as_object().unwrap().clone());
     run(&KIT.policy(&spec.to_string()).unwrap(), prepare).map_err(|refusal| refusal.reason)
 }
 
@@ -35,7 +37,10 @@ fn a_rule_must_match_with_all_its_fields() {
         (json!({"groups": ["x", "ops"]}), true),
         (json!({"groups": ["x"]}), false),
         (json!({"consumers": ["acme"]}), true),
-        (json!({"methods": ["GET", "HEAD"], "scopes": ["orders.read"]}), true),
+        (
+            json!({"methods": ["GET", "HEAD"], "scopes": ["orders.read"]}),
+            true,
+        ),
         (json!({"methods": ["POST"], "groups": ["ops"]}), false),
         (json!({"addresses": ["127.0.0.0/8"]}), true),
         (json!({"addresses": ["10.0.0.0/8"]}), false),
@@ -43,48 +48,104 @@ fn a_rule_must_match_with_all_its_fields() {
             json!({"when": "caller.claims.tier == 'gold' && caller.subject == 'ann' && 'a' in caller.scopes"}),
             true,
         ),
-        (json!({"when": "request.path.startsWith('/reports/')"}), false),
+        (
+            json!({"when": "request.path.startsWith('/reports/')"}),
+            false,
+        ),
     ] {
         let with_caller = |exchange: &mut Exchange<'_>| exchange.caller = Some(caller());
-        let (allowed, denied) =
-            (decide(json!({"allow": [rule]}), with_caller), decide(json!({"deny": [rule]}), with_caller));
+        let (allowed, denied) = (
+            decide(json!({"allow": [rule]}), with_caller),
+            decide(json!({"deny": [rule]}), with_caller),
+        );
         let refused = Err(Reason::RuleDenied);
-        assert_eq!((allowed, denied), if is_match { (Ok(()), refused) } else { (refused, Ok(())) }, "{rule}");
+        assert_eq!(
+            (allowed, denied),
+            if is_match {
+                (Ok(()), refused)
+            } else {
+                (refused, Ok(()))
+            },
+            "{rule}"
+        );
     }
 }
 
 #[test]
 fn deny_comes_first_and_a_missing_scope_is_named() {
     let rules = json!({"deny": [{"methods": ["GET"]}], "allow": [{"groups": ["ops"]}]});
-    assert_eq!(decide(rules, |exchange| exchange.caller = Some(caller())), Err(Reason::RuleDenied));
+    assert_eq!(
+        decide(rules, |exchange| exchange.caller = Some(caller())),
+        Err(Reason::RuleDenied)
+    );
     let policy = KIT.policy(
         r#"{"type": "authorize", "allow": [{"groups": ["x"]}, {"groups": ["ops"], "scopes": ["a", "b"]}]}"#,
     );
-    let refusal = run(&policy.unwrap(), |exchange| exchange.caller = Some(caller())).unwrap_err();
+    let refusal = run(&policy.unwrap(), |exchange| {
+        exchange.caller = Some(caller())
+    })
+    .unwrap_err();
     assert_eq!(refusal.reason, Reason::ScopeMissing);
-    assert_eq!(refusal.headers[0].1, r#"Bearer error="insufficient_scope", scope="a b""#);
+    assert_eq!(
+        refusal.headers[0].1,
+        r#"Bearer error="insufficient_scope", scope="a b""#
+    );
 }
 
 #[test]
 fn in_doubt_a_request_is_refused() {
     let fails = json!([{"when": "caller.claims.none == 1"}]);
-    for (key, reason) in [("allow", Reason::RuleDenied), ("deny", reasons::RULE_FAILED)] {
-        assert_eq!(decide(json!({key: fails}), |exchange| exchange.caller = Some(caller())), Err(reason));
+    for (key, reason) in [
+        ("allow", Reason::RuleDenied),
+        ("deny", reasons::RULE_FAILED),
+    ] {
+        assert_eq!(
+            decide(json!({key: fails}), |exchange| exchange.caller =
+                Some(caller())),
+            Err(reason)
+        );
         assert_eq!(decide(json!({key: fails}), |_| ()), Err(reason));
     }
-    assert_eq!(decide(json!({"allow": [{"groups": ["ops"]}]}), |_| ()), Err(Reason::RuleDenied));
-    assert_eq!(decide(json!({"allow": [{"groups": ["ops"]}], "shadow": true}), |_| ()), Ok(()));
+    assert_eq!(
+        decide(json!({"allow": [{"groups": ["ops"]}]}), |_| ()),
+        Err(Reason::RuleDenied)
+    );
+    assert_eq!(
+        decide(
+            json!({"allow": [{"groups": ["ops"]}], "shadow": true}),
+            |_| ()
+        ),
+        Ok(())
+    );
 }
 
 #[test]
 fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
-    let (other, fails) = (json!({"methods": ["PUT"]}), json!({"when": "caller.claims.none == 'hush'"}));
+    let (other, fails) = (
+        json!({"methods": ["PUT"]}),
+        json!({"when": "caller.claims.none == 'hush'"}),
+    );
     for (mut spec, expected) in [
-        (json!({"deny": [other, {"groups": ["ops"]}]}), Some("`deny[1]` matches")),
-        (json!({"deny": [other, fails]}), Some("`deny[1].when` has failed: `caller.claims")),
-        (json!({"allow": [other]}), Some("no rule of `allow` matches")),
-        (json!({"allow": [other, fails]}), Some("`allow[1].when` has failed: `caller.claims")),
-        (json!({"allow": [fails, {"scopes": ["b"]}]}), Some("lacks a scope of `allow[1]`")),
+        (
+            json!({"deny": [other, {"groups": ["ops"]}]}),
+            Some("`deny[1]` matches"),
+        ),
+        (
+            json!({"deny": [other, fails]}),
+            Some("`deny[1].when` has failed: `caller.claims"),
+        ),
+        (
+            json!({"allow": [other]}),
+            Some("no rule of `allow` matches"),
+        ),
+        (
+            json!({"allow": [other, fails]}),
+            Some("`allow[1].when` has failed: `caller.claims"),
+        ),
+        (
+            json!({"allow": [fails, {"scopes": ["b"]}]}),
+            Some("lacks a scope of `allow[1]`"),
+        ),
         (json!({"allow": [fails, {"groups": ["ops"]}]}), None),
         (json!({"deny": [fails], "shadow": true}), None),
     ] {
@@ -94,11 +155,20 @@ fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
             &KIT.plan(),
             &policy,
             |exchange| exchange.caller = Some(caller()),
-            |exchange| cause = exchange.hooks.notes.get::<RefusalCause>().map(|cause| cause.0.clone()),
+            |exchange| {
+                cause = exchange
+                    .hooks
+                    .notes
+                    .get::<RefusalCause>()
+                    .map(|cause| cause.0.clone())
+            },
         );
         assert_eq!(cause.is_some(), expected.is_some(), "{spec}");
         if let Some((cause, expected)) = cause.zip(expected) {
-            assert!(cause.contains(expected) && !cause.contains("hush"), "{cause}");
+            assert!(
+                cause.contains(expected) && !cause.contains("hush"),
+                "{cause}"
+            );
             assert!(!result.unwrap_err().detail.contains('['), "{spec}");
         }
     }
@@ -106,7 +176,8 @@ fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
 
 #[test]
 fn a_header_counts_in_every_spelling_and_encoding() {
-    let rules = json!({"deny": [{"when": "request.headers[?'X-Roles'].orValue('').contains('admin')"}]});
+    let rules =
+        json!({"deny": [{"when": "request.headers[?'X-Roles'].orValue('').contains('admin')"}]});
     for (name, value, is_denied) in [
         ("x-roles", "usér".as_bytes(), false),
         ("x-roles", "admin,é".as_bytes(), true),
@@ -115,9 +186,16 @@ fn a_header_counts_in_every_spelling_and_encoding() {
         ("x_roles", &b"admin"[..], true),
     ] {
         let decision = decide(rules.clone(), |exchange| {
-            exchange.headers.insert(name, HeaderValue::from_bytes(value).unwrap());
+            exchange
+                .headers
+                .insert(name, HeaderValue::from_bytes(value).unwrap());
         });
-        assert_eq!(decision.is_err(), is_denied, "{name}: {}", value.escape_ascii());
+        assert_eq!(
+            decision.is_err(),
+            is_denied,
+            "{name}: {}",
+            value.escape_ascii()
+        );
     }
 }
 
@@ -126,11 +204,26 @@ fn violations_name_their_fields() {
     for (text, want) in [
         (r#"{"type": "authorize"}"#, "policies.p"),
         (r#"{"type": "authorize", "allow": []}"#, "policies.p.allow"),
-        (r#"{"type": "authorize", "allow": [{}]}"#, "policies.p.allow[0]"),
-        (r#"{"type": "authorize", "deny": [{"groups": []}]}"#, "policies.p.deny[0].groups"),
-        (r#"{"type": "authorize", "deny": [{"methods": ["get"]}]}"#, "policies.p.deny[0].methods[0]"),
-        (r#"{"type": "authorize", "deny": [{"addresses": ["x"]}]}"#, "policies.p.deny[0].addresses[0]"),
-        (r#"{"type": "authorize", "deny": [{"when": "claims.a"}]}"#, "policies.p.deny[0].when"),
+        (
+            r#"{"type": "authorize", "allow": [{}]}"#,
+            "policies.p.allow[0]",
+        ),
+        (
+            r#"{"type": "authorize", "deny": [{"groups": []}]}"#,
+            "policies.p.deny[0].groups",
+        ),
+        (
+            r#"{"type": "authorize", "deny": [{"methods": ["get"]}]}"#,
+            "policies.p.deny[0].methods[0]",
+        ),
+        (
+            r#"{"type": "authorize", "deny": [{"addresses": ["x"]}]}"#,
+            "policies.p.deny[0].addresses[0]",
+        ),
+        (
+            r#"{"type": "authorize", "deny": [{"when": "claims.a"}]}"#,
+            "policies.p.deny[0].when",
+        ),
     ] {
         assert_eq!(KIT.policy(text).unwrap_err()[0].path, want, "{text}");
     }

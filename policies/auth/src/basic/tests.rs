@@ -13,7 +13,10 @@ const HASH: &str = "$2y$04$abcdefghijklmnopqrstuuXcjcm5avyCiJoD2uS24xa2lb6fjMB3G
 
 fn build(users: &str) -> CompileResult {
     let secret = json!({"value": users}).to_string();
-    KIT.policy_in(&config(&[(Kind::Secret, "s", &secret)]), r#"{"type":"basic","users":{"secret":"s"}}"#)
+    KIT.policy_in(
+        &config(&[(Kind::Secret, "s", &secret)]),
+        r#"{"type":"basic","users":{"secret":"s"}}"#,
+    )
 }
 
 fn log_in(exchange: &mut Exchange<'_>, credential: &str) {
@@ -25,9 +28,21 @@ fn log_in(exchange: &mut Exchange<'_>, credential: &str) {
 fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
     let policy = build(&format!("# staff\r\nann:{HASH}\r\n\r\nbob:a:b")).unwrap();
     let plan = KIT.plan().install(&config(&[])).unwrap();
-    assert!(waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")));
-    run_in(&plan, &policy, |exchange| log_in(exchange, "ann:open-sesame"), |_| ()).unwrap();
-    assert!(!waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")));
+    assert!(waits(&policy, |exchange| log_in(
+        exchange,
+        "ann:open-sesame"
+    )));
+    run_in(
+        &plan,
+        &policy,
+        |exchange| log_in(exchange, "ann:open-sesame"),
+        |_| (),
+    )
+    .unwrap();
+    assert!(!waits(&policy, |exchange| log_in(
+        exchange,
+        "ann:open-sesame"
+    )));
     for (credential, user) in [
         ("ann:open-sesame", Some("ann")),
         ("bob:a:b", Some("bob")),
@@ -38,14 +53,38 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
         ("eve:open-sesame", None),
     ] {
         let seen = |exchange: &Exchange<'_>| {
-            let subject = exchange.caller.as_ref().and_then(|caller| caller.fact(CallerFact::Subject));
-            assert_eq!(subject.as_ref().and_then(|subject| subject.as_text()).as_deref(), user);
-            assert_eq!(exchange.headers.contains_key(header::AUTHORIZATION), user.is_none());
+            let subject = exchange
+                .caller
+                .as_ref()
+                .and_then(|caller| caller.fact(CallerFact::Subject));
+            assert_eq!(
+                subject
+                    .as_ref()
+                    .and_then(|subject| subject.as_text())
+                    .as_deref(),
+                user
+            );
+            assert_eq!(
+                exchange.headers.contains_key(header::AUTHORIZATION),
+                user.is_none()
+            );
         };
-        let refusal = run_in(&plan, &policy, |exchange| log_in(exchange, credential), seen).err();
-        assert_eq!(refusal.map(|one| one.reason), user.is_none().then_some(reasons::PASSWORD_WRONG));
+        let refusal = run_in(
+            &plan,
+            &policy,
+            |exchange| log_in(exchange, credential),
+            seen,
+        )
+        .err();
+        assert_eq!(
+            refusal.map(|one| one.reason),
+            user.is_none().then_some(reasons::PASSWORD_WRONG)
+        );
     }
-    assert!(waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")), "after a wrong password");
+    assert!(
+        waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")),
+        "after a wrong password"
+    );
 }
 
 #[test]
@@ -56,12 +95,18 @@ fn errors_name_the_line_but_not_its_content() {
         ("a:hush\na:hush", "line 2 repeats"),
         ("a:$apr1$hush$hush", "htpasswd -B"),
         ("a:$2y$04$hush", "complete bcrypt hash"),
-        (&*format!("a:{}", HASH.replace("$04$", "$31$")), "cost from 4 to 14"),
+        (
+            &*format!("a:{}", HASH.replace("$04$", "$31$")),
+            "cost from 4 to 14",
+        ),
         ("# hush", "no line has a user"),
     ] {
         let violation = build(users).unwrap_err().remove(0);
         assert_eq!(violation.path, "policies.p.users.secret");
-        assert!(violation.message.contains(want) && !violation.message.contains("hush"), "{violation:?}");
+        assert!(
+            violation.message.contains(want) && !violation.message.contains("hush"),
+            "{violation:?}"
+        );
     }
     let both = KIT.policy(r#"{"type":"basic","users":{"secret":"s"},"allow":{"groups":["g"]}}"#);
     assert_eq!(both.unwrap_err()[0].path, "policies.p.allow");

@@ -29,8 +29,9 @@ use crate::{
 /// The range of bcrypt costs. With the highest cost, a check takes about a second.
 const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 /// How the other hashes of htpasswd files begin. They must not be mistaken for passwords.
-const OTHER_HASHES: [&str; 10] =
-    ["$1$", "$5$", "$6$", "$7$", "$y$", "$apr1$", "$argon2", "{SHA", "{SSHA", "{PLAIN}"];
+const OTHER_HASHES: [&str; 10] = [
+    "$1$", "$5$", "$6$", "$7$", "$y$", "$apr1$", "$argon2", "{SHA", "{SSHA", "{PLAIN}",
+];
 
 /// Limits the requests that wait for a hash: per node, and per client network.
 static WAITING: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(256, 32));
@@ -86,7 +87,9 @@ impl UsersSpec {
         violations: &mut Violations,
     ) -> Users {
         // Without a config, only the syntax is checked.
-        let Some(config) = config else { return Users::default() };
+        let Some(config) = config else {
+            return Users::default();
+        };
         let name = &self.secret;
         let users = match config.secrets.get(name) {
             Some(entry) => Users::parse(&entry.spec.value.0, identity)
@@ -105,7 +108,9 @@ impl Users {
         let mut users = Self::default();
         for (at, line) in text.lines().enumerate() {
             if !line.trim().is_empty() && !line.starts_with('#') {
-                users.add(line, identity).map_err(|problem| format!("line {} {problem}", at + 1))?;
+                users
+                    .add(line, identity)
+                    .map_err(|problem| format!("line {} {problem}", at + 1))?;
             }
         }
         if users.by_name.is_empty() {
@@ -116,12 +121,18 @@ impl Users {
 
     /// Adds the user of a line, or returns the error as the end of a sentence.
     fn add(&mut self, line: &str, identity: &Identity) -> Result<(), &'static str> {
-        let parts = line.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty());
+        let parts = line
+            .split_once(':')
+            .filter(|(name, password)| !name.is_empty() && !password.is_empty());
         let (name, password) = parts.ok_or("is not USER:PASSWORD")?;
         if OTHER_HASHES.iter().any(|start| password.starts_with(start)) {
-            return Err("has a kind of hash that is not supported: create it with htpasswd -B (bcrypt)");
+            return Err(
+                "has a kind of hash that is not supported: create it with htpasswd -B (bcrypt)",
+            );
         }
-        let is_hash = ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|start| password.starts_with(start));
+        let is_hash = ["$2a$", "$2b$", "$2x$", "$2y$"]
+            .iter()
+            .any(|start| password.starts_with(start));
         let is_valid = |hash: bcrypt::HashParts| COSTS.contains(&hash.get_cost());
         if is_hash && !password.parse::<bcrypt::HashParts>().is_ok_and(is_valid) {
             return Err("needs a complete bcrypt hash with a cost from 4 to 14");
@@ -130,9 +141,16 @@ impl Users {
         let issuer = format!("policy:{}", identity.name());
         let claims = Value::from_json(json!({"iss": issuer, "sub": name}).to_string());
         let user = User {
-            caller: identity.read(claims.map_err(|_| "has a user name that can't be used")?, &issuer),
+            caller: identity.read(
+                claims.map_err(|_| "has a user name that can't be used")?,
+                &issuer,
+            ),
             hash: is_hash.then(|| password.into()),
-            digest: if is_hash { OnceLock::new() } else { OnceLock::from(token::digest(password)) },
+            digest: if is_hash {
+                OnceLock::new()
+            } else {
+                OnceLock::from(token::digest(password))
+            },
         };
         if self.decoy.is_none() {
             self.decoy.clone_from(&user.hash);
@@ -152,14 +170,25 @@ impl Users {
     ///
     /// After a wrong password, the right one must wait too. Otherwise a client could guess at full speed,
     /// and take any answer that is not immediate for a refusal.
-    pub(super) fn check_quickly(&self, name: &str, password: &str, client: Option<IpAddr>) -> Option<bool> {
+    pub(super) fn check_quickly(
+        &self,
+        name: &str,
+        password: &str,
+        client: Option<IpAddr>,
+    ) -> Option<bool> {
         let is_right = self.matches_digest(name, password);
         if self.decoy.is_none() {
             return Some(is_right == Some(true));
         }
-        let penalties = self.penalties.get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
-        let slot = self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
-        let (penalty, now_ms) = (penalties.get(usize::try_from(slot).ok()?)?, clock::unix_ms());
+        let penalties = self
+            .penalties
+            .get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
+        let slot =
+            self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
+        let (penalty, now_ms) = (
+            penalties.get(usize::try_from(slot).ok()?)?,
+            clock::unix_ms(),
+        );
         if is_right == Some(false) {
             penalty.store(now_ms + PENALTY_MS, Relaxed);
         }
@@ -189,7 +218,8 @@ impl Users {
             let compute = move || {
                 let _turn = turn;
                 // An earlier request in the queue may have had the same password.
-                users.matches_digest(&name, &password) == Some(true) || users.verify(&name, &password)
+                users.matches_digest(&name, &password) == Some(true)
+                    || users.verify(&name, &password)
             };
             helper::run(compute).await.unwrap_or(false)
         })
@@ -198,7 +228,12 @@ impl Users {
     /// Computes the hash of a password, and remembers a right password.
     fn verify(&self, name: &str, password: &str) -> bool {
         let matches = |hash: &str| bcrypt::verify(password, hash).unwrap_or(false);
-        let Some(User { hash: Some(hash), digest, .. }) = self.by_name.get(name) else {
+        let Some(User {
+            hash: Some(hash),
+            digest,
+            ..
+        }) = self.by_name.get(name)
+        else {
             std::hint::black_box(self.decoy.as_deref().is_some_and(matches));
             return false;
         };

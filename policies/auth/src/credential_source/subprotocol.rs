@@ -5,7 +5,9 @@ use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header::SEC_WEBSOCKET_PROTOCOL};
-use policy::{Hooks, ResponseBody, ResponseFacts, ResponseHook, Violations, credential_source::Subprotocol};
+use policy::{
+    Hooks, ResponseBody, ResponseFacts, ResponseHook, Violations, credential_source::Subprotocol,
+};
 
 /// The subprotocols that a client offers, by their meaning.
 #[derive(Default)]
@@ -20,12 +22,15 @@ struct Offer<'h> {
 
 /// Reports an error at this path if browsers can't send the text (RFC 6455, section 4.1).
 pub(super) fn check(source: &Subprotocol, path: &str, violations: &mut Violations) {
-    let (Subprotocol::Prefix(text) | Subprotocol::Base64url(text) | Subprotocol::After(text)) = source;
-    let is_token =
-        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
+    let (Subprotocol::Prefix(text) | Subprotocol::Base64url(text) | Subprotocol::After(text)) =
+        source;
+    let is_token = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
     if !is_token || (text.is_empty() && matches!(source, Subprotocol::After(_))) {
-        let message =
-            format!("{text:?} is not valid in a subprotocol: use letters, digits, `.`, `-` and `_`");
+        let message = format!(
+            "{text:?} is not valid in a subprotocol: use letters, digits, `.`, `-` and `_`"
+        );
         violations.add(path.to_owned(), message);
     }
 }
@@ -33,7 +38,9 @@ pub(super) fn check(source: &Subprotocol, path: &str, violations: &mut Violation
 fn read<'h>(source: &Subprotocol, headers: &'h HeaderMap) -> Offer<'h> {
     let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
     let entries = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let mut entries = entries.map(<[u8]>::trim_ascii).filter(|entry| !entry.is_empty());
+    let mut entries = entries
+        .map(<[u8]>::trim_ascii)
+        .filter(|entry| !entry.is_empty());
     let mut offer = Offer::default();
     while let Some(entry) = entries.next() {
         match source {
@@ -53,21 +60,36 @@ fn read<'h>(source: &Subprotocol, headers: &'h HeaderMap) -> Offer<'h> {
 }
 
 /// Returns the credentials of a request. An item is `None` if it can't be decoded.
-pub(super) fn credentials<'h>(source: &Subprotocol, headers: &'h HeaderMap) -> Vec<Option<Cow<'h, [u8]>>> {
+pub(super) fn credentials<'h>(
+    source: &Subprotocol,
+    headers: &'h HeaderMap,
+) -> Vec<Option<Cow<'h, [u8]>>> {
     let decode = |entry: &'h [u8]| match source {
         Subprotocol::Prefix(text) => entry.get(text.len()..).map(Cow::Borrowed),
-        Subprotocol::Base64url(text) => URL_SAFE_NO_PAD.decode(entry.get(text.len()..)?).ok().map(Cow::Owned),
+        Subprotocol::Base64url(text) => URL_SAFE_NO_PAD
+            .decode(entry.get(text.len()..)?)
+            .ok()
+            .map(Cow::Owned),
         Subprotocol::After(_) => Some(Cow::Borrowed(entry)),
     };
-    read(source, headers).credentials.into_iter().map(decode).collect()
+    read(source, headers)
+        .credentials
+        .into_iter()
+        .map(decode)
+        .collect()
 }
 
 /// Makes sure that the response selects a subprotocol. Browsers fail the connection if they have
 /// offered some and get none.
 pub(super) fn ensure_selection(source: &Subprotocol, headers: &HeaderMap, hooks: &mut Hooks) {
     let offer = read(source, headers);
-    let Some(credential) = offer.credentials.first().copied() else { return };
-    let fallback = offer.marker.or(offer.others.first().copied()).unwrap_or(credential);
+    let Some(credential) = offer.credentials.first().copied() else {
+        return;
+    };
+    let fallback = offer
+        .marker
+        .or(offer.others.first().copied())
+        .unwrap_or(credential);
     if let Ok(mut value) = HeaderValue::from_bytes(fallback) {
         value.set_sensitive(true);
         hooks.on_response(SelectSubprotocol(value));
@@ -80,7 +102,9 @@ pub(super) fn remove(source: &Subprotocol, headers: &mut HeaderMap) {
     if offer.credentials.is_empty() {
         return;
     }
-    let left = HeaderValue::try_from(offer.others.join(&b", "[..])).ok().filter(|left| !left.is_empty());
+    let left = HeaderValue::try_from(offer.others.join(&b", "[..]))
+        .ok()
+        .filter(|left| !left.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
     if let Some(left) = left {
         headers.insert(SEC_WEBSOCKET_PROTOCOL, left);
@@ -95,7 +119,9 @@ impl ResponseHook for SelectSubprotocol {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
         let is_open = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         if is_open && !response.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
-            response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, self.0);
+            response
+                .headers_mut()
+                .insert(SEC_WEBSOCKET_PROTOCOL, self.0);
         }
     }
 }

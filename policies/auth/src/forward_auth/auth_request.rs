@@ -38,8 +38,12 @@ const LEFT_OUT: [HeaderName; 14] = [
     header::IF_RANGE,
 ];
 /// Headers in which other proxies describe the request. A service may prefer them to `X-Forwarded-*`.
-const OF_OTHER_PROXIES: [&str; 4] =
-    ["x-original-uri", "x-original-method", "x-original-host", "x-replaced-path"];
+const OF_OTHER_PROXIES: [&str; 4] = [
+    "x-original-uri",
+    "x-original-method",
+    "x-original-host",
+    "x-replaced-path",
+];
 const NO_HOST: HeaderValue = HeaderValue::from_static("");
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
@@ -54,15 +58,22 @@ const READINGS_MAX: usize = 4;
 /// If an override is not a method, or if there are too many readings.
 pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>, Refusal> {
     let ambiguous = || {
-        let text = "The request is not safe to forward: send it with at most one valid method override.";
+        let text =
+            "The request is not safe to forward: send it with at most one valid method override.";
         Refusal::new(Code::Invalid, Reason::Invalid, text)
     };
-    let methods = reading::methods(exchange.method.as_str(), exchange.query.as_deref(), exchange.headers);
+    let methods = reading::methods(
+        exchange.method.as_str(),
+        exchange.query.as_deref(),
+        exchange.headers,
+    );
     let plain = path::without_parameters(exchange.path);
     let mut readings = Vec::new();
     for method in methods.iter().flatten() {
         let method = Method::from_bytes(method).map_err(|_| ambiguous())?;
-        let paths = [Some(exchange.path), plain.as_deref()].into_iter().flatten();
+        let paths = [Some(exchange.path), plain.as_deref()]
+            .into_iter()
+            .flatten();
         readings.extend(paths.map(|path| (method.clone(), path.to_owned())));
         if readings.len() > READINGS_MAX {
             return Err(ambiguous());
@@ -103,9 +114,20 @@ impl Service {
         insert(X_REQUEST_ID, Ok(exchange.id.clone()));
         // `X-Forwarded-Host` is only present if a trusted proxy set it.
         let hosts = [X_FORWARDED_HOST, header::HOST].map(|name| exchange.headers.get(name));
-        insert(X_FORWARDED_HOST, Ok(hosts.into_iter().flatten().next().cloned().unwrap_or(NO_HOST)));
+        insert(
+            X_FORWARDED_HOST,
+            Ok(hosts
+                .into_iter()
+                .flatten()
+                .next()
+                .cloned()
+                .unwrap_or(NO_HOST)),
+        );
         match exchange.client.exact() {
-            Some(client) => drop(insert(X_FORWARDED_FOR, HeaderValue::try_from(client.to_string()))),
+            Some(client) => drop(insert(
+                X_FORWARDED_FOR,
+                HeaderValue::try_from(client.to_string()),
+            )),
             // Don't fall back to a proxy's address, which could be more privileged than the client.
             None => drop(headers.remove(X_FORWARDED_FOR)),
         }
@@ -134,7 +156,12 @@ impl Service {
         let mut headers = HeaderMap::new();
         // `Via` is needed for loop detection.
         for name in send.iter().chain(&[header::HOST, header::VIA]) {
-            headers.extend(client.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+            headers.extend(
+                client
+                    .get_all(name)
+                    .iter()
+                    .map(|value| (name.clone(), value.clone())),
+            );
         }
         headers
     }

@@ -31,7 +31,9 @@ impl KeyPart {
             "method" => Some(Self::Method),
             "path" => Some(Self::Path),
             "address" => Some(Self::Address),
-            name => HeaderName::from_bytes(name.as_bytes()).ok().map(Self::Header),
+            name => HeaderName::from_bytes(name.as_bytes())
+                .ok()
+                .map(Self::Header),
         }
     }
 }
@@ -49,12 +51,21 @@ pub(super) struct Decisions {
 impl Decisions {
     pub(super) fn new(by: Vec<KeyPart>, duration: Duration) -> Self {
         let weigh = |_: &RequestDigest, approval: &Arc<Approval>| {
-            let bytes =
-                approval.taken.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
+            let bytes = approval
+                .taken
+                .iter()
+                .map(|(name, value)| name.as_str().len() + value.len())
+                .sum::<usize>();
             u32::try_from(2 * bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
         };
-        let accepted = Cache::builder().max_capacity(BYTES_MAX).weigher(weigh).time_to_live(duration);
-        Self { by, accepted: accepted.build_with_hasher(ahash::RandomState::new()) }
+        let accepted = Cache::builder()
+            .max_capacity(BYTES_MAX)
+            .weigher(weigh)
+            .time_to_live(duration);
+        Self {
+            by,
+            accepted: accepted.build_with_hasher(ahash::RandomState::new()),
+        }
     }
 
     /// Returns the cache key of a request, or `None` if it has none of the key's headers: the
@@ -68,7 +79,11 @@ impl Decisions {
             context.update(bytes);
         };
         // The service always sees the scheme and host, so they are always part of the key.
-        add(exchange.arrival.scheme(exchange.headers).as_str().as_bytes());
+        add(exchange
+            .arrival
+            .scheme(exchange.headers)
+            .as_str()
+            .as_bytes());
         add(exchange.host.as_bytes());
         let headers = exchange.headers_with_credentials();
         for part in &self.by {
@@ -82,7 +97,11 @@ impl Decisions {
                 KeyPart::Method => add(exchange.method.as_str().as_bytes()),
                 KeyPart::Path => {
                     add(exchange.path.as_bytes());
-                    add(exchange.query_with_credentials().as_deref().unwrap_or_default().as_bytes());
+                    add(exchange
+                        .query_with_credentials()
+                        .as_deref()
+                        .unwrap_or_default()
+                        .as_bytes());
                 }
                 KeyPart::Address => add(exchange.client.exact()?.to_string().as_bytes()),
             }

@@ -52,7 +52,10 @@ pub(crate) struct Spec {
 
 /// How decisions are cached.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, expecting = "for example {by: [authorization], ttl: 10s}")]
+#[serde(
+    deny_unknown_fields,
+    expecting = "for example {by: [authorization], ttl: 10s}"
+)]
 #[schemars(inline)]
 struct CacheSpec {
     /// The cache key: headers, `method`, `path` and `address`. A decision is only reused for
@@ -86,7 +89,11 @@ impl Spec {
         review.refuse_wildcards("client_headers", &self.client_headers);
 
         for claim in used_claims {
-            if !self.take.iter().any(|header| header.to_ascii_lowercase() == *claim) {
+            if !self
+                .take
+                .iter()
+                .any(|header| header.to_ascii_lowercase() == *claim)
+            {
                 let message = format!(
                     "an expression reads the claim {claim}, but claims are only the headers in this list, \
                      in lower case: add the header, or correct the expression"
@@ -95,25 +102,46 @@ impl Spec {
             }
         }
 
-        let is_header = |part: &String| matches!(KeyPart::from_text(part), Some(KeyPart::Header(_)));
-        if self.cache.as_ref().is_some_and(|cache| !cache.by.iter().any(is_header)) {
-            review.refuse("cache.by", "nothing would be cached: add the header with the credential");
+        let is_header =
+            |part: &String| matches!(KeyPart::from_text(part), Some(KeyPart::Header(_)));
+        if self
+            .cache
+            .as_ref()
+            .is_some_and(|cache| !cache.by.iter().any(is_header))
+        {
+            review.refuse(
+                "cache.by",
+                "nothing would be cached: add the header with the credential",
+            );
         }
     }
 
     /// Compiles the config.
-    pub(super) fn compile(self, violations: &mut Violations) -> Option<(Service, Option<Decisions>)> {
-        let uri =
-            self.path.parse::<Uri>().ok().filter(|_| self.path.starts_with('/') && !self.path.contains('#'));
+    pub(super) fn compile(
+        self,
+        violations: &mut Violations,
+    ) -> Option<(Service, Option<Decisions>)> {
+        let uri = self
+            .path
+            .parse::<Uri>()
+            .ok()
+            .filter(|_| self.path.starts_with('/') && !self.path.contains('#'));
         if uri.is_none() {
-            let message = format!("{:?} is not a path: write one that begins with /", self.path);
+            let message = format!(
+                "{:?} is not a path: write one that begins with /",
+                self.path
+            );
             violations.add("path", message);
         }
         let mut names = |field: &str, names: &[String]| header_names(field, names, violations);
         let send = self.send.as_ref().map(|send| names("send", send));
-        let (take, client_headers) =
-            (names("take", &self.take), names("client_headers", &self.client_headers));
-        let cache = self.cache.and_then(|cache| cache.compile("cache", send.as_deref(), violations));
+        let (take, client_headers) = (
+            names("take", &self.take),
+            names("client_headers", &self.client_headers),
+        );
+        let cache = self
+            .cache
+            .and_then(|cache| cache.compile("cache", send.as_deref(), violations));
         let service = Service {
             upstream: self.upstream,
             uri: uri?,
@@ -127,8 +155,9 @@ impl Spec {
 }
 
 fn header_names(path: &str, names: &[String], violations: &mut Violations) -> Vec<HeaderName> {
-    let compile =
-        |(index, name): (usize, &String)| changes::header_name(name, format!("{path}[{index}]"), violations);
+    let compile = |(index, name): (usize, &String)| {
+        changes::header_name(name, format!("{path}[{index}]"), violations)
+    };
     names.iter().enumerate().filter_map(compile).collect()
 }
 
@@ -139,7 +168,11 @@ impl CacheSpec {
         send: Option<&[HeaderName]>,
         violations: &mut Violations,
     ) -> Option<Decisions> {
-        let by: Option<Vec<KeyPart>> = self.by.iter().map(|text| KeyPart::from_text(text)).collect();
+        let by: Option<Vec<KeyPart>> = self
+            .by
+            .iter()
+            .map(|text| KeyPart::from_text(text))
+            .collect();
         let Some(by) = by else {
             let message = "names headers, method, path or address, such as [authorization, path]";
             violations.add(format!("{path}.by"), message.to_owned());

@@ -18,10 +18,16 @@ pub(crate) enum Binding {
 impl Binding {
     /// Reads the claim `cnf` (RFC 7800, section 3.1; RFC 8705, section 3.1).
     pub(crate) fn from_claims(claims: &Value) -> Self {
-        let Some(confirmation) = claims.member("cnf") else { return Self::None };
+        let Some(confirmation) = claims.member("cnf") else {
+            return Self::None;
+        };
         let members = confirmation.members().unwrap_or_default();
-        let [(name, value)] = &*members else { return Self::Unsupported };
-        let digest = value.as_text().and_then(|text| URL_SAFE_NO_PAD.decode(&*text).ok());
+        let [(name, value)] = &*members else {
+            return Self::Unsupported;
+        };
+        let digest = value
+            .as_text()
+            .and_then(|text| URL_SAFE_NO_PAD.decode(&*text).ok());
         match digest {
             Some(digest) if name == "x5t#S256" && digest.len() == 32 => {
                 Self::Certificate(base::hex::encode(&digest[..]))
@@ -34,9 +40,9 @@ impl Binding {
     pub(super) fn is_proven(&self, exchange: &Exchange<'_>) -> bool {
         match self {
             Self::None => true,
-            Self::Certificate(fingerprint) => {
-                exchange.certificate.is_some_and(|one| one.info.fingerprint.eq_ignore_ascii_case(fingerprint))
-            }
+            Self::Certificate(fingerprint) => exchange
+                .certificate
+                .is_some_and(|one| one.info.fingerprint.eq_ignore_ascii_case(fingerprint)),
             Self::Unsupported => false,
         }
     }

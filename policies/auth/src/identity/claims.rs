@@ -68,7 +68,10 @@ impl Identity {
     }
 
     fn claimed_consumer(&self, claims: &Value) -> Option<ConsumerClaim> {
-        let value = self.consumer.as_ref()?.run(&ClaimFacts(claims), COST_ON_WORKER);
+        let value = self
+            .consumer
+            .as_ref()?
+            .run(&ClaimFacts(claims), COST_ON_WORKER);
         let text = value.ok().and_then(|value| Some(value.to_text()?.into()));
         Some(text.map_or(ConsumerClaim::Unreadable, ConsumerClaim::Named))
     }
@@ -76,7 +79,9 @@ impl Identity {
     /// Returns the groups in the claims. There are none if the claim is missing: many providers leave
     /// it out for users without groups.
     pub(super) fn claimed_groups(&self, claims: &Value) -> Box<[Box<str>]> {
-        let Some(program) = &self.groups else { return Box::default() };
+        let Some(program) = &self.groups else {
+            return Box::default();
+        };
         let value = match program.run(&ClaimFacts(claims), COST_ON_WORKER) {
             Ok(value) => value,
             Err(failure) => {
@@ -85,17 +90,31 @@ impl Identity {
             }
         };
         let values = value.elements().unwrap_or_else(|| vec![value]);
-        values.iter().filter_map(|value| Some(value.to_text()?.into())).take(GROUPS_MAX).collect()
+        values
+            .iter()
+            .filter_map(|value| Some(value.to_text()?.into()))
+            .take(GROUPS_MAX)
+            .collect()
     }
 
     /// True if the policy needs the groups, and the provider has left them out because there are too
     /// many (OpenID Connect Core, section 5.6.2; Entra does so above 200).
     fn omits_groups(&self, claims: &Value) -> bool {
-        let reads_groups = self.groups.as_ref().is_some_and(|program| program.text().contains("groups"));
-        let is_elsewhere =
-            || claims.member("_claim_names").and_then(|names| names.member("groups")).is_some();
-        let has_more =
-            || claims.member("hasgroups").is_some_and(|value| value.to_text().as_deref() == Some("true"));
+        let reads_groups = self
+            .groups
+            .as_ref()
+            .is_some_and(|program| program.text().contains("groups"));
+        let is_elsewhere = || {
+            claims
+                .member("_claim_names")
+                .and_then(|names| names.member("groups"))
+                .is_some()
+        };
+        let has_more = || {
+            claims
+                .member("hasgroups")
+                .is_some_and(|value| value.to_text().as_deref() == Some("true"))
+        };
         reads_groups && claims.member("groups").is_none() && (is_elsewhere() || has_more())
     }
 
@@ -103,9 +122,13 @@ impl Identity {
     fn claimed_headers(&self, claims: &Value) -> Vec<(HeaderName, HeaderValue)> {
         let value = |template: &Template| {
             let text = template.render(&ClaimFacts(claims), COST_ON_WORKER).ok()?;
-            HeaderValue::try_from(text).ok().filter(|value| value.len() <= HEADER_BYTES_MAX)
+            HeaderValue::try_from(text)
+                .ok()
+                .filter(|value| value.len() <= HEADER_BYTES_MAX)
         };
         let headers = self.headers.iter();
-        headers.filter_map(|(name, template)| Some((name.clone(), value(template)?))).collect()
+        headers
+            .filter_map(|(name, template)| Some((name.clone(), value(template)?)))
+            .collect()
     }
 }

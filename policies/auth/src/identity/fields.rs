@@ -82,7 +82,10 @@ impl<T: OwnFields> PolicySpec for WithShared<T> {
         let shared = SharedFields::json_schema(generator).to_value();
         let shared = shared["properties"].as_object().into_iter().flatten();
         let shared = shared.filter(|(name, _)| !T::LEFT_OUT.contains(&name.as_str()));
-        let fields = schema.ensure_object().entry("properties").or_insert_with(|| Value::Object(Map::new()));
+        let fields = schema
+            .ensure_object()
+            .entry("properties")
+            .or_insert_with(|| Value::Object(Map::new()));
         if let Value::Object(fields) = fields {
             fields.extend(shared.map(|(name, schema)| (name.clone(), schema.clone())));
         }
@@ -101,7 +104,10 @@ impl SharedFields {
         if matches!(self.on_partition, OnPartition::Serve)
             && self.partition_after != partition_after_default()
         {
-            review.refuse("partition_after", "has no effect: set `on_partition: deny`, or remove it");
+            review.refuse(
+                "partition_after",
+                "has no effect: set `on_partition: deny`, or remove it",
+            );
         }
     }
 
@@ -120,7 +126,11 @@ impl SharedFields {
                 names.extend_from_slice(template.names());
             }
         }
-        names.iter().filter_map(|name| name.key()).map(str::to_owned).collect()
+        names
+            .iter()
+            .filter_map(|name| name.key())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Sets the default of the field `consumer`.
@@ -149,7 +159,9 @@ impl SharedFields {
 
 fn program(text: Option<String>, path: &str, violations: &mut Violations) -> Option<Program> {
     let compiled = Program::compile(&text?, &claims_scope());
-    compiled.map_err(|problems| violations.add_problems(path, &problems)).ok()
+    compiled
+        .map_err(|problems| violations.add_problems(path, &problems))
+        .ok()
 }
 
 fn templates(

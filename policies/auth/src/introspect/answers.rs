@@ -50,7 +50,8 @@ pub(super) enum CacheLookup {
 }
 
 /// A response that several requests wait for.
-pub(super) type PendingResponse = Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
+pub(super) type PendingResponse =
+    Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
 
 /// The introspection cache of one policy.
 pub(super) struct Answers {
@@ -62,7 +63,9 @@ pub(super) struct Answers {
 
 impl fmt::Debug for Answers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Answers").field("durations", &self.durations).finish_non_exhaustive()
+        f.debug_struct("Answers")
+            .field("durations", &self.durations)
+            .finish_non_exhaustive()
     }
 }
 
@@ -79,7 +82,9 @@ impl Answers {
             .max_capacity(BYTES_MAX)
             .weigher(weigh)
             .time_to_live(durations.ttl + durations.stale_if_error);
-        let refused = Cache::builder().max_capacity(REFUSED_MAX).time_to_live(durations.negative_ttl);
+        let refused = Cache::builder()
+            .max_capacity(REFUSED_MAX)
+            .time_to_live(durations.negative_ttl);
         Self {
             durations,
             accepted: accepted.build_with_hasher(ahash::RandomState::new()),
@@ -91,9 +96,14 @@ impl Answers {
     /// Looks up a token in the cache.
     pub(super) fn get(&self, token: &TokenDigest) -> CacheLookup {
         match self.accepted.get(token) {
-            Some((since, answer)) if since.elapsed() < self.durations.ttl => CacheLookup::Fresh(answer),
+            Some((since, answer)) if since.elapsed() < self.durations.ttl => {
+                CacheLookup::Fresh(answer)
+            }
             Some((_, answer)) => CacheLookup::Stale(answer),
-            None => self.refused.get(token).map_or(CacheLookup::Nothing, CacheLookup::Fresh),
+            None => self
+                .refused
+                .get(token)
+                .map_or(CacheLookup::Nothing, CacheLookup::Fresh),
         }
     }
 
@@ -109,15 +119,20 @@ impl Answers {
     }
 
     /// Introspects a token, or joins a running introspection of the same token.
-    pub(super) fn introspect<F>(&self, token: TokenDigest, send: impl FnOnce() -> F) -> PendingResponse
+    pub(super) fn introspect<F>(
+        &self,
+        token: TokenDigest,
+        send: impl FnOnce() -> F,
+    ) -> PendingResponse
     where
         F: Future<Output = ProviderResponse> + Send + 'static,
     {
         let mut pending = self.pending.lock();
         // Removes introspections that have failed, or that no request waits for.
         pending.retain(|_, pending| pending.strong_count() > Some(1) && pending.peek().is_none());
-        let sent =
-            pending.entry(token).or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());
+        let sent = pending
+            .entry(token)
+            .or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());
         sent.clone()
     }
 }
@@ -132,7 +147,11 @@ mod tests {
     #[test]
     fn refused_tokens_take_no_memory_from_valid_ones() {
         let hour = Duration::from_secs(3_600);
-        let answers = Answers::new(CacheSpec { ttl: hour, negative_ttl: hour, stale_if_error: hour });
+        let answers = Answers::new(CacheSpec {
+            ttl: hour,
+            negative_ttl: hour,
+            stale_if_error: hour,
+        });
         answers.insert([1; 32], Arc::new(Answer::Refused(reasons::TOKEN_INACTIVE)));
         assert!(matches!(answers.get(&[1; 32]), CacheLookup::Fresh(_)));
         assert_eq!(answers.accepted.iter().count(), 0);

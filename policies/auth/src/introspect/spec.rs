@@ -93,7 +93,10 @@ impl Spec {
         let internal_url = self.internal_url.as_deref();
         check_internal_url(internal_url, "internal_url", violations);
         let urls = [("issuer", Some(&self.issuer)), ("url", self.url.as_ref())];
-        for (field, url) in urls.into_iter().filter_map(|(field, url)| Some((field, url?))) {
+        for (field, url) in urls
+            .into_iter()
+            .filter_map(|(field, url)| Some((field, url?)))
+        {
             if let Err(problem) = resolve_url(url, &self.issuer, internal_url) {
                 violations.add(field, format!("{url:?} {problem}"));
             }
@@ -104,8 +107,11 @@ impl Spec {
             return None;
         }
         let providers = Providers::from_context(context);
-        let source =
-            KeySource { ca, internal_url: internal_url.map(Box::from), ..KeySource::new(&self.issuer) };
+        let source = KeySource {
+            ca,
+            internal_url: internal_url.map(Box::from),
+            ..KeySource::new(&self.issuer)
+        };
         Some(Introspect {
             identity,
             issuer: self.issuer.into(),

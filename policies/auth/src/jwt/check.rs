@@ -36,7 +36,9 @@ impl Jwt {
             && let Some(checked) = self.providers.tokens.get(self.number, text, keys.version())
         {
             let is_valid = !is_expired(checked.expires_s, now_s);
-            return is_valid.then_some(checked).ok_or(reasons::TOKEN_EXPIRED.into());
+            return is_valid
+                .then_some(checked)
+                .ok_or(reasons::TOKEN_EXPIRED.into());
         }
         let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
             true => Err(reasons::TOKEN_UNSUPPORTED),
@@ -44,11 +46,19 @@ impl Jwt {
         };
         let token = Token::read(text)?;
         // Require `kid`, which the cluster always sets. Without it, a stream could outlive its key.
-        let own_key_id =
-            || token.key_id.as_deref().map(CompactString::from).ok_or(reasons::TOKEN_KEY_UNKNOWN);
+        let own_key_id = || {
+            token
+                .key_id
+                .as_deref()
+                .map(CompactString::from)
+                .ok_or(reasons::TOKEN_KEY_UNKNOWN)
+        };
         let rotating_key = self.rules.is_own_issuer.then(own_key_id).transpose()?;
         let (claims, expires_s) = token.verify(keys.as_deref(), check)?;
-        let token = AccessToken { rotating_key, ..AccessToken::new(claims, &self.rules.expected.issuer) };
+        let token = AccessToken {
+            rotating_key,
+            ..AccessToken::new(claims, &self.rules.expected.issuer)
+        };
         let checked = Arc::new(CheckedToken {
             key: self.api_key_id(&token.claims),
             identity: self.identity.read_token(token),
@@ -56,7 +66,9 @@ impl Jwt {
             keys_version: keys.map_or(0, |keys| keys.version()),
             bytes: text.len(),
         });
-        self.providers.tokens.insert(self.number, text, checked.clone());
+        self.providers
+            .tokens
+            .insert(self.number, text, checked.clone());
         Ok(checked)
     }
 

@@ -34,8 +34,16 @@ impl MetadataLocation {
 pub(super) fn challenge_parameters(resource: &str, scopes: &[String]) -> Option<String> {
     let uri: Uri = resource.parse().ok()?;
     let MetadataLocation { path, .. } = MetadataLocation::from_resource(resource).ok()?;
-    let scope = if scopes.is_empty() { String::new() } else { format!(", scope=\"{}\"", scopes.join(" ")) };
-    Some(format!("resource_metadata=\"{}://{}{path}\"{scope}", uri.scheme_str()?, uri.authority()?))
+    let scope = if scopes.is_empty() {
+        String::new()
+    } else {
+        format!(", scope=\"{}\"", scopes.join(" "))
+    };
+    Some(format!(
+        "resource_metadata=\"{}://{}{path}\"{scope}",
+        uri.scheme_str()?,
+        uri.authority()?
+    ))
 }
 
 /// Adds a parameter to a challenge.
@@ -53,16 +61,29 @@ mod tests {
     #[test]
     fn the_metadata_is_below_the_host_of_the_api() {
         let location = |url: &str| {
-            MetadataLocation::from_resource(url).map(|location| format!("{}{}", location.host, location.path))
+            MetadataLocation::from_resource(url)
+                .map(|location| format!("{}{}", location.host, location.path))
         };
         let path = "/.well-known/oauth-protected-resource";
-        assert_eq!(location("https://Api.example/mcp"), Ok(format!("api.example{path}/mcp")));
-        assert_eq!(location("https://api.example/"), Ok(format!("api.example{path}")));
+        assert_eq!(
+            location("https://Api.example/mcp"),
+            Ok(format!("api.example{path}/mcp"))
+        );
+        assert_eq!(
+            location("https://api.example/"),
+            Ok(format!("api.example{path}"))
+        );
         assert!(location("https://api.example/?a").is_err() && location("api.example").is_err());
         let parameter = challenge_parameters("https://api.example:8443/mcp", &[]).unwrap();
-        assert_eq!(parameter, format!("resource_metadata=\"https://api.example:8443{path}/mcp\""));
+        assert_eq!(
+            parameter,
+            format!("resource_metadata=\"https://api.example:8443{path}/mcp\"")
+        );
         let extended = |text| extend(&HeaderValue::from_static(text), "a=\"b\"").unwrap();
         assert_eq!(extended("Bearer"), "Bearer a=\"b\"");
-        assert_eq!(extended("Bearer error=\"x\""), "Bearer error=\"x\", a=\"b\"");
+        assert_eq!(
+            extended("Bearer error=\"x\""),
+            "Bearer error=\"x\", a=\"b\""
+        );
     }
 }

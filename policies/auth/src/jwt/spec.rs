@@ -71,7 +71,10 @@ fn require_audience_default() -> bool {
 
 /// Who issues the tokens.
 #[derive(Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "an address such as https://idp.example, or {policy: NAME}")]
+#[serde(
+    untagged,
+    expecting = "an address such as https://idp.example, or {policy: NAME}"
+)]
 #[schemars(inline)]
 enum IssuerSpec {
     Other(#[schemars(extend("x-text" = "plain"))] String),
@@ -103,7 +106,8 @@ enum KeysSpec {
 
 /// Lets viewers see the members that identify a key. The others might be private.
 fn mark_key_names(schema: &mut Schema) {
-    let members = ["kty", "kid", "alg", "crv", "use"].map(|name| (name, json!({"x-text": "plain"})));
+    let members =
+        ["kty", "kid", "alg", "crv", "use"].map(|name| (name, json!({"x-text": "plain"})));
     let keys = json!({"keys": {"items": {"properties": Value::from_iter(members)}}});
     schema.insert("properties".to_owned(), keys);
 }
@@ -113,12 +117,19 @@ impl OwnFields for Spec {}
 impl Spec {
     /// Reports fields without effect.
     pub(super) fn review(&self, review: &mut Review) {
-        let fetches_keys = !self.is_own_issuer() && matches!(self.keys, None | Some(KeysSpec::Url(_)));
+        let fetches_keys =
+            !self.is_own_issuer() && matches!(self.keys, None | Some(KeysSpec::Url(_)));
         if self.tls.ca.is_some() && !fetches_keys {
-            review.refuse("tls.ca", "has no effect, because the policy fetches no keys: remove it");
+            review.refuse(
+                "tls.ca",
+                "has no effect, because the policy fetches no keys: remove it",
+            );
         }
         if self.audience.iter().any(|audience| audience.contains('*')) {
-            review.warn("audience", "`*` is not a wildcard here: list the exact values of `aud`");
+            review.warn(
+                "audience",
+                "`*` is not a wildcard here: list the exact values of `aud`",
+            );
         }
     }
 
@@ -168,18 +179,19 @@ impl Spec {
 
     /// Checks that `internal_url` is valid, and that the keys are fetched there.
     fn check_internal_url(&self, violations: &mut Violations) {
-        let Some(internal) = self.internal_url.as_deref() else { return };
+        let Some(internal) = self.internal_url.as_deref() else {
+            return;
+        };
         check_internal_url(Some(internal), "internal_url", violations);
         let is_used = match (&self.issuer, &self.keys) {
             (IssuerSpec::Other(_), None) => true,
-            (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => {
-                [issuer.as_str(), internal].iter().any(|from| replace_origin(url, from, internal).is_some())
-            }
+            (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => [issuer.as_str(), internal]
+                .iter()
+                .any(|from| replace_origin(url, from, internal).is_some()),
             _ => false,
         };
         if !is_used {
-            let message =
-                "has no effect, because the keys are fetched neither there nor at the issuer: remove it";
+            let message = "has no effect, because the keys are fetched neither there nor at the issuer: remove it";
             violations.add("internal_url", message.to_owned());
         }
     }
@@ -192,7 +204,11 @@ impl Spec {
         violations: &mut Violations,
     ) -> Option<Rules> {
         let is_own_issuer = self.is_own_issuer();
-        if let Some(Err(problem)) = self.resource.as_deref().map(MetadataLocation::from_resource) {
+        if let Some(Err(problem)) = self
+            .resource
+            .as_deref()
+            .map(MetadataLocation::from_resource)
+        {
             violations.add("resource", problem.to_owned());
         }
         let scopes = &self.resource_scopes;
@@ -212,15 +228,26 @@ impl Spec {
         let (issuer, keys) = match self.issuer {
             IssuerSpec::Own(OwnIssuer { policy }) => {
                 if self.keys.is_some() {
-                    let message = "can't be set, because the cluster knows the keys of its own policy";
+                    let message =
+                        "can't be set, because the cluster knows the keys of its own policy";
                     violations.add("keys", message.to_owned());
                 }
                 own_issuer(&policy, config, violations)?
             }
             IssuerSpec::Other(issuer) => {
-                let (ca, internal_url) = (self.tls.compile(violations), self.internal_url.map(Box::from));
-                let source = KeySource { ca, internal_url, ..KeySource::new(&issuer) };
-                (issuer.into_boxed_str(), keys(self.keys, source, config, violations)?)
+                let (ca, internal_url) = (
+                    self.tls.compile(violations),
+                    self.internal_url.map(Box::from),
+                );
+                let source = KeySource {
+                    ca,
+                    internal_url,
+                    ..KeySource::new(&issuer)
+                };
+                (
+                    issuer.into_boxed_str(),
+                    keys(self.keys, source, config, violations)?,
+                )
             }
         };
         if !violations.is_empty() {
@@ -228,7 +255,11 @@ impl Spec {
         }
         let audience = self.audience.into_iter().map(Box::from).collect();
         Some(Rules {
-            expected: Expected { issuer, audience, requires_audience: self.require_audience },
+            expected: Expected {
+                issuer,
+                audience,
+                requires_audience: self.require_audience,
+            },
             keys: match keys {
                 KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
                 KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),
@@ -236,7 +267,10 @@ impl Spec {
 
             sources,
             is_own_issuer,
-            metadata: self.resource.as_deref().and_then(|url| resource::challenge_parameters(url, scopes)),
+            metadata: self
+                .resource
+                .as_deref()
+                .and_then(|url| resource::challenge_parameters(url, scopes)),
         })
     }
 }
@@ -258,18 +292,28 @@ fn own_issuer(
         return Some((Box::default(), KeyOrigin::Config(KeySet::new(Vec::new()))));
     };
     let Some(issuer) = token_issuer::find_issuer(config, policy) else {
-        violations.add("issuer.policy", format!("{policy} is no policy of the type token-issuer"));
+        violations.add(
+            "issuer.policy",
+            format!("{policy} is no policy of the type token-issuer"),
+        );
         return None;
     };
     // The cluster creates the first key right after the policy.
     let published = published(config, policy).to_string();
-    let keys = KeySet::read(published.as_bytes()).map_or_else(|_| KeySet::new(Vec::new()), |(keys, _)| keys);
+    let keys = KeySet::read(published.as_bytes())
+        .map_or_else(|_| KeySet::new(Vec::new()), |(keys, _)| keys);
     Some((issuer.into(), KeyOrigin::Config(keys)))
 }
 
 /// Returns the key set for a shared secret.
-fn shared_secret(name: &Name, config: Option<&Config>, violations: &mut Violations) -> Option<KeyOrigin> {
-    let Some(config) = config else { return Some(KeyOrigin::Config(KeySet::new(Vec::new()))) };
+fn shared_secret(
+    name: &Name,
+    config: Option<&Config>,
+    violations: &mut Violations,
+) -> Option<KeyOrigin> {
+    let Some(config) = config else {
+        return Some(KeyOrigin::Config(KeySet::new(Vec::new())));
+    };
     let path = "keys.secret";
     let Some(secret) = config.secrets.get(name) else {
         violations.add(path, format!("there is no secret {name}"));
@@ -277,8 +321,10 @@ fn shared_secret(name: &Name, config: Option<&Config>, violations: &mut Violatio
     };
     let keys = KeySet::shared(secret.spec.value.0.as_bytes());
     if keys.is_none() {
-        violations
-            .add(path, format!("the secret {name} is too short for signatures: it needs 32 bytes or more"));
+        violations.add(
+            path,
+            format!("the secret {name} is too short for signatures: it needs 32 bytes or more"),
+        );
     }
     keys.map(KeyOrigin::Config)
 }
@@ -313,7 +359,11 @@ fn keys(
         }
     };
     if let Err(problem) = source.resolve(&url) {
-        let hint = if field == "issuer" { "; if the issuer has no address, set keys" } else { "" };
+        let hint = if field == "issuer" {
+            "; if the issuer has no address, set keys"
+        } else {
+            ""
+        };
         violations.add(field, format!("{url:?} {problem}{hint}"));
         return None;
     }

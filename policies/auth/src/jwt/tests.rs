@@ -38,8 +38,15 @@ impl Signer {
     }
 
     fn sign(&self, head: &Value, claims: &Value) -> String {
-        let message = format!("{}.{}", encode(head.to_string()), encode(claims.to_string()));
-        let signature = self.0.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
+        let message = format!(
+            "{}.{}",
+            encode(head.to_string()),
+            encode(claims.to_string())
+        );
+        let signature = self
+            .0
+            .sign(&SystemRandom::new(), message.as_bytes())
+            .unwrap();
         format!("{message}.{}", encode(signature))
     }
 
@@ -53,13 +60,16 @@ impl Signer {
         let mut spec = json!({
             "type": "jwt", "issuer": "https://idp", "audience": ["shop"], "keys": {"set": {"keys": [self.jwk("k")]}}
         });
-        spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        spec.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
         KIT.policy(&spec.to_string()).unwrap()
     }
 }
 
 fn claims(more: Value) -> Value {
-    let mut claims = json!({"iss": "https://idp", "aud": ["other", "shop"], "exp": NOW_S + 60, "sub": "ann"});
+    let mut claims =
+        json!({"iss": "https://idp", "aud": ["other", "shop"], "exp": NOW_S + 60, "sub": "ann"});
     let members = claims.as_object_mut().unwrap();
     members.extend(more.as_object().unwrap().clone());
     members.retain(|_, value| !value.is_null());
@@ -68,8 +78,10 @@ fn claims(more: Value) -> Value {
 
 fn send(policy: &CompiledPolicy, token: &str) -> Result<(), Reason> {
     let value = HeaderValue::try_from(format!("Bearer {token}")).unwrap();
-    run(policy, |exchange| drop(exchange.headers.insert(AUTHORIZATION, value)))
-        .map_err(|refusal| refusal.reason)
+    run(policy, |exchange| {
+        drop(exchange.headers.insert(AUTHORIZATION, value))
+    })
+    .map_err(|refusal| refusal.reason)
 }
 
 #[test]
@@ -80,20 +92,47 @@ fn forged_tokens_are_refused() {
     assert_eq!(send(&policy, &good), Ok(()));
     assert_eq!(send(&policy, &good), Ok(()), "the token is known now");
     let (message, _) = good.rsplit_once('.').unwrap();
-    let own_key = other.sign(&json!({"alg": "ES256", "jwk": other.jwk("k")}), &claims(json!({})));
+    let own_key = other.sign(
+        &json!({"alg": "ES256", "jwk": other.jwk("k")}),
+        &claims(json!({})),
+    );
     let no_object = signer.sign(&json!({"alg": "ES256"}), &json!([1]));
     let deep = format!(r#"{{"a":{}1{}}}"#, "[".repeat(5_000), "]".repeat(5_000));
     let deep = format!("{}.{}.", encode(r#"{"alg":"ES256"}"#), encode(deep));
     for (what, token, want) in [
-        ("another key", other.token(json!({})), reasons::TOKEN_SIGNATURE),
-        ("no signature", format!("{message}."), reasons::TOKEN_SIGNATURE),
+        (
+            "another key",
+            other.token(json!({})),
+            reasons::TOKEN_SIGNATURE,
+        ),
+        (
+            "no signature",
+            format!("{message}."),
+            reasons::TOKEN_SIGNATURE,
+        ),
         ("its own key", own_key, reasons::TOKEN_UNSUPPORTED),
-        ("a key of the client", signer.token(json!({"cnf": {"jkt": "x"}})), reasons::TOKEN_BINDING),
+        (
+            "a key of the client",
+            signer.token(json!({"cnf": {"jkt": "x"}})),
+            reasons::TOKEN_BINDING,
+        ),
         ("two parts", "e30.e30".into(), reasons::TOKEN_MALFORMED),
-        ("claims that are no object", no_object, reasons::TOKEN_MALFORMED),
+        (
+            "claims that are no object",
+            no_object,
+            reasons::TOKEN_MALFORMED,
+        ),
         ("deep claims", deep, reasons::TOKEN_MALFORMED),
-        ("a long token", format!("{good}{}", "A".repeat(16 * 1024)), reasons::TOKEN_MALFORMED),
-        ("another alphabet", good.replace('.', ".?"), reasons::TOKEN_MALFORMED),
+        (
+            "a long token",
+            format!("{good}{}", "A".repeat(16 * 1024)),
+            reasons::TOKEN_MALFORMED,
+        ),
+        (
+            "another alphabet",
+            good.replace('.', ".?"),
+            reasons::TOKEN_MALFORMED,
+        ),
     ] {
         assert_eq!(send(&policy, &token), Err(want), "{what}");
     }
@@ -102,7 +141,10 @@ fn forged_tokens_are_refused() {
 #[test]
 fn a_known_token_counts_only_for_the_policy_that_has_checked_it() {
     let signer = Signer::new();
-    let (shop, bank) = (signer.policy(json!({})), signer.policy(json!({"audience": ["bank"]})));
+    let (shop, bank) = (
+        signer.policy(json!({})),
+        signer.policy(json!({"audience": ["bank"]})),
+    );
     let token = signer.token(json!({}));
     // The token is checked, found in the cache of the node, and then among the recent ones.
     for _ in 0..3 {
@@ -119,19 +161,37 @@ fn the_head_of_a_token_must_be_that_of_an_access_token() {
         (json!({}), Ok(())),
         (json!({"typ": "JWT"}), Ok(())),
         (json!({"typ": "application/AT+JWT"}), Ok(())),
-        (json!({"typ": "logout+jwt"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (
+            json!({"typ": "logout+jwt"}),
+            Err(reasons::TOKEN_UNSUPPORTED),
+        ),
         (json!({"kid": "x"}), Err(reasons::TOKEN_KEY_UNKNOWN)),
         (json!({"alg": "none"}), Err(reasons::TOKEN_UNSUPPORTED)),
         (json!({"alg": "HS256"}), Err(reasons::TOKEN_UNSUPPORTED)),
         (json!({"alg": "RS256"}), Err(reasons::TOKEN_SIGNATURE)),
-        (json!({"crit": ["b64"], "b64": true}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (
+            json!({"crit": ["b64"], "b64": true}),
+            Err(reasons::TOKEN_UNSUPPORTED),
+        ),
         (json!({"crit": null}), Err(reasons::TOKEN_UNSUPPORTED)),
-        (json!({"jku": "https://eve.example"}), Err(reasons::TOKEN_UNSUPPORTED)),
-        (json!({"x5u": "https://eve.example"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (
+            json!({"jku": "https://eve.example"}),
+            Err(reasons::TOKEN_UNSUPPORTED),
+        ),
+        (
+            json!({"x5u": "https://eve.example"}),
+            Err(reasons::TOKEN_UNSUPPORTED),
+        ),
     ] {
         let mut head = json!({"alg": "ES256", "kid": "k"});
-        head.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        assert_eq!(send(&policy, &signer.sign(&head, &claims(json!({})))), want, "{head}");
+        head.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
+        assert_eq!(
+            send(&policy, &signer.sign(&head, &claims(json!({})))),
+            want,
+            "{head}"
+        );
     }
 }
 
@@ -147,7 +207,10 @@ fn the_claims_must_fit_the_policy_and_the_time() {
         (json!({"aud": null}), Err(reasons::TOKEN_AUDIENCE)),
         // As Cognito does it.
         (json!({"aud": null, "client_id": "shop"}), Ok(())),
-        (json!({"aud": "other", "client_id": "shop"}), Err(reasons::TOKEN_AUDIENCE)),
+        (
+            json!({"aud": "other", "client_id": "shop"}),
+            Err(reasons::TOKEN_AUDIENCE),
+        ),
         (json!({"exp": NOW_S - 29}), Ok(())),
         (json!({"exp": NOW_S - 30}), Err(reasons::TOKEN_EXPIRED)),
         (json!({"exp": 2000.5}), Ok(())),
@@ -163,27 +226,47 @@ fn the_claims_must_fit_the_policy_and_the_time() {
 #[test]
 fn a_token_is_found_in_its_source_and_removed() {
     let signer = Signer::new();
-    let sources = json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
-    let (policy, token) = (signer.policy(json!({"in": sources})), signer.token(json!({})));
+    let sources =
+        json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
+    let (policy, token) = (
+        signer.policy(json!({"in": sources})),
+        signer.token(json!({})),
+    );
     let plan = KIT.plan().install(&config(&[])).unwrap();
     let send = |headers: &[(HeaderName, &str)], query: &str| {
         let prepare = |exchange: &mut Exchange<'_>| {
             for (name, value) in headers {
-                exchange.headers.try_append(name.clone(), value.parse().unwrap()).unwrap();
+                exchange
+                    .headers
+                    .try_append(name.clone(), value.parse().unwrap())
+                    .unwrap();
             }
             exchange.query = (!query.is_empty()).then(|| query.to_owned().into());
         };
         let mut left = String::new();
-        let inspect = |exchange: &Exchange<'_>| left = format!("{:?} {:?}", exchange.headers, exchange.query);
+        let inspect =
+            |exchange: &Exchange<'_>| left = format!("{:?} {:?}", exchange.headers, exchange.query);
         run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(left)
     };
     let (bearer, cookie) = (format!("bearer {token}"), format!("a=1; t={token}; b=2"));
     let own = HeaderName::from_static("x-token");
-    assert_eq!(send(&[(AUTHORIZATION, &*bearer)], ""), Ok("{} None".to_owned()));
-    assert_eq!(send(&[(own.clone(), &token)], "a=1"), Ok(r#"{} Some("a=1")"#.to_owned()));
-    assert_eq!(send(&[(COOKIE, &cookie)], ""), Ok(r#"{"cookie": "a=1; b=2"} None"#.to_owned()));
-    assert_eq!(send(&[], &format!("a=1&access_token={token}")), Ok(r#"{} Some("a=1")"#.to_owned()));
+    assert_eq!(
+        send(&[(AUTHORIZATION, &*bearer)], ""),
+        Ok("{} None".to_owned())
+    );
+    assert_eq!(
+        send(&[(own.clone(), &token)], "a=1"),
+        Ok(r#"{} Some("a=1")"#.to_owned())
+    );
+    assert_eq!(
+        send(&[(COOKIE, &cookie)], ""),
+        Ok(r#"{"cookie": "a=1; b=2"} None"#.to_owned())
+    );
+    assert_eq!(
+        send(&[], &format!("a=1&access_token={token}")),
+        Ok(r#"{} Some("a=1")"#.to_owned())
+    );
     let basic = (AUTHORIZATION, "Basic YTpi");
     assert_eq!(
         send(&[basic.clone(), (own.clone(), &token)], ""),
@@ -209,35 +292,60 @@ fn claims_become_consumers_groups_and_headers() {
         .install(&config(&[
             (Kind::Group, "ops", r#"{"aliases": ["Shop Admins"]}"#),
             (Kind::Group, "team", "{}"),
-            (Kind::Consumer, "acme", r#"{"groups": ["team"], "aliases": ["7F9C 2a"]}"#),
+            (
+                Kind::Consumer,
+                "acme",
+                r#"{"groups": ["team"], "aliases": ["7F9C 2a"]}"#,
+            ),
             (Kind::Consumer, "gone", r#"{"disabled": true}"#),
         ]))
         .unwrap();
     let send = |earlier: Option<&str>, more: Value| {
         let token = format!("Bearer {}", signer.token(more));
         let prepare = |exchange: &mut Exchange<'_>| {
-            exchange.headers.insert(AUTHORIZATION, token.parse().unwrap());
-            exchange.headers.insert("x_mail", HeaderValue::from_static("forged"));
-            exchange.headers.insert("x-none", HeaderValue::from_static("forged"));
+            exchange
+                .headers
+                .insert(AUTHORIZATION, token.parse().unwrap());
+            exchange
+                .headers
+                .insert("x_mail", HeaderValue::from_static("forged"));
+            exchange
+                .headers
+                .insert("x-none", HeaderValue::from_static("forged"));
             exchange.caller = earlier.and_then(caller);
         };
         let mut found = None;
         let inspect = |exchange: &Exchange<'_>| {
-            let Some(caller) = &exchange.caller else { return };
+            let Some(caller) = &exchange.caller else {
+                return;
+            };
             let consumer = caller.consumer.as_ref().map(ToString::to_string);
             let groups: Vec<&str> = caller.groups.iter().map(Name::as_str).collect();
-            found = Some((consumer, groups.join(","), format!("{:?}", exchange.headers)));
+            found = Some((
+                consumer,
+                groups.join(","),
+                format!("{:?}", exchange.headers),
+            ));
         };
         run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(found.unwrap())
     };
-    let (consumer, groups, headers) =
-        send(None, json!({"client": "acme", "realm": {"roles": ["ops", "unknown", "Team"]}, "mail": "a@b"}))
-            .unwrap();
+    let (consumer, groups, headers) = send(
+        None,
+        json!({"client": "acme", "realm": {"roles": ["ops", "unknown", "Team"]}, "mail": "a@b"}),
+    )
+    .unwrap();
     assert_eq!((consumer.as_deref(), &*groups), (Some("acme"), "team,ops"));
     assert_eq!(headers, r#"{"x-consumer": "acme", "x-mail": "<a@b>"}"#);
-    let by_alias = send(None, json!({"client": "7F9C 2a", "realm": {"roles": "Shop Admins"}})).unwrap();
-    assert_eq!((by_alias.0.as_deref(), &*by_alias.1), (Some("acme"), "team,ops"));
+    let by_alias = send(
+        None,
+        json!({"client": "7F9C 2a", "realm": {"roles": "Shop Admins"}}),
+    )
+    .unwrap();
+    assert_eq!(
+        (by_alias.0.as_deref(), &*by_alias.1),
+        (Some("acme"), "team,ops")
+    );
     assert_eq!(
         send(Some("acme"), json!({"client": "acme"})).unwrap().1,
         "team",
@@ -247,13 +355,20 @@ fn claims_become_consumers_groups_and_headers() {
         (None, json!({}), reasons::CONSUMER_UNKNOWN),
         (None, json!({"client": "eve"}), reasons::CONSUMER_UNKNOWN),
         (None, json!({"client": "gone"}), Reason::ConsumerDisabled),
-        (Some("other"), json!({"client": "acme"}), Reason::ConsumerDiffers),
+        (
+            Some("other"),
+            json!({"client": "acme"}),
+            Reason::ConsumerDiffers,
+        ),
     ] {
         assert_eq!(send(earlier, more), Err(want));
     }
     let policy = signer.policy(json!({"groups": "claims.groups"}));
     let omitted = signer.token(json!({"_claim_names": {"groups": "src1"}}));
-    assert_eq!(super::tests::send(&policy, &omitted), Err(reasons::GROUPS_OMITTED));
+    assert_eq!(
+        super::tests::send(&policy, &omitted),
+        Err(reasons::GROUPS_OMITTED)
+    );
 }
 
 #[test]
@@ -262,12 +377,17 @@ fn a_token_bound_to_a_certificate_needs_this_certificate() {
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
     let certificate = policy::support::ClientCertificate::from_der(made.cert.der(), false).unwrap();
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, made.cert.der());
-    let token = format!("Bearer {}", signer.token(json!({"cnf": {"x5t#S256": encode(digest)}})));
+    let token = format!(
+        "Bearer {}",
+        signer.token(json!({"cnf": {"x5t#S256": encode(digest)}}))
+    );
     // Leaked, because exchanges borrow the certificate.
     let certificate = Some(&*Box::leak(Box::new(certificate)));
     let send = |certificate| {
         run(&signer.policy(json!({})), |exchange| {
-            exchange.headers.insert(AUTHORIZATION, token.parse().unwrap());
+            exchange
+                .headers
+                .insert(AUTHORIZATION, token.parse().unwrap());
             exchange.certificate = certificate;
         })
     };
@@ -279,18 +399,38 @@ fn a_token_bound_to_a_certificate_needs_this_certificate() {
 fn refusals_say_what_the_client_needs() {
     let signer = Signer::new();
     let refusal = |token: &str| {
-        let refusal = run(&signer.policy(json!({"in": ["bearer", {"query": "t"}]})), |exchange| {
-            if !token.is_empty() {
-                exchange.headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().unwrap());
-            }
-            exchange.query = (token == "two").then(|| "t=1".into());
-        });
+        let refusal = run(
+            &signer.policy(json!({"in": ["bearer", {"query": "t"}]})),
+            |exchange| {
+                if !token.is_empty() {
+                    exchange
+                        .headers
+                        .insert(AUTHORIZATION, format!("Bearer {token}").parse().unwrap());
+                }
+                exchange.query = (token == "two").then(|| "t=1".into());
+            },
+        );
         let refusal = refusal.unwrap_err();
-        (refusal.code, refusal.headers[0].1.to_str().unwrap().to_owned())
+        (
+            refusal.code,
+            refusal.headers[0].1.to_str().unwrap().to_owned(),
+        )
     };
     assert_eq!(refusal(""), (Code::Unauthenticated, "Bearer".to_owned()));
-    assert_eq!(refusal("bad"), (Code::Unauthenticated, r#"Bearer error="invalid_token""#.to_owned()));
-    assert_eq!(refusal("two"), (Code::Invalid, r#"Bearer error="invalid_request""#.to_owned()));
+    assert_eq!(
+        refusal("bad"),
+        (
+            Code::Unauthenticated,
+            r#"Bearer error="invalid_token""#.to_owned()
+        )
+    );
+    assert_eq!(
+        refusal("two"),
+        (
+            Code::Invalid,
+            r#"Bearer error="invalid_request""#.to_owned()
+        )
+    );
 }
 
 #[test]
@@ -298,10 +438,15 @@ fn without_keys_a_request_waits_unless_the_policy_is_a_shadow() {
     let signer = Signer::new();
     let token = format!("Bearer {}", signer.token(json!({})));
     for (shadow, want) in [(false, true), (true, false)] {
-        let doc = json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"], "shadow": shadow});
+        let doc =
+            json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"], "shadow": shadow});
         let policy = KIT.policy(&doc.to_string()).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
-            drop(exchange.headers.insert(AUTHORIZATION, token.parse().unwrap()))
+            drop(
+                exchange
+                    .headers
+                    .insert(AUTHORIZATION, token.parse().unwrap()),
+            )
         };
         assert_eq!(waits(&policy, prepare), want);
     }
@@ -312,25 +457,54 @@ fn violations_name_their_fields() {
     for (more, want) in [
         (json!({"issuer": "accounts"}), "policies.p.issuer"),
         (json!({"issuer": "http://idp.example"}), "policies.p.issuer"),
-        (json!({"keys": {"url": "http://idp:8080/keys"}}), "policies.p.keys.url"),
-        (json!({"internal_url": "http://idp:8080/realm"}), "policies.p.internal_url"),
-        (json!({"internal_url": "http://idp:8080", "keys": {"url": "https://b"}}), "policies.p.internal_url"),
+        (
+            json!({"keys": {"url": "http://idp:8080/keys"}}),
+            "policies.p.keys.url",
+        ),
+        (
+            json!({"internal_url": "http://idp:8080/realm"}),
+            "policies.p.internal_url",
+        ),
+        (
+            json!({"internal_url": "http://idp:8080", "keys": {"url": "https://b"}}),
+            "policies.p.internal_url",
+        ),
         (json!({"audience": []}), "policies.p.audience"),
         (json!({"keys": {"url": "ftp://a"}}), "policies.p.keys.url"),
-        (json!({"keys": {"set": {"keys": []}}}), "policies.p.keys.set"),
-        (json!({"resource_scopes": ["a"]}), "policies.p.resource_scopes"),
-        (json!({"resource": "https://a", "resource_scopes": ["a b"]}), "policies.p.resource_scopes"),
+        (
+            json!({"keys": {"set": {"keys": []}}}),
+            "policies.p.keys.set",
+        ),
+        (
+            json!({"resource_scopes": ["a"]}),
+            "policies.p.resource_scopes",
+        ),
+        (
+            json!({"resource": "https://a", "resource_scopes": ["a b"]}),
+            "policies.p.resource_scopes",
+        ),
         (json!({"in": []}), "policies.p.in"),
         (json!({"in": {"header": "cookie"}}), "policies.p.in.header"),
-        (json!({"in": ["bearer", {"cookie": "a=b"}]}), "policies.p.in[1].cookie"),
+        (
+            json!({"in": ["bearer", {"cookie": "a=b"}]}),
+            "policies.p.in[1].cookie",
+        ),
         (json!({"tls": {"ca": "x"}}), "policies.p.tls.ca"),
         (json!({"groups": "claim.groups"}), "policies.p.groups"),
-        (json!({"headers": {"host": "{claims.a}"}}), "policies.p.headers.host"),
-        (json!({"partition_after": "4s"}), "policies.p.partition_after"),
+        (
+            json!({"headers": {"host": "{claims.a}"}}),
+            "policies.p.headers.host",
+        ),
+        (
+            json!({"partition_after": "4s"}),
+            "policies.p.partition_after",
+        ),
         (json!({"audience_": ["a"]}), "policies.p.audience_"),
     ] {
         let mut spec = json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]});
-        spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        spec.as_object_mut()
+            .unwrap()
+            .extend(more.as_object().unwrap().clone());
         let violations = KIT.policy(&spec.to_string()).unwrap_err();
         assert_eq!(violations[0].path, want, "{violations:?}");
     }
@@ -339,8 +513,14 @@ fn violations_name_their_fields() {
 #[test]
 fn a_token_without_an_audience_passes_only_if_the_policy_says_so() {
     let signer = Signer::new();
-    let (without, foreign) = (signer.token(json!({"aud": null})), signer.token(json!({"aud": "other"})));
-    assert_eq!(send(&signer.policy(json!({})), &without), Err(reasons::TOKEN_AUDIENCE));
+    let (without, foreign) = (
+        signer.token(json!({"aud": null})),
+        signer.token(json!({"aud": "other"})),
+    );
+    assert_eq!(
+        send(&signer.policy(json!({})), &without),
+        Err(reasons::TOKEN_AUDIENCE)
+    );
     for audience in [json!([]), json!(["shop"])] {
         let policy = signer.policy(json!({"audience": audience, "require_audience": false}));
         assert_eq!(send(&policy, &without), Ok(()));

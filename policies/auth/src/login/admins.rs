@@ -45,13 +45,24 @@ pub(super) struct AdminLogins {
 }
 
 pub(super) fn source(sso: &Sso) -> KeySource {
-    let ca = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(Box::from);
-    KeySource { ca, ..KeySource::new(&sso.issuer) }
+    let ca = sso
+        .tls
+        .as_ref()
+        .and_then(|tls| tls.ca.as_deref())
+        .map(Box::from);
+    KeySource {
+        ca,
+        ..KeySource::new(&sso.issuer)
+    }
 }
 
 fn expected(sso: &Sso, audience: &[String]) -> Expected {
     let audience = audience.iter().map(|one| Box::from(one.as_str())).collect();
-    Expected { issuer: sso.issuer.as_str().into(), audience, requires_audience: true }
+    Expected {
+        issuer: sso.issuer.as_str().into(),
+        audience,
+        requires_audience: true,
+    }
 }
 
 fn refused(text: &str) -> Failure {
@@ -72,67 +83,105 @@ fn token_failure(reason: Reason) -> Failure {
 
 fn grant_failure(problem: GrantProblem) -> Failure {
     match problem {
-        GrantProblem::Ended => refused("the identity provider does not accept the code: log in again"),
-        GrantProblem::Invalid => {
-            refused("the answer of the identity provider is not valid. The log of the node has the reason")
+        GrantProblem::Ended => {
+            refused("the identity provider does not accept the code: log in again")
         }
+        GrantProblem::Invalid => refused(
+            "the answer of the identity provider is not valid. The log of the node has the reason",
+        ),
         GrantProblem::Unavailable => unavailable(),
     }
 }
 
 /// Reads the claims of a token without verifying it.
 fn read_claims(token: &str) -> Result<Claims, Failure> {
-    Token::read(token).and_then(|mut token| token.claims()).map_err(token_failure)
+    Token::read(token)
+        .and_then(|mut token| token.claims())
+        .map_err(token_failure)
 }
 
 /// Returns the `sso` whose issuer and audience a JWT claims to have. `name` limits the choice.
-fn select<'c>(config: &'c Config, name: Option<&Name>, jwt: &str) -> Result<(&'c Name, &'c Sso), Failure> {
+fn select<'c>(
+    config: &'c Config,
+    name: Option<&Name>,
+    jwt: &str,
+) -> Result<(&'c Name, &'c Sso), Failure> {
     let claims = read_claims(jwt)?;
     let all = config.sso.iter().map(|(own, entry)| (own, &*entry.spec));
     let mut fitting = all.filter(|(own, sso)| {
         let expected = expected(sso, &sso.audience);
-        name.is_none_or(|name| name == *own) && claims.is_from(&expected) && claims.is_for(&expected)
+        name.is_none_or(|name| name == *own)
+            && claims.is_from(&expected)
+            && claims.is_for(&expected)
     });
     match (fitting.next(), fitting.next()) {
         (Some(only), None) => Ok(only),
-        (Some(_), Some(_)) => Err(refused("several sso objects accept this JWT: name one with --sso")),
-        (None, _) => Err(refused("no sso has the issuer (iss) and the audience (aud) of this JWT")),
+        (Some(_), Some(_)) => Err(refused(
+            "several sso objects accept this JWT: name one with --sso",
+        )),
+        (None, _) => Err(refused(
+            "no sso has the issuer (iss) and the audience (aud) of this JWT",
+        )),
     }
 }
 
 /// Returns the claims of a verified ID token, and those from UserInfo that it lacks.
 fn all_claims(grant: &Grant) -> Result<Value, Failure> {
     let Claims(claims) = read_claims(grant.id_token.as_deref().unwrap_or_default())?;
-    let others = grant.other_claims.clone().and_then(|json| Value::from_json(json).ok()?.members());
-    let others = others.into_iter().flatten().filter(|(name, _)| claims.member(name).is_none());
-    Ok(Value::object(claims.members().into_iter().flatten().chain(others)))
+    let others = grant
+        .other_claims
+        .clone()
+        .and_then(|json| Value::from_json(json).ok()?.members());
+    let others = others
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| claims.member(name).is_none());
+    Ok(Value::object(
+        claims.members().into_iter().flatten().chain(others),
+    ))
 }
 
 /// Returns the email address, or else the subject.
 fn who(claims: &Value) -> Option<String> {
-    let text =
-        |name: &str| Some(claims.member(name)?.to_text()?.into_owned()).filter(|text| !text.is_empty());
+    let text = |name: &str| {
+        Some(claims.member(name)?.to_text()?.into_owned()).filter(|text| !text.is_empty())
+    };
     text("email").or_else(|| text("sub"))
 }
 
 /// Returns the highest role of the true grants. They are compiled here, so only for a valid proof.
 fn role(sso: &Sso, claims: &Value) -> Option<Role> {
     let is_true = |grant: &&SsoGrant| {
-        Program::compile(&grant.when, &claims_scope())
-            .is_ok_and(|when| when.run_condition(&ClaimFacts(claims), COST_ON_WORKER).unwrap_or(false))
+        Program::compile(&grant.when, &claims_scope()).is_ok_and(|when| {
+            when.run_condition(&ClaimFacts(claims), COST_ON_WORKER)
+                .unwrap_or(false)
+        })
     };
-    sso.grants.iter().filter(is_true).map(|grant| grant.role).max()
+    sso.grants
+        .iter()
+        .filter(is_true)
+        .map(|grant| grant.role)
+        .max()
 }
 
 fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, Failure> {
     let claims = &without_unverified(claims.clone());
-    let who = who(claims).ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
-    Ok(Verified { sso: name.clone(), who, role: role(sso, claims) })
+    let who =
+        who(claims).ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
+    Ok(Verified {
+        sso: name.clone(),
+        who,
+        role: role(sso, claims),
+    })
 }
 
 impl AdminLogins {
     pub(super) fn new(providers: Arc<Providers>) -> Self {
-        Self { providers, watched: Mutex::default(), warnings: LogLimit::default() }
+        Self {
+            providers,
+            watched: Mutex::default(),
+            warnings: LogLimit::default(),
+        }
     }
 
     fn party<'a>(
@@ -142,13 +191,30 @@ impl AdminLogins {
         expected: &'a Expected,
     ) -> RelyingParty<'a> {
         let (providers, warnings) = (&*self.providers, &self.warnings);
-        RelyingParty { name, provider, providers, expected, scopes: "", refreshes: None, warnings }
+        RelyingParty {
+            name,
+            provider,
+            providers,
+            expected,
+            scopes: "",
+            refreshes: None,
+            warnings,
+        }
     }
 
     /// Returns the endpoints of a provider. Waits for a new discovery if a login lacks an endpoint.
-    async fn endpoints(&self, provider: &Provider, client: Option<IpAddr>) -> Option<Arc<Endpoints>> {
-        if provider.endpoints().is_none_or(|known| known.authorization.is_none() || known.token.is_none()) {
-            provider.fetch_endpoints(client, &self.providers.waiting).await;
+    async fn endpoints(
+        &self,
+        provider: &Provider,
+        client: Option<IpAddr>,
+    ) -> Option<Arc<Endpoints>> {
+        if provider
+            .endpoints()
+            .is_none_or(|known| known.authorization.is_none() || known.token.is_none())
+        {
+            provider
+                .fetch_endpoints(client, &self.providers.waiting)
+                .await;
         }
         provider.endpoints()
     }
@@ -161,13 +227,19 @@ impl AdminLogins {
         client: Option<IpAddr>,
     ) -> Result<Verified, Failure> {
         let (name, sso) = select(config, name, jwt)?;
-        let (provider, expected) = (self.providers.watch(source(sso)), expected(sso, &sso.audience));
+        let (provider, expected) = (
+            self.providers.watch(source(sso)),
+            expected(sso, &sso.audience),
+        );
         let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
             true => Err(crate::reasons::TOKEN_UNSUPPORTED),
             false => claims.check(&expected, clock::unix_s()).map(drop),
         };
         let party = self.party(name, &provider, &expected);
-        let claims = party.verify(jwt, client, is_access_token, check).await.map_err(token_failure)?;
+        let claims = party
+            .verify(jwt, client, is_access_token, check)
+            .await
+            .map_err(token_failure)?;
         verified(name, sso, &claims)
     }
 
@@ -183,14 +255,27 @@ impl AdminLogins {
         let unknown = || refused("there is no such sso for people: GET /v1/login lists them");
         let sso = &*config.sso.get(name).ok_or_else(unknown)?.spec;
         let own = sso.client.as_ref().ok_or_else(unknown)?;
-        let credentials = match own.secret.as_ref().and_then(|secret| config.secrets.get(secret)) {
+        let credentials = match own
+            .secret
+            .as_ref()
+            .and_then(|secret| config.secrets.get(secret))
+        {
             Some(secret) => Credentials::new(&own.id, &secret.spec.value.0, None),
             None => Credentials::public(&own.id),
         };
         let provider = self.providers.watch(source(sso));
-        let (expected, scopes) = (expected(sso, std::slice::from_ref(&own.id)), sso.scopes.join(" "));
-        let party = RelyingParty { scopes: &scopes, ..self.party(name, &provider, &expected) };
-        let endpoints = self.endpoints(&provider, client).await.ok_or_else(unavailable)?;
+        let (expected, scopes) = (
+            expected(sso, std::slice::from_ref(&own.id)),
+            sso.scopes.join(" "),
+        );
+        let party = RelyingParty {
+            scopes: &scopes,
+            ..self.party(name, &provider, &expected)
+        };
+        let endpoints = self
+            .endpoints(&provider, client)
+            .await
+            .ok_or_else(unavailable)?;
         if !endpoints.accepts_callback(&sso.issuer, iss) {
             return Err(refused(
                 "iss is missing or names another provider than this sso: tell an admin of the cluster",
@@ -198,17 +283,27 @@ impl AdminLogins {
         }
         let url = endpoints.token.clone().ok_or_else(unavailable)?;
         if !admit_code() {
-            return Err((Code::Exhausted, "there are too many logins: try again in a minute".to_owned()));
+            return Err((
+                Code::Exhausted,
+                "there are too many logins: try again in a minute".to_owned(),
+            ));
         }
         let response = party.send_code(url, &credentials, &code, client).await.ok();
-        let grant = party.read_tokens(response.as_ref(), Some(nonce), client).await.map_err(grant_failure)?;
+        let grant = party
+            .read_tokens(response.as_ref(), Some(nonce), client)
+            .await
+            .map_err(grant_failure)?;
         verified(name, sso, &all_claims(&grant)?)
     }
 }
 
 impl SingleSignOn for AdminLogins {
     fn watch(&self, config: &Config) {
-        let providers = config.sso.values().map(|sso| self.providers.watch(source(&sso.spec))).collect();
+        let providers = config
+            .sso
+            .values()
+            .map(|sso| self.providers.watch(source(&sso.spec)))
+            .collect();
         *self.watched.lock() = providers;
     }
 
@@ -219,10 +314,15 @@ impl SingleSignOn for AdminLogins {
     ) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
             let provider = self.providers.watch(source(sso));
-            let endpoints = tokio::time::timeout(DISCOVERY_WAIT, self.endpoints(&provider, client)).await;
+            let endpoints =
+                tokio::time::timeout(DISCOVERY_WAIT, self.endpoints(&provider, client)).await;
             let url = endpoints.ok()??.authorization.clone()?;
             // Clients open this URL, so it must not have a scheme such as `javascript:`.
-            provider.source.resolve(&url).is_ok().then(|| url.into_string())
+            provider
+                .source
+                .resolve(&url)
+                .is_ok()
+                .then(|| url.into_string())
         })
     }
 
@@ -235,12 +335,27 @@ impl SingleSignOn for AdminLogins {
     ) -> BoxFuture<'a, Result<Verified, Failure>> {
         match proof {
             Proof::Jwt { sso, jwt } => self.verify_jwt(config, sso.as_ref(), jwt, client).boxed(),
-            Proof::Code { sso, code, verifier, nonce, redirect_uri, iss } => {
-                let code = AuthorizationCode { code, redirect_uri, verifier };
+            Proof::Code {
+                sso,
+                code,
+                verifier,
+                nonce,
+                redirect_uri,
+                iss,
+            } => {
+                let code = AuthorizationCode {
+                    code,
+                    redirect_uri,
+                    verifier,
+                };
                 self.verify_code(
                     config,
                     sso,
-                    Callback { code, nonce, iss: iss.as_deref() },
+                    Callback {
+                        code,
+                        nonce,
+                        iss: iss.as_deref(),
+                    },
                     client,
                     admit_code,
                 )
@@ -263,18 +378,36 @@ mod tests {
     #[test]
     fn an_unverified_email_address_names_nobody_and_gets_no_role() {
         let grants = json!([{"when": "claims.email.endsWith('@b')", "role": "admin"}]);
-        let sso: Sso = serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
+        let sso: Sso =
+            serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
         for (given, name) in [
             (json!({"sub": "7", "email": "a@b"}), Some("a@b")),
-            (json!({"sub": "7", "email": "a@b", "email_verified": true}), Some("a@b")),
-            (json!({"sub": "7", "email": "a@b", "email_verified": false}), Some("7")),
-            (json!({"sub": "7", "email": "a@b", "email_verified": "false"}), Some("7")),
+            (
+                json!({"sub": "7", "email": "a@b", "email_verified": true}),
+                Some("a@b"),
+            ),
+            (
+                json!({"sub": "7", "email": "a@b", "email_verified": false}),
+                Some("7"),
+            ),
+            (
+                json!({"sub": "7", "email": "a@b", "email_verified": "false"}),
+                Some("7"),
+            ),
             (json!({"sub": "7", "email": ""}), Some("7")),
             (json!({"sub": ""}), None),
         ] {
             let login = verified(&Name::new("corp").unwrap(), &sso, &claims(&given)).ok();
-            assert_eq!(login.as_ref().map(|login| login.who.as_str()), name, "{given}");
-            assert_eq!(login.and_then(|login| login.role).is_some(), name == Some("a@b"), "{given}");
+            assert_eq!(
+                login.as_ref().map(|login| login.who.as_str()),
+                name,
+                "{given}"
+            );
+            assert_eq!(
+                login.and_then(|login| login.role).is_some(),
+                name == Some("a@b"),
+                "{given}"
+            );
         }
     }
 
@@ -284,8 +417,14 @@ mod tests {
         let when = "claims.groups == 'platform' || 'platform' in claims.groups";
         let sso = json!({"issuer": "https://idp", "grants": [{"when": when, "role": "admin"}]});
         let sso: Sso = serde_json::from_value(sso).unwrap();
-        let groups = [json!("platform"), json!(["a", "platform"]), json!("ex-platform"), json!(["a"])];
-        let granted = groups.map(|groups| role(&sso, &claims(&json!({"groups": groups}))).is_some());
+        let groups = [
+            json!("platform"),
+            json!(["a", "platform"]),
+            json!("ex-platform"),
+            json!(["a"]),
+        ];
+        let granted =
+            groups.map(|groups| role(&sso, &claims(&json!({"groups": groups}))).is_some());
         assert_eq!(granted, [true, true, false, false]);
     }
 
@@ -296,9 +435,16 @@ mod tests {
             {"when": "!('guests' in claims.groups)", "role": "admin"},
             {"when": "claims.sub", "role": "operator"},
         ]);
-        let sso: Sso = serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
-        assert_eq!(role(&sso, &claims(&json!({"sub": "ana", "groups": []}))), Some(Role::Admin));
-        assert_eq!(role(&sso, &claims(&json!({"sub": "ana"}))), Some(Role::Viewer));
+        let sso: Sso =
+            serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
+        assert_eq!(
+            role(&sso, &claims(&json!({"sub": "ana", "groups": []}))),
+            Some(Role::Admin)
+        );
+        assert_eq!(
+            role(&sso, &claims(&json!({"sub": "ana"}))),
+            Some(Role::Viewer)
+        );
         assert_eq!(role(&sso, &claims(&json!({"sub": "eve"}))), None);
     }
 }

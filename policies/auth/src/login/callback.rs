@@ -31,7 +31,10 @@ const KNOWN_ERRORS: [&str; 8] = [
 
 impl Login {
     /// Handles the callback of the provider (RFC 6749, section 4.1.2).
-    pub(super) fn finish(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    pub(super) fn finish(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
         if *exchange.method != Method::GET {
             return Err(page::wrong_method(&Method::GET));
         }
@@ -39,7 +42,8 @@ impl Login {
             let value = parameter(exchange.query.as_deref(), name)?;
             String::from_utf8(value.into_owned()).ok()
         };
-        let (sealed, code, error, issuer) = (field("state"), field("code"), field("error"), field("iss"));
+        let (sealed, code, error, issuer) =
+            (field("state"), field("code"), field("error"), field("iss"));
         let Some(sealed) = sealed else {
             // Providers also redirect to this path after a logout.
             return Ok(Verdict::respond(page::logged_out()));
@@ -54,29 +58,44 @@ impl Login {
             };
         };
         // Keycloak sends this error if its login page was open for too long.
-        if !self.is_from_this_browser(exchange, &state) || error.as_deref() == Some("temporarily_unavailable")
+        if !self.is_from_this_browser(exchange, &state)
+            || error.as_deref() == Some("temporarily_unavailable")
         {
             return self.resume(exchange, state);
         }
         if let Some(error) = error {
             self.counts.add(false);
-            let error = KNOWN_ERRORS.into_iter().find(|known| *known == error).unwrap_or("unknown error");
+            let error = KNOWN_ERRORS
+                .into_iter()
+                .find(|known| *known == error)
+                .unwrap_or("unknown error");
             let text = format!("The identity provider did not let you in ({error}).");
             return Err(page::failed(&text, &state.to.short));
         }
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
             let is_right = endpoints.accepts_callback(&login.expected.issuer, issuer.as_deref());
             let (true, Some(code)) = (is_right, &code) else {
-                return Err(page::failed("The answer is not from the identity provider.", &state.to.short));
+                return Err(page::failed(
+                    "The answer is not from the identity provider.",
+                    &state.to.short,
+                ));
             };
-            let (Some(url), Some(proofs), Some(site)) =
-                (endpoints.token.clone(), login.sealer.proofs(&sealed), Site::new(exchange))
-            else {
+            let (Some(url), Some(proofs), Some(site)) = (
+                endpoints.token.clone(),
+                login.sealer.proofs(&sealed),
+                Site::new(exchange),
+            ) else {
                 return Err(page::unavailable());
             };
             let (client, redirect_uri) = (exchange.client.single(), login.callback_url(&site));
-            let code = AuthorizationCode { code, redirect_uri: &redirect_uri, verifier: &proofs.verifier };
-            let sending = login.party().send_code(url, &login.credentials, &code, client);
+            let code = AuthorizationCode {
+                code,
+                redirect_uri: &redirect_uri,
+                verifier: &proofs.verifier,
+            };
+            let sending = login
+                .party()
+                .send_code(url, &login.credentials, &code, client);
             let login = login.clone();
             Ok(Verdict::wait(async move {
                 let begun = login.begin_session(sending.await, &proofs, client).await;
@@ -92,7 +111,10 @@ impl Login {
         proofs: &LoginSecrets,
         client: Option<IpAddr>,
     ) -> Result<Session, GrantProblem> {
-        let grant = self.party().read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client).await?;
+        let grant = self
+            .party()
+            .read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client)
+            .await?;
         let session = Session::new(random_id(), grant, &self.rules, clock::unix_s());
         session.ok_or_else(|| self.party().invalid(reasons::TOKEN_MALFORMED))
     }
@@ -109,8 +131,7 @@ impl Login {
             Err(GrantProblem::Ended) => return self.resume(exchange, state),
             Err(GrantProblem::Unavailable) => Err(page::unavailable()),
             Err(GrantProblem::Invalid) => {
-                let text =
-                    "The gateway can't use the answer of the identity provider. Its log has the reason.";
+                let text = "The gateway can't use the answer of the identity provider. Its log has the reason.";
                 Err(page::failed(text, &state.to.short))
             }
             Ok(mut session) => self.store(exchange, &mut session, &state.to.short),
@@ -118,6 +139,8 @@ impl Login {
         self.counts.add(stored.is_ok());
         let mut cookies = stored?;
         cookies.extend(self.count_login(exchange));
-        state.to.follow(&self.cookies.return_url, exchange.headers, cookies)
+        state
+            .to
+            .follow(&self.cookies.return_url, exchange.headers, cookies)
     }
 }

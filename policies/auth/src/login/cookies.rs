@@ -68,7 +68,9 @@ impl Cookies {
     /// Returns the host or domain for which the sessions of this host are encrypted, or `None` if the
     /// host is outside the domain.
     pub(super) fn session_scope<'s>(&'s self, host: &'s str) -> Option<&'s str> {
-        let Some(domain) = self.domain.as_deref() else { return Some(host) };
+        let Some(domain) = self.domain.as_deref() else {
+            return Some(host);
+        };
         (host.ends_with(domain) || domain.strip_prefix('.') == Some(host)).then_some(domain)
     }
 
@@ -85,14 +87,20 @@ impl Cookies {
     /// Returns the `Set-Cookie` headers for a logout.
     pub(super) fn remove(&self, headers: &HeaderMap) -> Vec<HeaderValue> {
         let mut cookies = self.session.remove(headers);
-        cookies.extend(self.browser(headers).and_then(|_| self.store_browser("", 0)));
+        cookies.extend(
+            self.browser(headers)
+                .and_then(|_| self.store_browser("", 0)),
+        );
         cookies
     }
 }
 
 impl SplitCookie {
     fn new(name: &str, scope: String) -> Self {
-        Self { names: [1, 2, 3].map(|part| format!("{name}.{part}").into()), scope }
+        Self {
+            names: [1, 2, 3].map(|part| format!("{name}.{part}").into()),
+            scope,
+        }
     }
 
     /// Returns the value in a request.
@@ -109,17 +117,36 @@ impl SplitCookie {
 
     /// Returns the `Set-Cookie` headers that store a value in base64 for this time, or `None` if it is
     /// too large. `headers` belong to the request.
-    pub(super) fn store(&self, text: &str, lifetime_s: u64, headers: &HeaderMap) -> Option<Vec<HeaderValue>> {
+    pub(super) fn store(
+        &self,
+        text: &str,
+        lifetime_s: u64,
+        headers: &HeaderMap,
+    ) -> Option<Vec<HeaderValue>> {
         let overhead = self.names[0].len() + self.scope.len() + 2;
-        let part_bytes = COOKIE_BYTES_MAX.checked_sub(overhead).filter(|bytes| *bytes > 0)?;
+        let part_bytes = COOKIE_BYTES_MAX
+            .checked_sub(overhead)
+            .filter(|bytes| *bytes > 0)?;
         // All characters are ASCII.
-        let parts: Vec<&str> =
-            text.as_bytes().chunks(part_bytes).filter_map(|part| std::str::from_utf8(part).ok()).collect();
+        let parts: Vec<&str> = text
+            .as_bytes()
+            .chunks(part_bytes)
+            .filter_map(|part| std::str::from_utf8(part).ok())
+            .collect();
         let unused = self.names.get(parts.len()..)?;
         let mut cookies = Vec::with_capacity(PARTS_MAX);
         for (at, (name, part)) in self.names.iter().zip(&parts).enumerate() {
-            let count = if at == 0 { parts.len().to_string() } else { String::new() };
-            cookies.push(set(name, &format!("{count}{part}"), &self.scope, lifetime_s)?);
+            let count = if at == 0 {
+                parts.len().to_string()
+            } else {
+                String::new()
+            };
+            cookies.push(set(
+                name,
+                &format!("{count}{part}"),
+                &self.scope,
+                lifetime_s,
+            )?);
         }
         cookies.extend(self.removals(unused, headers));
         Some(cookies)
@@ -133,7 +160,9 @@ impl SplitCookie {
     /// Returns the `Set-Cookie` headers that remove these cookies, if the browser has them.
     fn removals(&self, names: &[Box<str>], headers: &HeaderMap) -> Vec<HeaderValue> {
         let present = names.iter().filter(|name| value(headers, name).is_some());
-        present.filter_map(|name| set(name, "", &self.scope, 0)).collect()
+        present
+            .filter_map(|name| set(name, "", &self.scope, 0))
+            .collect()
     }
 }
 
@@ -143,7 +172,8 @@ fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 }
 
 fn set(name: &str, value: &str, scope: &str, lifetime_s: u64) -> Option<HeaderValue> {
-    let cookie = format!("{name}={value}; {scope}; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
+    let cookie =
+        format!("{name}={value}; {scope}; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
     let mut cookie = HeaderValue::try_from(cookie).ok()?;
     cookie.set_sensitive(true);
     Some(cookie)

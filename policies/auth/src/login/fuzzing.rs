@@ -24,8 +24,16 @@ impl Logins {
     pub fn new() -> Option<Self> {
         let (policy, value) = (Name::new("shop").ok()?, Secret("5a".repeat(32)));
         let cookies = Cookies::new(&policy, None);
-        let key = RotatingKey { policy, algorithm: KeyAlgorithm::Session, value, used_from_s: 0 };
-        Some(Self { sealer: Sealer::new([&key], "https://idp.example", "shop"), cookies })
+        let key = RotatingKey {
+            policy,
+            algorithm: KeyAlgorithm::Session,
+            value,
+            used_from_s: 0,
+        };
+        Some(Self {
+            sealer: Sealer::new([&key], "https://idp.example", "shop"),
+            cookies,
+        })
     }
 
     /// True if this `Cookie` header has a session that the gateway has encrypted.
@@ -38,7 +46,8 @@ impl Logins {
     /// True if the gateway has encrypted this state of a login.
     #[must_use]
     pub fn is_state(&self, state: &str) -> bool {
-        self.sealer.proofs(state).is_some() && self.sealer.open(Purpose::State, HOST, state).is_some()
+        self.sealer.proofs(state).is_some()
+            && self.sealer.open(Purpose::State, HOST, state).is_some()
     }
 
     /// Encrypts bytes as a login state.
@@ -50,9 +59,13 @@ impl Logins {
     /// True if this state is also accepted for another purpose, or by another host.
     #[must_use]
     pub fn is_accepted_elsewhere(&self, state: &str) -> bool {
-        [(Purpose::Session, HOST), (Purpose::Browser, HOST), (Purpose::State, "other.example")]
-            .into_iter()
-            .any(|(purpose, host)| self.sealer.open(purpose, host, state).is_some())
+        [
+            (Purpose::Session, HOST),
+            (Purpose::Browser, HOST),
+            (Purpose::State, "other.example"),
+        ]
+        .into_iter()
+        .any(|(purpose, host)| self.sealer.open(purpose, host, state).is_some())
     }
 
     /// Returns a `Cookie` header with a session and these cookies, and one with these cookies alone.
@@ -65,7 +78,10 @@ impl Logins {
         let others: Vec<&[u8]> = base::cookie::pairs(&others).collect();
         let with_session = [&[session], &others[..]].concat().join(&b"; "[..]);
         let is_hidden = |cookie: &&[u8]| cookie.is_empty() || cookie.starts_with(b"__Host-auth-");
-        let others: Vec<&[u8]> = others.into_iter().filter(|cookie| !is_hidden(cookie)).collect();
+        let others: Vec<&[u8]> = others
+            .into_iter()
+            .filter(|cookie| !is_hidden(cookie))
+            .collect();
         Some((with_session, others.join(&b"; "[..])))
     }
 
@@ -74,10 +90,16 @@ impl Logins {
     pub fn hide(cookies: &[u8]) -> Vec<u8> {
         let mut headers = headers(cookies).unwrap_or_default();
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
-        headers.get(header::COOKIE).map(|left| left.as_bytes().to_vec()).unwrap_or_default()
+        headers
+            .get(header::COOKIE)
+            .map(|left| left.as_bytes().to_vec())
+            .unwrap_or_default()
     }
 }
 
 fn headers(cookies: &[u8]) -> Option<HeaderMap> {
-    Some(HeaderMap::from_iter([(header::COOKIE, HeaderValue::from_bytes(cookies).ok()?)]))
+    Some(HeaderMap::from_iter([(
+        header::COOKIE,
+        HeaderValue::from_bytes(cookies).ok()?,
+    )]))
 }

@@ -9,7 +9,9 @@ use model::{
     Code, Revocation,
     revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
 };
-use policy::{Content, Exchange, Reason, Refusal, ResponseBody, Verdict, message::matcher::parameter};
+use policy::{
+    Content, Exchange, Reason, Refusal, ResponseBody, Verdict, message::matcher::parameter,
+};
 
 use super::{Login, page, redirect, respond, site::Site};
 use crate::{
@@ -26,15 +28,23 @@ const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
 impl Login {
     /// Handles a user's logout: ends the session on all nodes, and at the provider.
-    pub(super) fn log_out(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    pub(super) fn log_out(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
         if !matches!(*exchange.method, Method::GET | Method::HEAD | Method::POST) {
             return Err(page::wrong_method(&Method::GET));
         }
         if exchange.is_cross_origin() {
             return Err(page::confirm_logout());
         }
-        let Ok(open) = self.session(exchange) else { return self.finish_logout(exchange, None, true) };
-        let revocation = self.revocation(RevokedTokens::Token(open.session.id.to_string()), exchange.now_s());
+        let Ok(open) = self.session(exchange) else {
+            return self.finish_logout(exchange, None, true);
+        };
+        let revocation = self.revocation(
+            RevokedTokens::Token(open.session.id.to_string()),
+            exchange.now_s(),
+        );
         let (login, id_token) = (self.clone(), open.session.id_token());
         Ok(Verdict::wait(async move {
             let is_stored = login.providers.revoke(revocation).await;
@@ -55,14 +65,23 @@ impl Login {
             let site = Site::new(exchange).ok_or_else(page::unavailable)?;
             let url = endpoints.end_session.as_ref().map(|endpoint| {
                 let query = login.logout_query(&login.callback_url(&site), id_token.as_deref());
-                format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' })
+                format!(
+                    "{endpoint}{}{query}",
+                    if endpoint.contains('?') { '&' } else { '?' }
+                )
             });
             if !is_stored {
                 let mut refusal = page::logout_not_stored(url.as_deref());
-                refusal.headers.extend(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
+                refusal.headers.extend(
+                    cookies
+                        .into_iter()
+                        .map(|cookie| (header::SET_COOKIE, cookie)),
+                );
                 return Err(refusal);
             }
-            let Some(url) = url else { return Ok(respond(page::logged_out(), cookies)) };
+            let Some(url) = url else {
+                return Ok(respond(page::logged_out(), cookies));
+            };
             redirect(&url, cookies)
         })
     }
@@ -70,12 +89,17 @@ impl Login {
     /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout 1.0,
     /// section 2). The person returns to `back`.
     fn logout_query(&self, back: &str, id_token: Option<&str>) -> String {
-        let (client, back) = (percent::encode_component(&self.client_id), percent::encode_component(back));
+        let (client, back) = (
+            percent::encode_component(&self.client_id),
+            percent::encode_component(back),
+        );
         // Cognito publishes the endpoint, but rejects the standard parameters.
         if self.expected.issuer.contains("cognito-idp.") {
             return format!("client_id={client}&logout_uri={back}");
         }
-        let hint = id_token.map(|token| format!("&id_token_hint={token}")).unwrap_or_default();
+        let hint = id_token
+            .map(|token| format!("&id_token_hint={token}"))
+            .unwrap_or_default();
         format!("client_id={client}&post_logout_redirect_uri={back}{hint}")
     }
 
@@ -93,18 +117,23 @@ impl Login {
             Content::Whole(form) => form,
         };
         let form = std::str::from_utf8(&form).ok();
-        let token =
-            parameter(form, "logout_token").and_then(|text| String::from_utf8(text.into_owned()).ok());
+        let token = parameter(form, "logout_token")
+            .and_then(|text| String::from_utf8(text.into_owned()).ok());
         let token = token.ok_or_else(invalid_token)?;
         let (login, client, now_s) = (self.clone(), exchange.client.single(), exchange.now_s());
         Ok(Verdict::wait(async move {
             let check = |claims: &Claims| login.check_logout_claims(claims, now_s).map(drop);
-            let checked = login.party().verify(&token, client, is_logout_token, check).await;
-            let ended = checked.and_then(|claims| login.check_logout_claims(&Claims(claims), now_s));
+            let checked = login
+                .party()
+                .verify(&token, client, is_logout_token, check)
+                .await;
+            let ended =
+                checked.and_then(|claims| login.check_logout_claims(&Claims(claims), now_s));
             let stored = match ended {
-                Ok((tokens, issued_s)) => {
-                    Ok(login.providers.revoke(login.revocation(tokens, issued_s)).await)
-                }
+                Ok((tokens, issued_s)) => Ok(login
+                    .providers
+                    .revoke(login.revocation(tokens, issued_s))
+                    .await),
                 Err(reason) => Err(reason),
             };
             move |_: &mut Exchange<'_>| match stored {
@@ -126,7 +155,11 @@ impl Login {
 
     /// Checks the claims of a logout token (section 2.6). Returns the tokens to revoke, and when
     /// the logout token was issued, in seconds since the Unix epoch.
-    fn check_logout_claims(&self, claims: &Claims, now_s: u64) -> Result<(RevokedTokens, u64), Reason> {
+    fn check_logout_claims(
+        &self,
+        claims: &Claims,
+        now_s: u64,
+    ) -> Result<(RevokedTokens, u64), Reason> {
         if !claims.is_from(&self.expected) {
             return Err(reasons::TOKEN_ISSUER);
         }
@@ -136,13 +169,20 @@ impl Login {
         // Some providers leave out `exp`.
         let issued_s = claims.time("iat")?.ok_or(reasons::TOKEN_MALFORMED)?;
         let is_old = issued_s.saturating_add(LOGOUT_TOKEN_S_MAX) < now_s;
-        if is_old || claims.time("exp")?.is_some_and(|expires_s| is_expired(expires_s, now_s)) {
+        if is_old
+            || claims
+                .time("exp")?
+                .is_some_and(|expires_s| is_expired(expires_s, now_s))
+        {
             return Err(reasons::TOKEN_EXPIRED);
         }
         if issued_s > now_s.saturating_add(LEEWAY_S) {
             return Err(reasons::TOKEN_TOO_EARLY);
         }
-        let event = claims.0.member("events").and_then(|events| events.member(LOGOUT_EVENT));
+        let event = claims
+            .0
+            .member("events")
+            .and_then(|events| events.member(LOGOUT_EVENT));
         if event.is_none() || claims.0.member("nonce").is_some() {
             return Err(reasons::TOKEN_UNSUPPORTED);
         }
@@ -150,8 +190,9 @@ impl Login {
             let text = claims.0.member(name)?.as_text()?.into_owned();
             (1..=CLAIM_BYTES_MAX).contains(&text.len()).then_some(text)
         };
-        let tokens =
-            text("sid").map(RevokedTokens::Session).or_else(|| text("sub").map(RevokedTokens::Subject));
+        let tokens = text("sid")
+            .map(RevokedTokens::Session)
+            .or_else(|| text("sub").map(RevokedTokens::Subject));
         Ok((tokens.ok_or(reasons::TOKEN_MALFORMED)?, issued_s))
     }
 
@@ -173,9 +214,16 @@ impl Login {
 /// True for the types of logout tokens (section 2.4).
 fn is_logout_token(of: &str) -> bool {
     let lower = of.to_ascii_lowercase();
-    matches!(lower.strip_prefix("application/").unwrap_or(&lower), "jwt" | "logout+jwt")
+    matches!(
+        lower.strip_prefix("application/").unwrap_or(&lower),
+        "jwt" | "logout+jwt"
+    )
 }
 
 fn invalid_token() -> Refusal {
-    Refusal::new(Code::Invalid, Reason::Invalid, "The request has no valid logout token.")
+    Refusal::new(
+        Code::Invalid,
+        Reason::Invalid,
+        "The request has no valid logout token.",
+    )
 }

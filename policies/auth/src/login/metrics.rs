@@ -6,8 +6,10 @@ use model::Name;
 use policy::support::metrics::counter;
 use prometheus::proto::Metric;
 
-pub(super) const LOGINS: (&str, &str) =
-    ("phalanx_logins_total", "Logins of people with a `login` policy: `success` or `failure`.");
+pub(super) const LOGINS: (&str, &str) = (
+    "phalanx_logins_total",
+    "Logins of people with a `login` policy: `success` or `failure`.",
+);
 
 /// The logins of a policy, by their outcome.
 #[derive(Debug, Default)]
@@ -19,14 +21,21 @@ pub(super) struct LoginCounts {
 impl LoginCounts {
     /// Counts a login.
     pub(super) fn add(&self, is_successful: bool) {
-        let count = if is_successful { &self.successes } else { &self.failures };
+        let count = if is_successful {
+            &self.successes
+        } else {
+            &self.failures
+        };
         count.fetch_add(1, Relaxed);
     }
 
     /// Returns the values of [`LOGINS`] for the policy with this name.
     pub(super) fn metrics(&self, policy: &Name) -> [Metric; 2] {
         [("success", &self.successes), ("failure", &self.failures)].map(|(outcome, count)| {
-            counter(&[("policy", policy.as_str()), ("outcome", outcome)], count.load(Relaxed))
+            counter(
+                &[("policy", policy.as_str()), ("outcome", outcome)],
+                count.load(Relaxed),
+            )
         })
     }
 }

@@ -16,7 +16,14 @@ const PARTS_MAX: usize = 3;
 
 /// Returns a page with a link by which people can log in again.
 fn html(title: &str, text: &str, again: &str) -> Bytes {
-    html_with_markup(title, text, &format!("<p><a href=\"{}\">Log in again</a></p>", html::escape(again)))
+    html_with_markup(
+        title,
+        text,
+        &format!(
+            "<p><a href=\"{}\">Log in again</a></p>",
+            html::escape(again)
+        ),
+    )
 }
 
 /// Returns a page that ends with this markup.
@@ -31,12 +38,18 @@ fn html_with_markup(title: &str, text: &str, markup: &str) -> Bytes {
 
 fn refusal(mut refusal: Refusal, page: Bytes) -> Refusal {
     refusal.headers.push((header::CACHE_CONTROL, NO_STORE));
-    refusal.form = Some(Box::new(Form { body: Some((HTML, page)), ..Form::default() }));
+    refusal.form = Some(Box::new(Form {
+        body: Some((HTML, page)),
+        ..Form::default()
+    }));
     refusal
 }
 
 fn denied(reason: Reason, title: &str, text: &str, again: &str) -> Refusal {
-    refusal(Refusal::new(Code::Denied, reason, "The login has failed."), html(title, text, again))
+    refusal(
+        Refusal::new(Code::Denied, reason, "The login has failed."),
+        html(title, text, again),
+    )
 }
 
 /// The page for an unavailable provider or session key.
@@ -55,14 +68,25 @@ pub(super) fn failed(text: &str, again: &str) -> Refusal {
 
 /// The page for a host to which browsers would not send the session.
 pub(super) fn outside_domain() -> Refusal {
-    failed("This host is not in session.domain of the login policy. Tell the people who run this site.", "/")
+    failed(
+        "This host is not in session.domain of the login policy. Tell the people who run this site.",
+        "/",
+    )
 }
 
 /// The page after a login whose return URL was not stored. `path` is its beginning.
 pub(super) fn link_lost(path: &str) -> Response<ResponseBody> {
-    let text = "The link that you have opened was too long to keep during the login. Open it again.";
-    let link = format!("<p><a href=\"{}\">Continue without the link</a></p>", html::escape(path));
-    let mut response = uncached(ResponseBody::full(html_with_markup("You are logged in", text, &link)));
+    let text =
+        "The link that you have opened was too long to keep during the login. Open it again.";
+    let link = format!(
+        "<p><a href=\"{}\">Continue without the link</a></p>",
+        html::escape(path)
+    );
+    let mut response = uncached(ResponseBody::full(html_with_markup(
+        "You are logged in",
+        text,
+        &link,
+    )));
     response.headers_mut().insert(header::CONTENT_TYPE, HTML);
     response
 }
@@ -82,24 +106,43 @@ pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
             "Your session expires immediately. Perhaps a clock of the gateway is wrong, or the access tokens of the identity \
              provider expire too early."
         }
-        Some(SessionProblem::Revoked) => "Your access was taken away. Ask the people who run this site.",
+        Some(SessionProblem::Revoked) => {
+            "Your access was taken away. Ask the people who run this site."
+        }
     };
-    denied(reasons::LOGIN_LOOP, "The login does not get any further", text, again)
+    denied(
+        reasons::LOGIN_LOOP,
+        "The login does not get any further",
+        text,
+        again,
+    )
 }
 
 /// The page for a session that is too large for cookies.
 pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
     let sizes = session.sizes();
-    let total = sizes.iter().map(|(_, size)| size).sum::<usize>().div_ceil(1_024);
-    let largest: Vec<String> =
-        sizes.iter().take(PARTS_MAX).map(|(name, size)| format!("{name} ({size} bytes)")).collect();
+    let total = sizes
+        .iter()
+        .map(|(_, size)| size)
+        .sum::<usize>()
+        .div_ceil(1_024);
+    let largest: Vec<String> = sizes
+        .iter()
+        .take(PARTS_MAX)
+        .map(|(name, size)| format!("{name} ({size} bytes)"))
+        .collect();
     let text = format!(
         "The identity provider says {total} KiB about you, and a browser can store some 8 KiB. The largest parts are: \
          {}. The people who run this site can choose what is stored, with session.claims of the policy, or let the \
          provider send less.",
         largest.join(", ")
     );
-    denied(reasons::SESSION_TOO_LARGE, "Your session is too large", &text, again)
+    denied(
+        reasons::SESSION_TOO_LARGE,
+        "Your session is too large",
+        &text,
+        again,
+    )
 }
 
 /// The page that asks the user to confirm a cross-origin logout request.
@@ -119,22 +162,36 @@ pub(super) fn confirm_logout() -> Refusal {
 pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
     let text = "This browser has forgotten your session, but the gateway could not store the logout. A copy of your \
                 cookies may still work. Tell the people who run this site.";
-    let link = provider
-        .map(|url| format!("<p><a href=\"{}\">Log out at the identity provider</a></p>", html::escape(url)));
-    let page = html_with_markup("The logout is not complete", text, &link.unwrap_or_default());
+    let link = provider.map(|url| {
+        format!(
+            "<p><a href=\"{}\">Log out at the identity provider</a></p>",
+            html::escape(url)
+        )
+    });
+    let page = html_with_markup(
+        "The logout is not complete",
+        text,
+        &link.unwrap_or_default(),
+    );
     refusal(identity::unavailable(Reason::KeysUnavailable, text), page)
 }
 
 /// Returns a response that caches must not store.
 pub(super) fn uncached(body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
-    response.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, NO_STORE);
     response
 }
 
 /// The page after a logout.
 pub(super) fn logged_out() -> Response<ResponseBody> {
-    let body = html("You are logged out", "Close the browser if others use it, too.", "/");
+    let body = html(
+        "You are logged out",
+        "Close the browser if others use it, too.",
+        "/",
+    );
     let mut response = uncached(ResponseBody::full(body));
     response.headers_mut().insert(header::CONTENT_TYPE, HTML);
     response
@@ -144,13 +201,21 @@ pub(super) fn logged_out() -> Response<ResponseBody> {
 pub(super) fn redirect(to: &str) -> Option<Response<ResponseBody>> {
     let mut response = uncached(ResponseBody::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
-    response.headers_mut().insert(header::LOCATION, HeaderValue::try_from(to).ok()?);
+    response
+        .headers_mut()
+        .insert(header::LOCATION, HeaderValue::try_from(to).ok()?);
     Some(response)
 }
 
 /// The refusal for an unsupported method.
 pub(super) fn wrong_method(supported: &Method) -> Refusal {
-    let mut refusal = Refusal::new(Code::Invalid, Reason::Invalid, "This path does not support the method.");
-    refusal.headers.extend(HeaderValue::from_str(supported.as_str()).map(|value| (header::ALLOW, value)));
+    let mut refusal = Refusal::new(
+        Code::Invalid,
+        Reason::Invalid,
+        "This path does not support the method.",
+    );
+    refusal
+        .headers
+        .extend(HeaderValue::from_str(supported.as_str()).map(|value| (header::ALLOW, value)));
     refusal.with_status(StatusCode::METHOD_NOT_ALLOWED)
 }

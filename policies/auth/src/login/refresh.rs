@@ -41,7 +41,11 @@ impl fmt::Debug for Refreshes {
 
 impl Refreshes {
     pub(super) fn new(is_off: bool) -> Self {
-        Self { answers: refresh::answers(), backoff_until_s: AtomicU64::new(0), is_off }
+        Self {
+            answers: refresh::answers(),
+            backoff_until_s: AtomicU64::new(0),
+            is_off,
+        }
     }
 
     /// Queries the provider about a refreshed access token, once for all concurrent requests.
@@ -84,21 +88,32 @@ impl Login {
         };
         let refresh = TokenRefresh::new(&self.provider.source, &self.credentials, token, expires_s);
         let (id, client) = (refresh.id(), exchange.client.single());
-        let answer = self.refreshes.answers.get_with(id, || self.providers.refresh(refresh));
+        let answer = self
+            .refreshes
+            .answers
+            .get_with(id, || self.providers.refresh(refresh));
         let login = self.clone();
         Ok(Verdict::wait(async move {
             let response = answer.await;
-            let grant = login.party().read_tokens(response.as_deref(), None, client).await;
+            let grant = login
+                .party()
+                .read_tokens(response.as_deref(), None, client)
+                .await;
             move |exchange: &mut Exchange<'_>| match grant {
                 Ok(grant) => login.admit_refreshed(exchange, open, grant),
                 // The provider has ended the session, for example because the person was blocked.
-                Err(GrantProblem::Ended) => login.decide_without_session(exchange, SessionProblem::Ended),
+                Err(GrantProblem::Ended) => {
+                    login.decide_without_session(exchange, SessionProblem::Ended)
+                }
                 // The provider is reachable, so don't back off. This session retries when the
                 // cached response expires.
                 Err(GrantProblem::Invalid) => login.admit_without_provider(exchange, open),
                 Err(GrantProblem::Unavailable) => {
                     login.refreshes.answers.invalidate(&id);
-                    login.refreshes.backoff_until_s.store(exchange.now_s() + BACKOFF_S, Relaxed);
+                    login
+                        .refreshes
+                        .backoff_until_s
+                        .store(exchange.now_s() + BACKOFF_S, Relaxed);
                     login.admit_without_provider(exchange, open)
                 }
             }
@@ -111,13 +126,21 @@ impl Login {
         open: OpenSession,
         grant: Grant,
     ) -> Result<Verdict, Refusal> {
-        let OpenSession { mut session, caller } = open;
+        let OpenSession {
+            mut session,
+            caller,
+        } = open;
         session.refresh(grant, &self.rules, exchange.now_s());
         match session.caller(&self.expected.issuer, &self.client_id) {
             // The ID token must be for the same person (OpenID Connect Core, section 12.2).
-            Some(now) if is_same_person(&caller.claims, &now.claims) => {
-                self.admit(exchange, OpenSession { session, caller: now }, true)
-            }
+            Some(now) if is_same_person(&caller.claims, &now.claims) => self.admit(
+                exchange,
+                OpenSession {
+                    session,
+                    caller: now,
+                },
+                true,
+            ),
             _ => self.decide_without_session(exchange, SessionProblem::Ended),
         }
     }

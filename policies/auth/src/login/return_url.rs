@@ -25,7 +25,11 @@ pub(super) struct ReturnUrl {
 /// Returns the path and the query of a request, for a link or a redirect.
 pub(super) fn requested(exchange: &Exchange<'_>) -> String {
     // Browsers read a leading `//` as another host. The `/.` prefix prevents this open redirect.
-    let dot = if exchange.path.starts_with("//") { "/." } else { "" };
+    let dot = if exchange.path.starts_with("//") {
+        "/."
+    } else {
+        ""
+    };
     match &exchange.query {
         Some(query) => format!("{dot}{}?{query}", exchange.path),
         None => format!("{dot}{}", exchange.path),
@@ -34,13 +38,33 @@ pub(super) fn requested(exchange: &Exchange<'_>) -> String {
 
 impl ReturnUrl {
     /// Returns the value for the state, and the `Set-Cookie` headers that store a long URL.
-    pub(super) fn new(url: String, cookie: &SplitCookie, lifetime_s: u64) -> (Self, Vec<HeaderValue>) {
+    pub(super) fn new(
+        url: String,
+        cookie: &SplitCookie,
+        lifetime_s: u64,
+    ) -> (Self, Vec<HeaderValue>) {
         if url.len() <= STATE_BYTES_MAX {
-            return (Self { short: url, digest: None }, Vec::new());
+            return (
+                Self {
+                    short: url,
+                    digest: None,
+                },
+                Vec::new(),
+            );
         }
-        let path = url.split('?').next().filter(|path| path.len() <= STATE_BYTES_MAX).unwrap_or("/");
+        let path = url
+            .split('?')
+            .next()
+            .filter(|path| path.len() <= STATE_BYTES_MAX)
+            .unwrap_or("/");
         let cookies = cookie.store(&URL_SAFE_NO_PAD.encode(&url), lifetime_s, &HeaderMap::new());
-        (Self { short: path.to_owned(), digest: Some(digest(&url)) }, cookies.unwrap_or_default())
+        (
+            Self {
+                short: path.to_owned(),
+                digest: Some(digest(&url)),
+            },
+            cookies.unwrap_or_default(),
+        )
     }
 
     /// Redirects to the URL after a login, and sets these cookies. If a long URL is lost, a page
@@ -51,9 +75,12 @@ impl ReturnUrl {
         headers: &HeaderMap,
         mut cookies: Vec<HeaderValue>,
     ) -> Result<Verdict, Refusal> {
-        let Some(expected) = &self.digest else { return redirect(&self.short, cookies) };
-        let stored =
-            cookie.read(headers).and_then(|text| String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok());
+        let Some(expected) = &self.digest else {
+            return redirect(&self.short, cookies);
+        };
+        let stored = cookie
+            .read(headers)
+            .and_then(|text| String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok());
         let Some(url) = stored.filter(|url| digest(url) == *expected) else {
             return Ok(respond(page::link_lost(&self.short), cookies));
         };

@@ -47,7 +47,9 @@ struct Key {
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Key").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("Key")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -67,22 +69,41 @@ impl Sealer {
         issuer: &str,
         client: &str,
     ) -> Self {
-        let mut keys: Vec<Key> =
-            keys.into_iter().filter_map(|key| Key::derive(key, issuer, client)).collect();
+        let mut keys: Vec<Key> = keys
+            .into_iter()
+            .filter_map(|key| Key::derive(key, issuer, client))
+            .collect();
         keys.sort_by_key(|key| key.used_from_s);
         Self(keys)
     }
 
     /// Encrypts a value for this host. Returns `None` if the cluster has not created a key yet.
-    pub(super) fn seal(&self, purpose: Purpose, host: &str, now_s: u64, text: &[u8]) -> Option<String> {
+    pub(super) fn seal(
+        &self,
+        purpose: Purpose,
+        host: &str,
+        now_s: u64,
+        text: &[u8],
+    ) -> Option<String> {
         // Fall back to the first key, because the clock of the node that created it may be ahead.
-        let key = self.0.iter().rfind(|key| key.used_from_s <= now_s).or(self.0.first())?;
+        let key = self
+            .0
+            .iter()
+            .rfind(|key| key.used_from_s <= now_s)
+            .or(self.0.first())?;
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).ok()?;
         let mut sealed = [&key.id[..], &nonce, text].concat();
         let (_, body) = sealed.split_at_mut(KEY_ID_BYTES + NONCE_LEN);
-        let (nonce, host) = (Nonce::assume_unique_for_key(nonce), Aad::from(host.as_bytes()));
-        let tag = key.keys.get(purpose as usize)?.seal_in_place_separate_tag(nonce, host, body).ok()?;
+        let (nonce, host) = (
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(host.as_bytes()),
+        );
+        let tag = key
+            .keys
+            .get(purpose as usize)?
+            .seal_in_place_separate_tag(nonce, host, body)
+            .ok()?;
         sealed.extend_from_slice(tag.as_ref());
         Some(URL_SAFE_NO_PAD.encode(sealed))
     }
@@ -96,8 +117,15 @@ impl Sealer {
         let (id, rest) = sealed.split_first_chunk::<KEY_ID_BYTES>()?;
         let (nonce, body) = rest.split_first_chunk::<NONCE_LEN>()?;
         let mut text = body.to_vec();
-        let (nonce, host) = (Nonce::assume_unique_for_key(*nonce), Aad::from(host.as_bytes()));
-        let opened = self.key(id)?.keys.get(purpose as usize)?.open_in_place(nonce, host, &mut text);
+        let (nonce, host) = (
+            Nonce::assume_unique_for_key(*nonce),
+            Aad::from(host.as_bytes()),
+        );
+        let opened = self
+            .key(id)?
+            .keys
+            .get(purpose as usize)?
+            .open_in_place(nonce, host, &mut text);
         let length = opened.ok()?.len();
         text.truncate(length);
         Some(text)
@@ -105,10 +133,16 @@ impl Sealer {
 
     /// Derives the secrets of the login with this encrypted state.
     pub(super) fn proofs(&self, state: &str) -> Option<LoginSecrets> {
-        let start = URL_SAFE_NO_PAD.decode(state.get(..2 * KEY_ID_BYTES)?).ok()?;
+        let start = URL_SAFE_NO_PAD
+            .decode(state.get(..2 * KEY_ID_BYTES)?)
+            .ok()?;
         let key = &self.key(start.first_chunk()?)?.proofs;
-        let proof = |of: &[u8]| URL_SAFE_NO_PAD.encode(hmac::sign(key, &[of, state.as_bytes()].concat()));
-        Some(LoginSecrets { verifier: proof(b"verifier "), nonce: proof(b"nonce ") })
+        let proof =
+            |of: &[u8]| URL_SAFE_NO_PAD.encode(hmac::sign(key, &[of, state.as_bytes()].concat()));
+        Some(LoginSecrets {
+            verifier: proof(b"verifier "),
+            nonce: proof(b"nonce "),
+        })
     }
 
     fn key(&self, id: &[u8; KEY_ID_BYTES]) -> Option<&Key> {
@@ -119,7 +153,9 @@ impl Sealer {
 impl Key {
     /// Returns `None` if the key is corrupt or not a session key.
     fn derive(key: &RotatingKey, issuer: &str, client: &str) -> Option<Self> {
-        let bytes = key.bytes().filter(|_| key.algorithm == KeyAlgorithm::Session)?;
+        let bytes = key
+            .bytes()
+            .filter(|_| key.algorithm == KeyAlgorithm::Session)?;
         let secret = Salt::new(HKDF_SHA256, DOMAIN).extract(&bytes);
         // A change of the provider invalidates the old sessions.
         let client = digest::digest(&digest::SHA256, format!("{issuer}\n{client}").as_bytes());
@@ -132,6 +168,11 @@ impl Key {
         let info = [&b"proofs"[..], client.as_ref()];
         let proofs = hmac::Key::from(secret.expand(&info, hmac::HMAC_SHA256).ok()?);
         let id = *hmac::sign(&proofs, b"id").as_ref().first_chunk()?;
-        Some(Self { id, used_from_s: key.used_from_s, keys, proofs })
+        Some(Self {
+            id,
+            used_from_s: key.used_from_s,
+            keys,
+            proofs,
+        })
     }
 }

@@ -12,8 +12,15 @@ use serde_json::value::{RawValue, to_raw_value};
 
 /// Claims that are always stored. Revocations match on the first three. The others signal that the
 /// provider has omitted the groups, or has not verified a claim.
-pub(super) const KEPT_CLAIMS: [&str; 7] =
-    ["iss", "sub", "sid", "_claim_names", "hasgroups", "email_verified", "phone_number_verified"];
+pub(super) const KEPT_CLAIMS: [&str; 7] = [
+    "iss",
+    "sub",
+    "sid",
+    "_claim_names",
+    "hasgroups",
+    "email_verified",
+    "phone_number_verified",
+];
 /// The default lifetime of an access token, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
 
@@ -142,7 +149,9 @@ impl Session {
     /// Returns the seconds until the session expires if it is not used again. 0 if it has expired.
     pub(super) fn left_s(&self, rules: &Rules, now_s: u64) -> u64 {
         let unused_until_s = self.renewed_s.saturating_add(rules.idle_s);
-        unused_until_s.min(self.started_s.saturating_add(rules.max_s)).saturating_sub(now_s)
+        unused_until_s
+            .min(self.started_s.saturating_add(rules.max_s))
+            .saturating_sub(now_s)
     }
 
     /// True if the cookie should be written again, so that an active session does not expire.
@@ -152,7 +161,9 @@ impl Session {
 
     /// True if the tokens should be refreshed.
     pub(super) fn needs_refresh(&self, now_s: u64) -> bool {
-        self.tokens.as_ref().is_some_and(|one| one.refresh.is_some() && one.refreshed_from_s <= now_s)
+        self.tokens
+            .as_ref()
+            .is_some_and(|one| one.refresh.is_some() && one.refreshed_from_s <= now_s)
     }
 
     /// True if the targets need an access token, and the session has none that is valid.
@@ -164,9 +175,15 @@ impl Session {
     /// Returns the session's caller. Revocations can match it by its claims, its session id or the
     /// gateway's client id.
     pub(super) fn caller(&self, issuer: &str, client: &str) -> Option<AccessToken> {
-        let mut token = AccessToken::new(Value::from_json(self.claims.get().to_owned()).ok()?, issuer);
-        let own = [RevokedTokens::Token(self.id.to_string()), RevokedTokens::Client(client.to_owned())];
-        let own = own.into_iter().chain(self.earlier_sid.clone().map(RevokedTokens::Session));
+        let mut token =
+            AccessToken::new(Value::from_json(self.claims.get().to_owned()).ok()?, issuer);
+        let own = [
+            RevokedTokens::Token(self.id.to_string()),
+            RevokedTokens::Client(client.to_owned()),
+        ];
+        let own = own
+            .into_iter()
+            .chain(self.earlier_sid.clone().map(RevokedTokens::Session));
         let own = own.map(|tokens| token_group(issuer, &tokens));
         token.groups = token.groups.iter().copied().chain(own).collect();
         // Revocations allow for clock skew, but this time is from our own clock. Cancel that
@@ -178,7 +195,10 @@ impl Session {
     /// Returns the ID token, if the session contains all of it.
     pub(super) fn id_token(&self) -> Option<String> {
         let (head, signature) = self.token_parts.as_ref()?;
-        Some(format!("{head}.{}.{signature}", URL_SAFE_NO_PAD.encode(self.claims.get())))
+        Some(format!(
+            "{head}.{}.{signature}",
+            URL_SAFE_NO_PAD.encode(self.claims.get())
+        ))
     }
 
     /// Drops the optional ID token parts to save space. Returns `false` if there are none.
@@ -188,12 +208,21 @@ impl Session {
 
     /// Returns the parts of the session with their sizes in bytes, the largest first.
     pub(super) fn sizes(&self) -> Vec<(String, usize)> {
-        let claims: BTreeMap<String, &RawValue> = serde_json::from_str(self.claims.get()).unwrap_or_default();
-        let mut sizes: Vec<_> = claims.into_iter().map(|(name, value)| (name, value.get().len())).collect();
+        let claims: BTreeMap<String, &RawValue> =
+            serde_json::from_str(self.claims.get()).unwrap_or_default();
+        let mut sizes: Vec<_> = claims
+            .into_iter()
+            .map(|(name, value)| (name, value.get().len()))
+            .collect();
         if let Some(tokens) = &self.tokens {
-            let tokens = [("access token", &tokens.access), ("refresh token", &tokens.refresh)];
+            let tokens = [
+                ("access token", &tokens.access),
+                ("refresh token", &tokens.refresh),
+            ];
             sizes.extend(
-                tokens.iter().filter_map(|(name, token)| Some(((*name).into(), token.as_ref()?.len()))),
+                tokens
+                    .iter()
+                    .filter_map(|(name, token)| Some(((*name).into(), token.as_ref()?.len()))),
             );
         }
         sizes.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
@@ -203,7 +232,13 @@ impl Session {
 
 /// Returns the provider's id of the session.
 fn read_sid(claims: &RawValue) -> Option<String> {
-    Some(Value::from_json(claims.get().to_owned()).ok()?.member("sid")?.as_text()?.into_owned())
+    Some(
+        Value::from_json(claims.get().to_owned())
+            .ok()?
+            .member("sid")?
+            .as_text()?
+            .into_owned(),
+    )
 }
 
 /// Returns the claims to store, plus the rest of the ID token if it can be rebuilt from them.
@@ -213,8 +248,12 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
     let length = payload.len();
     if rules.claims.is_some() || grant.other_claims.is_some() {
-        let others = grant.other_claims.as_ref().map(|others| serde_json::from_slice(others));
-        let mut claims: BTreeMap<String, Box<RawValue>> = others.transpose().ok()?.unwrap_or_default();
+        let others = grant
+            .other_claims
+            .as_ref()
+            .map(|others| serde_json::from_slice(others));
+        let mut claims: BTreeMap<String, Box<RawValue>> =
+            others.transpose().ok()?.unwrap_or_default();
         claims.extend(serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(&payload).ok()?);
         if let Some(names) = &rules.claims {
             claims.retain(|name, _| names.contains(name) || KEPT_CLAIMS.contains(&&**name));

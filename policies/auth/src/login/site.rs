@@ -28,7 +28,10 @@ impl Site {
         let is_local = is_loopback(&host) || host.ends_with(".localhost");
         let is_plain = is_local && exchange.arrival.scheme(exchange.headers) == Scheme::Http;
         let scheme = if is_plain { "http" } else { "https" };
-        Some(Self { host, origin: format!("{scheme}://{authority}") })
+        Some(Self {
+            host,
+            origin: format!("{scheme}://{authority}"),
+        })
     }
 }
 

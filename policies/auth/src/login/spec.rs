@@ -121,9 +121,13 @@ enum Forward {
 
 /// Checks the scopes of a login (RFC 6749, section 3.3).
 pub(super) fn check_scopes(scopes: &[String], path: &str, violations: &mut Violations) {
-    let is_scope = |scope: &String| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_scope =
+        |scope: &String| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
     if !scopes.iter().any(|scope| scope == "openid") || !scopes.iter().all(is_scope) {
-        violations.add(path, "needs openid, and no scope may have spaces".to_owned());
+        violations.add(
+            path,
+            "needs openid, and no scope may have spaces".to_owned(),
+        );
     }
 }
 
@@ -158,15 +162,21 @@ impl Spec {
         let session = &self.session;
         if session.idle > session.lifetime && session.idle != SessionSpec::default().idle {
             let lifetime = duration::format(session.lifetime);
-            let message = format!("has no effect, because sessions end after {lifetime}: raise `lifetime`");
+            let message =
+                format!("has no effect, because sessions end after {lifetime}: raise `lifetime`");
             review.refuse("session.idle", message);
         }
 
-        let Some(stored) = &session.claims else { return };
+        let Some(stored) = &session.claims else {
+            return;
+        };
         review.refuse_wildcards("session.claims", stored);
         for claim in used_claims {
             if !stored.contains(claim) && !KEPT_CLAIMS.contains(&claim.as_str()) {
-                review.refuse("session.claims", format!("lacks {claim}, which an expression reads: add it"));
+                review.refuse(
+                    "session.claims",
+                    format!("lacks {claim}, which an expression reads: add it"),
+                );
             }
         }
     }
@@ -174,7 +184,8 @@ impl Spec {
     /// Checks the issuer, the scopes and the session.
     fn check(&self, violations: &mut Violations) {
         check_internal_url(self.internal_url.as_deref(), "internal_url", violations);
-        if let Err(problem) = resolve_url(&self.issuer, &self.issuer, self.internal_url.as_deref()) {
+        if let Err(problem) = resolve_url(&self.issuer, &self.issuer, self.internal_url.as_deref())
+        {
             violations.add("issuer", format!("{:?} {problem}", self.issuer));
         }
         check_scopes(&self.scopes, "scopes", violations);
@@ -196,16 +207,31 @@ impl Spec {
         self.check(violations);
         let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
         let ca = self.tls.compile(violations);
-        let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, "parameters", violations);
+        let parameters = encode_parameters(
+            &self.parameters,
+            &RESERVED_PARAMETERS,
+            "parameters",
+            violations,
+        );
         // Google uses a parameter instead of the `offline_access` scope.
         let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
-            || self.parameters.get("access_type").is_some_and(|value| value == "offline");
+            || self
+                .parameters
+                .get("access_type")
+                .is_some_and(|value| value == "offline");
         let credentials = self.client.credentials(context.config, violations)?;
         let providers = Providers::from_context(context);
-        let keys = context.config.iter().flat_map(|config| &config.rotating_keys);
+        let keys = context
+            .config
+            .iter()
+            .flat_map(|config| &config.rotating_keys);
         let keys: Vec<_> = keys.filter(|(_, key)| key.spec.policy == *name).collect();
         let newest_key = keys.iter().max_by_key(|(_, key)| key.spec.used_from_s);
-        let sealer = Sealer::new(keys.iter().map(|(_, key)| &*key.spec), &self.issuer, &self.client.id);
+        let sealer = Sealer::new(
+            keys.iter().map(|(_, key)| &*key.spec),
+            &self.issuer,
+            &self.client.id,
+        );
         let cookies = Cookies::new(name, self.session.domain.as_deref());
         let internal_url = self.internal_url.map(Box::from);
         let forwards_token = self.forward == Forward::AccessToken;
@@ -213,7 +239,11 @@ impl Spec {
             counts: context.stats.extension(),
             is_shadow: context.is_shadow,
             identity,
-            provider: providers.watch(KeySource { ca, internal_url, ..KeySource::new(&self.issuer) }),
+            provider: providers.watch(KeySource {
+                ca,
+                internal_url,
+                ..KeySource::new(&self.issuer)
+            }),
             expected: Expected {
                 issuer: self.issuer.into(),
                 audience: Box::new([self.client.id.as_str().into()]),

@@ -8,7 +8,10 @@ use super::{admins::source, spec::check_scopes};
 use crate::identity::claims_scope;
 
 /// The issuers that sign tokens for the pipelines of all their customers, with any audience.
-const SHARED_ISSUERS: [&str; 2] = ["https://token.actions.githubusercontent.com", "https://gitlab.com"];
+const SHARED_ISSUERS: [&str; 2] = [
+    "https://token.actions.githubusercontent.com",
+    "https://gitlab.com",
+];
 /// The claims of these issuers that another customer can't get with the same value.
 const OWNER_CLAIMS: [&str; 12] = [
     "sub",
@@ -38,24 +41,38 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
         violations.add(path("client"), message.to_owned());
     }
     if sso.audience.iter().any(String::is_empty) {
-        violations.add(path("audience"), "has an empty value: write `aud` of the tokens".to_owned());
+        violations.add(
+            path("audience"),
+            "has an empty value: write `aud` of the tokens".to_owned(),
+        );
     }
-    if sso.client.as_ref().is_some_and(|client| sso.audience.contains(&client.id)) {
+    if sso
+        .client
+        .as_ref()
+        .is_some_and(|client| sso.audience.contains(&client.id))
+    {
         let message = "has the id of client, so an ID token of a person could log in without PKCE and nonce: \
                        give pipelines another audience";
         violations.add(path("audience"), message.to_owned());
     }
-    if let Some(Err(error)) = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(read_trusted) {
+    if let Some(Err(error)) = sso
+        .tls
+        .as_ref()
+        .and_then(|tls| tls.ca.as_deref())
+        .map(read_trusted)
+    {
         violations.add(path("tls.ca"), error);
     }
     if sso.tls.is_some() && sso.issuer.starts_with("http://") {
-        let message = "has no effect, because issuer begins with http://: delete it, or use https://";
+        let message =
+            "has no effect, because issuer begins with http://: delete it, or use https://";
         violations.add(path("tls"), message.to_owned());
     }
 
     check_scopes(&sso.scopes, &path("scopes"), violations);
     if sso.client.is_none() && sso.scopes != default_scopes() {
-        let message = "has no effect without client: to require a scope of pipelines, test it in a grant";
+        let message =
+            "has no effect without client: to require a scope of pipelines, test it in a grant";
         violations.add(path("scopes"), message.to_owned());
     }
 
@@ -70,7 +87,8 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
             Err(problems) => violations.add_problems(&when_path, &problems),
         }
         if grant.role == Role::Registrar {
-            let message = "must be viewer, operator or admin. A registrar needs `gwctl token create`";
+            let message =
+                "must be viewer, operator or admin. A registrar needs `gwctl token create`";
             violations.add(path(&format!("grants[{index}].role")), message.to_owned());
         }
     }

@@ -55,12 +55,17 @@ impl Login {
         exchange: &mut Exchange<'_>,
         problem: SessionProblem,
     ) -> Result<Verdict, Refusal> {
-        if Site::new(exchange).is_some_and(|site| self.cookies.session_scope(&site.host).is_none()) {
+        if Site::new(exchange).is_some_and(|site| self.cookies.session_scope(&site.host).is_none())
+        {
             return Err(page::outside_domain());
         }
         let to = return_url::requested(exchange);
-        let is_recent = |browser: &Browser| exchange.now_s().saturating_sub(browser.since_s) < ATTEMPTS_S;
-        if self.browser(exchange).is_some_and(|one| one.logins >= ATTEMPTS_MAX && is_recent(&one)) {
+        let is_recent =
+            |browser: &Browser| exchange.now_s().saturating_sub(browser.since_s) < ATTEMPTS_S;
+        if self
+            .browser(exchange)
+            .is_some_and(|one| one.logins >= ATTEMPTS_MAX && is_recent(&one))
+        {
             let policy = self.identity.name();
             tracing::warn!(%policy, ?problem, "a browser logs in again and again: its session does not count");
             return Err(page::looping(Some(problem), &to));
@@ -77,10 +82,16 @@ impl Login {
         state: State,
     ) -> Result<Verdict, Refusal> {
         if self.session(exchange).is_ok() {
-            return state.to.follow(&self.cookies.return_url, exchange.headers, Vec::new());
+            return state
+                .to
+                .follow(&self.cookies.return_url, exchange.headers, Vec::new());
         }
         let is_recent = exchange.now_s().saturating_sub(state.since_s) < ATTEMPTS_S;
-        let attempt = if is_recent { state.attempt.saturating_add(1) } else { 1 };
+        let attempt = if is_recent {
+            state.attempt.saturating_add(1)
+        } else {
+            1
+        };
         if attempt > ATTEMPTS_MAX {
             return Err(page::looping(None, &state.to.short));
         }
@@ -138,12 +149,18 @@ impl Login {
     /// True if the login was started by this browser and has not expired.
     pub(super) fn is_from_this_browser(&self, exchange: &Exchange<'_>, state: &State) -> bool {
         exchange.now_s().saturating_sub(state.since_s) <= LOGIN_S_MAX
-            && self.browser(exchange).is_some_and(|browser| browser.id == state.browser)
+            && self
+                .browser(exchange)
+                .is_some_and(|browser| browser.id == state.browser)
     }
 
     /// Counts a successful login of this browser. Returns the cookie with the number.
     pub(super) fn count_login(&self, exchange: &Exchange<'_>) -> Option<HeaderValue> {
-        let (now_s, site, mut browser) = (exchange.now_s(), Site::new(exchange)?, self.browser(exchange)?);
+        let (now_s, site, mut browser) = (
+            exchange.now_s(),
+            Site::new(exchange)?,
+            self.browser(exchange)?,
+        );
         if now_s.saturating_sub(browser.since_s) >= ATTEMPTS_S {
             (browser.since_s, browser.logins) = (now_s, 0);
         }
@@ -152,15 +169,29 @@ impl Login {
     }
 
     fn browser(&self, exchange: &Exchange<'_>) -> Option<Browser> {
-        self.open(Purpose::Browser, exchange, self.cookies.browser(exchange.headers)?)
+        self.open(
+            Purpose::Browser,
+            exchange,
+            self.cookies.browser(exchange.headers)?,
+        )
     }
 
     fn browser_cookie(&self, site: &Site, now_s: u64, browser: &Browser) -> Option<HeaderValue> {
-        self.cookies.store_browser(&self.seal(Purpose::Browser, site, now_s, browser)?, LOGIN_S_MAX)
+        self.cookies.store_browser(
+            &self.seal(Purpose::Browser, site, now_s, browser)?,
+            LOGIN_S_MAX,
+        )
     }
 
-    fn seal(&self, purpose: Purpose, site: &Site, now_s: u64, value: &impl Serialize) -> Option<String> {
-        self.sealer.seal(purpose, &site.host, now_s, &serde_json::to_vec(value).ok()?)
+    fn seal(
+        &self,
+        purpose: Purpose,
+        site: &Site,
+        now_s: u64,
+        value: &impl Serialize,
+    ) -> Option<String> {
+        self.sealer
+            .seal(purpose, &site.host, now_s, &serde_json::to_vec(value).ok()?)
     }
 
     fn open<T: DeserializeOwned>(
@@ -169,7 +200,9 @@ impl Login {
         exchange: &Exchange<'_>,
         sealed: &str,
     ) -> Option<T> {
-        let text = self.sealer.open(purpose, &Site::new(exchange)?.host, sealed)?;
+        let text = self
+            .sealer
+            .open(purpose, &Site::new(exchange)?.host, sealed)?;
         serde_json::from_slice(&text).ok()
     }
 }

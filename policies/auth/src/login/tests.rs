@@ -19,24 +19,56 @@ fn sealer(used_from_s: &[u64], issuer: &str) -> Sealer {
         value: Secret(format!("{from:064}")),
         used_from_s: *from,
     };
-    Sealer::new(&used_from_s.iter().map(key).collect::<Vec<_>>(), issuer, "shop")
+    Sealer::new(
+        &used_from_s.iter().map(key).collect::<Vec<_>>(),
+        issuer,
+        "shop",
+    )
 }
 
 #[test]
 fn a_sealed_text_can_only_be_read_for_its_purpose_host_and_provider() {
     let (one, other_node) = (sealer(&[1], "https://a"), sealer(&[1, 50], "https://a"));
-    let sealed = one.seal(Purpose::Session, "shop.example", 10, b"ann").unwrap();
+    let sealed = one
+        .seal(Purpose::Session, "shop.example", 10, b"ann")
+        .unwrap();
     let open = |by: &Sealer, purpose, host, text: &str| by.open(purpose, host, text);
-    assert_eq!(open(&other_node, Purpose::Session, "shop.example", &sealed).as_deref(), Some(&b"ann"[..]));
+    assert_eq!(
+        open(&other_node, Purpose::Session, "shop.example", &sealed).as_deref(),
+        Some(&b"ann"[..])
+    );
     assert_eq!(open(&one, Purpose::State, "shop.example", &sealed), None);
     assert_eq!(open(&one, Purpose::Session, "other.example", &sealed), None);
-    assert_eq!(open(&sealer(&[1], "https://b"), Purpose::Session, "shop.example", &sealed), None);
-    assert_eq!(open(&sealer(&[2], "https://a"), Purpose::Session, "shop.example", &sealed), None);
+    assert_eq!(
+        open(
+            &sealer(&[1], "https://b"),
+            Purpose::Session,
+            "shop.example",
+            &sealed
+        ),
+        None
+    );
+    assert_eq!(
+        open(
+            &sealer(&[2], "https://a"),
+            Purpose::Session,
+            "shop.example",
+            &sealed
+        ),
+        None
+    );
     for at in 0..sealed.len() {
         let other = if &sealed[at..=at] == "A" { "B" } else { "A" };
         let changed = format!("{}{other}{}", &sealed[..at], &sealed[at + 1..]);
-        assert_eq!(open(&one, Purpose::Session, "shop.example", &changed), None, "{at}");
-        assert_eq!(open(&one, Purpose::Session, "shop.example", &sealed[..at]), None);
+        assert_eq!(
+            open(&one, Purpose::Session, "shop.example", &changed),
+            None,
+            "{at}"
+        );
+        assert_eq!(
+            open(&one, Purpose::Session, "shop.example", &sealed[..at]),
+            None
+        );
     }
 }
 
@@ -48,16 +80,40 @@ fn a_new_key_is_used_from_its_time_and_old_texts_stay_readable() {
     assert!(before.open(Purpose::State, "h", &old).is_some());
     assert!(before.open(Purpose::State, "h", &new).is_none());
     assert!(after.open(Purpose::State, "h", &old).is_some());
-    assert_eq!(before.proofs(&old).unwrap().verifier, after.proofs(&old).unwrap().verifier);
-    assert_ne!(after.proofs(&old).unwrap().nonce, after.proofs(&new).unwrap().nonce);
-    assert!(Sealer::default().seal(Purpose::State, "h", 1, b"").is_none());
+    assert_eq!(
+        before.proofs(&old).unwrap().verifier,
+        after.proofs(&old).unwrap().verifier
+    );
+    assert_ne!(
+        after.proofs(&old).unwrap().nonce,
+        after.proofs(&new).unwrap().nonce
+    );
+    assert!(
+        Sealer::default()
+            .seal(Purpose::State, "h", 1, b"")
+            .is_none()
+    );
 }
 
 /// The cookies that a browser sends after these `Set-Cookie` headers.
 fn sent(set: &[HeaderValue], before: &str) -> HeaderMap {
-    let pairs = set.iter().map(|cookie| cookie.to_str().unwrap().split(';').next().unwrap().to_owned());
-    let line = pairs.filter(|pair| !pair.ends_with('=')).collect::<Vec<_>>().join("; ");
-    HeaderMap::from_iter([(header::COOKIE, HeaderValue::try_from(format!("{before}; {line}")).unwrap())])
+    let pairs = set.iter().map(|cookie| {
+        cookie
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap()
+            .to_owned()
+    });
+    let line = pairs
+        .filter(|pair| !pair.ends_with('='))
+        .collect::<Vec<_>>()
+        .join("; ");
+    HeaderMap::from_iter([(
+        header::COOKIE,
+        HeaderValue::try_from(format!("{before}; {line}")).unwrap(),
+    )])
 }
 
 #[test]
@@ -65,31 +121,64 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
     let cookies = Cookies::new(&Name::new("shop").unwrap(), None);
     let none = HeaderMap::new();
     for length in [1, 3_900, 4_000, 9_000, 11_800] {
-        let sealed: String = (0..length).map(|at| char::from(b'a' + (at % 26) as u8)).collect();
+        let sealed: String = (0..length)
+            .map(|at| char::from(b'a' + (at % 26) as u8))
+            .collect();
         let set = cookies.session.store(&sealed, 60, &none).unwrap();
-        assert!(set.iter().all(|cookie| cookie.len() < 4_096 && cookie.is_sensitive()));
+        assert!(
+            set.iter()
+                .all(|cookie| cookie.len() < 4_096 && cookie.is_sensitive())
+        );
         let mut headers = sent(&set, "theme=dark; caf\u{e9}=1");
         assert_eq!(cookies.session.read(&headers), Some(sealed));
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
-        assert_eq!(headers[header::COOKIE].as_bytes(), "theme=dark; caf\u{e9}=1".as_bytes());
+        assert_eq!(
+            headers[header::COOKIE].as_bytes(),
+            "theme=dark; caf\u{e9}=1".as_bytes()
+        );
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
-        assert_eq!(headers[header::COOKIE].as_bytes(), "theme=dark; caf\u{e9}=1".as_bytes());
+        assert_eq!(
+            headers[header::COOKIE].as_bytes(),
+            "theme=dark; caf\u{e9}=1".as_bytes()
+        );
     }
     assert_eq!(cookies.session.store(&"a".repeat(12_100), 60, &none), None);
     // A smaller session removes the parts that it does not need.
-    let large = sent(&cookies.session.store(&"a".repeat(9_000), 60, &none).unwrap(), "a=b");
+    let large = sent(
+        &cookies
+            .session
+            .store(&"a".repeat(9_000), 60, &none)
+            .unwrap(),
+        "a=b",
+    );
     let small = cookies.session.store("b", 60, &large).unwrap();
-    let removed = small.iter().filter(|cookie| cookie.to_str().unwrap().contains("Max-Age=0")).count();
-    assert_eq!((small.len(), removed, cookies.remove(&large).len()), (3, 2, 3));
+    let removed = small
+        .iter()
+        .filter(|cookie| cookie.to_str().unwrap().contains("Max-Age=0"))
+        .count();
+    assert_eq!(
+        (small.len(), removed, cookies.remove(&large).len()),
+        (3, 2, 3)
+    );
     for odd in ["", "0x", "4x", "9", "x", "1", "2x", "\u{e9}"] {
         let line = HeaderValue::try_from(format!("__Host-auth-shop.1={odd}")).unwrap();
         let headers = HeaderMap::from_iter([(header::COOKIE, line)]);
-        assert!(cookies.session.read(&headers).unwrap_or_default().is_empty(), "{odd}");
+        assert!(
+            cookies
+                .session
+                .read(&headers)
+                .unwrap_or_default()
+                .is_empty(),
+            "{odd}"
+        );
     }
 }
 
 fn token(claims: &serde_json::Value) -> String {
-    format!("head.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string()))
+    format!(
+        "head.{}.signature",
+        URL_SAFE_NO_PAD.encode(claims.to_string())
+    )
 }
 
 fn begin(token: &str, mut more: serde_json::Value, rules: &Rules, now_s: u64) -> Session {
@@ -98,7 +187,13 @@ fn begin(token: &str, mut more: serde_json::Value, rules: &Rules, now_s: u64) ->
 }
 
 fn rules() -> Rules {
-    Rules { idle_s: 100, max_s: 250, claims: None, forwards_token: false, refreshes: false }
+    Rules {
+        idle_s: 100,
+        max_s: 250,
+        claims: None,
+        forwards_token: false,
+        refreshes: false,
+    }
 }
 
 fn grant(doc: serde_json::Value) -> Grant {
@@ -110,16 +205,26 @@ fn a_session_ends_if_it_is_not_used_and_after_its_longest_time() {
     let token = token(&json!({"iss": "https://a", "sub": "7", "email": "ann@a"}));
     let mut session = begin(&token, json!({}), &rules(), 1_000);
     assert_eq!(session.id_token().as_deref(), Some(&*token));
-    assert_eq!([1_000, 1_099, 1_100].map(|now_s| session.left_s(&rules(), now_s)), [100, 1, 0]);
+    assert_eq!(
+        [1_000, 1_099, 1_100].map(|now_s| session.left_s(&rules(), now_s)),
+        [100, 1, 0]
+    );
     assert!(!session.needs_renewal(&rules(), 1_012) && session.needs_renewal(&rules(), 1_013));
     session.renewed_s = 1_200;
-    assert_eq!([1_200, 1_250].map(|now_s| session.left_s(&rules(), now_s)), [50, 0]);
+    assert_eq!(
+        [1_200, 1_250].map(|now_s| session.left_s(&rules(), now_s)),
+        [50, 0]
+    );
 }
 
 #[test]
 fn only_chosen_claims_are_stored_besides_those_for_revocations() {
-    let token = token(&json!({"iss": "https://a", "sub": "7", "sid": "s", "email": "ann@a", "more": [1]}));
-    let rules = Rules { claims: Some(vec!["email".into()]), ..rules() };
+    let token =
+        token(&json!({"iss": "https://a", "sub": "7", "sid": "s", "email": "ann@a", "more": [1]}));
+    let rules = Rules {
+        claims: Some(vec!["email".into()]),
+        ..rules()
+    };
     let session = begin(&token, json!({}), &rules, 1);
     let mut names: Vec<String> = session.sizes().into_iter().map(|(name, _)| name).collect();
     names.sort();
@@ -142,32 +247,50 @@ fn a_session_has_no_unverified_email_address_whichever_claims_it_stores() {
 #[test]
 fn tokens_are_refreshed_before_they_expire() {
     let token = token(&json!({"sub": "7"}));
-    let rules = Rules { forwards_token: true, refreshes: true, ..rules() };
+    let rules = Rules {
+        forwards_token: true,
+        refreshes: true,
+        ..rules()
+    };
     let first = json!({"access_token": "a1", "refresh_token": "r1", "expires_in": "50"});
     let mut session = begin(&token, first, &rules, 1_000);
     assert!(!session.needs_refresh(1_039) && session.needs_refresh(1_040));
     assert!(!session.lacks_token(&rules, 1_049) && session.lacks_token(&rules, 1_050));
     // This provider keeps the refresh token.
-    session.refresh(grant(json!({"access_token": "a2", "expires_in": 50})), &rules, 1_040);
+    session.refresh(
+        grant(json!({"access_token": "a2", "expires_in": 50})),
+        &rules,
+        1_040,
+    );
     let tokens = session.tokens.unwrap();
-    assert_eq!((tokens.access.as_deref(), tokens.refresh.as_deref()), (Some("a2"), Some("r1")));
+    assert_eq!(
+        (tokens.access.as_deref(), tokens.refresh.as_deref()),
+        (Some("a2"), Some("r1"))
+    );
 }
 
 #[test]
 fn violations_name_their_fields() {
-    let good = r#"{"type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"}}"#;
+    let good =
+        r#"{"type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"}}"#;
     assert!(KIT.policy(good).is_ok());
     let bad = r#"{"type": "login", "issuer": "a", "client": {"id": "", "secret": "s"}, "scopes": ["email"],
         "session": {"idle": "31d", "lifetime": "1s"}}"#;
-    let paths = |doc: &str| Vec::from_iter(KIT.policy(doc).unwrap_err().into_iter().map(|one| one.path));
+    let paths =
+        |doc: &str| Vec::from_iter(KIT.policy(doc).unwrap_err().into_iter().map(|one| one.path));
     assert_eq!(
         paths(bad),
-        ["policies.p.client.id", "policies.p.session.idle", "policies.p.session.lifetime"]
+        [
+            "policies.p.client.id",
+            "policies.p.session.idle",
+            "policies.p.session.lifetime"
+        ]
     );
-    let bad =
-        r#"{"type": "login", "issuer": "a", "client": {"id": "a", "secret": "s"}, "scopes": ["email"]}"#;
+    let bad = r#"{"type": "login", "issuer": "a", "client": {"id": "a", "secret": "s"}, "scopes": ["email"]}"#;
     assert_eq!(paths(bad), ["policies.p.issuer", "policies.p.scopes"]);
-    let hidden = KIT.policy(&good.replace("\"type\"", "\"hide\": false, \"type\"")).unwrap_err();
+    let hidden = KIT
+        .policy(&good.replace("\"type\"", "\"hide\": false, \"type\""))
+        .unwrap_err();
     assert!(hidden[0].path.contains("hide"), "{hidden:?}");
 }
 
@@ -175,14 +298,24 @@ fn violations_name_their_fields() {
 fn a_session_domain_must_be_one_for_which_browsers_store_cookies() {
     let build = |domain: &str| {
         let client = json!({"id": "shop", "secret": "s"});
-        let spec =
-            json!({"type": "login", "issuer": "https://a", "client": client, "session": {"domain": domain}});
+        let spec = json!({"type": "login", "issuer": "https://a", "client": client, "session": {"domain": domain}});
         KIT.policy(&spec.to_string())
     };
     assert!(build("corp.example").is_ok() && build("corp.co.uk").is_ok());
-    for domain in
-        ["", "com", "co.uk", ".corp.example", "*.corp.example", "a.example:443", "10.0.0.1", "a.b; c"]
-    {
-        assert_eq!(build(domain).unwrap_err()[0].path, "policies.p.session.domain", "{domain}");
+    for domain in [
+        "",
+        "com",
+        "co.uk",
+        ".corp.example",
+        "*.corp.example",
+        "a.example:443",
+        "10.0.0.1",
+        "a.b; c",
+    ] {
+        assert_eq!(
+            build(domain).unwrap_err()[0].path,
+            "policies.p.session.domain",
+            "{domain}"
+        );
     }
 }

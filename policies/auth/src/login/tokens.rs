@@ -13,7 +13,9 @@ use serde::Deserialize;
 
 use super::{refresh::Refreshes, session::Grant};
 use crate::{
-    provider::{Provider, ProviderRequest, ProviderResponse, Providers, Refresh, client::Credentials},
+    provider::{
+        Provider, ProviderRequest, ProviderResponse, Providers, Refresh, client::Credentials,
+    },
     reasons,
     token::{Claims, Expected, Token, verify::Problem},
 };
@@ -84,7 +86,15 @@ impl RelyingParty<'_> {
         );
         let request = self.provider.request(url, credentials, form);
         // An authorization code is single-use, so the request must not be retried.
-        self.providers.send(ProviderRequest { is_repeatable: false, ..request }, client).boxed()
+        self.providers
+            .send(
+                ProviderRequest {
+                    is_repeatable: false,
+                    ..request
+                },
+                client,
+            )
+            .boxed()
     }
 
     /// Verifies a token from the provider, waiting for new keys if necessary. `is_type` checks the
@@ -130,11 +140,17 @@ impl RelyingParty<'_> {
     ) -> Result<Grant, GrantProblem> {
         let mut grant = self.read_grant(response, nonce.is_none())?;
         let Some(token) = &grant.id_token else {
-            return if nonce.is_none() { Ok(grant) } else { Err(self.invalid(reasons::TOKEN_MISSING)) };
+            return if nonce.is_none() {
+                Ok(grant)
+            } else {
+                Err(self.invalid(reasons::TOKEN_MISSING))
+            };
         };
         let claims = self.verify_id_token(token, nonce, client).await?;
         if self.lacks_claims(&claims) {
-            grant.other_claims = self.fetch_userinfo(&grant, &claims, client, nonce.is_none()).await;
+            grant.other_claims = self
+                .fetch_userinfo(&grant, &claims, client, nonce.is_none())
+                .await;
             if grant.other_claims.is_none() && nonce.is_none() {
                 // The session keeps its claims until the next refresh.
                 grant.id_token = None;
@@ -155,7 +171,11 @@ impl RelyingParty<'_> {
             return Ok(grant);
         }
         let error = serde_json::from_slice(response.body()).map(|GrantError { error }| error);
-        let error = error.unwrap_or_default().chars().take(100).collect::<String>();
+        let error = error
+            .unwrap_or_default()
+            .chars()
+            .take(100)
+            .collect::<String>();
         // Some providers refuse a refresh token with another error, or with none.
         let is_refused = is_refresh && response.status() == StatusCode::BAD_REQUEST;
         if error == "invalid_grant" || (is_refused && !GENERAL_ERRORS.contains(&&*error)) {
@@ -183,13 +203,20 @@ impl RelyingParty<'_> {
         let check = |claims: &Claims| {
             claims.check(self.expected, clock::unix_s())?;
             let found = claims.0.member("nonce");
-            let is_ours = |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));
-            if nonce.is_none_or(is_ours) { Ok(()) } else { Err(reasons::TOKEN_BINDING) }
+            let is_ours =
+                |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));
+            if nonce.is_none_or(is_ours) {
+                Ok(())
+            } else {
+                Err(reasons::TOKEN_BINDING)
+            }
         };
-        self.verify(token, client, is_type, check).await.map_err(|reason| match reason {
-            Reason::KeysUnavailable => GrantProblem::Unavailable,
-            reason => self.invalid(reason),
-        })
+        self.verify(token, client, is_type, check)
+            .await
+            .map_err(|reason| match reason {
+                Reason::KeysUnavailable => GrantProblem::Unavailable,
+                reason => self.invalid(reason),
+            })
     }
 
     pub(super) fn invalid(&self, reason: Reason) -> GrantProblem {
@@ -211,7 +238,10 @@ impl RelyingParty<'_> {
             other if other.contains("://") => None,
             other => Some(other),
         };
-        self.scopes.split(' ').filter_map(claim).any(|claim| claims.member(claim).is_none())
+        self.scopes
+            .split(' ')
+            .filter_map(claim)
+            .any(|claim| claims.member(claim).is_none())
     }
 
     /// Fetches the user's claims from the UserInfo endpoint (OpenID Connect Core, section 5.3).
@@ -222,23 +252,35 @@ impl RelyingParty<'_> {
         client: Option<IpAddr>,
         is_refresh: bool,
     ) -> Option<Bytes> {
-        let (url, token) = (self.provider.endpoints()?.userinfo.clone()?, grant.access_token.as_ref()?);
+        let (url, token) = (
+            self.provider.endpoints()?.userinfo.clone()?,
+            grant.access_token.as_ref()?,
+        );
         let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
         authorization.set_sensitive(true);
         let ask = || {
-            let request = self.provider.request_with(url, Some(authorization), String::new());
-            self.providers.send(request, client).map(|response| response.ok().map(Arc::new))
+            let request = self
+                .provider
+                .request_with(url, Some(authorization), String::new());
+            self.providers
+                .send(request, client)
+                .map(|response| response.ok().map(Arc::new))
         };
         // All requests with the old cookies get the same new token.
         let response = match self.refreshes.filter(|_| is_refresh) {
             Some(refreshes) => refreshes.ask_once(token, ask).await?,
             None => ask().await?,
         };
-        let more =
-            Value::from_json(response.body().clone()).ok().filter(|_| response.status() == StatusCode::OK);
+        let more = Value::from_json(response.body().clone())
+            .ok()
+            .filter(|_| response.status() == StatusCode::OK);
         // The subjects must match, or the claims could belong to another user (section 5.3.2).
         let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
-        if more.as_ref().and_then(subject).is_none_or(|one| Some(one) != subject(claims)) {
+        if more
+            .as_ref()
+            .and_then(subject)
+            .is_none_or(|one| Some(one) != subject(claims))
+        {
             let (policy, status) = (self.name, response.status().as_u16());
             tracing::warn!(%policy, status, "the identity provider does not return the user's claims");
             return None;

@@ -68,15 +68,19 @@ pub(crate) struct Credentials {
 /// Omits the fields, which are secrets.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("method", &self.method).finish_non_exhaustive()
+        f.debug_struct("Credentials")
+            .field("method", &self.method)
+            .finish_non_exhaustive()
     }
 }
 
 impl Credentials {
     /// Creates the credentials. Without a method, the provider's discovery document decides.
     pub(crate) fn new(id: &str, secret: &str, method: Option<ClientMethod>) -> Self {
-        let (id, secret) =
-            (percent::encode_component(id).to_string(), percent::encode_component(secret).to_string());
+        let (id, secret) = (
+            percent::encode_component(id).to_string(),
+            percent::encode_component(secret).to_string(),
+        );
         Self {
             authorization: format!("Basic {}", STANDARD.encode(format!("{id}:{secret}"))),
             fields: format!("&client_id={id}&client_secret={secret}"),
@@ -87,14 +91,25 @@ impl Credentials {
     /// Creates the credentials of a client without a secret. It only names itself (section 4.1.3).
     pub(crate) fn public(id: &str) -> Self {
         let fields = format!("&client_id={}", percent::encode_component(id));
-        Self { authorization: String::new(), fields, method: Some(ClientMethod::ClientSecretPost) }
+        Self {
+            authorization: String::new(),
+            fields,
+            method: Some(ClientMethod::ClientSecretPost),
+        }
     }
 
     /// Adds the credentials to the form of a request, or returns them as an `Authorization` header. A
     /// request must not have both.
-    pub(super) fn add_to(&self, form: &mut String, endpoints: Option<&Endpoints>) -> Option<HeaderValue> {
+    pub(super) fn add_to(
+        &self,
+        form: &mut String,
+        endpoints: Option<&Endpoints>,
+    ) -> Option<HeaderValue> {
         let offers = |method: &str| {
-            endpoints.into_iter().flat_map(|all| all.client_methods.iter().flatten()).any(|one| one == method)
+            endpoints
+                .into_iter()
+                .flat_map(|all| all.client_methods.iter().flatten())
+                .any(|one| one == method)
         };
         let is_in_form = match self.method {
             Some(method) => method == ClientMethod::ClientSecretPost,
@@ -122,8 +137,16 @@ mod tests {
             (None, Some(vec![post, basic]), false),
             (None, Some(vec!["private_key_jwt"]), false),
             (None, Some(vec![post, "private_key_jwt"]), true),
-            (Some(ClientMethod::ClientSecretBasic), Some(vec![post]), false),
-            (Some(ClientMethod::ClientSecretPost), Some(vec![basic]), true),
+            (
+                Some(ClientMethod::ClientSecretBasic),
+                Some(vec![post]),
+                false,
+            ),
+            (
+                Some(ClientMethod::ClientSecretPost),
+                Some(vec![basic]),
+                true,
+            ),
         ] {
             let document = serde_json::json!({"token_endpoint_auth_methods_supported": offered});
             let endpoints: Endpoints = serde_json::from_value(document).unwrap();

@@ -39,7 +39,9 @@ struct Streak {
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, Known> {
         let mut known = self.0.lock();
-        known.endpoints.retain(|_, streak| streak.last_at.elapsed() < FAILING_FOR);
+        known
+            .endpoints
+            .retain(|_, streak| streak.last_at.elapsed() < FAILING_FOR);
         known
     }
 
@@ -51,10 +53,20 @@ impl Failures {
     /// Records the error of a request to an endpoint, or its success.
     pub(super) fn record_request(&self, url: Box<str>, error: Option<String>) {
         let mut known = self.lock();
-        let before = known.endpoints.remove(&url).map_or(0, |streak| streak.count);
+        let before = known
+            .endpoints
+            .remove(&url)
+            .map_or(0, |streak| streak.count);
         if let Some(error) = error {
             let (count, last_error) = (before.saturating_add(1), hide_in_urls(&error));
-            known.endpoints.insert(url, Streak { count, last_error, last_at: Instant::now() });
+            known.endpoints.insert(
+                url,
+                Streak {
+                    count,
+                    last_error,
+                    last_at: Instant::now(),
+                },
+            );
         }
     }
 
@@ -65,7 +77,10 @@ impl Failures {
 
     /// Returns why the last request to this endpoint has failed.
     pub(crate) fn request_error(&self, url: &str) -> Option<String> {
-        self.lock().endpoints.get(url).map(|streak| streak.last_error.clone())
+        self.lock()
+            .endpoints
+            .get(url)
+            .map(|streak| streak.last_error.clone())
     }
 }
 
@@ -73,20 +88,32 @@ impl Provider {
     /// Returns the outage if the keys or the discovery document can't be fetched.
     pub(crate) fn fetch_outage(&self) -> Option<ProviderOutage> {
         let error = self.failures.fetch_error()?;
-        let is_awaited = self.fetches.borrow().requested.is_some_and(|at| at.elapsed() < FAILING_FOR);
+        let is_awaited = self
+            .fetches
+            .borrow()
+            .requested
+            .is_some_and(|at| at.elapsed() < FAILING_FOR);
         Some(self.outage(error, is_awaited || self.keys().is_none()))
     }
 
     /// Returns the outage if the requests to this endpoint fail.
     pub(crate) fn endpoint_outage(&self, url: &str) -> Option<ProviderOutage> {
         let known = self.failures.lock();
-        let streak = known.endpoints.get(url).filter(|streak| streak.count >= FAILURES_MIN)?;
+        let streak = known
+            .endpoints
+            .get(url)
+            .filter(|streak| streak.count >= FAILURES_MIN)?;
         Some(self.outage(streak.last_error.clone(), true))
     }
 
     fn outage(&self, error: String, fails_requests: bool) -> ProviderOutage {
         let never_answered_for = (self.fetched_s() == 0).then(|| self.created.elapsed());
-        ProviderOutage { issuer: self.source.issuer.to_string(), error, fails_requests, never_answered_for }
+        ProviderOutage {
+            issuer: self.source.issuer.to_string(),
+            error,
+            fails_requests,
+            never_answered_for,
+        }
     }
 }
 
@@ -99,8 +126,12 @@ mod tests {
     fn an_endpoint_is_down_from_its_second_failure_until_a_success() {
         let provider = Provider::new(KeySource::new("https://idp"));
         let record = |error: Option<&str>| {
-            provider.failures.record_request("https://idp/token".into(), error.map(str::to_owned));
-            provider.endpoint_outage("https://idp/token").map(|outage| outage.error)
+            provider
+                .failures
+                .record_request("https://idp/token".into(), error.map(str::to_owned));
+            provider
+                .endpoint_outage("https://idp/token")
+                .map(|outage| outage.error)
         };
         assert_eq!(record(Some("refused")), None);
         assert_eq!(record(Some("timeout")).as_deref(), Some("timeout"));

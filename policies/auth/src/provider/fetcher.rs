@@ -33,14 +33,19 @@ use self::{
     store::Store,
 };
 use crate::{
-    provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers},
+    provider::{
+        Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers,
+    },
     token::key_set::SkippedKey,
 };
 
 /// The time between two fetches.
 const INTERVAL: Duration = Duration::from_secs(600);
 /// The backoff after a failure.
-const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(60) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    max: Duration::from_secs(60),
+};
 /// The maximum number of concurrent fetches.
 const FETCHES_MAX: usize = 16;
 /// How long requests that need new keys wait for the disk.
@@ -76,7 +81,9 @@ impl ProviderMetrics {
 
     fn count(&self, issuer: &str, is_successful: bool) {
         let outcome = if is_successful { "success" } else { "failure" };
-        self.requests.with_label_values(&[hide_in_urls(issuer).as_str(), outcome]).inc();
+        self.requests
+            .with_label_values(&[hide_in_urls(issuer).as_str(), outcome])
+            .inc();
     }
 
     fn set_fetched(&self, issuer: &str, fetched_s: u64) {
@@ -99,8 +106,10 @@ impl Providers {
         let metrics = ProviderMetrics::new(node.registry)?;
         let (client, mut shutdown) = (node.http_client.clone(), node.shutdown.clone());
         let directory = node.data.map(|data| data.join("keys"));
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Worker)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(Error::Worker)?;
         let thread = std::thread::Builder::new().name("gateway-idp".into());
         let work = move || {
             runtime.block_on(async {
@@ -124,8 +133,12 @@ struct Fetcher {
 }
 
 async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics: ProviderMetrics) {
-    let fetcher =
-        Rc::new(Fetcher { client: Client::new(client), slots: Semaphore::new(FETCHES_MAX), store, metrics });
+    let fetcher = Rc::new(Fetcher {
+        client: Client::new(client),
+        slots: Semaphore::new(FETCHES_MAX),
+        store,
+        metrics,
+    });
     let (mut providers, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
     let mut own_tokens = FuturesUnordered::new();
     loop {
@@ -182,7 +195,9 @@ struct LastFetch {
 /// Fetches the keys of a provider regularly, until no policy uses it.
 async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
     let mut known = LastFetch::default();
-    let Some(first) = provider.upgrade() else { return };
+    let Some(first) = provider.upgrade() else {
+        return;
+    };
     let (source, wake) = (first.source.clone(), first.wake.clone());
     let age = fetcher.load(&first, &mut known);
     drop(first);
@@ -195,7 +210,10 @@ async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
         drop(provider);
         wait(&wake, delay).await;
     }
-    let _ = fetcher.metrics.fetched.remove_label_values(&[&hide_in_urls(&source.issuer)]);
+    let _ = fetcher
+        .metrics
+        .fetched
+        .remove_label_values(&[&hide_in_urls(&source.issuer)]);
 }
 
 /// Waits for this time, or until a request needs new keys.
@@ -215,7 +233,9 @@ impl Fetcher {
         };
         let error = match &response {
             Ok(response) if is_answer(response.status()) => None,
-            Ok(response) => Some(FetchError::Status(url.to_string(), response.status()).to_string()),
+            Ok(response) => {
+                Some(FetchError::Status(url.to_string(), response.status()).to_string())
+            }
             Err(error) => Some(error.to_string()),
         };
         self.metrics.count(&issuer, error.is_none());
@@ -249,12 +269,17 @@ impl Fetcher {
             self.save(provider, known).await;
         }
         self.metrics.count(issuer, read.is_ok());
-        provider.failures.record_fetch(read.as_ref().err().map(ToString::to_string));
+        provider
+            .failures
+            .record_fetch(read.as_ref().err().map(ToString::to_string));
         provider.end_fetch(read.is_ok().then(clock::unix_s));
         match read {
             Ok(()) => {
                 if known.failures > 0 {
-                    tracing::info!(issuer, "the keys of an identity provider can be fetched again");
+                    tracing::info!(
+                        issuer,
+                        "the keys of an identity provider can be fetched again"
+                    );
                 }
                 known.failures = 0;
                 jitter(INTERVAL)
@@ -296,11 +321,18 @@ impl Fetcher {
     /// Stores fetched documents on another thread, because logins wait for this one. Does nothing
     /// while the previous write hangs.
     async fn save(&self, provider: &Provider, known: &mut LastFetch) {
-        if known.saving.as_ref().is_some_and(|saving| !saving.is_finished()) {
+        if known
+            .saving
+            .as_ref()
+            .is_some_and(|saving| !saving.is_finished())
+        {
             return;
         }
-        let (store, source, documents) =
-            (self.store.clone(), provider.source.clone(), known.documents.clone());
+        let (store, source, documents) = (
+            self.store.clone(),
+            provider.source.clone(),
+            known.documents.clone(),
+        );
         let save = move || store.save(&source, &documents, clock::unix_s());
         let saving = tokio::task::spawn_blocking(move || drop(panics::catch(save)));
         let _ = tokio::time::timeout(SAVE_TIMEOUT, known.saving.insert(saving)).await;

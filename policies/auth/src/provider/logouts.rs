@@ -49,13 +49,21 @@ impl Providers {
     /// has not confirmed that within [`WAIT_MAX`].
     pub(crate) async fn revoke(&self, revocation: Revocation) -> bool {
         let (stored, confirmation) = oneshot::channel();
-        self.logouts.get().is_some_and(|queue| queue.try_send(Logout { revocation, stored }).is_ok())
-            && matches!(tokio::time::timeout(WAIT_MAX, confirmation).await, Ok(Ok(())))
+        self.logouts
+            .get()
+            .is_some_and(|queue| queue.try_send(Logout { revocation, stored }).is_ok())
+            && matches!(
+                tokio::time::timeout(WAIT_MAX, confirmation).await,
+                Ok(Ok(()))
+            )
     }
 }
 
 /// Stores the revocations of logouts until the data plane stops.
-pub(crate) async fn store_until_shutdown(cluster: Arc<dyn Cluster>, mut logouts: mpsc::Receiver<Logout>) {
+pub(crate) async fn store_until_shutdown(
+    cluster: Arc<dyn Cluster>,
+    mut logouts: mpsc::Receiver<Logout>,
+) {
     let mut batch = Vec::new();
     while logouts.recv_many(&mut batch, BATCH_MAX).await > 0 {
         // After a panic, the clients of this batch get 503.
@@ -74,7 +82,10 @@ pub(crate) async fn store_until_shutdown(cluster: Arc<dyn Cluster>, mut logouts:
 /// Stores these logouts. Tries again while the cluster has no quorum. Returns the revision that has
 /// them, or `None` if they can't be stored.
 async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
-    let ops: Vec<Op> = logouts.iter().map(|logout| operation(&logout.revocation)).collect::<Option<_>>()?;
+    let ops: Vec<Op> = logouts
+        .iter()
+        .map(|logout| operation(&logout.revocation))
+        .collect::<Option<_>>()?;
     let count = ops.len();
     let mut is_reported = false;
     loop {
@@ -111,8 +122,16 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
 fn operation(revocation: &Revocation) -> Option<Op> {
     let doc = document::canonical(&serde_json::to_value(revocation).ok()?);
     let digest = digest::digest(&digest::SHA256, &doc);
-    let name = Name::new(&format!("v{}", hex::encode(digest.as_ref().first_chunk::<8>()?))).ok()?;
-    Some(Op::Put { kind: Kind::Revocation, name, doc })
+    let name = Name::new(&format!(
+        "v{}",
+        hex::encode(digest.as_ref().first_chunk::<8>()?)
+    ))
+    .ok()?;
+    Some(Op::Put {
+        kind: Kind::Revocation,
+        name,
+        doc,
+    })
 }
 
 #[cfg(test)]

@@ -34,7 +34,15 @@ impl TokenSource for Providers {
         request: &TokenRequest,
         header: watch::Sender<Option<HeaderValue>>,
     ) -> watch::Receiver<Option<String>> {
-        let TokenRequest { issuer, internal_url, ca, client_id, client_secret, method, form } = request;
+        let TokenRequest {
+            issuer,
+            internal_url,
+            ca,
+            client_id,
+            client_secret,
+            method,
+            form,
+        } = request;
         let source = KeySource {
             ca: ca.as_deref().map(Box::from),
             internal_url: internal_url.as_deref().map(Box::from),
@@ -42,7 +50,13 @@ impl TokenSource for Providers {
         };
         let client = Credentials::new(client_id, &client_secret.0, *method);
         let (error, errors) = watch::channel(None);
-        let token = OwnToken { provider: self.watch(source), client, form: form.clone(), header, error };
+        let token = OwnToken {
+            provider: self.watch(source),
+            client,
+            form: form.clone(),
+            header,
+            error,
+        };
         // Fails only if the thread has ended. There are no tokens then.
         let _ = self.own_tokens.send(Arc::new(token));
         errors

@@ -38,7 +38,9 @@ pub(crate) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>;
 
 /// Returns an empty cache for answers.
 pub(crate) fn answers() -> Answers {
-    let answers = Cache::builder().max_capacity(ANSWERS_MAX).time_to_live(ANSWER_TTL);
+    let answers = Cache::builder()
+        .max_capacity(ANSWERS_MAX)
+        .time_to_live(ANSWER_TTL);
     answers.build_with_hasher(ahash::RandomState::new())
 }
 
@@ -50,7 +52,10 @@ where
 {
     let entry = answers.entry(id).or_insert_with(|| ask().boxed().shared());
     if entry.is_fresh() {
-        tokio::spawn(panics::contain(panics::Operation::Background, entry.value().clone()));
+        tokio::spawn(panics::contain(
+            panics::Operation::Background,
+            entry.value().clone(),
+        ));
     }
     entry.into_value()
 }
@@ -73,12 +78,22 @@ impl TokenRefresh {
         refresh_token: Box<str>,
         expires_s: u64,
     ) -> Self {
-        Self { provider: provider.clone(), client: client.clone(), refresh_token, expires_s }
+        Self {
+            provider: provider.clone(),
+            client: client.clone(),
+            refresh_token,
+            expires_s,
+        }
     }
 
     /// Identifies the refresh, so that it is done once. Some providers don't change the refresh token.
     pub(crate) fn id(&self) -> [u8; 32] {
-        let Self { provider, refresh_token, expires_s, .. } = self;
+        let Self {
+            provider,
+            refresh_token,
+            expires_s,
+            ..
+        } = self;
         token::digest(&format!("{} {expires_s} {refresh_token}", provider.issuer))
     }
 }
@@ -92,7 +107,10 @@ pub(crate) struct TokenAnswer {
 
 impl TokenAnswer {
     fn into_response(self) -> Option<Response<Bytes>> {
-        Response::builder().status(self.status).body(self.body.into()).ok()
+        Response::builder()
+            .status(self.status)
+            .body(self.body.into())
+            .ok()
     }
 }
 
@@ -115,8 +133,10 @@ impl Providers {
     /// token.
     pub(crate) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
-        let is_asked =
-            self.refreshes.get().is_some_and(|queue| queue.try_send((refresh.clone(), sender)).is_ok());
+        let is_asked = self
+            .refreshes
+            .get()
+            .is_some_and(|queue| queue.try_send((refresh.clone(), sender)).is_ok());
         let providers = self.clone();
         let answer = async move {
             let refreshed = match is_asked {
@@ -153,22 +173,39 @@ impl Providers {
     }
 
     async fn send_refresh(&self, refresh: TokenRefresh) -> Option<Arc<Response<Bytes>>> {
-        let TokenRefresh { provider, client, refresh_token, .. } = refresh;
+        let TokenRefresh {
+            provider,
+            client,
+            refresh_token,
+            ..
+        } = refresh;
         // Only configured providers are accepted, so a peer can't make this node call arbitrary
         // URLs.
         let provider = self.known(&provider)?;
-        let form =
-            format!("grant_type=refresh_token&refresh_token={}", percent::encode_component(&refresh_token));
+        let form = format!(
+            "grant_type=refresh_token&refresh_token={}",
+            percent::encode_component(&refresh_token)
+        );
         let request = provider.request(provider.endpoints()?.token.clone()?, &client, form);
-        let request = ProviderRequest { is_repeatable: false, timeout: REFRESH_TIMEOUT, ..request };
+        let request = ProviderRequest {
+            is_repeatable: false,
+            timeout: REFRESH_TIMEOUT,
+            ..request
+        };
         // The client has a valid session, so no per-client limit applies.
         self.send(request, None).await.ok().map(Arc::new)
     }
 
     /// Refreshes tokens for another node. Returns `None` if the provider does not answer.
-    pub(crate) async fn refresh_for_member(self: Arc<Self>, refresh: TokenRefresh) -> Option<TokenAnswer> {
+    pub(crate) async fn refresh_for_member(
+        self: Arc<Self>,
+        refresh: TokenRefresh,
+    ) -> Option<TokenAnswer> {
         let response = self.refresh_here(refresh).await?;
         let body = String::from_utf8(response.body().to_vec()).ok()?;
-        Some(TokenAnswer { status: response.status().as_u16(), body })
+        Some(TokenAnswer {
+            status: response.status().as_u16(),
+            body,
+        })
     }
 }

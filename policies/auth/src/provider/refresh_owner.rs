@@ -30,13 +30,21 @@ impl Question for RefreshTokens {
 }
 
 /// Serves this node's share of the refreshes, and forwards the rest to the responsible nodes.
-pub(crate) fn connect(providers: &Arc<Providers>, cluster: Arc<dyn Cluster>, control: &mut ControlPlane) {
+pub(crate) fn connect(
+    providers: &Arc<Providers>,
+    cluster: Arc<dyn Cluster>,
+    control: &mut ControlPlane,
+) {
     let (sender, jobs) = mpsc::channel(WAITING_MAX);
     providers.refreshes.get_or_init(|| sender);
-    control.tasks.push(Box::pin(dispatch_refreshes(cluster, jobs)));
-    control.responders.add(providers, |providers, RefreshTokens(refresh)| async move {
-        Ok(providers.refresh_for_member(refresh).await)
-    });
+    control
+        .tasks
+        .push(Box::pin(dispatch_refreshes(cluster, jobs)));
+    control
+        .responders
+        .add(providers, |providers, RefreshTokens(refresh)| async move {
+            Ok(providers.refresh_for_member(refresh).await)
+        });
 }
 
 /// Finds the responsible node for each session, and asks that node.
@@ -51,12 +59,17 @@ async fn dispatch_refreshes(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<
 }
 
 async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
-    let Some(members) = cluster.members() else { return Refreshed::Here };
+    let Some(members) = cluster.members() else {
+        return Refreshed::Here;
+    };
     let id = responsible_node(&members, &refresh.id());
     if id == members.me {
         return Refreshed::Here;
     }
-    match cluster.ask(id, &RefreshTokens(refresh), ANSWER_TIMEOUT).await {
+    match cluster
+        .ask(id, &RefreshTokens(refresh), ANSWER_TIMEOUT)
+        .await
+    {
         Ok(Some(answer)) => Refreshed::Elsewhere(answer),
         Ok(None) => Refreshed::Unreachable,
         Err(error) => {
@@ -70,11 +83,15 @@ async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
 /// hashing).
 fn responsible_node(members: &Members, session: &[u8; 32]) -> NodeId {
     let nodes = members.reachable.iter().copied().chain([members.me]);
-    nodes.max_by_key(|node| rank(*node, session)).unwrap_or(members.me)
+    nodes
+        .max_by_key(|node| rank(*node, session))
+        .unwrap_or(members.me)
 }
 
 fn rank(node: NodeId, session: &[u8]) -> Vec<u8> {
-    digest(&SHA256, &[session, &node.0.to_be_bytes()].concat()).as_ref().to_vec()
+    digest(&SHA256, &[session, &node.0.to_be_bytes()].concat())
+        .as_ref()
+        .to_vec()
 }
 
 #[cfg(test)]
@@ -88,9 +105,15 @@ mod tests {
         let mut counts = BTreeMap::<u64, u32>::new();
         for session in 0..300_u32 {
             let session = session.to_be_bytes();
-            let node = (1..=3).map(NodeId).max_by_key(|node| rank(*node, &session)).unwrap();
+            let node = (1..=3)
+                .map(NodeId)
+                .max_by_key(|node| rank(*node, &session))
+                .unwrap();
             *counts.entry(node.0).or_default() += 1;
         }
-        assert!(counts.len() == 3 && counts.values().all(|count| *count > 60), "{counts:?}");
+        assert!(
+            counts.len() == 3 && counts.values().all(|count| *count > 60),
+            "{counts:?}"
+        );
     }
 }

@@ -72,7 +72,9 @@ struct RecentTokens {
 
 impl RecentTokens {
     fn get(&self, policy: u64, token: &str) -> Option<Arc<CheckedToken>> {
-        let (text, checked) = self.tokens.get(&(policy, self.tokens.hasher().hash_one(token)))?;
+        let (text, checked) = self
+            .tokens
+            .get(&(policy, self.tokens.hasher().hash_one(token)))?;
         (**text == *token).then(|| checked.clone())
     }
 
@@ -101,7 +103,10 @@ impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
         _: Instant,
     ) -> Option<Duration> {
         let now_s = clock::unix_s();
-        let left_s = checked.expires_s.saturating_add(LEEWAY_S).saturating_sub(now_s);
+        let left_s = checked
+            .expires_s
+            .saturating_add(LEEWAY_S)
+            .saturating_sub(now_s);
         // Capped, because `exp` can be arbitrarily large.
         Some(Duration::from_secs(left_s.min(24 * 60 * 60)))
     }
@@ -112,12 +117,20 @@ impl TokenCache {
         let weigh = |_: &TokenDigest, checked: &Arc<CheckedToken>| {
             u32::try_from(checked.weight()).unwrap_or(u32::MAX)
         };
-        let cache = Cache::builder().max_capacity(BYTES_MAX).weigher(weigh).expire_after(UntilExpiry);
+        let cache = Cache::builder()
+            .max_capacity(BYTES_MAX)
+            .weigher(weigh)
+            .expire_after(UntilExpiry);
         Self(cache.build_with_hasher(ahash::RandomState::new()))
     }
 
     /// Returns a token that the policy with this number has checked with the keys of this version.
-    pub(crate) fn get(&self, policy: u64, token: &str, keys_version: u64) -> Option<Arc<CheckedToken>> {
+    pub(crate) fn get(
+        &self,
+        policy: u64,
+        token: &str,
+        keys_version: u64,
+    ) -> Option<Arc<CheckedToken>> {
         let is_current = |checked: &Arc<CheckedToken>| checked.keys_version == keys_version;
         RECENT.with_borrow_mut(|recent| {
             recent.get(policy, token).filter(is_current).or_else(|| {

@@ -7,7 +7,8 @@ use std::{
 };
 
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ED25519, ParsedPublicKey, VerificationAlgorithm,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ED25519, ParsedPublicKey,
+    VerificationAlgorithm,
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{
@@ -34,14 +35,21 @@ const RSA: [Algorithm; 6] = [
 ];
 /// The algorithms of shared secrets, with the minimum length of a secret in bytes (RFC 7518,
 /// section 3.2).
-const HMAC: [(Algorithm, usize); 3] =
-    [(Algorithm::HS256, 32), (Algorithm::HS384, 48), (Algorithm::HS512, 64)];
+const HMAC: [(Algorithm, usize); 3] = [
+    (Algorithm::HS256, 32),
+    (Algorithm::HS384, 48),
+    (Algorithm::HS512, 64),
+];
 
 /// Returns the algorithm with this name in `alg` (RFC 7518, section 3.1; RFC 8037), or `None` if
 /// tokens with it are refused.
 pub(crate) fn parse_algorithm(name: &str) -> Option<Algorithm> {
     // RFC 9864 has renamed `EdDSA`.
-    if name == "Ed25519" { Some(Algorithm::EdDSA) } else { name.parse().ok() }
+    if name == "Ed25519" {
+        Some(Algorithm::EdDSA)
+    } else {
+        name.parse().ok()
+    }
 }
 
 /// True for symmetric algorithms, whose verification key can also sign.
@@ -66,7 +74,9 @@ pub(crate) struct Key {
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Key").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("Key")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -137,16 +147,22 @@ impl KeySet {
         let (mut keys, mut skipped, mut known) = (Vec::new(), Vec::new(), HashSet::new());
         for (index, value) in document.keys.into_iter().enumerate() {
             let id = value.get("kid").and_then(Value::as_str).map(str::to_owned);
-            let read = serde_json::from_value::<Jwk>(value).map_err(|_| "has a member of a wrong type");
+            let read =
+                serde_json::from_value::<Jwk>(value).map_err(|_| "has a member of a wrong type");
             match read.and_then(|jwk| Key::new(&jwk, &mut known)) {
                 Ok(key) => keys.push(key),
                 Err(reason) => {
-                    skipped.push(SkippedKey { key: id.unwrap_or_else(|| format!("keys[{index}]")), reason });
+                    skipped.push(SkippedKey {
+                        key: id.unwrap_or_else(|| format!("keys[{index}]")),
+                        reason,
+                    });
                 }
             }
         }
         if keys.is_empty() {
-            let first = skipped.first().map(|key| format!("; the first key {}", key.reason));
+            let first = skipped
+                .first()
+                .map(|key| format!("; the first key {}", key.reason));
             return Err(KeySetError::Empty(first.unwrap_or_default()));
         }
         Ok((Self::new(keys), skipped))
@@ -154,11 +170,17 @@ impl KeySet {
 
     /// Creates a set with this secret, or returns `None` if the secret is too short.
     pub(crate) fn shared(secret: &[u8]) -> Option<Self> {
-        let algorithms = HMAC.iter().filter(|(_, bytes_min)| secret.len() >= *bytes_min);
-        let verifiers: Option<Vec<_>> =
-            algorithms.map(|(one, _)| Some((*one, DecodingKey::from_secret(secret).ok()?))).collect();
+        let algorithms = HMAC
+            .iter()
+            .filter(|(_, bytes_min)| secret.len() >= *bytes_min);
+        let verifiers: Option<Vec<_>> = algorithms
+            .map(|(one, _)| Some((*one, DecodingKey::from_secret(secret).ok()?)))
+            .collect();
         let verifiers = verifiers.filter(|verifiers| !verifiers.is_empty())?;
-        Some(Self::new(vec![Key { id: None, verifiers }]))
+        Some(Self::new(vec![Key {
+            id: None,
+            verifiers,
+        }]))
     }
 
     /// Creates a set.
@@ -167,12 +189,18 @@ impl KeySet {
         // Verification panics without a crypto provider. An error means that one is already
         // installed.
         let _ = aws_lc::DEFAULT_PROVIDER.install_default();
-        Self { keys: keys.into(), version: NEXT_VERSION.fetch_add(1, Relaxed) }
+        Self {
+            keys: keys.into(),
+            version: NEXT_VERSION.fetch_add(1, Relaxed),
+        }
     }
 
     /// True if the set is a secret that the provider shares with the gateway.
     pub(crate) fn is_shared(&self) -> bool {
-        self.keys.iter().flat_map(|key| &key.verifiers).any(|(algorithm, _)| is_symmetric(*algorithm))
+        self.keys
+            .iter()
+            .flat_map(|key| &key.verifiers)
+            .any(|(algorithm, _)| is_symmetric(*algorithm))
     }
 
     /// Returns the unique id of this key set.
@@ -203,7 +231,11 @@ impl KeySet {
                 return Signature::Valid;
             }
         }
-        if is_known { Signature::Invalid } else { Signature::UnknownKey }
+        if is_known {
+            Signature::Invalid
+        } else {
+            Signature::UnknownKey
+        }
     }
 }
 
@@ -213,7 +245,11 @@ impl Key {
         if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") {
             return Err("is not for signatures (`use`)");
         }
-        if jwk.key_ops.as_ref().is_some_and(|ops| !ops.iter().any(|op| op == "verify")) {
+        if jwk
+            .key_ops
+            .as_ref()
+            .is_some_and(|ops| !ops.iter().any(|op| op == "verify"))
+        {
             return Err("is not for checking signatures (`key_ops`)");
         }
         if jwk.kty == "oct" {
@@ -237,7 +273,10 @@ impl Key {
                 return Err("has the `kid` of another key");
             }
         }
-        Ok(Self { id: jwk.kid.as_deref().map(Box::from), verifiers })
+        Ok(Self {
+            id: jwk.kid.as_deref().map(Box::from),
+            verifiers,
+        })
     }
 }
 
@@ -248,12 +287,20 @@ impl Jwk {
             ("RSA", _) => self.rsa(),
             ("EC", Some("P-256")) => {
                 let point = self.point(32)?;
-                check(&ECDSA_P256_SHA256_FIXED, &point, "is not a point of its curve")?;
+                check(
+                    &ECDSA_P256_SHA256_FIXED,
+                    &point,
+                    "is not a point of its curve",
+                )?;
                 Ok(vec![(Algorithm::ES256, DecodingKey::from_ec_der(&point))])
             }
             ("EC", Some("P-384")) => {
                 let point = self.point(48)?;
-                check(&ECDSA_P384_SHA384_FIXED, &point, "is not a point of its curve")?;
+                check(
+                    &ECDSA_P384_SHA384_FIXED,
+                    &point,
+                    "is not a point of its curve",
+                )?;
                 Ok(vec![(Algorithm::ES384, DecodingKey::from_ec_der(&point))])
             }
             ("OKP", Some("Ed25519")) => {
@@ -268,7 +315,9 @@ impl Jwk {
 
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {
         let (n, e) = (number(&self.n)?, number(&self.e)?);
-        let bits = n.first().map_or(0, |first| 8 * n.len() - first.leading_zeros() as usize);
+        let bits = n
+            .first()
+            .map_or(0, |first| 8 * n.len() - first.leading_zeros() as usize);
         if !RSA_BITS.contains(&bits) {
             return Err("is an RSA key with fewer than 2,048 or more than 8,192 bits");
         }
@@ -284,7 +333,9 @@ impl Jwk {
     fn point(&self, size: usize) -> Result<Vec<u8>, &'static str> {
         let mut point = vec![4];
         for coordinate in [number(&self.x)?, number(&self.y)?] {
-            let zeros = size.checked_sub(coordinate.len()).ok_or("has coordinates of a wrong length")?;
+            let zeros = size
+                .checked_sub(coordinate.len())
+                .ok_or("has coordinates of a wrong length")?;
             point.extend(std::iter::repeat_n(0, zeros).chain(coordinate));
         }
         Ok(point)
@@ -297,18 +348,28 @@ fn check(
     key: &[u8],
     reason: &'static str,
 ) -> Result<(), &'static str> {
-    ParsedPublicKey::new(algorithm, key).map(drop).map_err(|_| reason)
+    ParsedPublicKey::new(algorithm, key)
+        .map(drop)
+        .map_err(|_| reason)
 }
 
 /// Decodes a JWK member. Some providers use standard base64 or padding instead of base64url.
 fn bytes(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
     let text = member.as_ref().ok_or("lacks a member")?;
-    let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
-    URL_SAFE_NO_PAD.decode(text).map_err(|_| "has a member that is not base64url")
+    let text = text
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    URL_SAFE_NO_PAD
+        .decode(text)
+        .map_err(|_| "has a member that is not base64url")
 }
 
 /// Decodes a number without its leading zeros. Some providers add one as a sign (RFC 7518, section
 /// 6.3.1.1).
 fn number(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
-    Ok(bytes(member)?.into_iter().skip_while(|byte| *byte == 0).collect())
+    Ok(bytes(member)?
+        .into_iter()
+        .skip_while(|byte| *byte == 0)
+        .collect())
 }

@@ -10,7 +10,11 @@ use crate::{identity, reasons};
 /// learn nothing. The log has the reason.
 pub(crate) fn refusal(reason: Reason) -> Refusal {
     let (code, text, challenge) = match reason {
-        reasons::TOKEN_MISSING => (Code::Unauthenticated, "The request needs an access token.", "Bearer"),
+        reasons::TOKEN_MISSING => (
+            Code::Unauthenticated,
+            "The request needs an access token.",
+            "Bearer",
+        ),
         reasons::TOKEN_REPEATED => {
             let text = "The request has more than one access token. Send one.";
             (Code::Invalid, text, r#"Bearer error="invalid_request""#)
@@ -25,9 +29,15 @@ pub(crate) fn refusal(reason: Reason) -> Refusal {
         | reasons::GROUPS_OMITTED => return identity::denied(reason),
         _ => {
             let text = "The access token is not valid, or has expired.";
-            (Code::Unauthenticated, text, r#"Bearer error="invalid_token""#)
+            (
+                Code::Unauthenticated,
+                text,
+                r#"Bearer error="invalid_token""#,
+            )
         }
     };
-    Refusal::new(code, reason, text)
-        .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
+    Refusal::new(code, reason, text).with_header(
+        header::WWW_AUTHENTICATE,
+        HeaderValue::from_static(challenge),
+    )
 }

@@ -42,7 +42,12 @@ impl Token<'_> {
         let claims = self.claims()?;
         let checked = check(&claims)?;
         let keys = keys.ok_or(Problem::UnknownKey(None))?;
-        match keys.verify(self.algorithm, self.key_id.as_deref(), self.message, &self.signature) {
+        match keys.verify(
+            self.algorithm,
+            self.key_id.as_deref(),
+            self.message,
+            &self.signature,
+        ) {
             Signature::Valid => Ok((claims.0, checked)),
             Signature::Invalid => Err(Problem::WrongSignature(keys.version())),
             Signature::UnknownKey => Err(Problem::UnknownKey(Some(keys.version()))),

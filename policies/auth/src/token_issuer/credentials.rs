@@ -22,7 +22,9 @@ pub(super) fn check(
     let of_form = (field(form, "client_id")?, field(form, "client_secret")?);
     let (client, secret) = match basic(exchange.headers)? {
         Some(_) if !of_form.1.is_empty() => {
-            return Err(TokenError::Request("Send the credentials once: in Authorization or in the form."));
+            return Err(TokenError::Request(
+                "Send the credentials once: in Authorization or in the form.",
+            ));
         }
         Some(credentials) => credentials,
         None => of_form,
@@ -43,19 +45,25 @@ pub(super) fn check(
 /// Returns a form field, or an empty string if it is missing.
 pub(super) fn field(form: &str, name: &str) -> Result<String, TokenError> {
     let value = parameter(Some(form), name).unwrap_or_default().into_owned();
-    String::from_utf8(value).map_err(|_| TokenError::Request("The form has a value that is not UTF-8."))
+    String::from_utf8(value)
+        .map_err(|_| TokenError::Request("The form has a value that is not UTF-8."))
 }
 
 /// Returns the credentials in `Authorization: Basic`. Both parts are encoded like fields of a form
 /// (RFC 6749, section 2.3.1).
 fn basic(headers: &HeaderMap) -> Result<Option<(String, String)>, TokenError> {
-    let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
+    let Some(value) = headers.get(header::AUTHORIZATION) else {
+        return Ok(None);
+    };
     let text = value.to_str().map_err(|_| TokenError::Client)?;
     let (scheme, encoded) = text.split_once(' ').ok_or(TokenError::Client)?;
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err(TokenError::Client);
     }
-    let decoded = STANDARD.decode(encoded.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let decoded = STANDARD
+        .decode(encoded.trim())
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
     let decoded = decoded.ok_or(TokenError::Client)?;
     let (client, secret) = decoded.split_once(':').ok_or(TokenError::Client)?;
     let decode = |text: &str| {

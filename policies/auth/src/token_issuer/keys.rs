@@ -6,7 +6,8 @@ use aws_lc_rs::{
     rand::SystemRandom,
     rsa,
     signature::{
-        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents,
+        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256,
+        RsaPublicKeyComponents,
     },
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -29,21 +30,31 @@ enum Pair {
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SigningKey").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("SigningKey")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
 /// Returns the signing keys of a policy, in the order in which they are used.
 pub(crate) fn signing_keys(config: &Config, policy: &Name) -> Vec<SigningKey> {
-    let own = config.rotating_keys.iter().filter(|(_, entry)| entry.spec.policy == *policy);
-    let mut keys: Vec<SigningKey> = own.filter_map(|(id, entry)| SigningKey::read(id, &entry.spec)).collect();
+    let own = config
+        .rotating_keys
+        .iter()
+        .filter(|(_, entry)| entry.spec.policy == *policy);
+    let mut keys: Vec<SigningKey> = own
+        .filter_map(|(id, entry)| SigningKey::read(id, &entry.spec))
+        .collect();
     keys.sort_by_key(|key| key.used_from_s);
     keys
 }
 
 /// Returns the public keys of a policy as a JSON Web Key Set (RFC 7517, section 5).
 pub(crate) fn published(config: &Config, policy: &Name) -> Value {
-    let keys: Vec<Value> = signing_keys(config, policy).iter().map(SigningKey::published).collect();
+    let keys: Vec<Value> = signing_keys(config, policy)
+        .iter()
+        .map(SigningKey::published)
+        .collect();
     json!({"keys": keys})
 }
 
@@ -52,13 +63,17 @@ impl SigningKey {
     fn read(id: &Name, key: &RotatingKey) -> Option<Self> {
         let bytes = key.bytes()?;
         let pair = match key.algorithm {
-            KeyAlgorithm::ES256 => {
-                Pair::Es256(EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &bytes).ok()?)
-            }
+            KeyAlgorithm::ES256 => Pair::Es256(
+                EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &bytes).ok()?,
+            ),
             KeyAlgorithm::RS256 => Pair::Rs256(rsa::KeyPair::from_pkcs8(&bytes).ok()?),
             KeyAlgorithm::Session => return None,
         };
-        Some(Self { id: id.as_str().into(), pair, used_from_s: key.used_from_s })
+        Some(Self {
+            id: id.as_str().into(),
+            pair,
+            used_from_s: key.used_from_s,
+        })
     }
 
     /// True if signing takes too long for a worker thread.
@@ -78,17 +93,31 @@ impl SigningKey {
         let head = json!({"typ": "at+jwt", "alg": self.algorithm(), "kid": self.id});
         // Serializing plain data can't fail.
         let claims = serde_json::to_vec(claims).unwrap_or_default();
-        format!("{}.{}", URL_SAFE_NO_PAD.encode(head.to_string()), URL_SAFE_NO_PAD.encode(claims))
+        format!(
+            "{}.{}",
+            URL_SAFE_NO_PAD.encode(head.to_string()),
+            URL_SAFE_NO_PAD.encode(claims)
+        )
     }
 
     /// Returns the token with this message, or `None` if the cryptographic library fails.
     pub(super) fn sign(&self, message: &str) -> Option<String> {
         let random = SystemRandom::new();
         let signature = match &self.pair {
-            Pair::Es256(pair) => pair.sign(&random, message.as_bytes()).ok()?.as_ref().to_vec(),
+            Pair::Es256(pair) => pair
+                .sign(&random, message.as_bytes())
+                .ok()?
+                .as_ref()
+                .to_vec(),
             Pair::Rs256(pair) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
-                pair.sign(&RSA_PKCS1_SHA256, &random, message.as_bytes(), &mut signature).ok()?;
+                pair.sign(
+                    &RSA_PKCS1_SHA256,
+                    &random,
+                    message.as_bytes(),
+                    &mut signature,
+                )
+                .ok()?;
                 signature
             }
         };

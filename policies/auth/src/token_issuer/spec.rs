@@ -82,12 +82,21 @@ struct Override {
 impl Terms {
     /// Returns the granted scopes, or `None` if the client asks for a scope that it may not have.
     pub(super) fn scope(&self, requested: &str) -> Option<String> {
-        let mut requested = requested.split(' ').filter(|scope| !scope.is_empty()).peekable();
+        let mut requested = requested
+            .split(' ')
+            .filter(|scope| !scope.is_empty())
+            .peekable();
         if requested.peek().is_none() {
             return Some(self.scopes.join(" "));
         }
-        let granted: Option<Vec<&str>> =
-            requested.map(|scope| self.scopes.iter().any(|known| known == scope).then_some(scope)).collect();
+        let granted: Option<Vec<&str>> = requested
+            .map(|scope| {
+                self.scopes
+                    .iter()
+                    .any(|known| known == scope)
+                    .then_some(scope)
+            })
+            .collect();
         granted.map(|scopes| scopes.join(" "))
     }
 }
@@ -108,13 +117,23 @@ impl Spec {
         config: Option<&Config>,
     ) -> Result<IssuerTerms, Vec<Violation>> {
         let mut violations = Violations::default();
-        let is_host = self.host.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+        let is_host = self
+            .host
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
         if !is_host {
-            let message =
-                format!("{:?} is not a host name: write it in lower case and without a port", self.host);
+            let message = format!(
+                "{:?} is not a host name: write it in lower case and without a port",
+                self.host
+            );
             violations.add("host", message);
         }
-        for (index, _) in self.scopes.iter().enumerate().filter(|(_, scope)| !is_scope(scope)) {
+        for (index, _) in self
+            .scopes
+            .iter()
+            .enumerate()
+            .filter(|(_, scope)| !is_scope(scope))
+        {
             let message = "must have only visible ASCII characters, without quotes and backslashes";
             violations.add(format!("scopes[{index}]"), message.to_owned());
         }
@@ -130,11 +149,17 @@ impl Spec {
         // Invalid overrides are reported when the policy's per-group variants are built.
         let by_group = groups.filter_map(|(group, entry)| {
             let fields = entry.spec.policies.get(name)?.clone();
-            Some((group.clone(), terms(serde_json::from_value(fields.into()).ok()?)))
+            Some((
+                group.clone(),
+                terms(serde_json::from_value(fields.into()).ok()?),
+            ))
         });
         Ok(IssuerTerms {
             by_group: by_group.collect(),
-            default: terms(Override { scopes: None, lifetime: None }),
+            default: terms(Override {
+                scopes: None,
+                lifetime: None,
+            }),
         })
     }
 }

@@ -16,12 +16,17 @@ pub fn has_write_precondition(request: &HeaderMap) -> bool {
 pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
     let mut tags = request.get_all(header::IF_NONE_MATCH).iter().peekable();
     if tags.peek().is_some() {
-        let stored = response.get(header::ETAG).map(|tag| strip_weak_prefix(tag.as_bytes()));
+        let stored = response
+            .get(header::ETAG)
+            .map(|tag| strip_weak_prefix(tag.as_bytes()));
         return tags.any(|line| {
-            members(line.as_bytes()).any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
+            members(line.as_bytes())
+                .any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
         });
     }
-    let Some(since_s) = date::from_header(request, &header::IF_MODIFIED_SINCE) else { return false };
+    let Some(since_s) = date::from_header(request, &header::IF_MODIFIED_SINCE) else {
+        return false;
+    };
     let changed_s = date::from_header(response, &header::LAST_MODIFIED)
         .or_else(|| date::from_header(response, &header::DATE));
     changed_s.is_some_and(|changed_s| changed_s <= since_s)
@@ -39,7 +44,9 @@ fn members(line: &[u8]) -> impl Iterator<Item = &[u8]> {
         is_quoted ^= *byte == b'"';
         *byte == b',' && !is_quoted
     });
-    members.map(<[u8]>::trim_ascii).filter(|tag| !tag.is_empty())
+    members
+        .map(<[u8]>::trim_ascii)
+        .filter(|tag| !tag.is_empty())
 }
 
 #[cfg(test)]
@@ -54,7 +61,9 @@ mod tests {
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
-            headers.try_append(*name, HeaderValue::from_static(value)).unwrap();
+            headers
+                .try_append(*name, HeaderValue::from_static(value))
+                .unwrap();
         }
         headers
     }
@@ -64,25 +73,43 @@ mod tests {
         let stored = headers(&[("etag", "W/\"a,b\""), ("last-modified", OLD)]);
         for (lines, want) in [
             (&[("if-none-match", "\"x\", \"a,b\"")][..], true),
-            (&[("if-none-match", "\"x\""), ("if-none-match", "W/\"a,b\"")], true),
+            (
+                &[("if-none-match", "\"x\""), ("if-none-match", "W/\"a,b\"")],
+                true,
+            ),
             (&[("if-none-match", "*")], true),
             (&[("if-none-match", "\"a\"")], false),
-            (&[("if-none-match", "\"a\""), ("if-modified-since", NEW)], false),
+            (
+                &[("if-none-match", "\"a\""), ("if-modified-since", NEW)],
+                false,
+            ),
             (&[], false),
         ] {
             assert_eq!(is_unchanged(&headers(lines), &stored), want, "{lines:?}");
         }
         let untagged = headers(&[("date", OLD)]);
-        assert!(!is_unchanged(&headers(&[("if-none-match", "\"a\"")]), &untagged));
+        assert!(!is_unchanged(
+            &headers(&[("if-none-match", "\"a\"")]),
+            &untagged
+        ));
     }
 
     #[test]
     fn the_time_of_the_last_change_is_the_time_of_the_response_if_unknown() {
         let since = headers(&[("if-modified-since", OLD)]);
-        assert!(is_unchanged(&since, &headers(&[("last-modified", OLD), ("date", NEW)])));
+        assert!(is_unchanged(
+            &since,
+            &headers(&[("last-modified", OLD), ("date", NEW)])
+        ));
         assert!(!is_unchanged(&since, &headers(&[("last-modified", NEW)])));
         assert!(!is_unchanged(&since, &headers(&[("date", NEW)])));
-        assert!(is_unchanged(&headers(&[("if-modified-since", NEW)]), &headers(&[("date", OLD)])));
-        assert!(!is_unchanged(&headers(&[("if-modified-since", "yesterday")]), &headers(&[("date", OLD)])));
+        assert!(is_unchanged(
+            &headers(&[("if-modified-since", NEW)]),
+            &headers(&[("date", OLD)])
+        ));
+        assert!(!is_unchanged(
+            &headers(&[("if-modified-since", "yesterday")]),
+            &headers(&[("date", OLD)])
+        ));
     }
 }

@@ -6,7 +6,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The longest valid date has 33 bytes.
 const BYTES_MAX: usize = 40;
-const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+const DAYS: [&str; 7] = [
+    "Monday",
+    "Tuesday",
+    "Wednesday",
+    "Thursday",
+    "Friday",
+    "Saturday",
+    "Sunday",
+];
 
 /// Reads a date in any of the three formats of RFC 9110, section 5.6.7, in seconds since the Unix
 /// epoch. Letters can have any case (RFC 9111, section 4.2).
@@ -30,9 +38,11 @@ fn parse_ignoring_weekday(text: &str) -> Option<u64> {
     let (day, rest) = text.split_at(text.find([',', ' '])?);
     let short = |day: &'static str| &day[..3];
     if DAYS.contains(&day) {
-        DAYS.iter().find_map(|day| parse_seconds(&format!("{day}{rest}")))
+        DAYS.iter()
+            .find_map(|day| parse_seconds(&format!("{day}{rest}")))
     } else if DAYS.iter().any(|known| short(known) == day) {
-        DAYS.iter().find_map(|day| parse_seconds(&format!("{}{rest}", short(day))))
+        DAYS.iter()
+            .find_map(|day| parse_seconds(&format!("{}{rest}", short(day))))
     } else {
         None
     }
@@ -52,7 +62,11 @@ fn normalize_case(text: &str) -> String {
     let mut is_inside = false;
     let usual = text.chars().map(|character| {
         let was_inside = std::mem::replace(&mut is_inside, character.is_ascii_alphabetic());
-        if was_inside { character.to_ascii_lowercase() } else { character.to_ascii_uppercase() }
+        if was_inside {
+            character.to_ascii_lowercase()
+        } else {
+            character.to_ascii_uppercase()
+        }
     });
     let text: String = usual.collect();
     match text.strip_suffix("Gmt") {
@@ -64,7 +78,9 @@ fn normalize_case(text: &str) -> String {
 /// Returns the date in this header, or `None` if the header is missing, invalid or repeated.
 pub(crate) fn from_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let mut lines = headers.get_all(name).iter();
-    let (Some(first), None) = (lines.next(), lines.next()) else { return None };
+    let (Some(first), None) = (lines.next(), lines.next()) else {
+        return None;
+    };
     parse(first.to_str().ok()?)
 }
 
@@ -90,7 +106,10 @@ mod tests {
 
     #[test]
     fn a_formatted_date_can_be_read() {
-        assert_eq!(format(784_111_777).unwrap(), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(
+            format(784_111_777).unwrap(),
+            "Sun, 06 Nov 1994 08:49:37 GMT"
+        );
         assert_eq!(format(u64::MAX), None);
     }
 

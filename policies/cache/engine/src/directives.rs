@@ -12,7 +12,10 @@ const NAME_BYTES_MAX: usize = 32;
 
 /// The directives of a message. A duration is in seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "RFC 9111 (section 5.2) and RFC 5861 define these names")]
+#[allow(
+    missing_docs,
+    reason = "RFC 9111 (section 5.2) and RFC 5861 define these names"
+)]
 pub struct Directives {
     pub no_store: bool,
     pub no_cache: bool,
@@ -59,16 +62,26 @@ impl Directives {
     /// Reads `CDN-Cache-Control`, a structured field (RFC 9651). Returns `None` if it is missing,
     /// empty or not valid.
     fn from_cdn(headers: &HeaderMap) -> Option<Self> {
-        let lines: Vec<&[u8]> =
-            headers.get_all(CDN_CACHE_CONTROL).iter().map(|line| line.as_bytes()).collect();
+        let lines: Vec<&[u8]> = headers
+            .get_all(CDN_CACHE_CONTROL)
+            .iter()
+            .map(|line| line.as_bytes())
+            .collect();
         let text = (!lines.is_empty()).then(|| lines.join(&b", "[..]))?;
-        let members = Parser::new(&text).parse::<Dictionary>().ok().filter(|members| !members.is_empty())?;
+        let members = Parser::new(&text)
+            .parse::<Dictionary>()
+            .ok()
+            .filter(|members| !members.is_empty())?;
         let mut found = Self::default();
         for (name, member) in &members {
-            let ListEntry::Item(item) = member else { continue };
+            let ListEntry::Item(item) = member else {
+                continue;
+            };
             let seconds = match &item.bare_item {
                 BareItem::Boolean(false) => continue,
-                BareItem::Integer(number) => u32::try_from(i64::from(*number).min(SECONDS_MAX.into())).ok(),
+                BareItem::Integer(number) => {
+                    u32::try_from(i64::from(*number).min(SECONDS_MAX.into())).ok()
+                }
                 _ => None,
             };
             found.add(name.as_str().as_bytes(), seconds);
@@ -88,14 +101,20 @@ impl Directives {
     /// Adds a directive. `seconds` is `None` if its value is missing or not a number.
     fn add(&mut self, name: &[u8], seconds: Option<u32>) {
         let mut buffer = [0; NAME_BYTES_MAX];
-        let Some(lowercase) = buffer.get_mut(..name.len()) else { return };
+        let Some(lowercase) = buffer.get_mut(..name.len()) else {
+            return;
+        };
         lowercase.copy_from_slice(name);
         lowercase.make_ascii_lowercase();
         // An invalid duration, or two conflicting ones, make the response stale (RFC 9111, section
         // 4.2.1).
         let add_seconds = |to: &mut Option<u32>| {
             let seconds = seconds.unwrap_or(0);
-            *to = Some(if to.is_some_and(|known| known != seconds) { 0 } else { seconds });
+            *to = Some(if to.is_some_and(|known| known != seconds) {
+                0
+            } else {
+                seconds
+            });
         };
         match &*lowercase {
             b"no-store" => self.no_store = true,
@@ -116,12 +135,18 @@ impl Directives {
 
 /// Reads a number of seconds (RFC 9111, section 1.2.2). It can be quoted.
 pub(crate) fn parse_seconds(value: &[u8]) -> Option<u32> {
-    let digits = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value);
+    let digits = value
+        .strip_prefix(b"\"")
+        .and_then(|value| value.strip_suffix(b"\""))
+        .unwrap_or(value);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
     let number = digits.iter().fold(0_u32, |number, digit| {
-        number.saturating_mul(10).saturating_add(u32::from(digit - b'0')).min(SECONDS_MAX)
+        number
+            .saturating_mul(10)
+            .saturating_add(u32::from(digit - b'0'))
+            .min(SECONDS_MAX)
     });
     Some(number)
 }
@@ -151,7 +176,9 @@ mod tests {
     fn read(name: &'static str, lines: &[&'static str]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for line in lines {
-            headers.try_append(name, HeaderValue::from_static(line)).unwrap();
+            headers
+                .try_append(name, HeaderValue::from_static(line))
+                .unwrap();
         }
         headers
     }
@@ -162,7 +189,10 @@ mod tests {
 
     #[test]
     fn names_have_any_case_and_lines_form_one_list() {
-        let headers = read("cache-control", &["No-StOrE, ,Private=\"a, b\"", " PUBLIC ,s-maxage=\"5\""]);
+        let headers = read(
+            "cache-control",
+            &["No-StOrE, ,Private=\"a, b\"", " PUBLIC ,s-maxage=\"5\""],
+        );
         let found = Directives::from_headers(&headers);
         assert!(found.no_store && found.private && found.public && !found.no_cache);
         assert_eq!((found.s_maxage, found.max_age), (Some(5), None));
@@ -171,10 +201,16 @@ mod tests {
     #[test]
     fn quoted_text_contains_no_directives() {
         assert_eq!(max_age(&["a=\"max-age=3600\", max-age=1"]), Some(1));
-        assert_eq!(max_age(&["max-age=1, a=\"max-age=3600, \\\", max-age=2\""]), Some(1));
+        assert_eq!(
+            max_age(&["max-age=1, a=\"max-age=3600, \\\", max-age=2\""]),
+            Some(1)
+        );
         assert_eq!(max_age(&["a=\"max-age=3600\""]), None);
         let hidden = Directives::from_headers(&read("cache-control", &["public, a=\"b, no-store"]));
-        assert!(hidden.no_store, "quotes without an end could hide `no-store`");
+        assert!(
+            hidden.no_store,
+            "quotes without an end could hide `no-store`"
+        );
     }
 
     #[test]

@@ -74,14 +74,20 @@ impl Freshness {
     pub fn age_s(&self, now_ms: u64) -> u32 {
         let resident_s = now_ms.saturating_sub(self.received_ms) / 1000;
         let age_s = u64::from(self.initial_age_s).saturating_add(resident_s);
-        u32::try_from(age_s).unwrap_or(u32::MAX).min(directives::SECONDS_MAX)
+        u32::try_from(age_s)
+            .unwrap_or(u32::MAX)
+            .min(directives::SECONDS_MAX)
     }
 
     /// Decides whether the response can be used now.
     #[must_use]
     pub fn at(&self, now_ms: u64) -> Usable {
         let age_s = self.age_s(now_ms);
-        if let Some(left_s) = self.lifetime_s.checked_sub(age_s).filter(|left_s| *left_s > 0) {
+        if let Some(left_s) = self
+            .lifetime_s
+            .checked_sub(age_s)
+            .filter(|left_s| *left_s > 0)
+        {
             return Usable::Fresh(left_s);
         }
         let stale_s = age_s - self.lifetime_s;
@@ -104,16 +110,23 @@ impl Freshness {
 /// took (RFC 9111, section 4.2.3).
 #[must_use]
 pub fn age_s(headers: &HeaderMap, times: Times) -> u32 {
-    let apparent_s = date::from_header(headers, &header::DATE)
-        .map_or(0, |date_s| (times.received_ms / 1000).saturating_sub(date_s));
+    let apparent_s = date::from_header(headers, &header::DATE).map_or(0, |date_s| {
+        (times.received_ms / 1000).saturating_sub(date_s)
+    });
     let delay_s = times.received_ms.saturating_sub(times.requested_ms) / 1000;
     // Only the first value counts (RFC 9111, section 5.1).
     let reported_s = headers.get(header::AGE).and_then(|value| {
-        let first = value.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii();
+        let first = value
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .next()?
+            .trim_ascii();
         directives::parse_seconds(first)
     });
     let corrected_s = u64::from(reported_s.unwrap_or(0)).saturating_add(delay_s);
-    u32::try_from(corrected_s.max(apparent_s)).unwrap_or(u32::MAX).min(directives::SECONDS_MAX)
+    u32::try_from(corrected_s.max(apparent_s))
+        .unwrap_or(u32::MAX)
+        .min(directives::SECONDS_MAX)
 }
 
 #[cfg(test)]
@@ -122,12 +135,17 @@ mod tests {
 
     use super::*;
 
-    const TIMES: Times = Times { requested_ms: 784_111_770_000, received_ms: 784_111_777_500 };
+    const TIMES: Times = Times {
+        requested_ms: 784_111_770_000,
+        received_ms: 784_111_777_500,
+    };
 
     fn age(lines: &[(&'static str, &'static str)]) -> u32 {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
-            headers.try_append(*name, HeaderValue::from_static(value)).unwrap();
+            headers
+                .try_append(*name, HeaderValue::from_static(value))
+                .unwrap();
         }
         age_s(&headers, TIMES)
     }
@@ -136,8 +154,15 @@ mod tests {
     fn the_age_includes_everything_that_is_known() {
         assert_eq!(age(&[]), 7, "the exchange took 7 s");
         assert_eq!(age(&[("age", "30")]), 37);
-        assert_eq!(age(&[("date", "Sun, 06 Nov 1994 08:48:37 GMT"), ("age", "30")]), 60);
-        assert_eq!(age(&[("date", "Sun, 06 Nov 1994 09:48:37 GMT")]), 7, "the target's clock is ahead");
+        assert_eq!(
+            age(&[("date", "Sun, 06 Nov 1994 08:48:37 GMT"), ("age", "30")]),
+            60
+        );
+        assert_eq!(
+            age(&[("date", "Sun, 06 Nov 1994 09:48:37 GMT")]),
+            7,
+            "the target's clock is ahead"
+        );
     }
 
     #[test]

@@ -154,8 +154,9 @@ impl Rules {
             return Err(Unstorable::EventStream);
         }
         variant::names(headers).ok_or(Unstorable::Varies)?;
-        let (lifetime_s, source) =
-            self.lifetime(status, headers, times, (&said, is_cdn)).ok_or(Unstorable::NoLifetime)?;
+        let (lifetime_s, source) = self
+            .lifetime(status, headers, times, (&said, is_cdn))
+            .ok_or(Unstorable::NoLifetime)?;
         let (while_revalidate_s, if_error_s) = self.stale_limits(&said);
         let freshness = Freshness {
             received_ms: times.received_ms,
@@ -165,12 +166,16 @@ impl Rules {
             if_error_s,
             source,
         };
-        let has_validator = headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
+        let has_validator =
+            headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
         let left_s = u64::from(lifetime_s) + u64::from(while_revalidate_s.max(if_error_s));
         if !has_validator && u64::from(freshness.initial_age_s) >= left_s {
             return Err(Unstorable::Stale);
         }
-        Ok(Storable { freshness, is_public })
+        Ok(Storable {
+            freshness,
+            is_public,
+        })
     }
 
     /// Returns the freshness lifetime of a response, and its source.
@@ -203,7 +208,11 @@ impl Rules {
             let may_guess = said.public || is_heuristically_cacheable(status);
             let changed_s = date::from_header(headers, &header::LAST_MODIFIED)?;
             let seconds = date_s.saturating_sub(changed_s) as f64 * self.heuristic;
-            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+            #[expect(
+                clippy::cast_possible_truncation,
+                clippy::cast_sign_loss,
+                reason = "it saturates"
+            )]
             let seconds = (seconds as u64).min(HEURISTIC_S_MAX) as u32;
             (may_guess && seconds > 0).then_some((seconds, Source::Heuristic))
         })
@@ -220,8 +229,15 @@ impl Rules {
         }
         // `s-maxage` forbids serving stale responses (RFC 9111, section 5.2.2.10), unless the
         // target explicitly allows it.
-        let by_policy = if said.s_maxage.is_some() { (0, 0) } else { by_policy };
-        (said.stale_while_revalidate.unwrap_or(by_policy.0), said.stale_if_error.unwrap_or(by_policy.1))
+        let by_policy = if said.s_maxage.is_some() {
+            (0, 0)
+        } else {
+            by_policy
+        };
+        (
+            said.stale_while_revalidate.unwrap_or(by_policy.0),
+            said.stale_if_error.unwrap_or(by_policy.1),
+        )
     }
 }
 
@@ -241,8 +257,9 @@ pub fn may_have_status(status: StatusCode) -> bool {
 /// has left, and would replay old events to later clients.
 fn is_event_stream(headers: &HeaderMap) -> bool {
     let value = headers.get(header::CONTENT_TYPE);
-    value
-        .is_some_and(|value| media_type::essence(value.as_bytes()).eq_ignore_ascii_case(b"text/event-stream"))
+    value.is_some_and(|value| {
+        media_type::essence(value.as_bytes()).eq_ignore_ascii_case(b"text/event-stream")
+    })
 }
 
 /// True if the meaning of this status is known.
@@ -253,7 +270,10 @@ fn is_known(status: StatusCode) -> bool {
 /// True if responses with this status can be stored without explicit freshness (RFC 9110, section
 /// 15.1). 206 is omitted, because partial content is never stored.
 fn is_heuristically_cacheable(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 200 | 203 | 204 | 300 | 301 | 308 | 404 | 405 | 410 | 414 | 501)
+    matches!(
+        status.as_u16(),
+        200 | 203 | 204 | 300 | 301 | 308 | 404 | 405 | 410 | 414 | 501
+    )
 }
 
 #[cfg(test)]

@@ -10,7 +10,9 @@ pub fn of_response(request: &HeaderMap, response: &HeaderMap) -> Option<Box<str>
     // A malformed `Accept-Language` could be reflected in the page, so don't share it.
     languages(request)?;
     let mut lines = response.get_all(header::CONTENT_LANGUAGE).iter();
-    let (Some(line), None) = (lines.next(), lines.next()) else { return None };
+    let (Some(line), None) = (lines.next(), lines.next()) else {
+        return None;
+    };
     let language = line.to_str().ok()?.trim();
     is_language(language).then(|| language.to_ascii_lowercase().into())
 }
@@ -20,7 +22,9 @@ pub(crate) fn preferred(request: &HeaderMap) -> Option<String> {
     let languages = languages(request)?;
     let highest = languages.iter().map(|(_, weight)| *weight).max()?;
     let mut best = languages.iter().filter(|(_, weight)| *weight == highest);
-    let (Some((language, _)), None) = (best.next(), best.next()) else { return None };
+    let (Some((language, _)), None) = (best.next(), best.next()) else {
+        return None;
+    };
     (*language != "*" && highest > 0).then(|| language.to_ascii_lowercase())
 }
 
@@ -31,12 +35,16 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
     for line in request.get_all(header::ACCEPT_LANGUAGE) {
         for member in line.to_str().ok()?.split(',') {
             let (language, weight) = match member.split_once(';') {
-                Some((language, weight)) => {
-                    (language, weight::read(weight.trim().strip_prefix("q=")?.as_bytes())?)
-                }
+                Some((language, weight)) => (
+                    language,
+                    weight::read(weight.trim().strip_prefix("q=")?.as_bytes())?,
+                ),
                 None => (member, 1000),
             };
-            languages.push((Some(language.trim()).filter(|language| is_language(language))?, weight));
+            languages.push((
+                Some(language.trim()).filter(|language| is_language(language))?,
+                weight,
+            ));
         }
     }
     Some(languages)
@@ -44,7 +52,8 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
 
 /// True for a language tag or `*` (RFC 4647, section 2.1).
 fn is_language(text: &str) -> bool {
-    let is_part =
-        |part: &str| matches!(part.len(), 1..=8) && part.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let is_part = |part: &str| {
+        matches!(part.len(), 1..=8) && part.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
     text == "*" || text.split('-').all(is_part)
 }

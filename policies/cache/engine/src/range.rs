@@ -20,7 +20,9 @@ pub enum Part {
 #[must_use]
 pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part {
     let mut lines = request.get_all(header::RANGE).iter();
-    let (Some(line), None) = (lines.next(), lines.next()) else { return Part::Whole };
+    let (Some(line), None) = (lines.next(), lines.next()) else {
+        return Part::Whole;
+    };
     if let Some(condition) = request.get(header::IF_RANGE) {
         // `If-Range` needs a strong ETag: only that guarantees byte-identical content.
         let is_strong = condition.as_bytes().starts_with(b"\"");
@@ -28,17 +30,27 @@ pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part
             return Part::Whole;
         }
     }
-    line.to_str().ok().and_then(|line| parse(line, length)).unwrap_or(Part::Whole)
+    line.to_str()
+        .ok()
+        .and_then(|line| parse(line, length))
+        .unwrap_or(Part::Whole)
 }
 
 /// Returns the bytes that a 206 has, and the length of the whole body (RFC 9110, section 14.4). Returns `None`
 /// for several ranges, and if the length is unknown.
 #[must_use]
 pub fn received(response: &HeaderMap) -> Option<(Range<u64>, u64)> {
-    let text = response.get(header::CONTENT_RANGE)?.to_str().ok()?.strip_prefix("bytes ")?;
+    let text = response
+        .get(header::CONTENT_RANGE)?
+        .to_str()
+        .ok()?
+        .strip_prefix("bytes ")?;
     let (range, length) = text.split_once('/')?;
     let (first, last) = range.split_once('-')?;
-    Some((first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?, length.parse().ok()?))
+    Some((
+        first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?,
+        length.parse().ok()?,
+    ))
 }
 
 /// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Returns `None` for everything else.
@@ -66,7 +78,11 @@ fn parse(line: &str, length: u64) -> Option<Part> {
             first..last.saturating_add(1).min(length)
         }
     };
-    Some(if range.start >= length { Part::Unsatisfiable } else { Part::Bytes(range) })
+    Some(if range.start >= length {
+        Part::Unsatisfiable
+    } else {
+        Part::Bytes(range)
+    })
 }
 
 #[cfg(test)]
@@ -78,7 +94,9 @@ mod tests {
     fn part(lines: &[(&'static str, &'static str)], length: u64) -> Part {
         let mut request = HeaderMap::new();
         for (name, value) in lines {
-            request.try_append(*name, HeaderValue::from_static(value)).unwrap();
+            request
+                .try_append(*name, HeaderValue::from_static(value))
+                .unwrap();
         }
         let response = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("\"a\""))]);
         requested(&request, &response, length)
@@ -105,7 +123,10 @@ mod tests {
         ] {
             assert_eq!(part(&[("range", value)], 10), want, "{value}");
         }
-        assert_eq!(part(&[("range", "bytes=0-1"), ("range", "bytes=0-1")], 10), Part::Whole);
+        assert_eq!(
+            part(&[("range", "bytes=0-1"), ("range", "bytes=0-1")], 10),
+            Part::Whole
+        );
         assert_eq!(part(&[("range", "bytes=0-")], 0), Part::Unsatisfiable);
     }
 
@@ -117,7 +138,11 @@ mod tests {
             ("W/\"a\"", Part::Whole),
             ("Sun, 06 Nov 1994 08:49:37 GMT", Part::Whole),
         ] {
-            assert_eq!(part(&[("range", "bytes=0-0"), ("if-range", condition)], 10), want, "{condition}");
+            assert_eq!(
+                part(&[("range", "bytes=0-0"), ("if-range", condition)], 10),
+                want,
+                "{condition}"
+            );
         }
     }
 }

@@ -54,7 +54,11 @@ impl CacheStatus {
         let text = match self {
             Self::Hit { ttl_s } => format!("phalanx; hit; ttl={ttl_s}"),
             Self::Collapsed => return HeaderValue::from_static("phalanx; fwd=uri-miss; collapsed"),
-            Self::Forwarded { why, status, stored } => {
+            Self::Forwarded {
+                why,
+                status,
+                stored,
+            } => {
                 let mut text = format!("phalanx; fwd={why}");
                 if let Some(status) = status {
                     text += &format!("; fwd-status={status}");
@@ -77,19 +81,32 @@ mod tests {
 
     #[test]
     fn values_have_the_form_of_the_rfc() {
-        let forwarded = |why, status, stored| CacheStatus::Forwarded { why, status, stored };
+        let forwarded = |why, status, stored| CacheStatus::Forwarded {
+            why,
+            status,
+            stored,
+        };
         for (status, want) in [
             (CacheStatus::Hit { ttl_s: -3 }, "phalanx; hit; ttl=-3"),
             (CacheStatus::Collapsed, "phalanx; fwd=uri-miss; collapsed"),
-            (forwarded(Forwarded::UriMiss, None, Some(Ok(()))), "phalanx; fwd=uri-miss; stored"),
+            (
+                forwarded(Forwarded::UriMiss, None, Some(Ok(()))),
+                "phalanx; fwd=uri-miss; stored",
+            ),
             (
                 forwarded(Forwarded::Stale, Some(304), Some(Err(Unstorable::NoStore))),
                 "phalanx; fwd=stale; fwd-status=304; detail=no-store",
             ),
-            (forwarded(Forwarded::Bypass, None, None), "phalanx; fwd=bypass"),
+            (
+                forwarded(Forwarded::Bypass, None, None),
+                "phalanx; fwd=bypass",
+            ),
         ] {
             assert_eq!(status.to_value(), want);
-            assert!(sfv::Parser::new(want).parse::<sfv::List>().is_ok(), "{want}");
+            assert!(
+                sfv::Parser::new(want).parse::<sfv::List>().is_ok(),
+                "{want}"
+            );
         }
     }
 }

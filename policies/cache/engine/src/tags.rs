@@ -22,13 +22,16 @@ pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Un
     for name in names {
         for line in headers.get_all(name) {
             if *name == CACHE_GROUPS {
-                let list = Parser::new(line.as_bytes()).parse::<List>().map_err(|_| Unstorable::Tags)?;
+                let list = Parser::new(line.as_bytes())
+                    .parse::<List>()
+                    .map_err(|_| Unstorable::Tags)?;
                 for member in &list {
                     tags.push(group_name(member).ok_or(Unstorable::Tags)?.to_owned());
                 }
             } else {
                 let text = line.to_str().map_err(|_| Unstorable::Tags)?;
-                let list = text.split(|character: char| character.is_ascii_whitespace() || character == ',');
+                let list = text
+                    .split(|character: char| character.is_ascii_whitespace() || character == ',');
                 tags.extend(list.filter(|tag| !tag.is_empty()).map(str::to_owned));
             }
             if tags.len() > TAGS_MAX {
@@ -37,13 +40,19 @@ pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Un
         }
     }
     let is_long = tags.iter().any(|tag| tag.len() > TAG_BYTES_MAX);
-    if is_long { Err(Unstorable::Tags) } else { Ok(tags) }
+    if is_long {
+        Err(Unstorable::Tags)
+    } else {
+        Ok(tags)
+    }
 }
 
 /// Returns the group name in a `Cache-Groups` member. The RFC requires quotes, but targets often
 /// omit them.
 fn group_name(member: &ListEntry) -> Option<&str> {
-    let ListEntry::Item(item) = member else { return None };
+    let ListEntry::Item(item) = member else {
+        return None;
+    };
     match &item.bare_item {
         BareItem::String(name) => Some(name.as_str()),
         BareItem::Token(name) => Some(name.as_str()),
@@ -61,7 +70,11 @@ pub fn add_stored(tags: &mut Vec<String>, stored: &[String]) -> Result<(), Unsto
             tags.push(tag.clone());
         }
     }
-    if tags.len() > TAGS_MAX { Err(Unstorable::Tags) } else { Ok(()) }
+    if tags.len() > TAGS_MAX {
+        Err(Unstorable::Tags)
+    } else {
+        Ok(())
+    }
 }
 
 /// Removes the tag headers that are hidden from clients.
@@ -80,26 +93,51 @@ mod tests {
     #[test]
     fn no_group_is_overlooked() {
         let read = |value| {
-            read(&HeaderMap::from_iter([(CACHE_GROUPS, HeaderValue::from_static(value))]), &[CACHE_GROUPS])
+            read(
+                &HeaderMap::from_iter([(CACHE_GROUPS, HeaderValue::from_static(value))]),
+                &[CACHE_GROUPS],
+            )
         };
-        assert_eq!(read("product-42, \"shop\"").unwrap(), ["product-42", "shop"]);
-        assert_eq!((read("\"a\", 42"), read("(\"a\")")), (Err(Unstorable::Tags), Err(Unstorable::Tags)));
+        assert_eq!(
+            read("product-42, \"shop\"").unwrap(),
+            ["product-42", "shop"]
+        );
+        assert_eq!(
+            (read("\"a\", 42"), read("(\"a\")")),
+            (Err(Unstorable::Tags), Err(Unstorable::Tags))
+        );
     }
 
     #[test]
     fn all_common_lists_are_read() {
         let names = [CACHE_GROUPS, HeaderName::from_static("surrogate-key")];
         let mut headers = HeaderMap::new();
-        headers.try_append("cache-groups", HeaderValue::from_static("\"a 1\", \"b\"")).unwrap();
-        headers.try_append("surrogate-key", HeaderValue::from_static("c  d,e")).unwrap();
-        headers.try_append("surrogate-key", HeaderValue::from_static("f")).unwrap();
-        assert_eq!(read(&headers, &names).unwrap(), ["a 1", "b", "c", "d", "e", "f"]);
+        headers
+            .try_append("cache-groups", HeaderValue::from_static("\"a 1\", \"b\""))
+            .unwrap();
+        headers
+            .try_append("surrogate-key", HeaderValue::from_static("c  d,e"))
+            .unwrap();
+        headers
+            .try_append("surrogate-key", HeaderValue::from_static("f"))
+            .unwrap();
+        assert_eq!(
+            read(&headers, &names).unwrap(),
+            ["a 1", "b", "c", "d", "e", "f"]
+        );
         remove(&mut headers, &names);
         assert!(headers.contains_key("cache-groups") && headers.len() == 1);
-        headers.try_append("surrogate-key", HeaderValue::from_str(&"x ".repeat(257)).unwrap()).unwrap();
+        headers
+            .try_append(
+                "surrogate-key",
+                HeaderValue::from_str(&"x ".repeat(257)).unwrap(),
+            )
+            .unwrap();
         assert_eq!(read(&headers, &names), Err(Unstorable::Tags));
         headers.remove("surrogate-key");
-        headers.try_append("cache-groups", HeaderValue::from_static("\"c")).unwrap();
+        headers
+            .try_append("cache-groups", HeaderValue::from_static("\"c"))
+            .unwrap();
         assert_eq!(read(&headers, &names), Err(Unstorable::Tags));
     }
 }

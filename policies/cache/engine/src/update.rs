@@ -7,29 +7,41 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 const NAMES_MAX: usize = 1_000;
 
 /// Headers that a 304 must not update in the stored response (RFC 9111, section 3.2).
-const NOT_UPDATED: [HeaderName; 3] =
-    [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::CONTENT_RANGE];
+const NOT_UPDATED: [HeaderName; 3] = [
+    header::CONTENT_LENGTH,
+    header::CONTENT_ENCODING,
+    header::CONTENT_RANGE,
+];
 /// The client's conditional and range headers, which the cache evaluates itself.
-const CONDITIONAL_HEADERS: [HeaderName; 4] =
-    [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE, header::RANGE];
+const CONDITIONAL_HEADERS: [HeaderName; 4] = [
+    header::IF_NONE_MATCH,
+    header::IF_MODIFIED_SINCE,
+    header::IF_RANGE,
+    header::RANGE,
+];
 
 /// True for a conditional or range request.
 #[must_use]
 pub fn has_conditions(request: &HeaderMap) -> bool {
-    CONDITIONAL_HEADERS.iter().any(|name| request.contains_key(name))
+    CONDITIONAL_HEADERS
+        .iter()
+        .any(|name| request.contains_key(name))
 }
 
 /// Removes the conditional and range headers, so that the target sends the full response.
 pub fn remove_conditions(request: &mut HeaderMap) {
-    CONDITIONAL_HEADERS.iter().for_each(|name| drop(request.remove(name)));
+    CONDITIONAL_HEADERS
+        .iter()
+        .for_each(|name| drop(request.remove(name)));
 }
 
 /// Makes the request conditional, using the validators of the stored response.
 pub fn add_validators(request: &mut HeaderMap, stored: &HeaderMap) {
     remove_conditions(request);
-    for (from, to) in
-        [(header::ETAG, header::IF_NONE_MATCH), (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE)]
-    {
+    for (from, to) in [
+        (header::ETAG, header::IF_NONE_MATCH),
+        (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE),
+    ] {
         if let Some(value) = stored.get(from) {
             request.insert(to, value.clone());
         }
@@ -47,7 +59,8 @@ pub fn is_strong(tag: &HeaderValue) -> bool {
 /// merging it would exceed the limit on stored headers.
 #[must_use]
 pub fn confirms(stored: &HeaderMap, not_modified: &HeaderMap) -> bool {
-    if stored.keys_len() >= NAMES_MAX && not_modified.keys().any(|name| !stored.contains_key(name)) {
+    if stored.keys_len() >= NAMES_MAX && not_modified.keys().any(|name| !stored.contains_key(name))
+    {
         return false;
     }
     match not_modified.get(header::ETAG) {
@@ -62,7 +75,10 @@ pub fn merged(stored: &HeaderMap, not_modified: &HeaderMap) -> HeaderMap {
     let mut merged = stored.clone();
     // The stored `Age` was relative to the old `Date`.
     merged.remove(header::AGE);
-    for name in not_modified.keys().filter(|name| !NOT_UPDATED.contains(name)) {
+    for name in not_modified
+        .keys()
+        .filter(|name| !NOT_UPDATED.contains(name))
+    {
         merged.remove(name);
         for value in not_modified.get_all(name) {
             // Can't fail, because `confirms` limits the number of stored headers.
@@ -79,25 +95,44 @@ mod tests {
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
-            headers.try_append(*name, HeaderValue::from_static(value)).unwrap();
+            headers
+                .try_append(*name, HeaderValue::from_static(value))
+                .unwrap();
         }
         headers
     }
 
     #[test]
     fn a_304_replaces_all_headers_that_do_not_describe_the_body() {
-        let stored = headers(&[("content-length", "9"), ("a", "1"), ("a", "2"), ("b", "3"), ("age", "60")]);
-        let new = headers(&[("content-length", "0"), ("content-encoding", "gzip"), ("a", "4"), ("c", "5")]);
+        let stored = headers(&[
+            ("content-length", "9"),
+            ("a", "1"),
+            ("a", "2"),
+            ("b", "3"),
+            ("age", "60"),
+        ]);
+        let new = headers(&[
+            ("content-length", "0"),
+            ("content-encoding", "gzip"),
+            ("a", "4"),
+            ("c", "5"),
+        ]);
         let want = headers(&[("content-length", "9"), ("a", "4"), ("b", "3"), ("c", "5")]);
         assert_eq!(merged(&stored, &new), want);
     }
 
     #[test]
     fn the_target_gets_the_stored_validators_only() {
-        let mut request =
-            headers(&[("if-none-match", "\"client\""), ("range", "bytes=0-1"), ("accept", "a")]);
+        let mut request = headers(&[
+            ("if-none-match", "\"client\""),
+            ("range", "bytes=0-1"),
+            ("accept", "a"),
+        ]);
         add_validators(&mut request, &headers(&[("etag", "W/\"stored\"")]));
-        assert_eq!(request, headers(&[("if-none-match", "W/\"stored\""), ("accept", "a")]));
+        assert_eq!(
+            request,
+            headers(&[("if-none-match", "W/\"stored\""), ("accept", "a")])
+        );
     }
 
     #[test]
@@ -116,7 +151,9 @@ mod tests {
     #[test]
     fn revalidations_do_not_add_headers_without_end() {
         let name = |number: usize| header::HeaderName::try_from(format!("h{number}")).unwrap();
-        let stored: HeaderMap = (0..NAMES_MAX).map(|number| (name(number), HeaderValue::from(1))).collect();
+        let stored: HeaderMap = (0..NAMES_MAX)
+            .map(|number| (name(number), HeaderValue::from(1)))
+            .collect();
         assert!(confirms(&stored, &headers(&[("h1", "2")])));
         assert!(!confirms(&stored, &headers(&[("new", "2")])));
     }

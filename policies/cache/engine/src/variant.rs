@@ -20,7 +20,11 @@ pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
         }
     };
     for line in response.get_all(header::VARY) {
-        for name in line.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+        for name in line
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .map(<[u8]>::trim_ascii)
+        {
             match name {
                 b"" => {}
                 b"*" => return None,
@@ -33,7 +37,10 @@ pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     if response.contains_key(header::CONTENT_ENCODING) {
         add(header::ACCEPT_ENCODING);
     }
-    if response.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).is_some_and(|origin| origin != "*") {
+    if response
+        .get(header::ACCESS_CONTROL_ALLOW_ORIGIN)
+        .is_some_and(|origin| origin != "*")
+    {
         add(header::ORIGIN);
     }
     (names.len() <= NAMES_MAX).then_some(names)
@@ -51,7 +58,10 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
         out.push(1);
         let ignores_case = matches!(
             *name,
-            header::ACCEPT | header::ACCEPT_CHARSET | header::ACCEPT_ENCODING | header::ACCEPT_LANGUAGE
+            header::ACCEPT
+                | header::ACCEPT_CHARSET
+                | header::ACCEPT_ENCODING
+                | header::ACCEPT_LANGUAGE
         );
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
@@ -71,18 +81,25 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
 /// True if a stored response matches a request. `names` is its `Vary`. `selected_by` is the output
 /// of [`write_values`] for the original request. `language` is from [`language::of_response`].
 #[must_use]
-pub fn fits(names: &[HeaderName], selected_by: &[u8], language: Option<&str>, request: &HeaderMap) -> bool {
+pub fn fits(
+    names: &[HeaderName],
+    selected_by: &[u8],
+    language: Option<&str>,
+    request: &HeaderMap,
+) -> bool {
     let (mut stored, mut value) = (selected_by, Vec::new());
     names.iter().all(|name| {
         value.clear();
         write_values(std::slice::from_ref(name), request, &mut value);
         let length = match stored {
-            [1, length @ ..] => {
-                length.first_chunk().map_or(0, |length| 5 + u32::from_le_bytes(*length) as usize)
-            }
+            [1, length @ ..] => length
+                .first_chunk()
+                .map_or(0, |length| 5 + u32::from_le_bytes(*length) as usize),
             _ => 1,
         };
-        let Some((own, rest)) = stored.split_at_checked(length) else { return false };
+        let Some((own, rest)) = stored.split_at_checked(length) else {
+            return false;
+        };
         stored = rest;
         let is_wanted = |language| language::preferred(request).as_deref() == Some(language);
         own == value || (*name == header::ACCEPT_LANGUAGE && language.is_some_and(is_wanted))
@@ -108,12 +125,17 @@ fn write_list(line: &[u8], out: &mut Vec<u8>) {
 #[must_use]
 pub fn common_encodings(request: &HeaderMap) -> Cow<'static, str> {
     let is_accepted = |name: &str| {
-        let members = request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
+        let members = request
+            .get_all(header::ACCEPT_ENCODING)
+            .iter()
+            .filter_map(|line| line.to_str().ok());
         let mut members = members.flat_map(|line| line.split(','));
         members.any(|member| {
             let (coding, weight) = member.split_once(';').unwrap_or((member, ""));
             let weight = weight.trim().strip_prefix(['q', 'Q']).map(str::trim_start);
-            let weight = weight.and_then(|weight| weight.strip_prefix('=')).map_or("1", str::trim);
+            let weight = weight
+                .and_then(|weight| weight.strip_prefix('='))
+                .map_or("1", str::trim);
             let is_zero = weight.bytes().all(|byte| matches!(byte, b'0' | b'.'));
             coding.trim().eq_ignore_ascii_case(name) && !is_zero
         })
@@ -139,7 +161,9 @@ mod tests {
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
-            headers.try_append(*name, HeaderValue::from_static(value)).unwrap();
+            headers
+                .try_append(*name, HeaderValue::from_static(value))
+                .unwrap();
         }
         headers
     }
@@ -169,7 +193,10 @@ mod tests {
     fn forgotten_names_are_added() {
         let found = |lines| names(&headers(lines)).unwrap();
         assert_eq!(found(&[("content-encoding", "gzip")]), ["accept-encoding"]);
-        assert_eq!(found(&[("access-control-allow-origin", "https://a")]), ["origin"]);
+        assert_eq!(
+            found(&[("access-control-allow-origin", "https://a")]),
+            ["origin"]
+        );
         assert!(found(&[("access-control-allow-origin", "*")]).is_empty());
     }
 
@@ -209,7 +236,8 @@ mod tests {
         let names = [header::ACCEPT_LANGUAGE, HeaderName::from_static("a")];
         let cause = [("accept-language", "en, de"), ("a", "1")];
         let selected_by = values(&names, &cause);
-        let german = language::of_response(&headers(&cause), &headers(&[("content-language", "De")]));
+        let german =
+            language::of_response(&headers(&cause), &headers(&[("content-language", "De")]));
         assert_eq!(german.as_deref(), Some("de"));
         for (accepted, a, want) in [
             ("en, de", "1", true),
@@ -224,15 +252,35 @@ mod tests {
             ("", "1", false),
         ] {
             let request = headers(&[("accept-language", accepted), ("a", a)]);
-            assert_eq!(fits(&names, &selected_by, german.as_deref(), &request), want, "{accepted} {a}");
+            assert_eq!(
+                fits(&names, &selected_by, german.as_deref(), &request),
+                want,
+                "{accepted} {a}"
+            );
         }
-        assert!(!fits(&names, &selected_by, None, &headers(&[("accept-language", "de"), ("a", "1")])));
-        assert!(!fits(&names, &selected_by, german.as_deref(), &headers(&[])));
+        assert!(!fits(
+            &names,
+            &selected_by,
+            None,
+            &headers(&[("accept-language", "de"), ("a", "1")])
+        ));
+        assert!(!fits(
+            &names,
+            &selected_by,
+            german.as_deref(),
+            &headers(&[])
+        ));
         // The page may reflect parts of the header that are not languages.
         let strange = headers(&[("accept-language", "de, <script>")]);
-        assert_eq!(language::of_response(&strange, &headers(&[("content-language", "de")])), None);
         assert_eq!(
-            language::of_response(&headers(&cause), &headers(&[("content-language", "de, en")])),
+            language::of_response(&strange, &headers(&[("content-language", "de")])),
+            None
+        );
+        assert_eq!(
+            language::of_response(
+                &headers(&cause),
+                &headers(&[("content-language", "de, en")])
+            ),
             None
         );
     }
@@ -246,7 +294,11 @@ mod tests {
             ("zstd ; q = 1", "zstd"),
             ("*", ""),
         ] {
-            assert_eq!(common_encodings(&headers(&[("accept-encoding", value)])), want, "{value}");
+            assert_eq!(
+                common_encodings(&headers(&[("accept-encoding", value)])),
+                want,
+                "{value}"
+            );
         }
     }
 }

@@ -22,11 +22,16 @@ impl NodeCache {
     pub fn explain(&self, address: &PageAddress) -> Vec<StoredPage> {
         let now_ms = clock::unix_ms();
         let is_wanted = |url: KeyUrl<'_>| {
-            address.paths.iter().any(|path| *path == path::equivalent(url.path))
-                && (url.host.is_empty() || host::canonical(url.host).is_some_and(|host| host == address.host))
+            address
+                .paths
+                .iter()
+                .any(|path| *path == path::equivalent(url.path))
+                && (url.host.is_empty()
+                    || host::canonical(url.host).is_some_and(|host| host == address.host))
         };
         let pages = self.store.pages().filter(|(key, page)| {
-            let has_expired = matches!(**page, Page::Unstorable { until_ms, .. } if until_ms <= now_ms);
+            let has_expired =
+                matches!(**page, Page::Unstorable { until_ms, .. } if until_ms <= now_ms);
             !has_expired && KeyUrl::read(key).is_some_and(is_wanted)
         });
         let mut pages: Vec<_> = pages.collect();
@@ -38,11 +43,18 @@ impl NodeCache {
         let pages = pages.iter().filter_map(|(key, page)| {
             let url = KeyUrl::read(key)?;
             let scheme = if url.is_https { "https" } else { "http" };
-            let query = url.query.map(|query| format!("?{query}")).unwrap_or_default();
+            let query = url
+                .query
+                .map(|query| format!("?{query}"))
+                .unwrap_or_default();
             Some(StoredPage {
                 route: url.route.to_owned(),
                 url: format!("{scheme}://{}{}{query}", url.host, url.path),
-                variants: page.variants().iter().map(|entry| self.describe(entry, now_ms)).collect(),
+                variants: page
+                    .variants()
+                    .iter()
+                    .map(|entry| self.describe(entry, now_ms))
+                    .collect(),
                 not_stored: match **page {
                     Page::Unstorable { reason, .. } => Some(not_stored(reason)),
                     Page::Variants(_) => None,
@@ -65,13 +77,30 @@ impl NodeCache {
     ) -> Result<Vec<StoredPage>, String> {
         let mut pages = self.explain(&PageAddress::parse(&url)?);
         if pages.is_empty() {
-            let has_scheme = url.split('?').next().is_some_and(|start| start.contains("://"));
-            let absolute = if has_scheme { url.clone() } else { format!("https://{url}") };
-            let request = ExplainRequest { method: "GET".into(), url: absolute, ..ExplainRequest::default() };
+            let has_scheme = url
+                .split('?')
+                .next()
+                .is_some_and(|start| start.contains("://"));
+            let absolute = if has_scheme {
+                url.clone()
+            } else {
+                format!("https://{url}")
+            };
+            let request = ExplainRequest {
+                method: "GET".into(),
+                url: absolute,
+                ..ExplainRequest::default()
+            };
             let (route, obstacle) = find_obstacle(config, explain_route(&request)?);
-            if let Some(obstacle) = obstacle.or_else(|| (!self.is_on()).then(|| not_stored(Unstorable::Off)))
+            if let Some(obstacle) =
+                obstacle.or_else(|| (!self.is_on()).then(|| not_stored(Unstorable::Off)))
             {
-                pages.push(StoredPage { route, url, variants: Vec::new(), not_stored: Some(obstacle) });
+                pages.push(StoredPage {
+                    route,
+                    url,
+                    variants: Vec::new(),
+                    not_stored: Some(obstacle),
+                });
             }
         }
         Ok(pages)
@@ -95,21 +124,43 @@ impl NodeCache {
 
 /// Returns the matched route's name, and why the config prevents caching its responses.
 fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStored>) {
-    let Some((name, route)) = found.route.and_then(|name| config.routes.get_key_value(&name)) else {
-        let why = "no route takes a GET request without headers; see `gwctl route explain`".to_owned();
+    let Some((name, route)) = found
+        .route
+        .and_then(|name| config.routes.get_key_value(&name))
+    else {
+        let why =
+            "no route takes a GET request without headers; see `gwctl route explain`".to_owned();
         return (
             String::new(),
-            found.refused.is_none().then(|| NotStored { reason: "no-route".into(), why }),
+            found.refused.is_none().then(|| NotStored {
+                reason: "no-route".into(),
+                why,
+            }),
         );
     };
     // The explanation also has the required policies, but none if the route redirects to HTTPS.
-    let names = route.spec.policies.iter().chain(found.policies.iter().map(|policy| &policy.name));
+    let names = route
+        .spec
+        .policies
+        .iter()
+        .chain(found.policies.iter().map(|policy| &policy.name));
     let mut policies = names.filter_map(|name| config.policies.get(name));
     let has_cache = policies.any(|policy| policy.spec.kind == TYPE_NAME);
-    let why = format!("a GET request without headers takes the route {name}, which has no `cache` policy");
-    (name.to_string(), (!has_cache).then(|| NotStored { reason: "no-policy".into(), why }))
+    let why = format!(
+        "a GET request without headers takes the route {name}, which has no `cache` policy"
+    );
+    (
+        name.to_string(),
+        (!has_cache).then(|| NotStored {
+            reason: "no-policy".into(),
+            why,
+        }),
+    )
 }
 
 fn not_stored(reason: Unstorable) -> NotStored {
-    NotStored { reason: reason.as_str().to_owned(), why: reason.describe().to_owned() }
+    NotStored {
+        reason: reason.as_str().to_owned(),
+        why: reason.describe().to_owned(),
+    }
 }

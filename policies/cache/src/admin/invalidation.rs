@@ -33,23 +33,35 @@ impl Question for DropPages {
 }
 
 /// Connects the cache with the purge log, and with the caches of the other nodes.
-pub(crate) fn connect(cache: Arc<NodeCache>, cluster: Arc<dyn Cluster>, control: &mut ControlPlane) {
+pub(crate) fn connect(
+    cache: Arc<NodeCache>,
+    cluster: Arc<dyn Cluster>,
+    control: &mut ControlPlane,
+) {
     let (sender, changed) = mpsc::channel(WAITING_MAX);
     cache.changed_pages.get_or_init(|| sender);
     control.tasks.push(Box::pin(announce(cluster, changed)));
-    control.responders.add(&cache, |cache, DropPages(purges)| async move {
-        apply(&cache, &purges);
-        Ok(())
-    });
-    control.purge_listeners.push(Box::new(move |purges| match purges {
-        Some(purges) => apply(&cache, purges),
-        None => cache.purges.purge_all(),
-    }));
+    control
+        .responders
+        .add(&cache, |cache, DropPages(purges)| async move {
+            apply(&cache, &purges);
+            Ok(())
+        });
+    control
+        .purge_listeners
+        .push(Box::new(move |purges| match purges {
+            Some(purges) => apply(&cache, purges),
+            None => cache.purges.purge_all(),
+        }));
 }
 
 fn apply(cache: &NodeCache, purges: &[Purge]) {
     for purge in purges {
-        let kind = if purge.is_soft { PurgeKind::Soft } else { PurgeKind::Hard };
+        let kind = if purge.is_soft {
+            PurgeKind::Soft
+        } else {
+            PurgeKind::Hard
+        };
         cache.purges.add(Mark(purge.mark), kind);
     }
 }
@@ -59,9 +71,16 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
     let (permits, mut batch) = (Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX)), Vec::new());
     while changed.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let marks: HashSet<Mark> = batch.drain(..).collect();
-        let purges = marks.into_iter().map(|mark| Purge { mark: mark.0, is_soft: false });
+        let purges = marks.into_iter().map(|mark| Purge {
+            mark: mark.0,
+            is_soft: false,
+        });
         let question = DropPages(purges.collect());
-        for node in cluster.members().into_iter().flat_map(|members| members.others) {
+        for node in cluster
+            .members()
+            .into_iter()
+            .flat_map(|members| members.others)
+        {
             notify(cluster.clone(), node, question.clone(), permits.clone());
         }
         tokio::time::sleep(INTERVAL).await;

@@ -15,7 +15,11 @@ pub(crate) const LIST_MAX: usize = 64;
 /// The parameters that distinguish responses. The target gets only these too. Otherwise a client could
 /// have its own values of the others stored for everyone.
 #[derive(Debug, Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default, expecting = "for example {ignore: [\"utm_*\"]}")]
+#[serde(
+    deny_unknown_fields,
+    default,
+    expecting = "for example {ignore: [\"utm_*\"]}"
+)]
 #[schemars(inline)]
 pub(crate) struct QueryRules {
     /// Remove these parameters. A name can end with `*`.
@@ -33,14 +37,24 @@ impl QueryRules {
     /// Refuses lists that would not select the parameters that they seem to.
     pub(crate) fn review(&self, review: &mut Review) {
         if self.only.as_ref().is_some_and(Vec::is_empty) {
-            let message = "an empty list would keep all parameters: to remove all, write `ignore: [\"*\"]`";
+            let message =
+                "an empty list would keep all parameters: to remove all, write `ignore: [\"*\"]`";
             review.refuse("query.only", message);
         }
 
         let only = self.only.as_deref().unwrap_or_default();
-        for (field, names) in [("query.only", only), ("query.ignore", self.ignore.as_slice())] {
-            if names.iter().any(|name| name.strip_suffix('*').unwrap_or(name).contains(['*', '^'])) {
-                review.refuse(field, "the only wildcard is a `*` at the end of a name, as in utm_*");
+        for (field, names) in [
+            ("query.only", only),
+            ("query.ignore", self.ignore.as_slice()),
+        ] {
+            if names
+                .iter()
+                .any(|name| name.strip_suffix('*').unwrap_or(name).contains(['*', '^']))
+            {
+                review.refuse(
+                    field,
+                    "the only wildcard is a `*` at the end of a name, as in utm_*",
+                );
             }
         }
     }
@@ -84,22 +98,42 @@ mod tests {
 
     #[test]
     fn only_parameters_that_count_are_kept() {
-        let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let ignore = QueryRules { ignore: list(&["utm_*", "id"]), ..QueryRules::default() };
+        let list = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| (*name).to_owned())
+                .collect::<Vec<_>>()
+        };
+        let ignore = QueryRules {
+            ignore: list(&["utm_*", "id"]),
+            ..QueryRules::default()
+        };
         assert_eq!(ignore.apply("a=1&utm_source=x&id&idx=2&utm_"), "a=1&idx=2");
         assert!(matches!(ignore.apply("a=1&b"), Cow::Borrowed("a=1&b")));
-        let only = QueryRules { only: Some(list(&["page"])), ..QueryRules::default() };
+        let only = QueryRules {
+            only: Some(list(&["page"])),
+            ..QueryRules::default()
+        };
         assert_eq!(only.apply("a=1&page=2&PAGE=3"), "page=2");
         assert_eq!(only.apply("a=1"), "");
-        let sort = QueryRules { sort: true, ..QueryRules::default() };
+        let sort = QueryRules {
+            sort: true,
+            ..QueryRules::default()
+        };
         assert_eq!(sort.apply("b=2&a=2&b=1&a=1"), "a=2&a=1&b=2&b=1");
     }
 
     #[test]
     fn a_target_reads_the_same_values_in_the_parameters_that_count() {
-        let only =
-            QueryRules { only: Some(vec!["a".into(), "ids[]".into()]), sort: true, ..QueryRules::default() };
-        assert_eq!(only.apply("ids%5B%5D=1&a=1&%61=2&b=1;a=3"), "a=1&%61=2&ids%5B%5D=1");
+        let only = QueryRules {
+            only: Some(vec!["a".into(), "ids[]".into()]),
+            sort: true,
+            ..QueryRules::default()
+        };
+        assert_eq!(
+            only.apply("ids%5B%5D=1&a=1&%61=2&b=1;a=3"),
+            "a=1&%61=2&ids%5B%5D=1"
+        );
         let long = format!("ids[]=1{}", "&a".repeat(1_000));
         assert_eq!(only.apply(&long), long);
     }

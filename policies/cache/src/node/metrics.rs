@@ -26,17 +26,24 @@ const SAVED: (&str, &str) = (
     "phalanx_cache_saved_bytes_total",
     "Bytes of response bodies that the cache has sent, and not a target.",
 );
-const BYTES: (&str, &str) = ("phalanx_cache_bytes", "Memory of stored responses, in bytes.");
+const BYTES: (&str, &str) = (
+    "phalanx_cache_bytes",
+    "Memory of stored responses, in bytes.",
+);
 const ENTRIES: (&str, &str) = ("phalanx_cache_entries", "Pages with stored responses.");
 const EVICTIONS: (&str, &str) = (
     "phalanx_cache_evictions_total",
     "Pages that were removed because there was no room. If it grows fast, raise \
      `cache_memory`.",
 );
-const PURGES: (&str, &str) =
-    ("phalanx_cache_purges_total", "Purges, and changes by clients that have removed a page.");
-const WAITING: (&str, &str) =
-    ("phalanx_cache_waiting", "Requests that wait for the response to the request of another client.");
+const PURGES: (&str, &str) = (
+    "phalanx_cache_purges_total",
+    "Purges, and changes by clients that have removed a page.",
+);
+const WAITING: (&str, &str) = (
+    "phalanx_cache_waiting",
+    "Requests that wait for the response to the request of another client.",
+);
 
 /// The counters of one policy.
 #[derive(Debug, Default)]
@@ -61,7 +68,12 @@ impl CacheCounts {
 
     /// Returns the name of each outcome with its number of requests.
     fn requests(&self) -> [(&'static str, u64); CacheOutcome::ALL.len()] {
-        let sum = |at: usize| self.0.iter().map(|stripe| stripe.requests[at].load(Relaxed)).sum::<u64>();
+        let sum = |at: usize| {
+            self.0
+                .iter()
+                .map(|stripe| stripe.requests[at].load(Relaxed))
+                .sum::<u64>()
+        };
         CacheOutcome::ALL.map(|outcome| (outcome.as_str(), sum(outcome as usize)))
     }
 }
@@ -75,36 +87,70 @@ impl NodeCache {
         for (outcome, count) in policies.iter().flat_map(|(_, counts)| counts.requests()) {
             *requests.entry(outcome.to_owned()).or_default() += count;
         }
-        let (bytes, pages, evictions) = (self.store.bytes(), self.store.len(), self.store.evictions());
-        model::api::CacheUsage { bytes, bytes_max: self.bytes_max, pages, evictions, requests }
+        let (bytes, pages, evictions) =
+            (self.store.bytes(), self.store.len(), self.store.evictions());
+        model::api::CacheUsage {
+            bytes,
+            bytes_max: self.bytes_max,
+            pages,
+            evictions,
+            requests,
+        }
     }
 
     /// Registers the metrics.
-    pub(crate) fn register_metrics(self: &Arc<Self>, registry: &Registry) -> Result<(), prometheus::Error> {
+    pub(crate) fn register_metrics(
+        self: &Arc<Self>,
+        registry: &Registry,
+    ) -> Result<(), prometheus::Error> {
         let add = |kind, metric, labels: &[&str], read: fn(&Self) -> Vec<Metric>| {
             let cache = self.clone();
             registry.add(kind, metric, labels, move || read(&cache))
         };
-        add(MetricType::COUNTER, REQUESTS, &["policy", "outcome"], |cache| {
-            let policies = cache.policies.with::<CacheCounts>();
-            let by_outcome = policies.iter().flat_map(|(name, counts)| {
-                let with_labels =
-                    |(outcome, count)| counter(&[("policy", name.as_str()), ("outcome", outcome)], count);
-                counts.requests().map(with_labels)
-            });
-            by_outcome.collect()
-        })?;
+        add(
+            MetricType::COUNTER,
+            REQUESTS,
+            &["policy", "outcome"],
+            |cache| {
+                let policies = cache.policies.with::<CacheCounts>();
+                let by_outcome = policies.iter().flat_map(|(name, counts)| {
+                    let with_labels = |(outcome, count)| {
+                        counter(&[("policy", name.as_str()), ("outcome", outcome)], count)
+                    };
+                    counts.requests().map(with_labels)
+                });
+                by_outcome.collect()
+            },
+        )?;
         add(MetricType::COUNTER, SAVED, &["policy"], |cache| {
-            let saved = cache.policies.with::<CacheCounts>().into_iter().map(|(name, counts)| {
-                let bytes = counts.0.iter().map(|stripe| stripe.sent_bytes.load(Relaxed)).sum();
-                counter(&[("policy", name.as_str())], bytes)
-            });
+            let saved = cache
+                .policies
+                .with::<CacheCounts>()
+                .into_iter()
+                .map(|(name, counts)| {
+                    let bytes = counts
+                        .0
+                        .iter()
+                        .map(|stripe| stripe.sent_bytes.load(Relaxed))
+                        .sum();
+                    counter(&[("policy", name.as_str())], bytes)
+                });
             saved.collect()
         })?;
-        add(MetricType::GAUGE, BYTES, &[], |cache| vec![gauge(&[], cache.store.bytes() as f64)])?;
-        add(MetricType::GAUGE, ENTRIES, &[], |cache| vec![gauge(&[], cache.store.len() as f64)])?;
-        add(MetricType::COUNTER, EVICTIONS, &[], |cache| vec![counter(&[], cache.store.evictions())])?;
-        add(MetricType::COUNTER, PURGES, &[], |cache| vec![counter(&[], cache.purges.newest())])?;
-        add(MetricType::GAUGE, WAITING, &[], |cache| vec![gauge(&[], cache.fetches.waiting() as f64)])
+        add(MetricType::GAUGE, BYTES, &[], |cache| {
+            vec![gauge(&[], cache.store.bytes() as f64)]
+        })?;
+        add(MetricType::GAUGE, ENTRIES, &[], |cache| {
+            vec![gauge(&[], cache.store.len() as f64)]
+        })?;
+        add(MetricType::COUNTER, EVICTIONS, &[], |cache| {
+            vec![counter(&[], cache.store.evictions())]
+        })?;
+        add(MetricType::COUNTER, PURGES, &[], |cache| {
+            vec![counter(&[], cache.purges.newest())]
+        })?;
+        add(MetricType::GAUGE, WAITING, &[], |cache| {
+            vec![gauge(&[], cache.fetches.waiting() as f64)]
+        })
     }
 }

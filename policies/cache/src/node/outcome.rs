@@ -20,8 +20,14 @@ pub(crate) enum CacheOutcome {
 
 impl CacheOutcome {
     /// All outcomes, indexed by discriminant.
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Hit, Self::Stale, Self::Revalidated, Self::Joined, Self::Miss, Self::Bypass];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Hit,
+        Self::Stale,
+        Self::Revalidated,
+        Self::Joined,
+        Self::Miss,
+        Self::Bypass,
+    ];
 
     /// Returns the name in metrics and in the access log.
     pub(crate) fn as_str(self) -> &'static str {

@@ -26,27 +26,38 @@ impl PageAddress {
         let has_scheme = |(scheme, _): &(&str, &str)| !scheme.contains(['/', '?', '#']);
         let rest = match url.split_once("://").filter(has_scheme) {
             Some((scheme, rest))
-                if ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) =>
+                if ["http", "https"]
+                    .iter()
+                    .any(|known| scheme.eq_ignore_ascii_case(known)) =>
             {
                 rest
             }
-            Some((scheme, _)) => return Err(format!("{url} begins with {scheme}: write https or http")),
+            Some((scheme, _)) => {
+                return Err(format!("{url} begins with {scheme}: write https or http"));
+            }
             None => url,
         };
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, rest) = rest.split_at(end);
         let path = rest.split(['?', '#']).next().unwrap_or_default();
-        let host = host::canonical(authority)
-            .ok_or_else(|| format!("{url} has no valid host: write it as https://api.example/products"))?;
+        let host = host::canonical(authority).ok_or_else(|| {
+            format!("{url} has no valid host: write it as https://api.example/products")
+        })?;
         let path = &encode(if path.is_empty() { "/" } else { path });
         let normal = path::normalise(path).map(|path| path.into_owned());
         let mut paths: Vec<String> = normal.iter().cloned().collect();
         paths.extend(
-            RawPath::read(path).ok().map(|raw| raw.equivalent).filter(|raw| normal.as_ref() != Ok(raw)),
+            RawPath::read(path)
+                .ok()
+                .map(|raw| raw.equivalent)
+                .filter(|raw| normal.as_ref() != Ok(raw)),
         );
         match normal {
             Err(error) if paths.is_empty() => Err(format!("{url}: {error}")),
-            _ => Ok(Self { host: host.into_owned(), paths }),
+            _ => Ok(Self {
+                host: host.into_owned(),
+                paths,
+            }),
         }
     }
 
@@ -82,10 +93,14 @@ impl PageAddress {
         let marks = self.paths.iter().map(|path| {
             let host = &self.host;
             if !path.ends_with('/') {
-                return Err(format!("the prefix {host}{path} must end with a slash, as {host}{path}/"));
+                return Err(format!(
+                    "the prefix {host}{path} must end with a slash, as {host}{path}/"
+                ));
             }
             Mark::prefix(host, path).ok_or_else(|| {
-                format!("the prefix {host}{path} has too many segments: the maximum is {SEGMENTS_MAX}")
+                format!(
+                    "the prefix {host}{path} has too many segments: the maximum is {SEGMENTS_MAX}"
+                )
             })
         });
         marks.collect()
@@ -95,7 +110,12 @@ impl PageAddress {
 /// Percent-encodes the characters that browsers show in a path, but encode in requests (WHATWG URL standard,
 /// section 1.3).
 fn encode(path: &str) -> String {
-    const ESCAPED: &AsciiSet = &AsciiSet::EMPTY.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    const ESCAPED: &AsciiSet = &AsciiSet::EMPTY
+        .add(b' ')
+        .add(b'"')
+        .add(b'<')
+        .add(b'>')
+        .add(b'`');
     utf8_percent_encode(path, ESCAPED).to_string()
 }
 
@@ -106,17 +126,44 @@ mod tests {
     #[test]
     fn a_url_is_read_as_clients_may_write_it() {
         for (url, host, paths) in [
-            ("https://api.example/products/42", "api.example", &["/products/42"][..]),
-            ("HTTP://API.example:8080/a//b?x=1#top", "api.example", &["/a/b", "/a//b"]),
+            (
+                "https://api.example/products/42",
+                "api.example",
+                &["/products/42"][..],
+            ),
+            (
+                "HTTP://API.example:8080/a//b?x=1#top",
+                "api.example",
+                &["/a/b", "/a//b"],
+            ),
             ("api.example", "api.example", &["/"]),
             ("api.example?x", "api.example", &["/"]),
             ("[::1]:80/%7euser/", "[::1]", &["/~user/"]),
-            ("api.example/login?next=https://x", "api.example", &["/login"]),
-            ("api.example/caf\u{e9}/a b", "api.example", &["/caf%C3%A9/a%20b"]),
-            ("git.example/api/group%2fproject", "git.example", &["/api/group%2Fproject"]),
+            (
+                "api.example/login?next=https://x",
+                "api.example",
+                &["/login"],
+            ),
+            (
+                "api.example/caf\u{e9}/a b",
+                "api.example",
+                &["/caf%C3%A9/a%20b"],
+            ),
+            (
+                "git.example/api/group%2fproject",
+                "git.example",
+                &["/api/group%2Fproject"],
+            ),
         ] {
             let paths = paths.iter().map(|path| (*path).to_owned()).collect();
-            assert_eq!(PageAddress::parse(url), Ok(PageAddress { host: host.to_owned(), paths }), "{url}");
+            assert_eq!(
+                PageAddress::parse(url),
+                Ok(PageAddress {
+                    host: host.to_owned(),
+                    paths
+                }),
+                "{url}"
+            );
         }
         for (url, reason) in [
             ("ftp://a/b", "begins with ftp"),
@@ -157,6 +204,10 @@ mod tests {
         let folder = |url: &str| PageAddress::parse(url).unwrap().prefix_marks();
         assert!(folder("a/b/").is_ok() && folder("a").is_ok());
         assert!(folder("a/b").unwrap_err().contains("a/b/"));
-        assert!(folder(&format!("a{}", "/b".repeat(16) + "/")).unwrap_err().contains("too many segments"));
+        assert!(
+            folder(&format!("a{}", "/b".repeat(16) + "/"))
+                .unwrap_err()
+                .contains("too many segments")
+        );
     }
 }

@@ -33,21 +33,43 @@ impl Cache {
                 path: exchange.path.into(),
             });
         }
-        self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Method, status: None, stored: None })
+        self.bypass(
+            exchange,
+            CacheStatus::Forwarded {
+                why: Forwarded::Method,
+                status: None,
+                stored: None,
+            },
+        )
     }
 
     /// Forwards a GET or HEAD request, and records the reason for `gwctl cache explain`.
-    pub(super) fn bypass_read(self: &Arc<Self>, exchange: &mut Exchange<'_>, reason: Unstorable) -> Verdict {
+    pub(super) fn bypass_read(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+        reason: Unstorable,
+    ) -> Verdict {
         if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
-            self.node.record_unstorable(&key, reason, false, exchange.now_us / 1000);
+            self.node
+                .record_unstorable(&key, reason, false, exchange.now_us / 1000);
         }
         let stored = Some(Err(reason));
-        self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Bypass, status: None, stored })
+        self.bypass(
+            exchange,
+            CacheStatus::Forwarded {
+                why: Forwarded::Bypass,
+                status: None,
+                stored,
+            },
+        )
     }
 
     fn bypass(self: &Arc<Self>, exchange: &mut Exchange<'_>, status: CacheStatus) -> Verdict {
         self.count(exchange, CacheOutcome::Bypass, 0);
-        exchange.hooks.on_response(FinishBypass { policy: self.clone(), status });
+        exchange.hooks.on_response(FinishBypass {
+            policy: self.clone(),
+            status,
+        });
         Verdict::Pass
     }
 }
@@ -67,11 +89,14 @@ impl ResponseHook for Invalidate {
         if !(status.is_success() || status.is_redirection()) || facts.problem.is_some() {
             return;
         }
-        let named = [header::LOCATION, header::CONTENT_LOCATION].into_iter().filter_map(|name| {
-            let reference = response.headers().get(name)?.to_str().ok()?;
-            PageAddress::from_reference(reference, &self.host, &self.path)
-        });
-        let mut marks: SmallVec<[Mark; 3]> = SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
+        let named = [header::LOCATION, header::CONTENT_LOCATION]
+            .into_iter()
+            .filter_map(|name| {
+                let reference = response.headers().get(name)?.to_str().ok()?;
+                PageAddress::from_reference(reference, &self.host, &self.path)
+            });
+        let mut marks: SmallVec<[Mark; 3]> =
+            SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
         named.for_each(|page| marks.extend(page.page()));
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
@@ -94,7 +119,9 @@ impl ResponseHook for FinishBypass {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
         tags::remove(response.headers_mut(), &self.policy.settings.tags);
         if self.policy.settings.has_status_header {
-            response.headers_mut().append_line(CACHE_STATUS, self.status.to_value());
+            response
+                .headers_mut()
+                .append_line(CACHE_STATUS, self.status.to_value());
         }
     }
 }

@@ -49,7 +49,10 @@ impl Cache {
         entry: &Entry,
         response: &mut Response<ResponseBody>,
     ) {
-        if !request.is_compressed || response.status() != entry.status || response.body().is_end_stream() {
+        if !request.is_compressed
+            || response.status() != entry.status
+            || response.body().is_end_stream()
+        {
             return;
         }
         let forms = StoredForms {
@@ -58,7 +61,10 @@ impl Cache {
             content: entry.content.clone(),
             bytes_max: self.settings.bytes_max,
         };
-        response.body_mut().wrap(|body| StoredBody { body, forms: Rc::new(forms) });
+        response.body_mut().wrap(|body| StoredBody {
+            body,
+            forms: Rc::new(forms),
+        });
     }
 }
 
@@ -69,7 +75,9 @@ impl EncodedBodies for StoredForms {
 
     fn keep(&self, form: Form, body: ResponseBody) -> ResponseBody {
         let encoded = Content::arriving(None);
-        let Some(reader) = encoded.reader(0, None) else { return body };
+        let Some(reader) = encoded.reader(0, None) else {
+            return body;
+        };
         self.content.encoded.insert(form, encoded.clone());
         let (cache, key, content) = (self.cache.clone(), self.key.clone(), self.content.clone());
         let (memory, bytes_max) = (cache.memory.reserve(None), self.bytes_max);

@@ -92,11 +92,16 @@ impl ResponseHook for StoreResponse {
         let is_other = response.status() == StatusCode::NOT_MODIFIED
             && !update::confirms(&stale.headers, response.headers());
         is_other.then(|| {
-            Box::pin(async move { self.repeated = repeat.send().await }) as Pin<Box<dyn Future<Output = ()>>>
+            Box::pin(async move { self.repeated = repeat.send().await })
+                as Pin<Box<dyn Future<Output = ()>>>
         })
     }
 
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        facts: &ResponseFacts<'_>,
+    ) {
         let now_ms = (facts.now_us)() / 1000;
         let mut is_from_target = facts.problem.is_none() && !facts.is_from_policy;
         if let Some(repeated) = self.repeated.take() {
@@ -113,8 +118,17 @@ impl ResponseHook for StoreResponse {
             let (status, target) = (answer.status(), response.status());
             *response = answer;
             facts.has_recovered.set(true);
-            self.finish(response, facts, CacheOutcome::Stale, (target != status).then_some(target), None);
-        } else if is_from_target && self.is_validation && response.status() == StatusCode::NOT_MODIFIED {
+            self.finish(
+                response,
+                facts,
+                CacheOutcome::Stale,
+                (target != status).then_some(target),
+                None,
+            );
+        } else if is_from_target
+            && self.is_validation
+            && response.status() == StatusCode::NOT_MODIFIED
+        {
             self.confirm(response, facts, now_ms);
         } else if is_from_target && self.method == Method::GET {
             self.receive(response, Some(facts), now_ms);
@@ -133,7 +147,9 @@ impl StoreResponse {
     }
 
     fn notify(&self, progress: Progress) {
-        self.fetch.iter().for_each(|fetch| fetch.notify(progress.clone()));
+        self.fetch
+            .iter()
+            .for_each(|fetch| fetch.notify(progress.clone()));
     }
 
     /// Records the cache outcome.
@@ -149,18 +165,31 @@ impl StoreResponse {
             return;
         }
         self.policy.counts.count(outcome, 0);
-        facts.log_fields.borrow_mut().set_text(super::OUTCOME, outcome.as_str());
+        facts
+            .log_fields
+            .borrow_mut()
+            .set_text(super::OUTCOME, outcome.as_str());
         if self.policy.settings.has_status_header {
             let status = status.map(|status| status.as_u16());
-            let value = CacheStatus::Forwarded { why: self.why, status, stored }.to_value();
+            let value = CacheStatus::Forwarded {
+                why: self.why,
+                status,
+                stored,
+            }
+            .to_value();
             response.headers_mut().append_line(CACHE_STATUS, value);
         }
     }
 
     /// Returns the stale response if it may replace this error.
     fn stale_for_error(&self, status: StatusCode, now_ms: u64) -> Option<&Arc<Entry>> {
-        let stale = self.stale.as_ref().filter(|_| matches!(status.as_u16(), 500 | 502..=504))?;
-        stale.covers_error(&self.policy.node.purges, now_ms).then_some(stale)
+        let stale = self
+            .stale
+            .as_ref()
+            .filter(|_| matches!(status.as_u16(), 500 | 502..=504))?;
+        stale
+            .covers_error(&self.policy.node.purges, now_ms)
+            .then_some(stale)
     }
 
     /// Serves the stored response after a successful revalidation.
@@ -170,7 +199,9 @@ impl StoreResponse {
         facts: &ResponseFacts<'_>,
         now_ms: u64,
     ) {
-        let Some(stale) = self.stale.take() else { return };
+        let Some(stale) = self.stale.take() else {
+            return;
+        };
         let merged = update::merged(&stale.headers, response.headers());
         let is_confirmed = update::confirms(&stale.headers, response.headers());
         let accepted = match response.extensions().get::<NotShared>() {
@@ -197,15 +228,24 @@ impl StoreResponse {
                 stale
             }
         };
-        let Some(mut answer) = entry.respond(&self.method, &self.headers, now_ms) else { return };
+        let Some(mut answer) = entry.respond(&self.method, &self.headers, now_ms) else {
+            return;
+        };
         if is_confirmed && stored.is_err() {
             // Only this client gets the new headers, such as a cookie or `private`.
             *answer.headers_mut() = update::merged(answer.headers(), response.headers());
             tags::remove(answer.headers_mut(), &self.policy.settings.tags);
         }
-        self.policy.offer_encoded(&self.request, &entry, &mut answer);
+        self.policy
+            .offer_encoded(&self.request, &entry, &mut answer);
         *response = answer;
-        self.finish(response, facts, CacheOutcome::Revalidated, Some(StatusCode::NOT_MODIFIED), Some(stored));
+        self.finish(
+            response,
+            facts,
+            CacheOutcome::Revalidated,
+            Some(StatusCode::NOT_MODIFIED),
+            Some(stored),
+        );
     }
 
     /// Stores a new response, if that is allowed. Without `facts`, the outcome is not recorded.
@@ -215,8 +255,9 @@ impl StoreResponse {
         facts: Option<&ResponseFacts<'_>>,
         now_ms: u64,
     ) {
-        let accepted =
-            self.complete(response, now_ms).and_then(|()| self.judge(response.status(), response, now_ms));
+        let accepted = self
+            .complete(response, now_ms)
+            .and_then(|()| self.judge(response.status(), response, now_ms));
         let settings = &self.policy.settings;
         // An uncached response keeps its cookies, or logins would break.
         if accepted.is_ok() && settings.rules.cookies == Cookies::Strip {
@@ -237,7 +278,9 @@ impl StoreResponse {
                 }
                 // `Identified` is specific to this request: another one may have no credential.
                 let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
-                self.policy.node.record_unstorable(&self.request.key, reason, is_for_all, now_ms);
+                self.policy
+                    .node
+                    .record_unstorable(&self.request.key, reason, is_for_all, now_ms);
                 self.notify(Progress::NotShared);
                 if self.is_in_background {
                     *response.body_mut() = ResponseBody::empty();
@@ -263,7 +306,11 @@ impl StoreResponse {
         if body.size_hint().lower() > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);
         }
-        if was_unframed || body.ends_with_connection() { Err(Unstorable::Unframed) } else { Ok(accepted) }
+        if was_unframed || body.ends_with_connection() {
+            Err(Unstorable::Unframed)
+        } else {
+            Ok(accepted)
+        }
     }
 
     /// Returns the headers by which a response is judged. The gateway's own `private` is meant for caches
@@ -277,12 +324,18 @@ impl StoreResponse {
         if !is_own_copy || response.extensions().get::<AddedPrivate>().is_none() {
             return Cow::Borrowed(headers);
         }
-        let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
-        let kept: Vec<&str> =
-            lines.flat_map(|line| line.split(',')).filter(|word| word.trim() != "private").collect();
+        let lines = headers
+            .get_all(header::CACHE_CONTROL)
+            .iter()
+            .filter_map(|line| line.to_str().ok());
+        let kept: Vec<&str> = lines
+            .flat_map(|line| line.split(','))
+            .filter(|word| word.trim() != "private")
+            .collect();
         let mut headers = headers.clone();
-        headers
-            .extend(HeaderValue::try_from(kept.join(",")).map(|value| (Some(header::CACHE_CONTROL), value)));
+        headers.extend(
+            HeaderValue::try_from(kept.join(",")).map(|value| (Some(header::CACHE_CONTROL), value)),
+        );
         Cow::Owned(headers)
     }
 
@@ -296,8 +349,13 @@ impl StoreResponse {
         now_ms: u64,
     ) -> Result<Accepted, Unstorable> {
         let settings = &self.policy.settings;
-        let times = Times { requested_ms: self.requested_ms, received_ms: now_ms };
-        let storable = settings.rules.judge(status, headers, times, self.request.needs_consent)?;
+        let times = Times {
+            requested_ms: self.requested_ms,
+            received_ms: now_ms,
+        };
+        let storable = settings
+            .rules
+            .judge(status, headers, times, self.request.needs_consent)?;
         let vary = variant::names(headers).filter(|vary| !vary.iter().any(forwarded::is_added));
         let mut vary = vary.ok_or(Unstorable::Varies)?;
         let mut tags = tags::read(headers, &settings.tags)?;
@@ -311,7 +369,12 @@ impl StoreResponse {
         let others: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(others);
         let marks = Mark::of_response(self.route.as_str(), &self.url.0, &self.url.1, &tags);
-        Ok(Accepted { storable, vary, marks: marks.into(), tags: tags.into() })
+        Ok(Accepted {
+            storable,
+            vary,
+            marks: marks.into(),
+            tags: tags.into(),
+        })
     }
 
     /// Creates the entry for a response.
@@ -322,18 +385,30 @@ impl StoreResponse {
         content: Arc<Content>,
         accepted: Accepted,
     ) -> Arc<Entry> {
-        let Accepted { storable: Storable { freshness, is_public }, vary, marks, tags } = accepted;
+        let Accepted {
+            storable: Storable {
+                freshness,
+                is_public,
+            },
+            vary,
+            marks,
+            tags,
+        } = accepted;
         let mut selected_by = Vec::new();
         variant::write_values(&vary, &self.headers, &mut selected_by);
         let language = language::of_response(&self.headers, headers);
         let settings = &self.policy.settings;
-        let is_stripped =
-            |name: &HeaderName| settings.rules.cookies == Cookies::Strip && name == header::SET_COOKIE;
-        let mut headers = copy_headers(headers, |name| entry::is_stored_header(name) && !is_stripped(name));
+        let is_stripped = |name: &HeaderName| {
+            settings.rules.cookies == Cookies::Strip && name == header::SET_COOKIE
+        };
+        let mut headers = copy_headers(headers, |name| {
+            entry::is_stored_header(name) && !is_stripped(name)
+        });
         tags::remove(&mut headers, &settings.tags);
         if !headers.contains_key(header::DATE) {
             // A cache adds the date of the response (RFC 9110, section 6.6.1).
-            headers.extend(format_date(freshness.received_ms / 1000).map(|date| (header::DATE, date)));
+            headers
+                .extend(format_date(freshness.received_ms / 1000).map(|date| (header::DATE, date)));
         }
         Arc::new(Entry {
             status,
@@ -351,10 +426,23 @@ impl StoreResponse {
     }
 
     /// Stores a response. A separate task reads the body, independently of the client.
-    fn store(mut self: Box<Self>, response: &mut Response<ResponseBody>, accepted: Accepted, now_ms: u64) {
-        let (memory, bytes_max) = (self.policy.node.memory.reserve(None), self.policy.settings.bytes_max);
+    fn store(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        accepted: Accepted,
+        now_ms: u64,
+    ) {
+        let (memory, bytes_max) = (
+            self.policy.node.memory.reserve(None),
+            self.policy.settings.bytes_max,
+        );
         let content = Content::arriving(response.body().size_hint().exact());
-        let entry = self.entry(response.status(), response.headers(), content.clone(), accepted);
+        let entry = self.entry(
+            response.status(),
+            response.headers(),
+            content.clone(),
+            accepted,
+        );
         let is_in_background = self.is_in_background;
         let body = mem::replace(response.body_mut(), ResponseBody::empty());
         if self.has_withheld_conditions()
@@ -374,8 +462,11 @@ impl StoreResponse {
             self.policy.offer_encoded(&self.request, &entry, response);
         }
         self.notify(Progress::Found(entry.clone()));
-        let (cache, key, fetch) =
-            (self.policy.node.clone(), mem::take(&mut self.request.key), self.fetch.take());
+        let (cache, key, fetch) = (
+            self.policy.node.clone(),
+            mem::take(&mut self.request.key),
+            self.fetch.take(),
+        );
         spawn(Operation::Background, async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),

@@ -13,8 +13,8 @@ use http::{HeaderMap, Method, Response, header};
 use http_body::Body;
 use panics::Operation;
 use policy::{
-    Exchange, Refusal, ResponseBody, ResponseHook, Verdict, caller::Caller, message::header_map::AppendLine,
-    remaining_chain::BackgroundRequest, support::spawn,
+    Exchange, Refusal, ResponseBody, ResponseHook, Verdict, caller::Caller,
+    message::header_map::AppendLine, remaining_chain::BackgroundRequest, support::spawn,
 };
 
 use super::{Cache, hook::StoreResponse, repeat::Repeat, request::Request};
@@ -38,7 +38,10 @@ enum StoredResponse {
 
 impl Cache {
     /// Decides about a request.
-    pub(crate) fn request(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    pub(crate) fn request(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
         if !matches!(*exchange.method, Method::GET | Method::HEAD) {
             return Ok(self.bypass_method(exchange));
         }
@@ -49,9 +52,17 @@ impl Cache {
     }
 
     /// Records the cache outcome of a request.
-    pub(super) fn count(&self, exchange: &mut Exchange<'_>, outcome: CacheOutcome, sent_bytes: u64) {
+    pub(super) fn count(
+        &self,
+        exchange: &mut Exchange<'_>,
+        outcome: CacheOutcome,
+        sent_bytes: u64,
+    ) {
         self.counts.count(outcome, sent_bytes);
-        exchange.hooks.log_fields.set_text(super::OUTCOME, outcome.as_str());
+        exchange
+            .hooks
+            .log_fields
+            .set_text(super::OUTCOME, outcome.as_str());
     }
 
     /// Decides about a request that the cache handles.
@@ -71,7 +82,8 @@ impl Cache {
                         _ => true,
                     };
                     if is_answered
-                        && let Some(verdict) = self.answer(exchange, &request, &entry, usable, now_ms)
+                        && let Some(verdict) =
+                            self.answer(exchange, &request, &entry, usable, now_ms)
                     {
                         return Ok(verdict);
                     }
@@ -111,12 +123,16 @@ impl Cache {
         page: Option<&Page>,
         now_ms: u64,
     ) -> StoredResponse {
-        let Some(page) = page else { return StoredResponse::Nothing(Forwarded::UriMiss) };
+        let Some(page) = page else {
+            return StoredResponse::Nothing(Forwarded::UriMiss);
+        };
         let Some(entry) = page.find(exchange.headers, request.needs_consent) else {
             return StoredResponse::Nothing(match page.variants() {
                 [] => Forwarded::UriMiss,
                 // A variant matches, but may not be served to requests with credentials.
-                variants if variants.iter().any(|entry| entry.fits(exchange.headers)) => Forwarded::Request,
+                variants if variants.iter().any(|entry| entry.fits(exchange.headers)) => {
+                    Forwarded::Request
+                }
                 _ => Forwarded::VaryMiss,
             });
         };
@@ -131,12 +147,18 @@ impl Cache {
             },
             Purged::No => entry.freshness.at(now_ms),
         };
-        if self.settings.confirmed_within.is_some_and(|time| !exchange.lease.holds_for(time)) {
+        if self
+            .settings
+            .confirmed_within
+            .is_some_and(|time| !exchange.lease.holds_for(time))
+        {
             return StoredResponse::Stale(entry.clone(), Forwarded::Stale);
         }
         if self.settings.honors_clients {
             let said = Directives::from_headers(exchange.headers);
-            let is_too_old = said.max_age.is_some_and(|max_age| entry.freshness.age_s(now_ms) > max_age);
+            let is_too_old = said
+                .max_age
+                .is_some_and(|max_age| entry.freshness.age_s(now_ms) > max_age);
             if said.no_cache || is_too_old {
                 return StoredResponse::Stale(entry.clone(), Forwarded::Request);
             }
@@ -150,8 +172,7 @@ impl Cache {
     /// True if the response is likely to be shareable, judging by the request and the stored page.
     fn may_share(&self, request: &Request, page: Option<&Page>, now_ms: u64) -> bool {
         let newest = page.and_then(|page| page.variants().first());
-        let is_private =
-            matches!(page, Some(Page::Unstorable { until_ms, is_for_all: true, .. }) if now_ms < *until_ms);
+        let is_private = matches!(page, Some(Page::Unstorable { until_ms, is_for_all: true, .. }) if now_ms < *until_ms);
         // A response that must be validated before each use answers only one request.
         let is_used_once = newest.is_some_and(|newest| {
             newest.freshness.lifetime_s == 0 && newest.freshness.while_revalidate_s == 0
@@ -191,7 +212,9 @@ impl Cache {
     ) -> Verdict {
         self.count(exchange, outcome, response.body().size_hint().lower());
         if self.settings.has_status_header {
-            response.headers_mut().append_line(CACHE_STATUS, status.to_value());
+            response
+                .headers_mut()
+                .append_line(CACHE_STATUS, status.to_value());
         }
         exchange.hooks.share_response();
         Verdict::respond(response)
@@ -199,10 +222,19 @@ impl Cache {
 
     /// Starts a background revalidation, unless one is running. Returns `false` if the node has too
     /// many of them.
-    fn refresh(self: &Arc<Self>, exchange: &Exchange<'_>, request: &Request, entry: &Arc<Entry>) -> bool {
+    fn refresh(
+        self: &Arc<Self>,
+        exchange: &Exchange<'_>,
+        request: &Request,
+        entry: &Arc<Entry>,
+    ) -> bool {
         let key = [&request.key[..], &entry.selected_by].concat();
-        let FetchRole::First(fetch) = self.node.fetches.join(&key) else { return true };
-        let Ok(permit) = self.node.refreshes.clone().try_acquire_owned() else { return false };
+        let FetchRole::First(fetch) = self.node.fetches.join(&key) else {
+            return true;
+        };
+        let Ok(permit) = self.node.refreshes.clone().try_acquire_owned() else {
+            return false;
+        };
         let mut headers = exchange.headers.clone();
         update::add_validators(&mut headers, &entry.headers);
         let hook = StoreResponse {
@@ -240,16 +272,28 @@ impl Cache {
         now_ms: u64,
     ) {
         let headers = exchange.headers.clone();
-        let is_strong = |stale: &Entry| stale.headers.get(header::ETAG).is_some_and(update::is_strong);
-        let is_validation = *exchange.method == Method::GET && stale.as_deref().is_some_and(has_validator);
+        let is_strong = |stale: &Entry| {
+            stale
+                .headers
+                .get(header::ETAG)
+                .is_some_and(update::is_strong)
+        };
+        let is_validation =
+            *exchange.method == Method::GET && stale.as_deref().is_some_and(has_validator);
         match &stale {
-            Some(stale) if is_validation => update::add_validators(exchange.headers, &stale.headers),
+            Some(stale) if is_validation => {
+                update::add_validators(exchange.headers, &stale.headers)
+            }
             // A shared fetch needs the full response, even if this client has a copy.
             _ if fetch.is_some() => update::remove_conditions(exchange.headers),
             _ => {}
         }
-        let is_partial = *exchange.method == Method::GET && exchange.headers.contains_key(header::RANGE);
-        let repeat = is_partial || stale.as_deref().is_some_and(|stale| is_validation && is_strong(stale));
+        let is_partial =
+            *exchange.method == Method::GET && exchange.headers.contains_key(header::RANGE);
+        let repeat = is_partial
+            || stale
+                .as_deref()
+                .is_some_and(|stale| is_validation && is_strong(stale));
         let repeat = repeat.then(|| Repeat::prepare(self, exchange));
         exchange.hooks.share_response();
         exchange.hooks.on_response(StoreResponse {
@@ -280,7 +324,13 @@ impl Cache {
     ) -> Pin<Box<dyn Future<Output = ()>>> {
         let query = exchange.query.as_deref().map(str::to_owned);
         let caller = exchange.caller.as_ref().map(Caller::detached);
-        exchange.remaining.run(BackgroundRequest { after: self.name.clone(), headers, query, caller, hook })
+        exchange.remaining.run(BackgroundRequest {
+            after: self.name.clone(),
+            headers,
+            query,
+            caller,
+            hook,
+        })
     }
 }
 

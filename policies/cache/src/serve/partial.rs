@@ -22,39 +22,54 @@ impl StoreResponse {
         now_ms: u64,
     ) -> Result<(), Unstorable> {
         // Some targets answer a range with 200.
-        let has_range = self.repeat.is_some() && response.headers().contains_key(header::CONTENT_RANGE);
-        if response.status() != StatusCode::PARTIAL_CONTENT && !(has_range && response.status().is_success())
+        let has_range =
+            self.repeat.is_some() && response.headers().contains_key(header::CONTENT_RANGE);
+        if response.status() != StatusCode::PARTIAL_CONTENT
+            && !(has_range && response.status().is_success())
         {
             return Ok(());
         }
-        let (repeat, (part, length)) =
-            self.repeat.take().zip(range::received(response.headers())).ok_or(Unstorable::Status)?;
+        let (repeat, (part, length)) = self
+            .repeat
+            .take()
+            .zip(range::received(response.headers()))
+            .ok_or(Unstorable::Status)?;
         self.judge(StatusCode::OK, response, now_ms)?;
         if length > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);
         }
         let node = self.policy.node.clone();
         let page = node.store.get(&self.request.key);
-        if let Some(Page::Unstorable { reason, until_ms, is_for_all: true }) = page.as_deref()
+        if let Some(Page::Unstorable {
+            reason,
+            until_ms,
+            is_for_all: true,
+        }) = page.as_deref()
             && now_ms < *until_ms
         {
             return Err(*reason);
         }
         // From here, other requests wait for this fetch.
-        let FetchRole::First(fetch) =
-            node.fetches.join(&self.request.fetch_key(page.as_deref(), &self.headers))
+        let FetchRole::First(fetch) = node
+            .fetches
+            .join(&self.request.fetch_key(page.as_deref(), &self.headers))
         else {
             return Err(Unstorable::Filling);
         };
         // After `If-Range`, a 206 may lack headers such as `Content-Type` (RFC 9110, section 15.3.7).
         let has_all_headers = !self.headers.contains_key(header::IF_RANGE);
-        if has_all_headers && part == (0..length) && response.body().size_hint().exact() == Some(length) {
+        if has_all_headers
+            && part == (0..length)
+            && response.body().size_hint().exact() == Some(length)
+        {
             *response.status_mut() = StatusCode::OK;
             response.headers_mut().remove(header::CONTENT_RANGE);
             self.fetch = Some(fetch);
             return Ok(());
         }
-        let Ok(permit) = node.refreshes.clone().try_acquire_owned() else { return Err(Unstorable::Status) };
+        let Ok(permit) = node.refreshes.clone().try_acquire_owned() else {
+            return Err(Unstorable::Status);
+        };
         let mut headers = self.headers.clone();
         update::remove_conditions(&mut headers);
         let whole = Box::new(Self {
@@ -76,7 +91,11 @@ impl StoreResponse {
         });
         spawn(Operation::Background, async move {
             let _permit = permit;
-            if let Some(Repeated { mut response, is_from_target: true }) = repeat.send().await {
+            if let Some(Repeated {
+                mut response,
+                is_from_target: true,
+            }) = repeat.send().await
+            {
                 whole.receive(&mut response, None, base::clock::unix_ms());
             }
         });

@@ -43,7 +43,10 @@ impl Repeat {
         let (mut headers, response) = (exchange.headers.clone(), Rc::default());
         update::remove_conditions(&mut headers);
         let hook = Box::new(TakeResponse(Rc::clone(&response)));
-        Self { request: policy.send_in_background(exchange, headers, hook), response }
+        Self {
+            request: policy.send_in_background(exchange, headers, hook),
+            response,
+        }
     }
 
     /// Sends the request. Returns `None` if there is no response.
@@ -66,6 +69,9 @@ impl ResponseHook for TakeResponse {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         let response = mem::replace(response, Response::new(ResponseBody::empty()));
         let is_from_target = facts.problem.is_none() && !facts.is_from_policy;
-        self.0.set(Some(Repeated { response, is_from_target }));
+        self.0.set(Some(Repeated {
+            response,
+            is_from_target,
+        }));
     }
 }

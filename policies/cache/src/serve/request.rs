@@ -42,10 +42,10 @@ impl Cache {
     /// policy's own settings: once `public` is removed, the pages stored under it must not be
     /// served.
     pub(super) fn effect(&self, exchange: &Exchange<'_>) -> Effect {
-        exchange
-            .remaining
-            .effect(&self.name, exchange)
-            .and(Effect { version: self.version, ..Effect::default() })
+        exchange.remaining.effect(&self.name, exchange).and(Effect {
+            version: self.version,
+            ..Effect::default()
+        })
     }
 
     /// Prepares a request for the cache.
@@ -65,7 +65,11 @@ impl Cache {
             || exchange.new_path.is_some()
             || exchange.new_method.is_some()
             || exchange.headers.contains_key(header::UPGRADE)
-            || !exchange.headers.get_all(header::RANGE).iter().all(counts_bytes)
+            || !exchange
+                .headers
+                .get_all(header::RANGE)
+                .iter()
+                .all(counts_bytes)
             || overrides_method(exchange)
             || condition::has_write_precondition(exchange.headers)
         {
@@ -96,7 +100,8 @@ impl Cache {
             }
         }
         let owners = &self.settings.owners;
-        let mut key = key::key(exchange, effect.version, owners).ok_or(Unstorable::UnknownCaller)?;
+        let mut key =
+            key::key(exchange, effect.version, owners).ok_or(Unstorable::UnknownCaller)?;
         if self.settings.dependence() == Dependence::Caller {
             key::write_identity(exchange, owners, effect.dependence, &mut key);
         }
@@ -123,7 +128,9 @@ impl Cache {
         match &exchange.caller {
             // The key includes the caller, but not an unverified `Authorization` meant for the
             // target.
-            Some(caller) if is_own_copy => has(header::AUTHORIZATION) && !caller.has_checked_authorization,
+            Some(caller) if is_own_copy => {
+                has(header::AUTHORIZATION) && !caller.has_checked_authorization
+            }
             Some(_) => true,
             None => {
                 let names = key::identity_headers(exchange);
@@ -141,5 +148,11 @@ impl Cache {
 /// target could refuse even `get`.
 fn overrides_method(exchange: &Exchange<'_>) -> bool {
     exchange.headers.keys().any(reading::is_method_override)
-        || reading::methods(exchange.method.as_str(), exchange.query.as_deref(), exchange.headers).len() > 1
+        || reading::methods(
+            exchange.method.as_str(),
+            exchange.query.as_deref(),
+            exchange.headers,
+        )
+        .len()
+            > 1
 }

@@ -33,7 +33,10 @@ impl Request {
     /// Returns the key of a fetch. Requests for another variant of the same page don't wait for it.
     pub(super) fn fetch_key(&self, page: Option<&Page>, headers: &HeaderMap) -> Vec<u8> {
         let mut key = self.key.to_vec();
-        if let Some(newest) = page.and_then(|page| page.variants().first()).or(self.other.as_ref()) {
+        if let Some(newest) = page
+            .and_then(|page| page.variants().first())
+            .or(self.other.as_ref())
+        {
             variant::write_values(&newest.vary, headers, &mut key);
         }
         // Use a new key, because the fetch of the purged response may still be running.
@@ -61,7 +64,9 @@ impl Cache {
         let left = Duration::from_millis(request.waits_until_ms.saturating_sub(now_ms));
         request.waits += 1;
         Verdict::wait(async move {
-            let progress = tokio::time::timeout(left, waiting).await.unwrap_or(Some(Progress::NotShared));
+            let progress = tokio::time::timeout(left, waiting)
+                .await
+                .unwrap_or(Some(Progress::NotShared));
             move |exchange: &mut Exchange<'_>| {
                 // No progress means that the fetch was cancelled, or that its response is already
                 // stored.
@@ -96,7 +101,8 @@ impl Cache {
                 (entry, CacheOutcome::Joined, CacheStatus::Collapsed)
             }
             Progress::Failed(entry) if entry.covers_error(purges, now_ms) => {
-                let ttl_s = i64::from(entry.freshness.lifetime_s) - i64::from(entry.freshness.age_s(now_ms));
+                let ttl_s = i64::from(entry.freshness.lifetime_s)
+                    - i64::from(entry.freshness.age_s(now_ms));
                 (entry, CacheOutcome::Stale, CacheStatus::Hit { ttl_s })
             }
             _ => {

@@ -9,11 +9,18 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// The statuses of a plain `ttl`, as for `proxy_cache_valid` in nginx.
-const DEFAULT_STATUSES: [StatusCode; 3] = [StatusCode::OK, StatusCode::MOVED_PERMANENTLY, StatusCode::FOUND];
+const DEFAULT_STATUSES: [StatusCode; 3] = [
+    StatusCode::OK,
+    StatusCode::MOVED_PERMANENTLY,
+    StatusCode::FOUND,
+];
 
 /// How long responses are fresh.
 #[derive(Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "must be a duration, or durations by status such as {2xx: 30s, \"404\": 5s}")]
+#[serde(
+    untagged,
+    expecting = "must be a duration, or durations by status such as {2xx: 30s, \"404\": 5s}"
+)]
 #[schemars(inline)]
 pub(super) enum Ttl {
     /// For the statuses 200, 301 and 302.
@@ -43,7 +50,11 @@ impl Ttl {
 
     /// Returns the TTL in seconds for each status. An exact status overrides its class. A class
     /// excludes errors that would let one client poison the cache, such as 400.
-    pub(super) fn compile(&self, path: &str, violations: &mut Violations) -> Vec<(StatusCode, u32)> {
+    pub(super) fn compile(
+        &self,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Vec<(StatusCode, u32)> {
         let durations = match self {
             Self::Plain(duration) => {
                 let seconds = seconds(*duration, path.to_owned(), violations);
@@ -54,13 +65,22 @@ impl Ttl {
         let mut ttl = BTreeMap::new();
         for (status, duration) in durations {
             let path = format!("{path}.{status}");
-            match (StatusPattern::parse(status), model::duration::parse(duration)) {
+            match (
+                StatusPattern::parse(status),
+                model::duration::parse(duration),
+            ) {
                 (Some(StatusPattern::Exact(206 | 304)), _) => {
-                    violations.add(path, "has no effect: such responses are only parts of others".to_owned());
+                    violations.add(
+                        path,
+                        "has no effect: such responses are only parts of others".to_owned(),
+                    );
                 }
                 (Some(pattern), Ok(duration)) => {
                     let seconds = seconds(duration, path, violations);
-                    for status in pattern.statuses().filter_map(|status| StatusCode::from_u16(status).ok()) {
+                    for status in pattern
+                        .statuses()
+                        .filter_map(|status| StatusCode::from_u16(status).ok())
+                    {
                         if matches!(pattern, StatusPattern::Exact(_)) {
                             ttl.insert(status, seconds);
                         } else if cache_engine::may_have_status(status) {
@@ -69,8 +89,10 @@ impl Ttl {
                     }
                 }
                 (None, _) => {
-                    violations
-                        .add(path, "is not a status from 200 to 599, or a class such as 2xx".to_owned());
+                    violations.add(
+                        path,
+                        "is not a status from 200 to 599, or a class such as 2xx".to_owned(),
+                    );
                 }
                 (_, Err(message)) => violations.add(path, message),
             }
@@ -92,13 +114,20 @@ mod tests {
     use super::*;
 
     fn compile(json: &str) -> BTreeMap<u16, u32> {
-        let ttl = serde_json::from_str::<Ttl>(json).unwrap().compile("ttl", &mut Violations::default());
-        ttl.into_iter().map(|(status, seconds)| (status.as_u16(), seconds)).collect()
+        let ttl = serde_json::from_str::<Ttl>(json)
+            .unwrap()
+            .compile("ttl", &mut Violations::default());
+        ttl.into_iter()
+            .map(|(status, seconds)| (status.as_u16(), seconds))
+            .collect()
     }
 
     #[test]
     fn a_plain_duration_is_for_the_same_statuses_as_in_nginx() {
-        assert_eq!(compile(r#""1m30s""#), BTreeMap::from([(200, 90), (301, 90), (302, 90)]));
+        assert_eq!(
+            compile(r#""1m30s""#),
+            BTreeMap::from([(200, 90), (301, 90), (302, 90)])
+        );
     }
 
     #[test]
@@ -110,6 +139,9 @@ mod tests {
     #[test]
     fn a_class_leaves_out_errors_that_one_client_can_cause() {
         let ttl = compile(r#"{"4xx": "5s", "429": "1s"}"#);
-        assert_eq!([400, 401, 404, 429].map(|status| ttl.get(&status)), [None, None, Some(&5), Some(&1)]);
+        assert_eq!(
+            [400, 401, 404, 429].map(|status| ttl.get(&status)),
+            [None, None, Some(&5), Some(&1)]
+        );
     }
 }

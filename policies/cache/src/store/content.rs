@@ -84,14 +84,27 @@ enum End {
 
 impl PartialBody {
     fn wake_readers(&mut self) {
-        self.readers.iter_mut().flatten().filter_map(|(_, waker)| waker.take()).for_each(Waker::wake);
+        self.readers
+            .iter_mut()
+            .flatten()
+            .filter_map(|(_, waker)| waker.take())
+            .for_each(Waker::wake);
     }
 
     /// Drops the chunks that all readers have read, if the body is not stored. Returns the number
     /// of buffered bytes, or `None` if there are no readers.
     fn drop_read_parts(&mut self) -> Option<u64> {
-        let slowest = self.readers.iter().flatten().map(|(position, _)| *position).min()?;
-        while self.parts.front().is_some_and(|(start, part)| start + part.len() as u64 <= slowest) {
+        let slowest = self
+            .readers
+            .iter()
+            .flatten()
+            .map(|(position, _)| *position)
+            .min()?;
+        while self
+            .parts
+            .front()
+            .is_some_and(|(start, part)| start + part.len() as u64 <= slowest)
+        {
             self.parts.pop_front();
         }
         Some(self.length - slowest)
@@ -99,20 +112,32 @@ impl PartialBody {
 }
 
 fn part_at(parts: &[Part], position: u64) -> Option<Bytes> {
-    let (start, part) = parts.get(parts.partition_point(|(start, _)| *start <= position).checked_sub(1)?)?;
-    let skipped = usize::try_from(position - start).ok().filter(|skipped| *skipped < part.len())?;
+    let (start, part) = parts.get(
+        parts
+            .partition_point(|(start, _)| *start <= position)
+            .checked_sub(1)?,
+    )?;
+    let skipped = usize::try_from(position - start)
+        .ok()
+        .filter(|skipped| *skipped < part.len())?;
     Some(part.slice(skipped..))
 }
 
 impl Content {
     /// Creates an empty body that is yet to be filled.
     pub(crate) fn arriving(announced: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { announced, ..Self::default() })
+        Arc::new(Self {
+            announced,
+            ..Self::default()
+        })
     }
 
     /// Returns the length, if it is known.
     pub(crate) fn length(&self) -> Option<u64> {
-        self.complete.get().map(|complete| complete.length).or(self.announced)
+        self.complete
+            .get()
+            .map(|complete| complete.length)
+            .or(self.announced)
     }
 
     /// Returns the memory that the body needs with all its forms, in bytes.
@@ -122,7 +147,12 @@ impl Content {
 
     /// Returns the whole body if it is complete, and has only one part and no trailers.
     fn single(&self) -> Option<Bytes> {
-        match &*self.complete.get().filter(|complete| complete.trailers.is_none())?.parts {
+        match &*self
+            .complete
+            .get()
+            .filter(|complete| complete.trailers.is_none())?
+            .parts
+        {
             [] => Some(Bytes::new()),
             [(_, part)] => Some(part.clone()),
             _ => None,
@@ -140,8 +170,13 @@ impl Content {
     /// Returns a reader of the bytes from `start` to `end`, or `None` if the body is not stored and
     /// its start was already dropped.
     pub(crate) fn reader(self: &Arc<Self>, start: u64, end: Option<u64>) -> Option<Reader> {
-        let mut reader =
-            Reader { content: self.clone(), slot: None, position: start, end, has_sent_trailers: false };
+        let mut reader = Reader {
+            content: self.clone(),
+            slot: None,
+            position: start,
+            end,
+            has_sent_trailers: false,
+        };
         if self.complete.get().is_none() {
             let mut arriving = self.arriving.lock();
             // It may have been completed in the meantime.
@@ -149,10 +184,14 @@ impl Content {
                 if arriving.end.is_some() || arriving.passing.is_some() {
                     return None;
                 }
-                let slot = arriving.readers.iter().position(Option::is_none).unwrap_or_else(|| {
-                    arriving.readers.push(None);
-                    arriving.readers.len() - 1
-                });
+                let slot = arriving
+                    .readers
+                    .iter()
+                    .position(Option::is_none)
+                    .unwrap_or_else(|| {
+                        arriving.readers.push(None);
+                        arriving.readers.len() - 1
+                    });
                 (arriving.readers[slot], reader.slot) = (Some((start, None)), Some(slot));
             }
         }
@@ -173,12 +212,15 @@ impl Content {
         // Also notifies the readers if the task is cancelled.
         let _guard = EndOnDrop(self);
         while let Some(frame) = body.frame().await {
-            let Ok(frame) = frame else { return Err(Unstorable::Incomplete) };
+            let Ok(frame) = frame else {
+                return Err(Unstorable::Incomplete);
+            };
             let mut data = match frame.into_data() {
                 Ok(data) => data,
                 Err(frame) => {
-                    self.arriving.lock().trailers =
-                        frame.trailers_ref().map(|trailers| copy_headers(trailers, |_| true));
+                    self.arriving.lock().trailers = frame
+                        .trailers_ref()
+                        .map(|trailers| copy_headers(trailers, |_| true));
                     continue;
                 }
             };
@@ -189,7 +231,10 @@ impl Content {
             }
         }
         let mut arriving = self.arriving.lock();
-        if self.announced.is_some_and(|announced| announced != arriving.length) {
+        if self
+            .announced
+            .is_some_and(|announced| announced != arriving.length)
+        {
             return Err(Unstorable::Incomplete);
         }
         if let Some(reason) = arriving.passing {
@@ -198,14 +243,24 @@ impl Content {
         }
         let parts = merge_small_parts(std::mem::take(&mut arriving.parts));
         let trailers = arriving.trailers.take();
-        let complete = Complete { parts, length: arriving.length, trailers, _memory: Some(memory) };
+        let complete = Complete {
+            parts,
+            length: arriving.length,
+            trailers,
+            _memory: Some(memory),
+        };
         // Only this task completes the body.
         let _ = self.complete.set(complete);
         Ok(())
     }
 
     /// Adds a part. If the body is not stored, waits for the slowest reader.
-    async fn push(&self, part: Bytes, bytes_max: u64, memory: &mut Permit) -> Result<(), Unstorable> {
+    async fn push(
+        &self,
+        part: Bytes,
+        bytes_max: u64,
+        memory: &mut Permit,
+    ) -> Result<(), Unstorable> {
         let length = part.len();
         let is_passing = {
             let mut arriving = self.arriving.lock();
@@ -252,11 +307,19 @@ pub(crate) struct EncodedForms(Mutex<Vec<(Form, Arc<Content>)>>);
 impl EncodedForms {
     /// Returns the memory of all forms, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.0.lock().iter().filter_map(|(_, body)| body.length()).sum()
+        self.0
+            .lock()
+            .iter()
+            .filter_map(|(_, body)| body.length())
+            .sum()
     }
 
     pub(crate) fn find(&self, form: Form) -> Option<Arc<Content>> {
-        self.0.lock().iter().find(|(known, _)| *known == form).map(|(_, body)| body.clone())
+        self.0
+            .lock()
+            .iter()
+            .find(|(known, _)| *known == form)
+            .map(|(_, body)| body.clone())
     }
 
     pub(crate) fn insert(&self, form: Form, body: Arc<Content>) {
@@ -272,7 +335,10 @@ impl EncodedForms {
 
 /// Copies some headers into memory of their own. The values of a received message are slices of the
 /// connection's read buffer, so a clone would keep the whole buffer alive.
-pub(crate) fn copy_headers(headers: &HeaderMap, is_kept: impl Fn(&HeaderName) -> bool) -> HeaderMap {
+pub(crate) fn copy_headers(
+    headers: &HeaderMap,
+    is_kept: impl Fn(&HeaderName) -> bool,
+) -> HeaderMap {
     let kept: Vec<_> = headers.iter().filter(|(name, _)| is_kept(name)).collect();
     let values: Vec<&[u8]> = kept.iter().map(|(_, value)| value.as_bytes()).collect();
     let mut values = Bytes::from(values.concat());

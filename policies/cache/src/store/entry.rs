@@ -72,8 +72,15 @@ impl Entry {
             return true;
         }
         // A target may treat `x_tenant` like the `X-Tenant` in its `Vary`.
-        headers::other_spellings(request, &self.vary).next().is_none()
-            && variant::fits(&self.vary, &self.selected_by, self.language.as_deref(), request)
+        headers::other_spellings(request, &self.vary)
+            .next()
+            .is_none()
+            && variant::fits(
+                &self.vary,
+                &self.selected_by,
+                self.language.as_deref(),
+                request,
+            )
     }
 
     /// Checks whether the response was purged.
@@ -93,11 +100,19 @@ impl Entry {
 
     /// Returns roughly the memory that the response needs, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let lines = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        let headers = self.headers.capacity().max(self.headers.len()) * HEADER_BYTES + lines.sum::<usize>();
+        let lines = self
+            .headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len());
+        let headers =
+            self.headers.capacity().max(self.headers.len()) * HEADER_BYTES + lines.sum::<usize>();
         let body = usize::try_from(self.content.bytes()).unwrap_or(usize::MAX);
         let marks = self.marks.len() * size_of::<Mark>();
-        let tags = self.tags.iter().map(|tag| size_of::<String>() + tag.len()).sum::<usize>();
+        let tags = self
+            .tags
+            .iter()
+            .map(|tag| size_of::<String>() + tag.len())
+            .sum::<usize>();
         ENTRY_BYTES + headers + self.selected_by.len() + marks + tags + body
     }
 
@@ -110,7 +125,11 @@ impl Entry {
         now_ms: u64,
     ) -> Option<Response<ResponseBody>> {
         let mut headers = header_map::with_capacity(self.headers.len() + 3);
-        headers.extend(self.headers.iter().map(|(name, value)| (name.clone(), value.clone())));
+        headers.extend(
+            self.headers
+                .iter()
+                .map(|(name, value)| (name.clone(), value.clone())),
+        );
         headers.insert(header::AGE, HeaderValue::from(self.freshness.age_s(now_ms)));
         let mut status = self.status;
         let mut body = None;
@@ -132,7 +151,11 @@ impl Entry {
                 Part::Whole => {}
                 Part::Unsatisfiable => {
                     status = StatusCode::RANGE_NOT_SATISFIABLE;
-                    insert(&mut headers, header::CONTENT_RANGE, &format!("bytes */{length}"));
+                    insert(
+                        &mut headers,
+                        header::CONTENT_RANGE,
+                        &format!("bytes */{length}"),
+                    );
                     headers.remove(header::CONTENT_LENGTH);
                     headers.remove(header::CONTENT_TYPE);
                     body = Some(ResponseBody::empty());
@@ -142,14 +165,17 @@ impl Entry {
                     let text = format!("bytes {}-{}/{length}", part.start, part.end - 1);
                     insert(&mut headers, header::CONTENT_RANGE, &text);
                     headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
-                    body = Some(ResponseBody::stream(self.content.reader(part.start, Some(part.end))?));
+                    body = Some(ResponseBody::stream(
+                        self.content.reader(part.start, Some(part.end))?,
+                    ));
                 }
             }
         }
         if status != self.status && status != StatusCode::NOT_MODIFIED {
             // Only these two describe the whole representation (RFC 9530, sections 2 and 3).
-            let of_content =
-                DIGEST_HEADERS.into_iter().filter(|name| !matches!(name.as_str(), "repr-digest" | "digest"));
+            let of_content = DIGEST_HEADERS
+                .into_iter()
+                .filter(|name| !matches!(name.as_str(), "repr-digest" | "digest"));
             of_content.for_each(|name| drop(headers.remove(name)));
         }
         let body = match body {
@@ -183,7 +209,9 @@ pub(crate) fn is_stored_header(name: &HeaderName) -> bool {
 impl Page {
     /// Returns the newest variant that answers a request with these headers.
     pub(crate) fn find(&self, request: &HeaderMap, needs_consent: bool) -> Option<&Arc<Entry>> {
-        self.variants().iter().find(|entry| (entry.is_public || !needs_consent) && entry.fits(request))
+        self.variants()
+            .iter()
+            .find(|entry| (entry.is_public || !needs_consent) && entry.fits(request))
     }
 
     /// Returns the variants.
@@ -197,20 +225,34 @@ impl Page {
     /// Returns the page with another variant. It replaces the variant that answers the same requests.
     pub(crate) fn with(&self, new: Arc<Entry>) -> Self {
         let others = self.variants().iter();
-        let others = others.filter(|old| old.vary != new.vary || old.selected_by != new.selected_by);
-        let variants = [new.clone()].into_iter().chain(others.cloned()).take(VARIANTS_MAX);
+        let others =
+            others.filter(|old| old.vary != new.vary || old.selected_by != new.selected_by);
+        let variants = [new.clone()]
+            .into_iter()
+            .chain(others.cloned())
+            .take(VARIANTS_MAX);
         Self::Variants(variants.collect())
     }
 
     /// Returns the page without a variant, or `None` if it was the last one.
     pub(crate) fn without(&self, old: &Arc<Entry>) -> Option<Self> {
-        let left: Vec<_> = self.variants().iter().filter(|entry| !Arc::ptr_eq(entry, old)).cloned().collect();
+        let left: Vec<_> = self
+            .variants()
+            .iter()
+            .filter(|entry| !Arc::ptr_eq(entry, old))
+            .cloned()
+            .collect();
         (!left.is_empty()).then_some(Self::Variants(left))
     }
 
     /// Returns roughly the memory that the page needs, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        PAGE_BYTES + self.variants().iter().map(|entry| entry.bytes()).sum::<usize>()
+        PAGE_BYTES
+            + self
+                .variants()
+                .iter()
+                .map(|entry| entry.bytes())
+                .sum::<usize>()
     }
 }
 
@@ -225,9 +267,16 @@ mod tests {
     fn copied_headers_do_not_keep_the_read_buffer_alive() {
         let buffer = Bytes::from(b"one two three".repeat(1000));
         let value = |range| HeaderValue::from_maybe_shared(buffer.slice(range)).unwrap();
-        let lines = [(header::VARY, value(0..3)), (header::AGE, value(4..7)), (header::VARY, value(8..13))];
+        let lines = [
+            (header::VARY, value(0..3)),
+            (header::AGE, value(4..7)),
+            (header::VARY, value(8..13)),
+        ];
         let copy = copy_headers(&HeaderMap::from_iter(lines), is_stored_header);
-        assert_eq!(copy.iter().map(|(_, value)| value).collect::<Vec<_>>(), ["one", "three"]);
+        assert_eq!(
+            copy.iter().map(|(_, value)| value).collect::<Vec<_>>(),
+            ["one", "three"]
+        );
         assert!(buffer.is_unique());
     }
 }

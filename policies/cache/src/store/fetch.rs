@@ -57,7 +57,10 @@ pub(crate) struct Fetch {
 }
 
 impl Fetches {
-    fn shard(&self, key: &[u8]) -> MutexGuard<'_, HashMap<Key, watch::Receiver<Progress>, RandomState>> {
+    fn shard(
+        &self,
+        key: &[u8],
+    ) -> MutexGuard<'_, HashMap<Key, watch::Receiver<Progress>, RandomState>> {
         let shard = usize::try_from(self.hasher.hash_one(key) % SHARDS as u64).unwrap_or(0);
         self.shards[shard].lock()
     }
@@ -70,7 +73,11 @@ impl Fetches {
         }
         let (progress, receiver) = watch::channel(Progress::Waiting);
         shard.insert(key.into(), receiver);
-        FetchRole::First(Fetch { fetches: self.clone(), key: key.into(), progress })
+        FetchRole::First(Fetch {
+            fetches: self.clone(),
+            key: key.into(),
+            progress,
+        })
     }
 
     /// Returns a fetch that another request has begun.
@@ -84,10 +91,15 @@ impl Fetches {
     }
 
     /// Waits until the target has answered. Returns `None` if the fetch has ended before.
-    pub(crate) async fn wait(self: Arc<Self>, mut fetch: watch::Receiver<Progress>) -> Option<Progress> {
+    pub(crate) async fn wait(
+        self: Arc<Self>,
+        mut fetch: watch::Receiver<Progress>,
+    ) -> Option<Progress> {
         self.waiting.fetch_add(1, Relaxed);
         let _counted = Waiting(&self);
-        let found = fetch.wait_for(|progress| !matches!(progress, Progress::Waiting)).await;
+        let found = fetch
+            .wait_for(|progress| !matches!(progress, Progress::Waiting))
+            .await;
         found.ok().map(|progress| progress.clone())
     }
 }

@@ -68,7 +68,8 @@ pub(crate) struct Immediate {
 
 /// True if a response with this status can have a body (RFC 9110, section 6.4.1).
 pub(crate) fn allows_body(status: StatusCode) -> bool {
-    !status.is_informational() && !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+    !status.is_informational()
+        && !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }
 
 impl Changes {
@@ -76,11 +77,18 @@ impl Changes {
     pub(super) fn read(answer: CommonResponse, phase: Phase) -> Result<Self, Fault> {
         let mut changes = Self::read_headers(answer.header_mutation)?;
         changes.is_final = answer.status == CONTINUE_AND_REPLACE;
-        if let Some(mutation) = answer.body_mutation.filter(|_| changes.is_final || phase == Phase::Body) {
+        if let Some(mutation) = answer
+            .body_mutation
+            .filter(|_| changes.is_final || phase == Phase::Body)
+        {
             if mutation.streamed_response.is_some() {
                 return Err(UNSUPPORTED_MODE);
             }
-            changes.body = if mutation.clear_body { Some(Bytes::new()) } else { mutation.body };
+            changes.body = if mutation.clear_body {
+                Some(Bytes::new())
+            } else {
+                mutation.body
+            };
         }
         Ok(changes)
     }
@@ -100,18 +108,31 @@ impl Changes {
         }
         for option in mutation.set_headers {
             let Some(line) = option.header else { continue };
-            let value = if line.raw_value.is_empty() { line.value } else { line.raw_value };
+            let value = if line.raw_value.is_empty() {
+                line.value
+            } else {
+                line.raw_value
+            };
             match line.key.as_slice() {
                 b":path" => {
                     changes.target =
                         Some(read_target(&value).ok_or(Fault::Processor("the path is not safe"))?)
                 }
-                b":status" => changes.status = Some(check_status(StatusCode::from_bytes(&value).ok())?),
+                b":status" => {
+                    changes.status = Some(check_status(StatusCode::from_bytes(&value).ok())?)
+                }
                 name => {
-                    let Some(name) = read_name(name)? else { continue };
-                    let value = HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| INVALID_HEADER)?;
+                    let Some(name) = read_name(name)? else {
+                        continue;
+                    };
+                    let value =
+                        HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| INVALID_HEADER)?;
                     let is_appended = option.append.is_some_and(|append| append.value);
-                    changes.set.push(SetHeader { name, value, is_appended });
+                    changes.set.push(SetHeader {
+                        name,
+                        value,
+                        is_appended,
+                    });
                 }
             }
         }
@@ -123,7 +144,12 @@ impl Changes {
         for name in self.removed {
             headers.remove(name);
         }
-        for SetHeader { name, value, is_appended } in self.set {
+        for SetHeader {
+            name,
+            value,
+            is_appended,
+        } in self.set
+        {
             if !is_appended {
                 headers.remove(&name);
             }
@@ -139,20 +165,29 @@ fn read_name(name: &[u8]) -> Result<Option<HeaderName>, Fault> {
         return Ok(None);
     }
     let name = HeaderName::from_bytes(name).map_err(|_| INVALID_HEADER)?;
-    let is_ignored = IGNORED.iter().any(|ignored| is_same_for_some(&name, ignored));
+    let is_ignored = IGNORED
+        .iter()
+        .any(|ignored| is_same_for_some(&name, ignored));
     Ok((!is_ignored).then_some(name))
 }
 
 /// Parses `:path` by the rules for the requests of clients.
 fn read_target(value: &[u8]) -> Option<(String, Option<String>)> {
-    let text = std::str::from_utf8(value).ok().filter(|text| text.is_ascii() && !text.contains('#'))?;
+    let text = std::str::from_utf8(value)
+        .ok()
+        .filter(|text| text.is_ascii() && !text.contains('#'))?;
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     PathAndQuery::try_from(format!("/?{query}")).ok()?;
-    Some((path::normalise(path).ok()?.into_owned(), (!query.is_empty()).then(|| query.to_owned())))
+    Some((
+        path::normalise(path).ok()?.into_owned(),
+        (!query.is_empty()).then(|| query.to_owned()),
+    ))
 }
 
 fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
-    status.filter(|status| (200..600).contains(&status.as_u16())).ok_or(INVALID_STATUS)
+    status
+        .filter(|status| (200..600).contains(&status.as_u16()))
+        .ok_or(INVALID_STATUS)
 }
 
 /// Returns the gRPC status for an HTTP status (grpc/doc/http-grpc-status-mapping.md).
@@ -171,23 +206,47 @@ impl Immediate {
     pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
         let status = match response.status.map_or(0, |status| status.code) {
             ..200 => StatusCode::OK,
-            code => check_status(u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok()))?,
+            code => check_status(
+                u16::try_from(code)
+                    .ok()
+                    .and_then(|code| StatusCode::from_u16(code).ok()),
+            )?,
         };
-        let body = if allows_body(status) { response.body } else { Bytes::new() };
+        let body = if allows_body(status) {
+            response.body
+        } else {
+            Bytes::new()
+        };
         let mut headers = HeaderMap::new();
         Changes::read_headers(response.headers)?.apply_to_headers(&mut headers);
         if !body.is_empty() {
-            headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain"));
+            headers
+                .entry(header::CONTENT_TYPE)
+                .or_insert(HeaderValue::from_static("text/plain"));
         }
-        let grpc_status = response.grpc_status.map_or(default_grpc_status(status), |grpc| grpc.status);
-        Ok(Self { status, headers, body, grpc_status })
+        let grpc_status = response
+            .grpc_status
+            .map_or(default_grpc_status(status), |grpc| grpc.status);
+        Ok(Self {
+            status,
+            headers,
+            body,
+            grpc_status,
+        })
     }
 
     /// Returns the response for the client. A gRPC client gets a status, whose message is the body.
     pub(crate) fn into_response(self, call: Option<&grpc::Call>) -> Response<ResponseBody> {
         if let Some(call) = call {
-            let text = self.body.get(..GRPC_MESSAGE_BYTES_MAX).unwrap_or(&self.body[..]);
-            return call.status_response(self.headers, self.grpc_status, &String::from_utf8_lossy(text));
+            let text = self
+                .body
+                .get(..GRPC_MESSAGE_BYTES_MAX)
+                .unwrap_or(&self.body[..]);
+            return call.status_response(
+                self.headers,
+                self.grpc_status,
+                &String::from_utf8_lossy(text),
+            );
         }
         let mut response = Response::new(ResponseBody::full(self.body));
         (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);

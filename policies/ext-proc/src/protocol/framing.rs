@@ -63,7 +63,12 @@ pub(crate) struct Decoder {
 impl Decoder {
     /// Creates a decoder for messages of up to this size.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, input: Bytes::new(), frame: Vec::new(), permit: None }
+        Self {
+            bytes_max,
+            input: Bytes::new(),
+            frame: Vec::new(),
+            permit: None,
+        }
     }
 
     /// Adds a chunk. Call this only after [`next_message`](Self::next_message) has returned `None`.
@@ -94,17 +99,23 @@ impl Decoder {
         if length > FREE_BYTES_MAX && self.permit.is_none() {
             self.permit = Some(budget.charge(length)?);
         }
-        self.frame.reserve_exact(PREFIX_BYTES + length - self.frame.len());
+        self.frame
+            .reserve_exact(PREFIX_BYTES + length - self.frame.len());
         if !self.fill(PREFIX_BYTES + length) {
             return Ok(None);
         }
-        let frame = ChargedFrame { bytes: std::mem::take(&mut self.frame), _permit: self.permit.take() };
+        let frame = ChargedFrame {
+            bytes: std::mem::take(&mut self.frame),
+            _permit: self.permit.take(),
+        };
         Ok(Some(Bytes::from_owner(frame).slice(PREFIX_BYTES..)))
     }
 
     /// Takes a message without a copy, if the input has all of it and it needs no permit.
     fn take_small_message(&mut self) -> Option<Bytes> {
-        let Some(&[0, 0, 0, high, low]) = self.input.first_chunk::<PREFIX_BYTES>() else { return None };
+        let Some(&[0, 0, 0, high, low]) = self.input.first_chunk::<PREFIX_BYTES>() else {
+            return None;
+        };
         let length = usize::from(u16::from_be_bytes([high, low]));
         let end = PREFIX_BYTES + length;
         let fits = length <= FREE_BYTES_MAX.min(self.bytes_max) && end <= self.input.len();
@@ -113,7 +124,9 @@ impl Decoder {
 
     /// Moves input to the frame until that has this length. Returns `false` if the input is too short.
     fn fill(&mut self, length: usize) -> bool {
-        let moved = length.saturating_sub(self.frame.len()).min(self.input.len());
+        let moved = length
+            .saturating_sub(self.frame.len())
+            .min(self.input.len());
         self.frame.extend_from_slice(&self.input.split_to(moved));
         self.frame.len() >= length
     }

@@ -52,8 +52,11 @@ pub(super) struct HttpHeaders {
 /// two allocations.
 pub(super) fn encode_header_map<'l>(lines: impl Iterator<Item = (&'l str, &'l [u8])>) -> Vec<u8> {
     let mut map = Vec::with_capacity(1000);
-    let mut line =
-        HeaderValue { key: Vec::with_capacity(64), value: Vec::new(), raw_value: Vec::with_capacity(256) };
+    let mut line = HeaderValue {
+        key: Vec::with_capacity(64),
+        value: Vec::new(),
+        raw_value: Vec::with_capacity(256),
+    };
     for (name, value) in lines {
         name.as_bytes().clone_into(&mut line.key);
         value.clone_into(&mut line.raw_value);

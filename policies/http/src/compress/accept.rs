@@ -29,8 +29,11 @@ pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> A
     }
     let weight = |encoding: Encoding| named[encoding as usize].or(others).unwrap_or(0);
     let least = identity.unwrap_or(0).max(1);
-    let mut accepted: Accepted =
-        offered.iter().copied().filter(|encoding| weight(*encoding) >= least).collect();
+    let mut accepted: Accepted = offered
+        .iter()
+        .copied()
+        .filter(|encoding| weight(*encoding) >= least)
+        .collect();
     // A stable sort keeps the order of equal weights.
     accepted.sort_by_key(|encoding| std::cmp::Reverse(weight(*encoding)));
     accepted
@@ -48,7 +51,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         for line in lines {
             headers
-                .try_append(header::ACCEPT_ENCODING, HeaderValue::from_bytes(line.as_bytes()).unwrap())
+                .try_append(
+                    header::ACCEPT_ENCODING,
+                    HeaderValue::from_bytes(line.as_bytes()).unwrap(),
+                )
                 .unwrap();
         }
         accepted_encodings(&headers, &[Zstd, Br, Gzip]).to_vec()
@@ -82,7 +88,15 @@ mod tests {
             &["gzip;q=0"],
             &["gzip;q=0.0, *;q=0.000"],
             &["identity, gzip;q=0.9"],
-            &["gzip;q=2", "br;q=0.1234", "zstd;level=3", "gzip;q=1;a=b", "br;q=.5", "zstd;q", "gzip;q=1.001"],
+            &[
+                "gzip;q=2",
+                "br;q=0.1234",
+                "zstd;level=3",
+                "gzip;q=1;a=b",
+                "br;q=.5",
+                "zstd;q",
+                "gzip;q=1.001",
+            ],
         ] {
             assert!(accepted(lines).is_empty(), "{lines:?}");
         }

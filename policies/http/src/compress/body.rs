@@ -70,7 +70,9 @@ impl CompressedBody {
 
     /// Compresses a part of the input. Returns the output when there is enough of it.
     fn compress_part(&mut self) -> Result<Option<Bytes>, BodyError> {
-        let Some(encoder) = &mut self.encoder else { return Ok(None) };
+        let Some(encoder) = &mut self.encoder else {
+            return Ok(None);
+        };
         let slice = self.input.split_to(self.input.len().min(SLICE_BYTES));
         encoder.write(&slice).map_err(BodyError::Encode)?;
         self.reservation.counts().bytes_in[self.encoding as usize].add(slice.len() as u64);
@@ -81,14 +83,18 @@ impl CompressedBody {
 
     fn flush(&mut self) -> Result<Bytes, BodyError> {
         self.unflushed = Unflushed::Nothing;
-        let Some(encoder) = &mut self.encoder else { return Ok(Bytes::new()) };
+        let Some(encoder) = &mut self.encoder else {
+            return Ok(Bytes::new());
+        };
         encoder.flush().map_err(BodyError::Encode)?;
         Ok(take(encoder))
     }
 
     fn finish(&mut self) -> Result<Bytes, BodyError> {
         self.unflushed = Unflushed::Nothing;
-        let Some(encoder) = self.encoder.take() else { return Ok(Bytes::new()) };
+        let Some(encoder) = self.encoder.take() else {
+            return Ok(Bytes::new());
+        };
         Ok(encoder.finish().map_err(BodyError::Encode)?.into())
     }
 
@@ -132,7 +138,9 @@ impl Body for CompressedBody {
                     Ok(data) => this.input = data,
                     Err(mut trailers) => {
                         if let Some(fields) = trailers.trailers_mut() {
-                            DIGEST_HEADERS.iter().for_each(|name| drop(fields.remove(name)));
+                            DIGEST_HEADERS
+                                .iter()
+                                .for_each(|name| drop(fields.remove(name)));
                         }
                         this.trailers = Some(trailers);
                         let last = this.finish()?;

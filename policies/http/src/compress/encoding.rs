@@ -42,7 +42,11 @@ pub(super) struct Levels {
 
 impl Default for Levels {
     fn default() -> Self {
-        Self { gzip: 5, br: 4, zstd: 3 }
+        Self {
+            gzip: 5,
+            br: 4,
+            zstd: 3,
+        }
     }
 }
 
@@ -101,12 +105,17 @@ impl Encoding {
                 Encoder::Gzip(Box::new(flate2::write::GzEncoder::new(Vec::new(), level)))
             }
             Self::Br => {
-                let encoder =
-                    brotli::CompressorWriter::new(Vec::new(), 4 * KIB, levels.br.into(), WINDOW_BITS);
+                let encoder = brotli::CompressorWriter::new(
+                    Vec::new(),
+                    4 * KIB,
+                    levels.br.into(),
+                    WINDOW_BITS,
+                );
                 Encoder::Br(Box::new(encoder))
             }
             Self::Zstd => {
-                let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), levels.zstd.into())?;
+                let mut encoder =
+                    zstd::stream::write::Encoder::new(Vec::new(), levels.zstd.into())?;
                 encoder.window_log(WINDOW_BITS)?;
                 // Small bodies need less memory if the length is known.
                 encoder.set_pledged_src_size(length)?;
@@ -169,7 +178,10 @@ mod tests {
     fn the_list_of_encodings_has_the_order_of_the_enum() {
         for (at, encoding) in ENCODINGS.into_iter().enumerate() {
             assert_eq!(encoding as usize, at);
-            assert_eq!(Encoding::from_name(encoding.name().to_ascii_uppercase().as_bytes()), Some(encoding));
+            assert_eq!(
+                Encoding::from_name(encoding.name().to_ascii_uppercase().as_bytes()),
+                Some(encoding)
+            );
         }
     }
 }

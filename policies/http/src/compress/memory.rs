@@ -13,7 +13,11 @@ pub(super) struct Budgets(pub(super) Box<[Arc<Memory>]>);
 impl Budgets {
     /// Divides the memory for encoders evenly among the workers.
     pub(super) fn new(bytes: usize, workers: usize) -> Self {
-        Self((0..workers).map(|_| Memory::new(bytes / workers, Arc::default())).collect())
+        Self(
+            (0..workers)
+                .map(|_| Memory::new(bytes / workers, Arc::default()))
+                .collect(),
+        )
     }
 }
 
@@ -44,7 +48,10 @@ impl Memory {
         let bytes = bytes as u64;
         (bytes <= self.left_bytes.get()).then(|| {
             self.left_bytes.sub(bytes);
-            MemoryReservation { memory: self.clone(), bytes }
+            MemoryReservation {
+                memory: self.clone(),
+                bytes,
+            }
         })
     }
 }

@@ -25,10 +25,20 @@ pub(super) fn families(all: &[Arc<CompressCounts>]) -> Vec<Family> {
     let help = "Bytes of response bodies after compression, by encoding.";
     let mut bytes_out = Family::counter("phalanx_compress_out_bytes_total", &["encoding"], help);
     for encoding in ENCODINGS {
-        bytes_in.add(&[encoding.name()], Count::sum(all, |counts| &counts.bytes_in[encoding as usize]));
-        bytes_out.add(&[encoding.name()], Count::sum(all, |counts| &counts.bytes_out[encoding as usize]));
+        bytes_in.add(
+            &[encoding.name()],
+            Count::sum(all, |counts| &counts.bytes_in[encoding as usize]),
+        );
+        bytes_out.add(
+            &[encoding.name()],
+            Count::sum(all, |counts| &counts.bytes_out[encoding as usize]),
+        );
     }
     let help = "Responses left uncompressed because `compression_memory` was used up.";
     let skipped = Count::sum(all, |counts| &counts.skipped);
-    vec![bytes_in, bytes_out, Family::total("phalanx_compress_skipped_total", help, skipped)]
+    vec![
+        bytes_in,
+        bytes_out,
+        Family::total("phalanx_compress_skipped_total", help, skipped),
+    ]
 }

@@ -57,7 +57,9 @@ fn response(kind: &'static str, script: Vec<Option<Frame<Bytes>>>) -> Response<R
     let mut body = ResponseBody::empty();
     body.wrap(|_| Script(script.into()));
     let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
 
@@ -71,24 +73,35 @@ fn run(
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.method = method;
         for (name, value) in request {
-            exchange.headers.try_append(name, HeaderValue::from_static(value)).unwrap();
+            exchange
+                .headers
+                .try_append(name, HeaderValue::from_static(value))
+                .unwrap();
         }
     };
     respond(&KIT.policy(doc).unwrap(), prepare, response)
 }
 
-fn compress_for(encodings: &'static str, response: Response<ResponseBody>) -> Response<ResponseBody> {
+fn compress_for(
+    encodings: &'static str,
+    response: Response<ResponseBody>,
+) -> Response<ResponseBody> {
     run(ALL, &GET, &[(header::ACCEPT_ENCODING, encodings)], response)
 }
 
 fn header_of<'r>(response: &'r Response<ResponseBody>, name: &str) -> &'r str {
-    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
+    response
+        .headers()
+        .get(name)
+        .map_or("", |value| value.to_str().unwrap())
 }
 
 /// Returns the next frame, and polls until there is one.
 fn next(body: &mut ResponseBody) -> Option<Result<Frame<Bytes>, BodyError>> {
     loop {
-        if let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(&mut Cx::from_waker(Waker::noop())) {
+        if let Poll::Ready(frame) =
+            Pin::new(&mut *body).poll_frame(&mut Cx::from_waker(Waker::noop()))
+        {
             return frame;
         }
     }
@@ -142,7 +155,8 @@ fn the_headers_match_the_compressed_body() {
             (header::ACCEPT_RANGES, "bytes"),
             (HeaderName::from_static("content-digest"), "sha-256=:x:"),
         ] {
-            full.headers_mut().insert(name, HeaderValue::from_static(value));
+            full.headers_mut()
+                .insert(name, HeaderValue::from_static(value));
         }
         full
     };
@@ -171,7 +185,13 @@ fn the_headers_match_the_compressed_body() {
         assert_eq!(header_of(&plain, name), value, "{name}");
     }
     let head = run(ALL, &HEAD, &[(header::ACCEPT_ENCODING, "gzip")], full());
-    assert_eq!((header_of(&head, "content-encoding"), header_of(&head, "vary")), ("gzip", "accept-encoding"));
+    assert_eq!(
+        (
+            header_of(&head, "content-encoding"),
+            header_of(&head, "vary")
+        ),
+        ("gzip", "accept-encoding")
+    );
 }
 
 #[test]
@@ -179,7 +199,9 @@ fn unsuitable_responses_are_not_compressed() {
     let long = || response("text/html", vec![data(&[b'a'; 5000])]);
     let with = |name: HeaderName, value: &'static str| {
         let mut response = long();
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
         response
     };
     let of_status = |status: u16| {
@@ -191,24 +213,42 @@ fn unsuitable_responses_are_not_compressed() {
     for (what, response) in [
         ("encoded", with(header::CONTENT_ENCODING, "br")),
         ("a part", with(header::CONTENT_RANGE, "bytes 0-1/2")),
-        ("not to be changed", with(header::CACHE_CONTROL, "public, No-Transform")),
+        (
+            "not to be changed",
+            with(header::CACHE_CONTROL, "public, No-Transform"),
+        ),
         ("an image", with(header::CONTENT_TYPE, "image/png")),
-        ("of unknown type", Response::new(ResponseBody::full(Bytes::from(vec![b'a'; 5000])))),
+        (
+            "of unknown type",
+            Response::new(ResponseBody::full(Bytes::from(vec![b'a'; 5000]))),
+        ),
         ("small", with(header::CONTENT_LENGTH, "1023")),
         ("a tunnel", of_status(101)),
         ("known to be small", {
             let mut response = small();
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html"));
+            response
+                .headers_mut()
+                .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html"));
             response
         }),
     ] {
         let encoding = response.headers().get(header::CONTENT_ENCODING).cloned();
         let left = compress_for("gzip", response);
-        assert_eq!(left.headers().get(header::CONTENT_ENCODING), encoding.as_ref(), "{what}");
+        assert_eq!(
+            left.headers().get(header::CONTENT_ENCODING),
+            encoding.as_ref(),
+            "{what}"
+        );
         assert_eq!(header_of(&left, "vary"), "", "{what}");
     }
-    assert_eq!(header_of(&compress_for("gzip", long()), "content-encoding"), "gzip");
-    assert_eq!(header_of(&compress_for("gzip", of_status(404)), "content-encoding"), "gzip");
+    assert_eq!(
+        header_of(&compress_for("gzip", long()), "content-encoding"),
+        "gzip"
+    );
+    assert_eq!(
+        header_of(&compress_for("gzip", of_status(404)), "content-encoding"),
+        "gzip"
+    );
 }
 
 #[test]
@@ -216,11 +256,16 @@ fn revalidation_returns_the_etag_of_the_cached_response() {
     let unchanged = || {
         let mut response = Response::new(ResponseBody::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
-        response.headers_mut().insert(header::ETAG, HeaderValue::from_static("\"abc\""));
+        response
+            .headers_mut()
+            .insert(header::ETAG, HeaderValue::from_static("\"abc\""));
         response
     };
     let asked = |tags| run(ALL, &GET, &[(header::IF_NONE_MATCH, tags)], unchanged());
-    assert_eq!(header_of(&asked("\"x\", W/\"abc;compressed\""), "etag"), "W/\"abc;compressed\"");
+    assert_eq!(
+        header_of(&asked("\"x\", W/\"abc;compressed\""), "etag"),
+        "W/\"abc;compressed\""
+    );
     assert_eq!(header_of(&asked("\"abc\""), "etag"), "\"abc\"");
     assert_eq!(header_of(&asked("\"abc\""), "vary"), "accept-encoding");
 }
@@ -235,21 +280,31 @@ fn available_data_is_sent_while_the_target_pauses() {
         let (mut body, mut all) = (response.into_body(), Vec::new());
         for event in 1..=2 {
             // The first poll only gives the source a chance to deliver more.
-            assert!(Pin::new(&mut body).poll_frame(&mut Cx::from_waker(Waker::noop())).is_pending());
+            assert!(
+                Pin::new(&mut body)
+                    .poll_frame(&mut Cx::from_waker(Waker::noop()))
+                    .is_pending()
+            );
             let Poll::Ready(Some(Ok(frame))) =
                 Pin::new(&mut body).poll_frame(&mut Cx::from_waker(Waker::noop()))
             else {
                 panic!("event {event} is held back");
             };
             all.extend_from_slice(frame.data_ref().unwrap());
-            assert_eq!(decode(encoding, &all), events[..event].concat(), "{encoding}");
+            assert_eq!(
+                decode(encoding, &all),
+                events[..event].concat(),
+                "{encoding}"
+            );
         }
     }
 }
 
 #[test]
 fn compressing_a_long_body_lets_other_tasks_run() {
-    let bytes: Vec<u8> = (0..1 << 20).map(|at: u32| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let bytes: Vec<u8> = (0..1 << 20)
+        .map(|at: u32| (at.wrapping_mul(2_654_435_761) >> 24) as u8)
+        .collect();
     let mut body = compress_for("gzip", response("text/plain", vec![data(&bytes)])).into_body();
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(woken.clone());
@@ -262,7 +317,11 @@ fn compressing_a_long_body_lets_other_tasks_run() {
         }
     }
     assert!(pending >= 31, "{pending} turns");
-    assert_eq!(woken.0.load(Ordering::Relaxed), pending, "each pause wakes the task");
+    assert_eq!(
+        woken.0.load(Ordering::Relaxed),
+        pending,
+        "each pause wakes the task"
+    );
     assert_eq!(decode("gzip", &all), bytes);
 }
 
@@ -272,14 +331,22 @@ fn trailers_and_errors_of_the_body_are_kept() {
     trailers.insert("x-sum", HeaderValue::from_static("7"));
     let script = vec![data(b"some text"), Some(Frame::trailers(trailers.clone()))];
     let (bytes, received) = read(compress_for("zstd", response("text/plain", script)));
-    assert_eq!((decode("zstd", &bytes), received), (b"some text".to_vec(), Some(trailers)));
+    assert_eq!(
+        (decode("zstd", &bytes), received),
+        (b"some text".to_vec(), Some(trailers))
+    );
 
     struct Broken;
     impl Body for Broken {
         type Data = Bytes;
         type Error = BodyError;
-        fn poll_frame(self: Pin<&mut Self>, _: &mut Cx<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-            Poll::Ready(Some(Err(BodyError::Encode(std::io::ErrorKind::BrokenPipe.into()))))
+        fn poll_frame(
+            self: Pin<&mut Self>,
+            _: &mut Cx<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+            Poll::Ready(Some(Err(BodyError::Encode(
+                std::io::ErrorKind::BrokenPipe.into(),
+            ))))
         }
     }
     impl BodyStream for Broken {
@@ -325,10 +392,16 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
         has_recovered: Default::default(),
         log_fields: Default::default(),
     };
-    let mut responses: Vec<_> = (0..3).map(|_| response("text/plain", vec![data(b"text")])).collect();
-    responses.iter_mut().for_each(|response| hook().respond(response, &facts));
-    let encodings: Vec<&str> =
-        responses.iter().map(|response| header_of(response, "content-encoding")).collect();
+    let mut responses: Vec<_> = (0..3)
+        .map(|_| response("text/plain", vec![data(b"text")]))
+        .collect();
+    responses
+        .iter_mut()
+        .for_each(|response| hook().respond(response, &facts));
+    let encodings: Vec<&str> = responses
+        .iter()
+        .map(|response| header_of(response, "content-encoding"))
+        .collect();
     assert_eq!(encodings, ["gzip", "gzip", ""]);
     assert_eq!(counts.skipped.get(), 1);
     assert_eq!(read(responses.pop().unwrap()).0, b"text");
@@ -341,18 +414,41 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
 #[test]
 fn errors_name_their_field() {
     for (doc, paths) in [
-        (r#"{"type": "compress", "encodings": []}"#, &["policies.p.encodings"][..]),
-        (r#"{"type": "compress", "encodings": ["br", "br"]}"#, &["policies.p.encodings[1]"]),
-        (r#"{"type": "compress", "encodings": ["deflate"]}"#, &["policies.p.encodings[0]"]),
-        (r#"{"type": "compress", "types": ["html"]}"#, &["policies.p.types[0]"]),
-        (r#"{"type": "compress", "min_size": "1MB"}"#, &["policies.p.min_size"]),
+        (
+            r#"{"type": "compress", "encodings": []}"#,
+            &["policies.p.encodings"][..],
+        ),
+        (
+            r#"{"type": "compress", "encodings": ["br", "br"]}"#,
+            &["policies.p.encodings[1]"],
+        ),
+        (
+            r#"{"type": "compress", "encodings": ["deflate"]}"#,
+            &["policies.p.encodings[0]"],
+        ),
+        (
+            r#"{"type": "compress", "types": ["html"]}"#,
+            &["policies.p.types[0]"],
+        ),
+        (
+            r#"{"type": "compress", "min_size": "1MB"}"#,
+            &["policies.p.min_size"],
+        ),
         (
             r#"{"type": "compress", "levels": {"gzip": 0, "br": 11, "zstd": 22}}"#,
-            &["policies.p.levels.br", "policies.p.levels.gzip", "policies.p.levels.zstd"],
+            &[
+                "policies.p.levels.br",
+                "policies.p.levels.gzip",
+                "policies.p.levels.zstd",
+            ],
         ),
     ] {
-        let found: Vec<String> =
-            KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
+        let found: Vec<String> = KIT
+            .policy(doc)
+            .unwrap_err()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect();
         assert_eq!(found, paths, "{doc}");
     }
 }

@@ -47,13 +47,19 @@ enum Type {
 
 impl Types {
     pub(super) fn default_types() -> Self {
-        Self(DEFAULT_TYPES.iter().filter_map(|text| Type::read(text)).collect())
+        Self(
+            DEFAULT_TYPES
+                .iter()
+                .filter_map(|text| Type::read(text))
+                .collect(),
+        )
     }
 
     pub(super) fn compile(texts: &[String], path: &str, violations: &mut Violations) -> Self {
         let parse = |text: &str| {
-            Type::read(text)
-                .ok_or_else(|| format!("{text:?} is not a media type: write text/html, text/*, +json or */*"))
+            Type::read(text).ok_or_else(|| {
+                format!("{text:?} is not a media type: write text/html, text/*, +json or */*")
+            })
         };
         Self(violations.parse_each(path, texts, parse).into())
     }
@@ -66,21 +72,26 @@ impl Types {
 }
 
 fn starts_with_ignoring_case(text: &[u8], with: &[u8]) -> bool {
-    text.get(..with.len()).is_some_and(|beginning| beginning.eq_ignore_ascii_case(with))
+    text.get(..with.len())
+        .is_some_and(|beginning| beginning.eq_ignore_ascii_case(with))
 }
 
 impl Type {
     fn read(text: &str) -> Option<Self> {
         let is_token = |text: &str| {
             !text.is_empty()
-                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$&^_.+-".contains(&byte))
+                && text
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"!#$&^_.+-".contains(&byte))
         };
         if let Some(suffix) = text.strip_prefix('+') {
             return is_token(suffix).then(|| Self::Suffix(text.as_bytes().into()));
         }
         match text.split_once('/')? {
             ("*", "*") => Some(Self::Any),
-            (kind, "*") => is_token(kind).then(|| Self::Group(format!("{kind}/").into_bytes().into())),
+            (kind, "*") => {
+                is_token(kind).then(|| Self::Group(format!("{kind}/").into_bytes().into()))
+            }
             (kind, subtype) => {
                 (is_token(kind) && is_token(subtype)).then(|| Self::Exact(text.as_bytes().into()))
             }
@@ -93,7 +104,8 @@ impl Type {
             Self::Group(kind) => starts_with_ignoring_case(essence, kind),
             Self::Suffix(suffix) => {
                 let at = essence.len().checked_sub(suffix.len());
-                at.and_then(|at| essence.get(at..)).is_some_and(|end| end.eq_ignore_ascii_case(suffix))
+                at.and_then(|at| essence.get(at..))
+                    .is_some_and(|end| end.eq_ignore_ascii_case(suffix))
             }
             Self::Exact(exact) => essence.eq_ignore_ascii_case(exact),
         }
@@ -125,7 +137,11 @@ mod tests {
             ("json", false),
             ("", false),
         ] {
-            assert_eq!(types.matches(&HeaderValue::from_static(kind)), takes, "{kind}");
+            assert_eq!(
+                types.matches(&HeaderValue::from_static(kind)),
+                takes,
+                "{kind}"
+            );
         }
     }
 
@@ -137,17 +153,28 @@ mod tests {
             Types::compile(&list, "t", violations)
         };
         let own = types(&["application/x-own", "model/*", "+cbor"], &mut violations);
-        for (kind, takes) in
-            [("application/x-own", true), ("model/gltf+json", true), ("a/b+CBOR", true), ("text/html", false)]
-        {
-            assert_eq!(own.matches(&HeaderValue::from_static(kind)), takes, "{kind}");
+        for (kind, takes) in [
+            ("application/x-own", true),
+            ("model/gltf+json", true),
+            ("a/b+CBOR", true),
+            ("text/html", false),
+        ] {
+            assert_eq!(
+                own.matches(&HeaderValue::from_static(kind)),
+                takes,
+                "{kind}"
+            );
         }
         let all = types(&["*/*"], &mut violations);
         assert!(all.matches(&HeaderValue::from_static("image/png")));
         assert!(!all.matches(&HeaderValue::from_static("application/grpc+proto")));
         assert_eq!(violations.len(), 0);
         types(&["text", "*/html", "a/b c", "+"], &mut violations);
-        let paths: Vec<String> = violations.into_vec().into_iter().map(|found| found.path).collect();
+        let paths: Vec<String> = violations
+            .into_vec()
+            .into_iter()
+            .map(|found| found.path)
+            .collect();
         assert_eq!(paths, ["t[0]", "t[1]", "t[2]", "t[3]"]);
     }
 }

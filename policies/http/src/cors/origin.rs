@@ -8,7 +8,10 @@ use serde::Deserialize;
 
 /// An origin.
 #[derive(Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "an origin, as https://shop.example or https://*.shop.example, or {regex: …}")]
+#[serde(
+    untagged,
+    expecting = "an origin, as https://shop.example or https://*.shop.example, or {regex: …}"
+)]
 #[schemars(inline)]
 pub(super) enum OriginSpec {
     Text(String),
@@ -49,9 +52,12 @@ struct Wildcard {
 impl Wildcard {
     /// True if the origin has one or more labels in place of the asterisk.
     fn matches(&self, origin: &[u8]) -> bool {
-        let labels =
-            origin.strip_prefix(&*self.scheme).and_then(|authority| authority.strip_suffix(&*self.domain));
-        labels.is_some_and(|labels| !labels.is_empty() && labels.iter().all(|byte| is_host_byte(*byte)))
+        let labels = origin
+            .strip_prefix(&*self.scheme)
+            .and_then(|authority| authority.strip_suffix(&*self.domain));
+        labels.is_some_and(|labels| {
+            !labels.is_empty() && labels.iter().all(|byte| is_host_byte(*byte))
+        })
     }
 }
 
@@ -66,7 +72,11 @@ impl Origins {
             let path = format!("{path}[{index}]");
             match spec {
                 OriginSpec::Regex { regex } => {
-                    origins.regexes.extend(matcher::regex(regex, &format!("{path}.regex"), violations));
+                    origins.regexes.extend(matcher::regex(
+                        regex,
+                        &format!("{path}.regex"),
+                        violations,
+                    ));
                 }
                 OriginSpec::Text(text) => origins.add(text, path, violations),
             }
@@ -85,9 +95,10 @@ impl Origins {
         }
         match parse(text) {
             Ok((scheme, authority)) => match authority.strip_prefix('*') {
-                Some(domain) => self
-                    .wildcards
-                    .push(Wildcard { scheme: scheme.into_bytes().into(), domain: domain.as_bytes().into() }),
+                Some(domain) => self.wildcards.push(Wildcard {
+                    scheme: scheme.into_bytes().into(),
+                    domain: domain.as_bytes().into(),
+                }),
                 None => self.exact.push((scheme + &authority).into_bytes().into()),
             },
             Err(error) => violations.add(path, format!("{text:?} {error}")),
@@ -100,7 +111,10 @@ impl Origins {
         let origin = origin.as_bytes();
         self.any
             || self.exact.iter().any(|exact| **exact == *origin)
-            || self.wildcards.iter().any(|wildcard| wildcard.matches(origin))
+            || self
+                .wildcards
+                .iter()
+                .any(|wildcard| wildcard.matches(origin))
             || std::str::from_utf8(origin)
                 .is_ok_and(|origin| self.regexes.iter().any(|regex| regex.is_match(origin)))
     }
@@ -110,9 +124,13 @@ impl Origins {
 /// start with `*.`.
 fn parse(text: &str) -> Result<(String, String), &'static str> {
     let lower = text.to_ascii_lowercase();
-    let (scheme, authority) = lower.split_once("://").ok_or("is not an origin: write scheme://host")?;
+    let (scheme, authority) = lower
+        .split_once("://")
+        .ok_or("is not an origin: write scheme://host")?;
     let is_scheme = scheme.starts_with(|first: char| first.is_ascii_lowercase())
-        && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+        && scheme
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
     if !is_scheme {
         return Err("has no scheme: write scheme://host");
     }
@@ -123,7 +141,10 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (authority, None),
     };
-    let port = port.map(str::parse::<u16>).transpose().map_err(|_| "has an invalid port")?;
+    let port = port
+        .map(str::parse::<u16>)
+        .transpose()
+        .map_err(|_| "has an invalid port")?;
     let plain = host.strip_prefix("*.").unwrap_or(host);
     let is_address = plain == host && host.starts_with('[') && host.ends_with(']');
     if plain.contains('*') {
@@ -144,10 +165,18 @@ mod tests {
 
     fn origins(list: &str) -> Result<Origins, Vec<String>> {
         let mut violations = Violations::default();
-        let origins = Origins::compile(&serde_json::from_str::<Vec<_>>(list).unwrap(), "o", &mut violations);
+        let origins = Origins::compile(
+            &serde_json::from_str::<Vec<_>>(list).unwrap(),
+            "o",
+            &mut violations,
+        );
         match violations.len() {
             0 => Ok(origins),
-            _ => Err(violations.into_vec().into_iter().map(|violation| violation.path).collect()),
+            _ => Err(violations
+                .into_vec()
+                .into_iter()
+                .map(|violation| violation.path)
+                .collect()),
         }
     }
 
@@ -169,7 +198,11 @@ mod tests {
             ("https://[::1]:8443", true),
             ("null", true),
         ] {
-            assert_eq!(origins.contains(&HeaderValue::from_static(origin)), may, "{origin}");
+            assert_eq!(
+                origins.contains(&HeaderValue::from_static(origin)),
+                may,
+                "{origin}"
+            );
         }
     }
 
@@ -195,14 +228,21 @@ mod tests {
             ("https://pr-12.preview.example.evil.example", false),
             ("https://pr-12xpreview.example", false),
         ] {
-            assert_eq!(origins.contains(&HeaderValue::from_static(origin)), may, "{origin}");
+            assert_eq!(
+                origins.contains(&HeaderValue::from_static(origin)),
+                may,
+                "{origin}"
+            );
         }
     }
 
     #[test]
     fn invalid_origins_are_reported_with_their_position() {
         let bad = r#"["shop.example", "https://a/b", "https://a.*.b", "https://", "https://a:99999", "1://a", {"regex": "("}, "ok://a"]"#;
-        let paths: Vec<String> = (0..6).map(|at| format!("o[{at}]")).chain(["o[6].regex".into()]).collect();
+        let paths: Vec<String> = (0..6)
+            .map(|at| format!("o[{at}]"))
+            .chain(["o[6].regex".into()])
+            .collect();
         assert_eq!(origins(bad).unwrap_err(), paths);
     }
 }

@@ -18,7 +18,11 @@ fn types(format: Format) -> &'static [(&'static str, &'static str)] {
 pub(super) fn choose(accepted: &[HeaderValue], have: impl Fn(Format) -> bool) -> Option<Format> {
     let mut best = None;
     for format in Format::ALL.into_iter().filter(|format| have(*format)) {
-        let weight = types(format).iter().map(|of| accept::weight(accepted.iter(), *of)).max().unwrap_or(0);
+        let weight = types(format)
+            .iter()
+            .map(|of| accept::weight(accepted.iter(), *of))
+            .max()
+            .unwrap_or(0);
         if weight > best.map_or(0, |(_, best)| best) {
             best = Some((format, weight));
         }
@@ -35,8 +39,10 @@ mod tests {
     #[test]
     fn the_accept_header_selects_the_format() {
         let chosen = |accept: &[&'static str], have: &[Format]| {
-            let accept: Vec<HeaderValue> =
-                accept.iter().map(|value| HeaderValue::from_static(value)).collect();
+            let accept: Vec<HeaderValue> = accept
+                .iter()
+                .map(|value| HeaderValue::from_static(value))
+                .collect();
             choose(&accept, |format| have.contains(&format))
         };
         let all = &[Json, Text, Html][..];
@@ -50,11 +56,19 @@ mod tests {
             (&["*/*"], &[Html], Some(Html)),
             (&["text/*"], all, Some(Text)),
             (&["text/*, text/plain;q=0.1"], all, Some(Html)),
-            (&["application/json;q=0.5", "TEXT/Plain;Q=0.6"], all, Some(Text)),
+            (
+                &["application/json;q=0.5", "TEXT/Plain;Q=0.6"],
+                all,
+                Some(Text),
+            ),
             (&["application/problem+json"], all, Some(Json)),
             (&["image/png"], all, None),
             (&["text/html;q=0, */*;q=0.1"], &[Html], None),
-            (&["text/html;level=1;q=0.4, application/json;q=0.3"], all, Some(Html)),
+            (
+                &["text/html;level=1;q=0.4, application/json;q=0.3"],
+                all,
+                Some(Html),
+            ),
         ] {
             assert_eq!(chosen(accept, have), format, "{accept:?} {have:?}");
         }

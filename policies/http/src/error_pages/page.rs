@@ -75,9 +75,15 @@ impl PageSpec {
             return None;
         }
         let mut compile = |field: &str, text: Option<String>| {
-            parse_template(&text?).map_err(|error| violations.add(format!("{path}.{field}"), error)).ok()
+            parse_template(&text?)
+                .map_err(|error| violations.add(format!("{path}.{field}"), error))
+                .ok()
         };
-        Some(Page([compile("json", self.json), compile("text", self.text), compile("html", self.html)]))
+        Some(Page([
+            compile("json", self.json),
+            compile("text", self.text),
+            compile("html", self.html),
+        ]))
     }
 }
 
@@ -87,9 +93,12 @@ fn parse_template(text: &str) -> Result<Box<[Piece]>, String> {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
         // Other double braces are text: JSON can contain them too.
-        let name = after.split_once("}}").map(|(name, after)| (name.trim(), after));
-        let is_name =
-            |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+        let name = after
+            .split_once("}}")
+            .map(|(name, after)| (name.trim(), after));
+        let is_name = |name: &str| {
+            !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
+        };
         let Some((name, after)) = name.filter(|(name, _)| is_name(name)) else {
             pieces.push(Piece::Text(format!("{before}{{{{").into()));
             rest = after;
@@ -126,7 +135,11 @@ impl Page {
             match piece {
                 Piece::Text(piece) => text.push_str(piece),
                 Piece::Status => text.push_str(facts.status.as_str()),
-                Piece::Title => escape(facts.status.canonical_reason().unwrap_or("Error"), format, &mut text),
+                Piece::Title => escape(
+                    facts.status.canonical_reason().unwrap_or("Error"),
+                    format,
+                    &mut text,
+                ),
                 Piece::Code => escape(facts.code, format, &mut text),
                 Piece::RequestId => escape(facts.request_id, format, &mut text),
             }
@@ -160,26 +173,45 @@ mod tests {
     fn page(format: &str, text: &str) -> Result<Page, Vec<String>> {
         let mut violations = Violations::default();
         let spec = serde_json::json!({format: text});
-        let page = serde_json::from_value::<PageSpec>(spec).unwrap().compile("p", &mut violations);
-        let wrong: Vec<String> = violations.into_vec().into_iter().map(|found| found.message).collect();
+        let page = serde_json::from_value::<PageSpec>(spec)
+            .unwrap()
+            .compile("p", &mut violations);
+        let wrong: Vec<String> = violations
+            .into_vec()
+            .into_iter()
+            .map(|found| found.message)
+            .collect();
         page.filter(|_| wrong.is_empty()).ok_or(wrong)
     }
 
-    const EVIL: PlaceholderValues<'_> =
-        PlaceholderValues { status: StatusCode::NOT_FOUND, code: "no_route", request_id: "<a href='\\\"'>&" };
+    const EVIL: PlaceholderValues<'_> = PlaceholderValues {
+        status: StatusCode::NOT_FOUND,
+        code: "no_route",
+        request_id: "<a href='\\\"'>&",
+    };
 
     #[test]
     fn facts_are_inserted_and_escaped() {
-        let html =
-            page("html", "<h1>{{status}} {{ title }}</h1>{{code}}<p id=\"{{request_id}}\">{{").unwrap();
+        let html = page(
+            "html",
+            "<h1>{{status}} {{ title }}</h1>{{code}}<p id=\"{{request_id}}\">{{",
+        )
+        .unwrap();
         assert_eq!(
             html.text(Format::Html, &EVIL).unwrap(),
             "<h1>404 Not Found</h1>no_route<p id=\"&lt;a href=&#39;\\&quot;&#39;&gt;&amp;\">{{"
         );
-        let json = page("json", r#"{"a":{"b":{"id":"{{request_id}}","s":{{status}}}}}"#).unwrap();
+        let json = page(
+            "json",
+            r#"{"a":{"b":{"id":"{{request_id}}","s":{{status}}}}}"#,
+        )
+        .unwrap();
         let text = json.text(Format::Json, &EVIL).unwrap();
         let read: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(read, serde_json::json!({"a": {"b": {"id": EVIL.request_id, "s": 404}}}));
+        assert_eq!(
+            read,
+            serde_json::json!({"a": {"b": {"id": EVIL.request_id, "s": 404}}})
+        );
         assert!(json.text(Format::Html, &EVIL).is_none());
     }
 

@@ -10,7 +10,8 @@ use http::Response;
 use http_body::{Body, Frame};
 use model::Name;
 use policy::{
-    BodyError, Exchange, ResponseBody, ResponseFacts, ResponseHook, Verdict, helper, message::BodyStream,
+    BodyError, Exchange, ResponseBody, ResponseFacts, ResponseHook, Verdict, helper,
+    message::BodyStream,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -28,7 +28,11 @@ pub(super) struct GrpcWebBody<B> {
 
 impl<B> GrpcWebBody<B> {
     pub(super) fn new(inner: B, is_text: bool) -> Self {
-        Self { inner, is_text, trailers: None }
+        Self {
+            inner,
+            is_text,
+            trailers: None,
+        }
     }
 }
 
@@ -58,7 +62,11 @@ where
         };
         // Each part is encoded separately, with padding, so that the client can decode it without
         // waiting for the next.
-        let bytes = if self.is_text { Bytes::from(STANDARD.encode(&bytes)) } else { bytes };
+        let bytes = if self.is_text {
+            Bytes::from(STANDARD.encode(&bytes))
+        } else {
+            bytes
+        };
         Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
@@ -111,7 +119,10 @@ impl BodyFilter for Base64Decoder {
         let mut groups = &self.left[..whole];
         while !groups.is_empty() {
             // Padding ends a part that was encoded separately.
-            let end = groups.iter().position(|byte| *byte == b'=').map_or(groups.len(), |at| at / 4 * 4 + 4);
+            let end = groups
+                .iter()
+                .position(|byte| *byte == b'=')
+                .map_or(groups.len(), |at| at / 4 * 4 + 4);
             let (together, rest) = groups.split_at(end);
             bytes.extend_from_slice(&STANDARD.decode(together).map_err(|_| BodyError::Base64)?);
             groups = rest;
@@ -122,7 +133,11 @@ impl BodyFilter for Base64Decoder {
 
     /// Fails if a group is incomplete.
     fn check_end(&self) -> Result<(), BodyError> {
-        if self.left.is_empty() { Ok(()) } else { Err(BodyError::Base64) }
+        if self.left.is_empty() {
+            Ok(())
+        } else {
+            Err(BodyError::Base64)
+        }
     }
 }
 
@@ -158,10 +173,14 @@ mod tests {
 
     #[test]
     fn trailers_are_encoded_as_header_lines() {
-        let trailers =
-            HeaderMap::from_iter([("grpc-status", "0"), ("grpc-message", "a b")].map(|(name, value)| {
-                (http::HeaderName::from_static(name), http::HeaderValue::from_static(value))
-            }));
+        let trailers = HeaderMap::from_iter([("grpc-status", "0"), ("grpc-message", "a b")].map(
+            |(name, value)| {
+                (
+                    http::HeaderName::from_static(name),
+                    http::HeaderValue::from_static(value),
+                )
+            },
+        ));
         let frame = trailers_frame(&trailers);
         assert_eq!(frame[..5], [0x80, 0, 0, 0, 35]);
         assert_eq!(frame[5..], *b"grpc-status: 0\r\ngrpc-message: a b\r\n");

@@ -15,10 +15,16 @@ fn web() -> Arc<CompiledPolicy> {
 
 fn prepare_request(exchange: &mut Exchange<'_>, kind: &'static str, accept: Option<&'static str>) {
     exchange.method = &Method::POST;
-    exchange.headers.insert("content-type", HeaderValue::from_static(kind));
-    accept
-        .into_iter()
-        .for_each(|kind| drop(exchange.headers.insert("accept", HeaderValue::from_static(kind))));
+    exchange
+        .headers
+        .insert("content-type", HeaderValue::from_static(kind));
+    accept.into_iter().for_each(|kind| {
+        drop(
+            exchange
+                .headers
+                .insert("accept", HeaderValue::from_static(kind)),
+        )
+    });
 }
 
 #[test]
@@ -43,8 +49,14 @@ fn requests_are_converted_to_grpc() {
         )
         .unwrap();
     }
-    run(&web(), |exchange| drop(exchange.headers.insert("content-type", HeaderValue::from_static(WEB))))
-        .unwrap();
+    run(&web(), |exchange| {
+        drop(
+            exchange
+                .headers
+                .insert("content-type", HeaderValue::from_static(WEB)),
+        )
+    })
+    .unwrap();
 }
 
 async fn convert_response(
@@ -55,9 +67,15 @@ async fn convert_response(
 ) -> (HeaderMap, Bytes) {
     let mut response = Response::new(ResponseBody::full(Bytes::from_static(body)));
     for (name, value) in head {
-        response.headers_mut().insert(*name, HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .insert(*name, HeaderValue::from_static(value));
     }
-    let response = respond(&web(), |exchange| prepare_request(exchange, kind, accept), response);
+    let response = respond(
+        &web(),
+        |exchange| prepare_request(exchange, kind, accept),
+        response,
+    );
     assert_eq!(response.status(), StatusCode::OK);
     let (head, body) = response.into_parts();
     (head.headers, body.collect().await.unwrap().to_bytes())
@@ -65,15 +83,23 @@ async fn convert_response(
 
 #[tokio::test]
 async fn responses_are_converted_to_grpc_web() {
-    let grpc = [("content-type", "application/grpc+proto"), ("content-length", "2")];
+    let grpc = [
+        ("content-type", "application/grpc+proto"),
+        ("content-length", "2"),
+    ];
     let (headers, body) = convert_response("application/grpc-web+proto", None, &grpc, b"ab").await;
     assert_eq!(
         (&headers["content-type"], &body[..]),
-        (&HeaderValue::from_static("application/grpc-web+proto"), &b"ab"[..])
+        (
+            &HeaderValue::from_static("application/grpc-web+proto"),
+            &b"ab"[..]
+        )
     );
     assert!(!headers.contains_key("content-length"));
-    for (kind, accept) in [("application/grpc-web-text", None), (WEB, Some("application/grpc-web-text, */*"))]
-    {
+    for (kind, accept) in [
+        ("application/grpc-web-text", None),
+        (WEB, Some("application/grpc-web-text, */*")),
+    ] {
         let (headers, body) = convert_response(kind, accept, &grpc, b"ab").await;
         assert_eq!(headers["content-type"], "application/grpc-web-text+proto");
         assert_eq!(body, "YWI=");
@@ -82,8 +108,13 @@ async fn responses_are_converted_to_grpc_web() {
 
 #[tokio::test]
 async fn other_responses_are_not_changed() {
-    for head in [&[("content-type", "text/html")][..], &[("content-type", "application/grpc-web")], &[]] {
-        let (headers, body) = convert_response("application/grpc-web-text", None, head, b"ab").await;
+    for head in [
+        &[("content-type", "text/html")][..],
+        &[("content-type", "application/grpc-web")],
+        &[],
+    ] {
+        let (headers, body) =
+            convert_response("application/grpc-web-text", None, head, b"ab").await;
         assert_eq!((headers.len(), &body[..]), (head.len(), &b"ab"[..]));
     }
     let alone = [("content-type", "application/grpc"), ("grpc-status", "12")];

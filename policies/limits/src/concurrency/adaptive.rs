@@ -40,7 +40,11 @@ impl AdaptiveLimits {
         }
         let new = Arc::<AdaptiveLimit>::default();
         self.0.rcu(|known| {
-            let mut known = if known.len() < ROUTES_MAX { OrdMap::clone(known) } else { OrdMap::new() };
+            let mut known = if known.len() < ROUTES_MAX {
+                OrdMap::clone(known)
+            } else {
+                OrdMap::new()
+            };
             known.entry(route.clone()).or_insert_with(|| new.clone());
             known
         });
@@ -63,15 +67,25 @@ impl Adaptive {
     pub(super) fn start(adaptive_limit: Arc<AdaptiveLimit>, bounds: Bounds) -> Option<Self> {
         let limit = adaptive_limit.gradient.limit(bounds);
         let add = |in_flight| (in_flight < limit).then(|| in_flight + 1);
-        let before = adaptive_limit.in_flight.fetch_update(AcqRel, Relaxed, add).ok()?;
-        Some(Self { adaptive_limit, bounds, began: Instant::now(), in_flight: before + 1 })
+        let before = adaptive_limit
+            .in_flight
+            .fetch_update(AcqRel, Relaxed, add)
+            .ok()?;
+        Some(Self {
+            adaptive_limit,
+            bounds,
+            began: Instant::now(),
+            in_flight: before + 1,
+        })
     }
 }
 
 impl Guard for Adaptive {
     fn responded(&self, now_us: u64) {
         let took_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.adaptive_limit.gradient.sample(self.bounds, took_us, self.in_flight, now_us);
+        self.adaptive_limit
+            .gradient
+            .sample(self.bounds, took_us, self.in_flight, now_us);
     }
 }
 

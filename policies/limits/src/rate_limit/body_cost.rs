@@ -54,7 +54,9 @@ impl BodyCostSpec {
     pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<BodyCost> {
         let mut compile = |field: &str, text: &str, scope: &Scope| {
             let program = Program::compile(text, scope);
-            program.map_err(|problems| violations.add_problems(&format!("{path}.{field}"), &problems)).ok()
+            program
+                .map_err(|problems| violations.add_problems(&format!("{path}.{field}"), &problems))
+                .ok()
         };
         let reserve = compile("reserve", &self.reserve, facts::body_scope());
         let value = compile("value", &self.value, &VALUE_SCOPE);
@@ -84,7 +86,8 @@ impl BodyCost {
     pub(super) fn reservation(&self, exchange: &Exchange<'_>) -> Result<u32, Refusal> {
         let amount = exchange.measure(&self.reserve, |amount| u64::try_from(amount.as_int()?).ok());
         let Some(amount) = amount.map_err(|ambiguous| ambiguous.refusal())? else {
-            let text = "The cost of the request can't be estimated. Check the fields that limit its size.";
+            let text =
+                "The cost of the request can't be estimated. Check the fields that limit its size.";
             return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
         };
         Ok(u32::try_from(amount).unwrap_or(u32::MAX))
@@ -97,7 +100,10 @@ impl BodyCost {
 
     /// Returns `value`, rounded up. `None` if it gives no number of at least 0.
     pub(super) fn of_usage(&self, usage: &Usage, request: &RequestCopy) -> Option<u32> {
-        let facts = UsageFacts { head: MessageFacts::head(request.view()), usage: usage.to_value() };
+        let facts = UsageFacts {
+            head: MessageFacts::head(request.view()),
+            usage: usage.to_value(),
+        };
         let result = self.value.run(&facts, COST_ON_WORKER);
         if let Err(failure) = &result
             && !usage.is_empty()
@@ -122,7 +128,11 @@ struct UsageFacts<'r> {
 
 impl Facts for UsageFacts<'_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        if name.as_str() == USAGE { Some(self.usage.clone()) } else { self.head.value(name) }
+        if name.as_str() == USAGE {
+            Some(self.usage.clone())
+        } else {
+            self.head.value(name)
+        }
     }
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {

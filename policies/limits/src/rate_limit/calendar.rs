@@ -43,11 +43,32 @@ pub(super) struct Period {
 
 impl Calendar {
     /// Returns `None` if the limit is 0 or too large.
-    pub(super) fn new(limit: u32, length: Length, zone: TimeZone, policy: PolicyId) -> Option<Self> {
+    pub(super) fn new(
+        limit: u32,
+        length: Length,
+        zone: TimeZone,
+        policy: PolicyId,
+    ) -> Option<Self> {
         // An empty period, so that the first use computes the real one.
-        let rule = Rule::new(limit, Span::Period(limits::Period { number: 1, ends_at_minute: 0 }), policy)?;
-        let never = Period { begins_us: 0, ends_us: 0, rule };
-        Some(Self { rule, length, zone, cached: ArcSwap::from(Arc::new(never)) })
+        let rule = Rule::new(
+            limit,
+            Span::Period(limits::Period {
+                number: 1,
+                ends_at_minute: 0,
+            }),
+            policy,
+        )?;
+        let never = Period {
+            begins_us: 0,
+            ends_us: 0,
+            rule,
+        };
+        Some(Self {
+            rule,
+            length,
+            zone,
+            cached: ArcSwap::from(Arc::new(never)),
+        })
     }
 
     pub(super) fn limit(&self) -> u32 {
@@ -59,7 +80,9 @@ impl Calendar {
     pub(super) fn kind(&self) -> u32 {
         let name = self.zone.iana_name().unwrap_or_default().bytes();
         // A simple hash is enough, because few time zones are used together.
-        let zone = name.fold(0_u32, |mixed, byte| mixed.wrapping_mul(31).wrapping_add(byte.into()));
+        let zone = name.fold(0_u32, |mixed, byte| {
+            mixed.wrapping_mul(31).wrapping_add(byte.into())
+        });
         1 << 31 | self.order() << 28 | zone >> 4
     }
 
@@ -85,7 +108,9 @@ impl Calendar {
     }
 
     fn find(&self, now_us: u64) -> Option<Period> {
-        let now = Timestamp::from_microsecond(now_us.try_into().ok()?).ok()?.to_zoned(self.zone.clone());
+        let now = Timestamp::from_microsecond(now_us.try_into().ok()?)
+            .ok()?
+            .to_zoned(self.zone.clone());
         let today = now.start_of_day().ok()?;
         let (begins, length) = match self.length {
             Length::Day => (today, 1.day()),
@@ -101,11 +126,15 @@ impl Calendar {
         let us = |at: &Zoned| u64::try_from(at.timestamp().as_microsecond()).ok();
         // Periods are longer than an hour, so each has a unique number.
         let number = u32::try_from(begins.timestamp().as_second().div_euclid(HOUR_S)).ok()?;
-        let ends_at_minute = u32::try_from(ends.timestamp().as_second().div_euclid(MINUTE_S)).ok()?;
+        let ends_at_minute =
+            u32::try_from(ends.timestamp().as_second().div_euclid(MINUTE_S)).ok()?;
         Some(Period {
             begins_us: us(&begins)?,
             ends_us: us(&ends)?,
-            rule: self.rule.for_period(limits::Period { number, ends_at_minute }),
+            rule: self.rule.for_period(limits::Period {
+                number,
+                ends_at_minute,
+            }),
         })
     }
 }
@@ -119,24 +148,42 @@ mod tests {
     }
 
     fn period(length: Length, zone: &str, at: &str) -> (String, String) {
-        let calendar = Calendar::new(5, length, TimeZone::get(zone).unwrap(), PolicyId::default()).unwrap();
+        let calendar =
+            Calendar::new(5, length, TimeZone::get(zone).unwrap(), PolicyId::default()).unwrap();
         let period = calendar.at(us(at));
         assert_eq!(calendar.at(period.begins_us), period);
         assert_eq!(calendar.at(period.ends_us - 1), period);
         let next = calendar.at(period.ends_us);
         assert_eq!(next.begins_us, period.ends_us);
         assert!(next.rule.period().unwrap().number > period.rule.period().unwrap().number);
-        assert_eq!(period.rule.period().unwrap().ends_at().as_micros(), period.ends_us);
-        let text = |us: u64| Timestamp::from_microsecond(us.try_into().unwrap()).unwrap().to_string();
+        assert_eq!(
+            period.rule.period().unwrap().ends_at().as_micros(),
+            period.ends_us
+        );
+        let text = |us: u64| {
+            Timestamp::from_microsecond(us.try_into().unwrap())
+                .unwrap()
+                .to_string()
+        };
         (text(period.begins_us), text(period.ends_us))
     }
 
     #[test]
     fn periods_are_those_of_the_calendar_in_the_zone() {
         let is = |length, zone, at, begins: &str, ends: &str| {
-            assert_eq!(period(length, zone, at), (begins.to_owned(), ends.to_owned()), "{zone} {at}");
+            assert_eq!(
+                period(length, zone, at),
+                (begins.to_owned(), ends.to_owned()),
+                "{zone} {at}"
+            );
         };
-        is(Length::Day, "UTC", "2026-11-28T20:00:00Z", "2026-11-28T00:00:00Z", "2026-11-29T00:00:00Z");
+        is(
+            Length::Day,
+            "UTC",
+            "2026-11-28T20:00:00Z",
+            "2026-11-28T00:00:00Z",
+            "2026-11-29T00:00:00Z",
+        );
         // The day on which clocks go back has 25 hours.
         is(
             Length::Day,
@@ -152,8 +199,20 @@ mod tests {
             "2026-02-28T18:30:00Z",
             "2026-03-31T18:30:00Z",
         );
-        is(Length::Month, "UTC", "2026-12-31T23:59:59Z", "2026-12-01T00:00:00Z", "2027-01-01T00:00:00Z");
-        is(Length::Week, "UTC", "2026-11-29T20:00:00Z", "2026-11-23T00:00:00Z", "2026-11-30T00:00:00Z");
+        is(
+            Length::Month,
+            "UTC",
+            "2026-12-31T23:59:59Z",
+            "2026-12-01T00:00:00Z",
+            "2027-01-01T00:00:00Z",
+        );
+        is(
+            Length::Week,
+            "UTC",
+            "2026-11-29T20:00:00Z",
+            "2026-11-23T00:00:00Z",
+            "2026-11-30T00:00:00Z",
+        );
         // This day has no midnight: clocks go from 24:00 to 01:00.
         is(
             Length::Day,

@@ -23,7 +23,8 @@ impl CostHeader {
         // The last header line comes from the nearest server.
         let last = headers.get_all(&self.name).iter().next_back();
         let cost = last.and_then(|value| value.to_str().ok()?.trim().parse::<u128>().ok());
-        cost.map_or(self.default, |cost| u32::try_from(cost).unwrap_or(u32::MAX)).min(self.max)
+        cost.map_or(self.default, |cost| u32::try_from(cost).unwrap_or(u32::MAX))
+            .min(self.max)
     }
 }
 
@@ -40,7 +41,11 @@ pub(super) struct Charges {
 
 impl Charges {
     pub(super) fn new(header: Option<Arc<CostHeader>>) -> Self {
-        Self { receipts: SmallVec::new(), header, limiter: None }
+        Self {
+            receipts: SmallVec::new(),
+            header,
+            limiter: None,
+        }
     }
 
     /// Returns the number of receipts.
@@ -74,7 +79,11 @@ impl ResponseHook for Charges {
         }
     }
 
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        facts: &ResponseFacts<'_>,
+    ) {
         let mut reported = None;
         if let Some(header) = &self.header {
             // The header of a stored response has the cost of an earlier request.
@@ -85,7 +94,11 @@ impl ResponseHook for Charges {
             let charged = receipt.request.cost;
             // A quota is what a client may get. A rate limit also protects a failing target.
             let is_free = facts.is_failure && receipt.request.rule.period().is_some();
-            let cost = if is_free { 0 } else { reported.unwrap_or(charged) };
+            let cost = if is_free {
+                0
+            } else {
+                reported.unwrap_or(charged)
+            };
             let limiter = facts.rates.limiter();
             if cost == charged {
                 limiter.confirm(receipt);

@@ -41,13 +41,25 @@ impl Policy for ChargingLimit {
 
         let (partition, cost) = policy.measure(exchange)?;
         let charges = Charges::new(policy.cost.response_header());
-        self.charge(Progress { partition, cost, charges, limit_header: policy.limit_header() }, exchange)
+        self.charge(
+            Progress {
+                partition,
+                cost,
+                charges,
+                limit_header: policy.limit_header(),
+            },
+            exchange,
+        )
     }
 }
 
 impl ChargingLimit {
     /// Charges the limits that have not decided yet, one after the other.
-    fn charge(&self, mut progress: Progress, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    fn charge(
+        &self,
+        mut progress: Progress,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
         let limiter = exchange.rates.limiter();
         let now = decision_time(exchange);
@@ -55,16 +67,19 @@ impl ChargingLimit {
         while let Some(limit) = policy.limits.get(progress.charges.len()) {
             let request = limit.request(&progress.partition, progress.cost, now);
             // The response can lower such a cost, so other nodes must not take it for final.
-            let is_provisional = request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
+            let is_provisional =
+                request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
             if !is_provisional {
-                progress = self.record(progress, request, limiter.acquire(request, now), exchange)?;
+                progress =
+                    self.record(progress, request, limiter.acquire(request, now), exchange)?;
                 continue;
             }
 
             progress.charges.settle_on_drop(limiter);
             match hold(limiter, request, now) {
                 Reserving::Decided(reserved) => {
-                    progress = self.record(progress, request, reserved.into_decision(), exchange)?;
+                    progress =
+                        self.record(progress, request, reserved.into_decision(), exchange)?;
                 }
                 Reserving::Waiting(future) => {
                     let this = self.clone();
@@ -95,7 +110,8 @@ impl ChargingLimit {
     ) -> Result<Progress, Refusal> {
         let at = progress.charges.len();
         let limit = &self.policy.limits[at];
-        self.policy.name_key(limit, request.key, &decision, exchange);
+        self.policy
+            .name_key(limit, request.key, &decision, exchange);
         let refill_after = refill_after(request, &decision, decision_time(exchange));
 
         let Some(admission) = decision.admission else {
@@ -104,10 +120,14 @@ impl ChargingLimit {
             if matches!(self.policy.cost, Cost::Response(_)) {
                 exchange.hooks.on_response(progress.charges);
             }
-            return Err(self.policy.refusal(&progress.partition, at, refill_after, ""));
+            return Err(self
+                .policy
+                .refusal(&progress.partition, at, refill_after, ""));
         };
         progress.charges.add(admission.receipt);
-        progress.limit_header.admitted(limit, admission.remaining, refill_after);
+        progress
+            .limit_header
+            .admitted(limit, admission.remaining, refill_after);
         Ok(progress)
     }
 }

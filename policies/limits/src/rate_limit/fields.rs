@@ -19,8 +19,10 @@ use crate::partition::{LABEL_CHARS, Partition};
 pub(super) const RATELIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 pub(super) const RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
 /// The problem type of a refusal, with its title.
-pub(super) const QUOTA_EXCEEDED: (&str, &str) =
-    ("https://iana.org/assignments/http-problem-types#quota-exceeded", "A rate limit or quota is exceeded");
+pub(super) const QUOTA_EXCEEDED: (&str, &str) = (
+    "https://iana.org/assignments/http-problem-types#quota-exceeded",
+    "A rate limit or quota is exceeded",
+);
 
 /// The number of `RateLimit-Policy` values that a thread caches, because clients usually send
 /// several requests.
@@ -65,7 +67,11 @@ impl PolicyHeader {
             }
         }
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self { id: NEXT.fetch_add(1, Relaxed), text: text.into(), placeholders: placeholders.into() }
+        Self {
+            id: NEXT.fetch_add(1, Relaxed),
+            text: text.into(),
+            placeholders: placeholders.into(),
+        }
     }
 
     /// Returns the header value for this partition.
@@ -120,7 +126,11 @@ pub(super) struct LimitHeader {
 impl LimitHeader {
     /// If `is_wanted` is false, no header is built.
     pub(super) fn new(is_wanted: bool) -> Self {
-        let mut text = if is_wanted { SCRATCH.take() } else { Vec::new() };
+        let mut text = if is_wanted {
+            SCRATCH.take()
+        } else {
+            Vec::new()
+        };
         text.clear();
         Self { text, is_wanted }
     }
@@ -135,9 +145,11 @@ impl LimitHeader {
         let mut digits = itoa::Buffer::new();
         begin_item(&mut self.text, limit);
         self.text.extend_from_slice(b";r=");
-        self.text.extend_from_slice(digits.format(remaining).as_bytes());
+        self.text
+            .extend_from_slice(digits.format(remaining).as_bytes());
         self.text.extend_from_slice(b";t=");
-        self.text.extend_from_slice(digits.format(left_s).as_bytes());
+        self.text
+            .extend_from_slice(digits.format(left_s).as_bytes());
     }
 
     /// Returns the header value, or `None` if there is none.

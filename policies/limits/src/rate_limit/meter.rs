@@ -95,7 +95,11 @@ impl Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        let unmeasured = if self.delivery.has_reached_target() { self.estimate.amount } else { 0 };
+        let unmeasured = if self.delivery.has_reached_target() {
+            self.estimate.amount
+        } else {
+            0
+        };
         let cost = self.measured.unwrap_or(unmeasured);
         for reservation in self.reservations.drain(..) {
             reservation.settle(cost, Timestamp::now());
@@ -112,12 +116,20 @@ impl ResponseHook for Meter {
         }
         let (status, format) = (response.status(), readable_format(response));
         let hides_usage = self.estimate.hides_usage && format == Some(Format::Events);
-        let sources = self.expressions.as_ref().map_or(&*tokens::SOURCES, |(cost, _)| &cost.sources).clone();
+        let sources = self
+            .expressions
+            .as_ref()
+            .map_or(&*tokens::SOURCES, |(cost, _)| &cost.sources)
+            .clone();
         let permit = facts.memory.reserve(self.client);
-        let reader = format.map(|format| UsageReader::new(sources, format, permit, facts.memory.clone()));
+        let reader =
+            format.map(|format| UsageReader::new(sources, format, permit, facts.memory.clone()));
         // A cache may go on reading the body after this exchange was logged.
         self.report(self.estimate.amount);
-        let mut filter = UsageFilter { open: Some((self, reader)), status };
+        let mut filter = UsageFilter {
+            open: Some((self, reader)),
+            status,
+        };
         if let Ok(content) = response.body().content() {
             filter.read(content);
             filter.end(BodyEnd::Complete);
@@ -136,10 +148,15 @@ fn readable_format(response: &Response<ResponseBody>) -> Option<Format> {
     let headers = response.headers();
     let mut codings = headers.get_all(header::CONTENT_ENCODING).iter();
     let is_encoded = codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"));
-    if is_encoded || response.status().is_informational() || is_byte_range(response.status(), headers) {
+    if is_encoded
+        || response.status().is_informational()
+        || is_byte_range(response.status(), headers)
+    {
         return None;
     }
-    let kind = headers.get(header::CONTENT_TYPE).map(|kind| media_type::essence(kind.as_bytes()));
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .map(|kind| media_type::essence(kind.as_bytes()));
     if kind.is_some_and(|kind| kind.eq_ignore_ascii_case(b"text/event-stream")) {
         return Some(Format::Events);
     }
@@ -156,7 +173,9 @@ struct UsageFilter {
 
 impl UsageFilter {
     fn read(&mut self, data: &[u8]) {
-        let Some((meter, reader)) = &mut self.open else { return };
+        let Some((meter, reader)) = &mut self.open else {
+            return;
+        };
         if meter.expressions.is_none() {
             meter.output.read(data);
         }
@@ -174,7 +193,11 @@ impl BodyFilter for UsageFilter {
 
     fn end(&mut self, end: BodyEnd) {
         if let Some((mut meter, reader)) = self.open.take() {
-            meter.measure(self.status, &reader.map_or_else(Usage::unknown, UsageReader::finish), end);
+            meter.measure(
+                self.status,
+                &reader.map_or_else(Usage::unknown, UsageReader::finish),
+                end,
+            );
         }
     }
 }

@@ -10,8 +10,13 @@ use super::calendar::Length;
 const DAY_S: u64 = 86_400;
 const WEEK_S: u64 = 7 * DAY_S;
 /// The periods that have a fixed length, in seconds.
-const WORDS: [(&str, u64); 5] =
-    [("second", 1), ("minute", 60), ("hour", 3_600), ("day", DAY_S), ("week", WEEK_S)];
+const WORDS: [(&str, u64); 5] = [
+    ("second", 1),
+    ("minute", 60),
+    ("hour", 3_600),
+    ("day", DAY_S),
+    ("week", WEEK_S),
+];
 
 fn parse(text: &str) -> Result<Duration, String> {
     match WORDS.iter().find(|(word, _)| *word == text) {
@@ -23,7 +28,9 @@ fn parse(text: &str) -> Result<Duration, String> {
 /// Reads the window of a rate limit.
 pub(super) fn window<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     match String::deserialize(from)?.as_str() {
-        "month" => Err(D::Error::custom("must be 100ms to 1d: use a quota for a month")),
+        "month" => Err(D::Error::custom(
+            "must be 100ms to 1d: use a quota for a month",
+        )),
         text => parse(text).map_err(D::Error::custom),
     }
 }
@@ -35,9 +42,9 @@ pub(super) fn period<'de, D: Deserializer<'de>>(from: D) -> Result<Length, D::Er
         Ok(length) if length == Duration::from_secs(DAY_S) => Ok(Length::Day),
         Ok(length) if length == Duration::from_secs(WEEK_S) => Ok(Length::Week),
         _ if text == "month" => Ok(Length::Month),
-        _ => {
-            Err(D::Error::custom("must be day (1d), week (7d) or month: use a rate-limit for shorter times"))
-        }
+        _ => Err(D::Error::custom(
+            "must be day (1d), week (7d) or month: use a rate-limit for shorter times",
+        )),
     }
 }
 

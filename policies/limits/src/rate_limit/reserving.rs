@@ -52,9 +52,16 @@ impl Policy for ReservingLimit {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
-        let endpoint = matches!(policy.cost, Cost::Tokens).then(|| Endpoint::from_path(exchange.path));
-        let body = policy.body.max(endpoint.map_or(BodyUse::None, Endpoint::body_use));
-        match policy.on_partition.check(exchange).and_then(|()| exchange.load_body(body)) {
+        let endpoint =
+            matches!(policy.cost, Cost::Tokens).then(|| Endpoint::from_path(exchange.path));
+        let body = policy
+            .body
+            .max(endpoint.map_or(BodyUse::None, Endpoint::body_use));
+        match policy
+            .on_partition
+            .check(exchange)
+            .and_then(|()| exchange.load_body(body))
+        {
             Ok(None) => {}
             Ok(Some(wait)) => return Ok(wait),
             Err(refusal) => return self.refuse(exchange, Estimate::default(), refusal),
@@ -75,12 +82,21 @@ impl ReservingLimit {
         exchange: &mut Exchange<'_>,
     ) -> Result<Option<Claim>, Refusal> {
         let (partition, amount) = self.policy.measure(exchange)?;
-        let smallest = self.policy.limits.iter().map(Limit::quota).min().unwrap_or_default();
+        let smallest = self
+            .policy
+            .limits
+            .iter()
+            .map(Limit::quota)
+            .min()
+            .unwrap_or_default();
         let estimate = match endpoint {
             Some(endpoint) => Estimate::prepare(endpoint, smallest, exchange)?,
             None => Some(Estimate::from_amount(amount)),
         };
-        Ok(estimate.map(|estimate| Claim { partition, estimate }))
+        Ok(estimate.map(|estimate| Claim {
+            partition,
+            estimate,
+        }))
     }
 
     /// Begins the reservations in all limits, so that the request waits for other nodes only once.
@@ -92,9 +108,13 @@ impl ReservingLimit {
                 "The request may cost {amount}{unit}, which is more than the whole limit of {limit}. \
                  Send a smaller one, or ask for less output."
             );
-            let mut refusal = self.policy.refusal(&claim.partition, at, Duration::ZERO, text);
+            let mut refusal = self
+                .policy
+                .refusal(&claim.partition, at, Duration::ZERO, text);
             // Waiting does not help.
-            refusal.headers.retain(|(name, _)| *name != RETRY_AFTER && *name != super::fields::RATELIMIT);
+            refusal
+                .headers
+                .retain(|(name, _)| *name != RETRY_AFTER && *name != super::fields::RATELIMIT);
             return self.refuse(exchange, claim.estimate, refusal);
         }
 
@@ -105,12 +125,28 @@ impl ReservingLimit {
             let request = limit.request(&claim.partition, amount, now);
             match reserve(exchange.rates.limiter(), request, now) {
                 Reserving::Decided(reserved) if reserved.reservation.is_none() => {
-                    return self.decide(claim, vec![Outcome { at, request, reserved }], exchange);
+                    return self.decide(
+                        claim,
+                        vec![Outcome {
+                            at,
+                            request,
+                            reserved,
+                        }],
+                        exchange,
+                    );
                 }
-                Reserving::Decided(reserved) => decided.push(Outcome { at, request, reserved }),
-                Reserving::Waiting(future) => {
-                    waiting.push(async move { Outcome { at, request, reserved: future.await } })
-                }
+                Reserving::Decided(reserved) => decided.push(Outcome {
+                    at,
+                    request,
+                    reserved,
+                }),
+                Reserving::Waiting(future) => waiting.push(async move {
+                    Outcome {
+                        at,
+                        request,
+                        reserved: future.await,
+                    }
+                }),
             }
         }
 
@@ -136,7 +172,12 @@ impl ReservingLimit {
         let mut limit_header = policy.limit_header();
         let mut reservations = Vec::with_capacity(decided.len());
         let now = crate::decision_time(exchange);
-        for Outcome { at, request, reserved } in decided {
+        for Outcome {
+            at,
+            request,
+            reserved,
+        } in decided
+        {
             let limit = &policy.limits[at];
             policy.name_key(limit, request.key, &reserved.decision, exchange);
             let refill_after = refill_after(request, &reserved.decision, now);
@@ -168,10 +209,16 @@ impl ReservingLimit {
         let (amount, unit) = (claim.estimate.amount, unit(limit));
         let text = match amount {
             0 => "The limit is used up.".to_owned(),
-            _ => format!("The request may cost {amount}{unit}, which is more than the rest of the limit."),
+            _ => format!(
+                "The request may cost {amount}{unit}, which is more than the rest of the limit."
+            ),
         };
         let mut refusal = self.policy.refusal(&claim.partition, at, retry_after, text);
-        if let Some((_, value)) = refusal.headers.iter_mut().find(|(name, _)| *name == RETRY_AFTER) {
+        if let Some((_, value)) = refusal
+            .headers
+            .iter_mut()
+            .find(|(name, _)| *name == RETRY_AFTER)
+        {
             *value = HeaderValue::from(whole_seconds(retry_after).min(RETRY_AFTER_S_MAX));
         }
         self.refuse(exchange, claim.estimate, refusal)

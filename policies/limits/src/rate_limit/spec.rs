@@ -94,7 +94,10 @@ pub(super) trait CompileLimit {
 
 /// A number of requests or tokens in each day, week or month.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, expecting = "a quota, as {requests: 10000, per: month}")]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a quota, as {requests: 10000, per: month}"
+)]
 pub(crate) struct Quota {
     /// The number of requests in each period.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
@@ -134,13 +137,16 @@ impl CompileLimit for Quota {
         violations: &mut Violations,
     ) -> Option<Span> {
         if scope != Scope::Cluster {
-            let message = "is not possible for a quota: all nodes count it together, so remove scope: node";
+            let message =
+                "is not possible for a quota: all nodes count it together, so remove scope: node";
             violations.add(path.to_owned(), message.to_owned());
         }
         let zone = TimeZone::get(&self.time_zone);
         if zone.is_err() {
-            let message =
-                format!("{:?} is not a time zone: write for example Europe/Berlin or UTC", self.time_zone);
+            let message = format!(
+                "{:?} is not a time zone: write for example Europe/Berlin or UTC",
+                self.time_zone
+            );
             violations.add(format!("{path}.time_zone"), message);
         }
         Calendar::new(amount, self.per, zone.ok()?, policy).map(Span::Calendar)
@@ -252,16 +258,25 @@ impl Cost {
     pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> Result<u32, Refusal> {
         Ok(match self {
             Self::Fixed(cost) => *cost,
-            Self::Request(header) if reading::header(exchange.headers, header.name.as_str()).len() > 1 => {
+            Self::Request(header)
+                if reading::header(exchange.headers, header.name.as_str()).len() > 1 =>
+            {
                 header.max
             }
             Self::Request(header) => header.read(exchange.headers),
-            Self::Expression { value, default, max } => {
+            Self::Expression {
+                value,
+                default,
+                max,
+            } => {
                 let cost = match exchange.measure(value, |cost| cost.as_int()) {
                     Err(ambiguous) if !ambiguous.is_in_body() => return Ok(*max),
                     cost => cost.map_err(|ambiguous| ambiguous.refusal())?,
                 };
-                cost.map_or(*default, |cost| u32::try_from(cost.max(0)).unwrap_or(u32::MAX)).min(*max)
+                cost.map_or(*default, |cost| {
+                    u32::try_from(cost.max(0)).unwrap_or(u32::MAX)
+                })
+                .min(*max)
             }
             Self::Response(header) => header.default.min(header.max),
             Self::Body(cost) => cost.reservation(exchange)?,
@@ -276,14 +291,20 @@ impl Cost {
             Self::Fixed(_) | Self::Response(_) | Self::Tokens => {}
             Self::Request(header) => inputs.reads = vec![header.name.clone()],
             Self::Expression { value, .. } => inputs.variables = value.names().to_vec(),
-            Self::Body(cost) => inputs.variables = [cost.reserve.names(), cost.value.names()].concat(),
+            Self::Body(cost) => {
+                inputs.variables = [cost.reserve.names(), cost.value.names()].concat()
+            }
         }
         inputs
     }
 
     /// Returns the response header with the final cost, if the target decides it.
     pub(super) fn response_header(&self) -> Option<Arc<CostHeader>> {
-        if let Self::Response(header) = self { Some(header.clone()) } else { None }
+        if let Self::Response(header) = self {
+            Some(header.clone())
+        } else {
+            None
+        }
     }
 
     /// Returns the highest possible cost, if there is one.
@@ -316,11 +337,17 @@ impl<A> Spec<A> {
         ) = &self.cost
             && default > max
         {
-            review.refuse("cost", format!("the default of {default} would count as {max}: raise `max`"));
+            review.refuse(
+                "cost",
+                format!("the default of {default} would count as {max}: raise `max`"),
+            );
         }
     }
 
-    pub(super) fn compile(self, context: BuildContext<'_>) -> Result<RateLimit, Vec<model::Violation>>
+    pub(super) fn compile(
+        self,
+        context: BuildContext<'_>,
+    ) -> Result<RateLimit, Vec<model::Violation>>
     where
         A: CompileLimit,
     {
@@ -332,7 +359,10 @@ impl<A> Spec<A> {
         if self.limit.is_some() != self.limits.is_empty() {
             violations.add("", "needs either limit or limits".to_owned());
         }
-        let named = self.limits.iter().map(|(which, quota)| (Some(which), quota));
+        let named = self
+            .limits
+            .iter()
+            .map(|(which, quota)| (Some(which), quota));
         for (which, quota) in self.limit.iter().map(|quota| (None, quota)).chain(named) {
             let path = which.map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
             let label = which.map_or_else(|| name.to_string(), |which| format!("{name}/{which}"));
@@ -341,24 +371,41 @@ impl<A> Spec<A> {
                 violations.add(path, "needs either requests or tokens".to_owned());
                 continue;
             };
-            let Some(span) = quota.span(amount, scope, policy, &path, &mut violations) else { continue };
-            let name = Arc::new(LimitName { policy: name.to_string(), limit: which.map(Name::to_string) });
-            limits.push(Limit { name, label, span, counts_tokens: tokens.is_some() });
+            let Some(span) = quota.span(amount, scope, policy, &path, &mut violations) else {
+                continue;
+            };
+            let name = Arc::new(LimitName {
+                policy: name.to_string(),
+                limit: which.map(Name::to_string),
+            });
+            limits.push(Limit {
+                name,
+                label,
+                span,
+                counts_tokens: tokens.is_some(),
+            });
         }
         let counts_tokens = check_unit(&limits, context, &mut violations);
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
         for pair in limits.windows(2) {
             if pair[0].order() == pair[1].order() {
-                let message = format!("has the same window as {}: remove one of them", pair[0].label);
+                let message = format!(
+                    "has the same window as {}: remove one of them",
+                    pair[0].label
+                );
                 violations.add("limits", message);
             }
         }
         if counts_tokens && !matches!(self.cost, CostSpec::Fixed(1)) {
-            let message = "is not possible with a limit of tokens: remove it, or write requests in the limit";
+            let message =
+                "is not possible with a limit of tokens: remove it, or write requests in the limit";
             violations.add("cost", message.to_owned());
         }
-        let cost =
-            if counts_tokens { Some(Cost::Tokens) } else { self.cost.compile("cost", &mut violations) };
+        let cost = if counts_tokens {
+            Some(Cost::Tokens)
+        } else {
+            self.cost.compile("cost", &mut violations)
+        };
         if let Some(max) = cost.as_ref().and_then(Cost::max)
             && let Some(least) = limits.iter().map(Limit::quota).min()
             && max > least
@@ -370,7 +417,9 @@ impl<A> Spec<A> {
         Ok(RateLimit {
             name: name.clone(),
             group: group_with_own_counters(&by, context.group),
-            policy_header: self.headers.then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
+            policy_header: self
+                .headers
+                .then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
             body: partition::body_use(&by).max(BodyUse::of(&cost.declare().variables)),
             by,
             limits: limits.into(),
@@ -388,20 +437,30 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
         Some(config) => config.counts_tokens(context.name.as_str()),
         None => limits.iter().any(|limit| limit.counts_tokens),
     };
-    let (unit, other) = if counts_tokens { ("tokens", "requests") } else { ("requests", "tokens") };
-    for limit in limits.iter().filter(|limit| limit.counts_tokens != counts_tokens) {
-        let path =
-            limit.name.limit.as_ref().map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
-        let message =
-            format!("the policy counts {unit}: write {unit} here too, or limit {other} by a second policy");
+    let (unit, other) = if counts_tokens {
+        ("tokens", "requests")
+    } else {
+        ("requests", "tokens")
+    };
+    for limit in limits
+        .iter()
+        .filter(|limit| limit.counts_tokens != counts_tokens)
+    {
+        let path = limit
+            .name
+            .limit
+            .as_ref()
+            .map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
+        let message = format!(
+            "the policy counts {unit}: write {unit} here too, or limit {other} by a second policy"
+        );
         violations.add(format!("{path}.{other}"), message);
     }
     counts_tokens
 }
 
 impl CompileLimit for Rate {
-    const SUMMARY: &str =
-        "Limits requests or LLM tokens per second, minute or hour. Needs either `limit` or `limits`.";
+    const SUMMARY: &str = "Limits requests or LLM tokens per second, minute or hour. Needs either `limit` or `limits`.";
 
     type OnPartitionSchema = OnPartition;
 
@@ -426,7 +485,13 @@ impl CompileLimit for Rate {
 impl Rate {
     /// Returns the time in which `burst` requests are permitted on average. A limit of `burst`
     /// requests in that window has the same average rate.
-    fn window_ms(&self, amount: u32, burst: u32, path: &str, violations: &mut Violations) -> Option<u32> {
+    fn window_ms(
+        &self,
+        amount: u32,
+        burst: u32,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<u32> {
         let per_ms = self.per.as_millis();
         let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(amount));
         let window_ms = u64::try_from(window_ms).unwrap_or(u64::MAX);
@@ -435,7 +500,10 @@ impl Rate {
                 None => ("per", "must be 100ms to 1d".to_owned()),
                 Some(_) => {
                     let refill_time = model::duration::format(Duration::from_millis(window_ms));
-                    ("burst", format!("is refilled in {refill_time}, which must be 100ms to 1d"))
+                    (
+                        "burst",
+                        format!("is refilled in {refill_time}, which must be 100ms to 1d"),
+                    )
                 }
             };
             violations.add(format!("{path}.{field}"), message);
@@ -449,25 +517,42 @@ impl CostSpec {
     fn compile(self, path: &str, violations: &mut Violations) -> Option<Cost> {
         let header = |from: CostFrom, violations: &mut Violations| {
             let Ok(name) = HeaderName::from_bytes(from.name.as_bytes()) else {
-                violations.add(path.to_owned(), format!("{:?} is not a header name", from.name));
+                violations.add(
+                    path.to_owned(),
+                    format!("{:?} is not a header name", from.name),
+                );
                 return None;
             };
-            Some(CostHeader { name, default: from.default, max: from.max })
+            Some(CostHeader {
+                name,
+                default: from.default,
+                max: from.max,
+            })
         };
         match self {
             Self::Fixed(cost) => Some(Cost::Fixed(cost)),
-            Self::Header(CostSource::RequestHeader(from)) => header(from, violations).map(Cost::Request),
+            Self::Header(CostSource::RequestHeader(from)) => {
+                header(from, violations).map(Cost::Request)
+            }
             Self::Header(CostSource::ResponseHeader(from)) => {
                 header(from, violations).map(|header| Cost::Response(header.into()))
             }
-            Self::Header(CostSource::ResponseBody(spec)) => {
-                spec.compile(&format!("{path}.response_body"), violations).map(|cost| Cost::Body(cost.into()))
-            }
-            Self::Header(CostSource::Expression(CostComputed { value, default, max })) => {
+            Self::Header(CostSource::ResponseBody(spec)) => spec
+                .compile(&format!("{path}.response_body"), violations)
+                .map(|cost| Cost::Body(cost.into())),
+            Self::Header(CostSource::Expression(CostComputed {
+                value,
+                default,
+                max,
+            })) => {
                 let value = Program::compile(&value, body_scope()).map_err(|problems| {
                     violations.add_problems(path, &problems);
                 });
-                value.ok().map(|value| Cost::Expression { value, default, max })
+                value.ok().map(|value| Cost::Expression {
+                    value,
+                    default,
+                    max,
+                })
             }
         }
     }

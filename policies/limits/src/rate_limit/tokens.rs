@@ -26,7 +26,11 @@ const MEDIA_BYTES_PER_TOKEN: u64 = 256;
 /// and in the `timings` of llama.cpp.
 const INPUTS: &[&[&str]] = &[
     &["prompt_tokens"],
-    &["input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens"],
+    &[
+        "input_tokens",
+        "cache_read_input_tokens",
+        "cache_creation_input_tokens",
+    ],
     &["prompt_n", "cache_n"],
 ];
 const OUTPUTS: &[&[&str]] = &[&["completion_tokens"], &["output_tokens"], &["predicted_n"]];
@@ -58,7 +62,10 @@ pub(super) struct Estimate {
 impl Estimate {
     /// Returns an estimate that an expression has calculated.
     pub(super) fn from_amount(amount: u32) -> Self {
-        Self { amount, ..Self::default() }
+        Self {
+            amount,
+            ..Self::default()
+        }
     }
 
     /// Estimates the tokens of a request, and makes a stream report its usage. The body must be loaded as
@@ -71,15 +78,25 @@ impl Estimate {
         smallest_limit: u32,
         exchange: &mut Exchange<'_>,
     ) -> Result<Option<Self>, Refusal> {
-        if [SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION].iter().any(|name| exchange.headers.contains_key(name)) {
+        if [SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION]
+            .iter()
+            .any(|name| exchange.headers.contains_key(name))
+        {
             return Err(uncountable("a WebSocket"));
         }
         let default = (smallest_limit / OUTPUTS_PER_LIMIT).clamp(1, OUTPUT_DEFAULT);
-        let length = exchange.raw_body().map(|body| body.len() as u64).or(exchange.content_length());
+        let length = exchange
+            .raw_body()
+            .map(|body| body.len() as u64)
+            .or(exchange.content_length());
         let text = saturate(length.unwrap_or_default() / BYTES_PER_TOKEN);
         let is_read = exchange.method.is_safe() && length == Some(0);
         let is_free = Endpoint::is_surely_free(exchange.path, is_read);
-        let free = Self { prompt: text, is_free, ..Self::default() };
+        let free = Self {
+            prompt: text,
+            is_free,
+            ..Self::default()
+        };
         match endpoint {
             // A stored response has the usage of an earlier request.
             _ if is_read && is_free => return Ok(None),
@@ -88,38 +105,66 @@ impl Estimate {
             Endpoint::Media => return Ok(Some(Self::from_amount(default))),
             _ => {}
         }
-        let (body, path) = (RequestBody::new(exchange)?, exchange.path.to_ascii_lowercase());
+        let (body, path) = (
+            RequestBody::new(exchange)?,
+            exchange.path.to_ascii_lowercase(),
+        );
         if body.is_on("background") || path.contains("/batches") {
             return Err(uncountable("a batch or a background response"));
         }
         let media = body.media_bytes();
-        let prompt = text.saturating_sub(saturate(media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN));
+        let prompt = text.saturating_sub(saturate(
+            media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN,
+        ));
         // The size of stored context is unknown, so a small maximum does not make the request small.
         let has_context = body.is_on("previous_response_id") || body.is_on("conversation");
-        let fields: &[&str] = if has_context { &[] } else { endpoint.maximum_fields() };
+        let fields: &[&str] = if has_context {
+            &[]
+        } else {
+            endpoint.maximum_fields()
+        };
         let (choices, maximum) = (body.choices(), body.maximum(fields, default));
-        let output = if endpoint == Endpoint::Embeddings { 0 } else { maximum.saturating_mul(choices) };
+        let output = if endpoint == Endpoint::Embeddings {
+            0
+        } else {
+            maximum.saturating_mul(choices)
+        };
         let has_option = match endpoint {
             Endpoint::Chat | Endpoint::Completions => true,
             Endpoint::Other if path.contains("/completions") => true,
-            Endpoint::Other => body.is_on("messages") && !exchange.headers.contains_key("anthropic-version"),
+            Endpoint::Other => {
+                body.is_on("messages") && !exchange.headers.contains_key("anthropic-version")
+            }
             _ => false,
         };
         let hides_usage = has_option && body.is_on("stream") && body.ask_for_usage(exchange)?;
         let amount = prompt.saturating_add(output);
-        Ok(Some(Self { amount, prompt, has_choices: choices > 1, hides_usage, is_free: false }))
+        Ok(Some(Self {
+            amount,
+            prompt,
+            has_choices: choices > 1,
+            hides_usage,
+            is_free: false,
+        }))
     }
 
     /// Returns the final cost. `is_final` says that `usage` is from a whole response.
     pub(super) fn settle(self, usage: &Usage, passed: &OutputCounter, is_final: bool) -> u32 {
         let (input, output) = (largest_sum(usage, INPUTS), largest_sum(usage, OUTPUTS));
         let total = largest_sum(usage, &[&["total_tokens"]]);
-        let (total, text) = (if total > 0 { total } else { input + output }, passed.tokens());
+        let (total, text) = (
+            if total > 0 { total } else { input + output },
+            passed.tokens(),
+        );
         // The usage must cover the output.
         if total > 0 && is_final && !usage.is_initial && (text == 0 || total > input) {
             // llama.cpp reports the usage of only one of several choices or prompts.
             let is_incomplete = self.has_choices && text > total.saturating_sub(input) * 3 / 2;
-            return saturate(if is_incomplete { input.max(self.prompt.into()) + text } else { total });
+            return saturate(if is_incomplete {
+                input.max(self.prompt.into()) + text
+            } else {
+                total
+            });
         }
         let generated = match text {
             0 if self.amount == 0 => return saturate(total),
@@ -133,7 +178,13 @@ impl Estimate {
 
 /// Adds up each group of members, and returns the largest sum.
 fn largest_sum(usage: &Usage, groups: &[&[&str]]) -> u64 {
-    let sum = |names: &&[&str]| names.iter().filter_map(|name| usage.count(name)).map(u64::from).sum::<u64>();
+    let sum = |names: &&[&str]| {
+        names
+            .iter()
+            .filter_map(|name| usage.count(name))
+            .map(u64::from)
+            .sum::<u64>()
+    };
     groups.iter().map(sum).max().unwrap_or_default()
 }
 

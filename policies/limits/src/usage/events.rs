@@ -18,7 +18,9 @@ fn ends_empty_line(previous: u8, byte: u8) -> bool {
 /// `text`. The LF of a final CRLF is left for the next event, where it has no effect.
 pub(super) fn first_end(previous: u8, text: &[u8]) -> Option<usize> {
     let before = |at: usize| at.checked_sub(1).map_or(previous, |before| text[before]);
-    memchr2_iter(b'\r', b'\n', text).find(|&at| ends_empty_line(before(at), text[at])).map(|at| at + 1)
+    memchr2_iter(b'\r', b'\n', text)
+        .find(|&at| ends_empty_line(before(at), text[at]))
+        .map(|at| at + 1)
 }
 
 /// Returns the position after the last event that ends in `text`, or 0.
@@ -63,7 +65,11 @@ pub(super) fn last_event(text: &[u8]) -> LastEvent {
 pub(super) fn data(event: &[u8]) -> Vec<u8> {
     let mut data = Vec::with_capacity(event.len());
     for line in event.split(|byte| is_line_end(*byte)) {
-        if let Some(value) = line.strip_prefix(BOM).unwrap_or(line).strip_prefix(b"data:") {
+        if let Some(value) = line
+            .strip_prefix(BOM)
+            .unwrap_or(line)
+            .strip_prefix(b"data:")
+        {
             data.extend_from_slice(value);
             data.push(b'\n');
         }

@@ -38,7 +38,9 @@ impl BodyFilter for HideUsage {
     }
 
     fn poll_output(&mut self, _cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>> {
-        Poll::Ready(Ok(self.has_output().then(|| std::mem::take(&mut self.pending).into())))
+        Poll::Ready(Ok(self
+            .has_output()
+            .then(|| std::mem::take(&mut self.pending).into())))
     }
 
     fn has_output(&self) -> bool {
@@ -53,8 +55,12 @@ impl BodyFilter for HideUsage {
 /// OpenAI sends no choice with the usage, and LiteLLM an empty one. Other servers add the usage to the
 /// last event with content, which must stay.
 fn has_only_usage(event: &[u8]) -> bool {
-    let Ok(chunk) = Value::from_json(events::data(event)) else { return false };
-    let choices = chunk.member("choices").and_then(|choices| choices.elements());
+    let Ok(chunk) = Value::from_json(events::data(event)) else {
+        return false;
+    };
+    let choices = chunk
+        .member("choices")
+        .and_then(|choices| choices.elements());
     chunk.member("usage").is_some_and(|usage| !usage.is_null())
         && choices.is_some_and(|choices| !choices.iter().any(has_content))
 }
@@ -63,7 +69,10 @@ fn has_only_usage(event: &[u8]) -> bool {
 fn has_content(value: &Value) -> bool {
     match value.iter_members() {
         Some(mut members) => members.any(|(_, member)| has_content(&member)),
-        None => value.as_int().is_none() && !matches!(value.to_json().as_slice(), b"null" | b"\"\"" | b"[]"),
+        None => {
+            value.as_int().is_none()
+                && !matches!(value.to_json().as_slice(), b"null" | b"\"\"" | b"[]")
+        }
     }
 }
 
@@ -94,7 +103,11 @@ mod tests {
                 {
                     output.extend_from_slice(&rest);
                 }
-                assert_eq!(String::from_utf8(output).unwrap(), format!("{kept}data: [DONE]"), "{size}");
+                assert_eq!(
+                    String::from_utf8(output).unwrap(),
+                    format!("{kept}data: [DONE]"),
+                    "{size}"
+                );
             }
         }
     }

@@ -59,7 +59,9 @@ impl OutputCounter {
                     self.open = Some(0);
                     self.name.clear();
                 }
-                (None, b':') => self.is_text = TEXT_NAMES.iter().any(|name| self.name == name.as_bytes()),
+                (None, b':') => {
+                    self.is_text = TEXT_NAMES.iter().any(|name| self.name == name.as_bytes())
+                }
                 (None, _) => self.is_text &= byte.is_ascii_whitespace(),
             }
         }

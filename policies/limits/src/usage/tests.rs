@@ -23,7 +23,11 @@ fn usage_of(format: Format, body: &str) -> String {
     let whole = read(format, [body]);
     assert_eq!(read(format, body.chunks(1)), whole);
     for at in 0..body.len() {
-        assert_eq!(read(format, [&body[..at], &body[at..]]), whole, "split at {at}");
+        assert_eq!(
+            read(format, [&body[..at], &body[at..]]),
+            whole,
+            "split at {at}"
+        );
     }
     assert!(!whole.is_partial);
     String::from_utf8(whole.to_value().to_json()).unwrap()
@@ -35,7 +39,10 @@ fn later_members_replace_earlier_ones_and_null_replaces_nothing() {
         data: {\"usage\":null}\n\ndata: {\"meta\":{\"billed\":{\"d\":4}}}\n\n\
         data: {\"usage\":{\"a\":null,\"b\":7}}\n\ndata: [DONE]\n\n";
     for line_end in ["\n", "\r\n", "\r"] {
-        assert_eq!(usage_of(Format::Events, &body.replace('\n', line_end)), r#"{"a":1,"b":7,"d":4}"#);
+        assert_eq!(
+            usage_of(Format::Events, &body.replace('\n', line_end)),
+            r#"{"a":1,"b":7,"d":4}"#
+        );
     }
 }
 
@@ -55,15 +62,25 @@ fn events_are_read_in_every_form() {
 #[test]
 fn text_that_only_looks_like_usage_is_ignored() {
     let fake = r#"{"usage":{"a":0}}"#;
-    for document in [json!({"content": fake}), json!({"tool": {"usage": {"a": 0}}}), json!({"usage": [0]})] {
+    for document in [
+        json!({"content": fake}),
+        json!({"tool": {"usage": {"a": 0}}}),
+        json!({"usage": [0]}),
+    ] {
         assert_eq!(usage_of(Format::Json, &document.to_string()), "{}");
-        assert_eq!(usage_of(Format::Events, &format!("data: {document}\n\n: {fake}\n\n")), "{}");
+        assert_eq!(
+            usage_of(Format::Events, &format!("data: {document}\n\n: {fake}\n\n")),
+            "{}"
+        );
     }
 }
 
 #[test]
 fn a_document_may_have_a_bom_and_empty_lines_but_must_be_json() {
-    assert_eq!(usage_of(Format::Json, "\u{feff}{\n\n\"usage\":\n{\"a\":1}}\n"), r#"{"a":1}"#);
+    assert_eq!(
+        usage_of(Format::Json, "\u{feff}{\n\n\"usage\":\n{\"a\":1}}\n"),
+        r#"{"a":1}"#
+    );
     assert!(read(Format::Json, [&br#"{"usage":{"a":1}"#[..]]).is_partial);
 }
 
@@ -72,13 +89,20 @@ fn only_a_whole_line_of_the_last_event_ends_a_stream() {
     for (body, expected) in [
         ("data: {}\n\ndata: [DONE]\n\n", LastEvent::Final),
         ("data:[DONE]", LastEvent::Final),
-        ("data: {}\r\n\r\nevent: message_stop\r\ndata: {}\r\n\r\n", LastEvent::Final),
+        (
+            "data: {}\r\n\r\nevent: message_stop\r\ndata: {}\r\n\r\n",
+            LastEvent::Final,
+        ),
         ("data: {}\nevent:response.completed\n\n", LastEvent::Final),
         ("data: {}\n\nevent: error\ndata: {}\n\n", LastEvent::Error),
         ("data: [DONE]\n\ndata: {}\n\n", LastEvent::Other),
         ("data: {\"text\":\"data: [DONE]", LastEvent::Other),
     ] {
-        assert_eq!(read(Format::Events, body.as_bytes().chunks(3)).last_event, expected, "{body}");
+        assert_eq!(
+            read(Format::Events, body.as_bytes().chunks(3)).last_event,
+            expected,
+            "{body}"
+        );
     }
 }
 
@@ -110,7 +134,13 @@ fn the_copy_is_limited_and_released() {
 fn the_merged_usage_is_limited() {
     let event = |name: usize| format!("data: {{\"usage\":{{\"m{name}\":1}}}}\n\n");
     assert!(!read(Format::Events, [event(0).repeat(5_000).as_bytes()]).is_partial);
-    assert!(read(Format::Events, [(0..5_000).map(event).collect::<String>().as_bytes()]).is_partial);
+    assert!(
+        read(
+            Format::Events,
+            [(0..5_000).map(event).collect::<String>().as_bytes()]
+        )
+        .is_partial
+    );
 }
 
 /// Reads a stream line by line, as the standard describes it, and parses every event.

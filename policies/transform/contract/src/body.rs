@@ -49,8 +49,16 @@ enum Format {
 impl Body {
     /// Returns rules that require JSON, regardless of `Content-Type`.
     pub(crate) fn json() -> Self {
-        let json = MediaType { range: "*/*".into(), schema: Some(String::new()), shape: Shape::default() };
-        Self { types: vec![json], is_required: false, is_always_json: true }
+        let json = MediaType {
+            range: "*/*".into(),
+            schema: Some(String::new()),
+            shape: Shape::default(),
+        };
+        Self {
+            types: vec![json],
+            is_required: false,
+            is_always_json: true,
+        }
     }
 
     /// Returns the matching media type and its format. The error lists the allowed types.
@@ -62,9 +70,18 @@ impl Body {
             None => own == range,
         };
         // The most specific media range wins.
-        let precision = |range: &str| if range == "*/*" { 0 } else { 1 + usize::from(!range.ends_with('*')) };
-        let found =
-            self.types.iter().filter(|own| matches(&own.range)).max_by_key(|own| precision(&own.range));
+        let precision = |range: &str| {
+            if range == "*/*" {
+                0
+            } else {
+                1 + usize::from(!range.ends_with('*'))
+            }
+        };
+        let found = self
+            .types
+            .iter()
+            .filter(|own| matches(&own.range))
+            .max_by_key(|own| precision(&own.range));
         let Some(found) = found else {
             let ranges: Vec<&str> = self.types.iter().map(|own| &*own.range).collect();
             return Err(format!("must be {}", ranges.join(" or ")));
@@ -82,13 +99,20 @@ impl Body {
     /// True if validation needs the body's content.
     pub(crate) fn needs_content(&self, content_type: Option<&str>) -> bool {
         // A type that is not allowed is a violation only if the body is not empty.
-        self.find(content_type).map_or(true, |(_, format)| format != Format::Other)
+        self.find(content_type)
+            .map_or(true, |(_, format)| format != Format::Other)
     }
 
     /// True if the content of at least one allowed type is validated.
     pub(crate) fn checks_any_content(&self) -> bool {
-        let types = self.types.iter().map(|own| own.range.as_str()).chain(["application/json"]);
-        types.filter_map(|own| self.find(Some(own)).ok()).any(|(_, format)| format != Format::Other)
+        let types = self
+            .types
+            .iter()
+            .map(|own| own.range.as_str())
+            .chain(["application/json"]);
+        types
+            .filter_map(|own| self.find(Some(own)).ok())
+            .any(|(_, format)| format != Format::Other)
     }
 
     /// Validates a body. `is_expected` is true if the request method calls for a body.
@@ -102,7 +126,11 @@ impl Body {
     ) -> Vec<Violation> {
         if body.is_empty() {
             let is_missing = self.is_required || is_expected && self.is_always_json;
-            return if is_missing { vec![Violation::new("body", "is required")] } else { Vec::new() };
+            return if is_missing {
+                vec![Violation::new("body", "is required")]
+            } else {
+                Vec::new()
+            };
         }
         let (own, format) = match self.find(content_type) {
             Ok(found) => found,
@@ -113,7 +141,9 @@ impl Body {
         let added = match format {
             Format::Other => return Vec::new(),
             Format::Json => values.add_json(schema, "body", body, meter),
-            Format::Form => read_form(body, &own.shape, meter).map(|form| values.add(schema, "body", &form)),
+            Format::Form => {
+                read_form(body, &own.shape, meter).map(|form| values.add(schema, "body", &form))
+            }
         };
         match added {
             Ok(()) => validators.check(values, meter, &mut violations),
@@ -128,12 +158,20 @@ fn read_form(body: &[u8], shape: &Shape, meter: &Meter<'_>) -> Result<Value, Vio
     let form = String::from_utf8_lossy(body);
     let count = form.split('&').filter(|field| !field.is_empty()).count();
     if count > FIELDS_MAX {
-        return Err(Violation::new("body", format!("must have at most {FIELDS_MAX} fields")));
+        return Err(Violation::new(
+            "body",
+            format!("must have at most {FIELDS_MAX} fields"),
+        ));
     }
-    let brackets = (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
+    let brackets =
+        (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
     let bytes = count * FIELD_BYTES + brackets * BRACKET_BYTES;
     meter.spend(bytes / 8);
     // Decoding copies each string.
     meter.reserve(bytes + 3 * form.len());
-    fields::object(pairs(&form).iter().map(|(name, text)| (&**name, *text)), shape, "body")
+    fields::object(
+        pairs(&form).iter().map(|(name, text)| (&**name, *text)),
+        shape,
+        "body",
+    )
 }

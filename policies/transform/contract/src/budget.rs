@@ -57,7 +57,13 @@ pub(crate) struct Meter<'b> {
 impl<'b> Meter<'b> {
     pub(crate) fn new(budget: &'b dyn Budget, message_bytes: usize) -> Self {
         let (steps, next_query) = (Cell::new(0), Cell::new(STEPS_BETWEEN_QUERIES));
-        Self { budget, message_bytes, steps, next_query, stack_start: stack_position() }
+        Self {
+            budget,
+            message_bytes,
+            steps,
+            next_query,
+            stack_start: stack_position(),
+        }
     }
 
     /// Charges steps before they are taken.
@@ -75,7 +81,9 @@ impl<'b> Meter<'b> {
     #[cold]
     fn query_budget(&self) {
         let steps = self.steps.get();
-        if steps > STEPS_MAX + STEPS_FOR_EACH_BYTE * self.message_bytes || !self.budget.may_continue(steps) {
+        if steps > STEPS_MAX + STEPS_FOR_EACH_BYTE * self.message_bytes
+            || !self.budget.may_continue(steps)
+        {
             stop();
         }
         self.next_query.set(steps + STEPS_BETWEEN_QUERIES);

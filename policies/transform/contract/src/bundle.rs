@@ -98,7 +98,11 @@ impl<'d> Bundle<'d> {
     /// Converts a schema.
     pub(crate) fn convert(&mut self, schema: &Value) -> Value {
         let is_allowed = self.memory.spend(0) && self.memory.spend(value_bytes(schema));
-        if is_allowed { self.convert_part(schema, schema) } else { Value::Bool(true) }
+        if is_allowed {
+            self.convert_part(schema, schema)
+        } else {
+            Value::Bool(true)
+        }
     }
 
     /// Converts a subschema.
@@ -108,7 +112,9 @@ impl<'d> Bundle<'d> {
 
     /// Converts a schema that is `whole` itself, or a part of its `allOf`.
     fn convert_part(&mut self, schema: &Value, whole: &Value) -> Value {
-        let Some(schema) = schema.as_object() else { return schema.clone() };
+        let Some(schema) = schema.as_object() else {
+            return schema.clone();
+        };
         let mut converted = Map::new();
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str) {
             converted.insert("$ref".to_owned(), self.refer(reference));
@@ -120,17 +126,20 @@ impl<'d> Bundle<'d> {
         for (keyword, value) in schema {
             let value = match (&**keyword, value) {
                 ("required", _) => self.required_members(whole, value),
-                ("allOf", Value::Array(parts)) => {
-                    parts.iter().map(|part| self.convert_part(part, whole)).collect()
-                }
+                ("allOf", Value::Array(parts)) => parts
+                    .iter()
+                    .map(|part| self.convert_part(part, whole))
+                    .collect(),
                 (own, _) if COPIED_KEYWORDS.contains(&own) => value.clone(),
-                (own, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&own) => {
-                    schemas.iter().map(|(name, schema)| (name.clone(), self.convert_inner(schema))).collect()
-                }
+                (own, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&own) => schemas
+                    .iter()
+                    .map(|(name, schema)| (name.clone(), self.convert_inner(schema)))
+                    .collect(),
                 (own, _) if SCHEMA_MAP_KEYWORDS.contains(&own) => value.clone(),
-                (own, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&own) => {
-                    schemas.iter().map(|schema| self.convert_inner(schema)).collect()
-                }
+                (own, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&own) => schemas
+                    .iter()
+                    .map(|schema| self.convert_inner(schema))
+                    .collect(),
                 (own, _) if SUBSCHEMA_KEYWORDS.contains(&own) => self.convert_inner(value),
                 _ => continue,
             };
@@ -157,13 +166,22 @@ impl<'d> Bundle<'d> {
 
     /// Returns the required members that belong to this direction.
     fn required_members(&self, schema: &Value, required: &Value) -> Value {
-        let Some(names) = required.as_array() else { return required.clone() };
+        let Some(names) = required.as_array() else {
+            return required.clone();
+        };
         let is_needed = |name: &&Value| {
-            !name.as_str().is_some_and(|name| self.is_excluded(schema, name, ALL_OF_DEPTH_MAX))
+            !name
+                .as_str()
+                .is_some_and(|name| self.is_excluded(schema, name, ALL_OF_DEPTH_MAX))
         };
         // Real documents repeat names, which JSON Schema does not allow.
         let mut seen = HashSet::new();
-        names.iter().filter(is_needed).filter(|name| seen.insert(name.as_str())).cloned().collect()
+        names
+            .iter()
+            .filter(is_needed)
+            .filter(|name| seen.insert(name.as_str()))
+            .cloned()
+            .collect()
     }
 
     /// True if a schema, or a part of its `allOf`, excludes a member in this direction (`readOnly`
@@ -173,10 +191,21 @@ impl<'d> Bundle<'d> {
         if !self.memory.spend(VALUE_BYTES) {
             return false;
         }
-        let other = if self.direction == Direction::Request { "readOnly" } else { "writeOnly" };
+        let other = if self.direction == Direction::Request {
+            "readOnly"
+        } else {
+            "writeOnly"
+        };
         let is_marked = |property: &Value| property.get(other) == Some(&Value::Bool(true));
-        let property = schema.get("properties").and_then(|properties| properties.get(member));
-        let parts = schema.get("allOf").and_then(Value::as_array).filter(|_| depth > 0).into_iter().flatten();
+        let property = schema
+            .get("properties")
+            .and_then(|properties| properties.get(member));
+        let parts = schema
+            .get("allOf")
+            .and_then(Value::as_array)
+            .filter(|_| depth > 0)
+            .into_iter()
+            .flatten();
         property.is_some_and(|own| is_marked(own) || self.document.follow(own).is_ok_and(is_marked))
             || parts
                 .take_while(|_| self.memory.spend(VALUE_BYTES))
@@ -209,7 +238,10 @@ impl<'d> Bundle<'d> {
         let mut parts = pointer.splitn(4, '/').skip(1);
         let (kind, name, rest) = (parts.next(), parts.next().unwrap_or_default(), parts.next());
         let place = match kind {
-            Some("$defs") => name.parse().ok().and_then(|number: usize| self.references.get(number).cloned()),
+            Some("$defs") => name
+                .parse()
+                .ok()
+                .and_then(|number: usize| self.references.get(number).cloned()),
             _ => None,
         };
         let place = place.unwrap_or_else(|| name.replace("~1", "/").replace("~0", "~"));
@@ -257,30 +289,51 @@ mod tests {
         let schema = bundle.convert(&serde_json::from_str(schema).unwrap());
         let mut whole = bundle.finish(Map::from_iter([("s".to_owned(), schema)]));
         assert!(bundle.missing.is_empty());
-        if whole["$defs"] == json!({}) { whole["properties"]["s"].take() } else { whole }
+        if whole["$defs"] == json!({}) {
+            whole["properties"]["s"].take()
+        } else {
+            whole
+        }
     }
 
     #[test]
     fn schemas_of_openapi_3_0_become_json_schema() {
         for (schema, expected) in [
-            (r#"{"type": "string", "nullable": true, "example": "x"}"#, r#"{"type": ["string", "null"]}"#),
-            (r#"{"enum": ["a"], "nullable": true}"#, r#"{"anyOf": [{"enum": ["a"]}, {"type": "null"}]}"#),
-            (r#"{"minimum": 1, "exclusiveMinimum": true}"#, r#"{"exclusiveMinimum": 1}"#),
-            (r#"{"maximum": 1, "exclusiveMaximum": false}"#, r#"{"maximum": 1}"#),
+            (
+                r#"{"type": "string", "nullable": true, "example": "x"}"#,
+                r#"{"type": ["string", "null"]}"#,
+            ),
+            (
+                r#"{"enum": ["a"], "nullable": true}"#,
+                r#"{"anyOf": [{"enum": ["a"]}, {"type": "null"}]}"#,
+            ),
+            (
+                r#"{"minimum": 1, "exclusiveMinimum": true}"#,
+                r#"{"exclusiveMinimum": 1}"#,
+            ),
+            (
+                r#"{"maximum": 1, "exclusiveMaximum": false}"#,
+                r#"{"maximum": 1}"#,
+            ),
             (
                 r#"{"properties": {"nullable": {"items": {"nullable": false}}}}"#,
                 r#"{"properties": {"nullable": {"items": {}}}}"#,
             ),
         ] {
             let expected: Value = serde_json::from_str(expected).unwrap();
-            assert_eq!(convert("3.0.3", Direction::Request, schema), expected, "{schema}");
+            assert_eq!(
+                convert("3.0.3", Direction::Request, schema),
+                expected,
+                "{schema}"
+            );
         }
     }
 
     #[test]
     fn common_errors_in_openapi_3_1_have_their_obvious_meaning() {
         let schema = r#"{"type": "number", "nullable": true, "minimum": 0, "exclusiveMinimum": true, "required": ["a", "a"]}"#;
-        let expected = json!({"type": ["number", "null"], "exclusiveMinimum": 0, "required": ["a"]});
+        let expected =
+            json!({"type": ["number", "null"], "exclusiveMinimum": 0, "required": ["a"]});
         assert_eq!(convert("3.1.0", Direction::Request, schema), expected);
     }
 
@@ -288,7 +341,8 @@ mod tests {
     fn members_are_required_only_in_their_direction() {
         let schema = r##"{"required": ["id", "secret", "name"], "properties": {
             "id": {"$ref": "#/components/schemas/Id"}, "secret": {"writeOnly": true}, "name": {}}}"##;
-        let required = |direction| convert("3.1.0", direction, schema)["properties"]["s"]["required"].clone();
+        let required =
+            |direction| convert("3.1.0", direction, schema)["properties"]["s"]["required"].clone();
         assert_eq!(required(Direction::Request), json!(["secret", "name"]));
         assert_eq!(required(Direction::Response), json!(["id", "name"]));
     }

@@ -43,15 +43,32 @@ pub(crate) struct Check<'c> {
 }
 
 impl<'c> Check<'c> {
-    pub(crate) fn new(tree: &'c Tree, meter: &'c Meter<'c>, spelling: Spelling, error_bytes: usize) -> Self {
+    pub(crate) fn new(
+        tree: &'c Tree,
+        meter: &'c Meter<'c>,
+        spelling: Spelling,
+        error_bytes: usize,
+    ) -> Self {
         let (has_variants, has_cache) = (Cell::new(false), Cell::new(false));
         let errors_bytes_left = Cell::new(ERRORS_BYTES_MAX);
-        Self { tree, meter, spelling, has_variants, error_bytes, errors_bytes_left, has_cache }
+        Self {
+            tree,
+            meter,
+            spelling,
+            has_variants,
+            error_bytes,
+            errors_bytes_left,
+            has_cache,
+        }
     }
 
     /// Returns a cursor for the root value at this index.
     pub(crate) fn root(&'c self, index: u32) -> Cursor<'c> {
-        Cursor { check: self, index, path_bytes: 0 }
+        Cursor {
+            check: self,
+            index,
+            path_bytes: 0,
+        }
     }
 
     /// Returns the text at an index, for a comparison.
@@ -70,12 +87,20 @@ impl<'c> Check<'c> {
             (Item::Text { .. }, Item::Text { .. }) => self.text(one).cmp(tree.text(other)),
             (Item::List { length, .. }, Item::List { length: others, .. }) if length == others => {
                 let pairs = tree.elements(one).zip(tree.elements(other));
-                pairs.map(|(one, other)| self.compare(one, other)).find(first).unwrap_or(Ordering::Equal)
+                pairs
+                    .map(|(one, other)| self.compare(one, other))
+                    .find(first)
+                    .unwrap_or(Ordering::Equal)
             }
-            (Item::Object { length, .. }, Item::Object { length: others, .. }) if length == others => {
+            (Item::Object { length, .. }, Item::Object { length: others, .. })
+                if length == others =>
+            {
                 let pairs = tree.names(one).iter().zip(tree.names(other));
                 let pairs = pairs.flat_map(|(one, other)| [(*one, *other), (one + 1, other + 1)]);
-                pairs.map(|(one, other)| self.compare(one, other)).find(first).unwrap_or(Ordering::Equal)
+                pairs
+                    .map(|(one, other)| self.compare(one, other))
+                    .find(first)
+                    .unwrap_or(Ordering::Equal)
             }
             (one, other) => rank(one).cmp(&rank(other)),
         }
@@ -90,7 +115,10 @@ fn rank(item: &Item) -> (u8, i128) {
         Item::Boolean(value) => (1, value.into()),
         Item::Unsigned(number) => (2, number.into()),
         Item::Signed(number) => (2, number.into()),
-        #[expect(clippy::cast_possible_truncation, reason = "the number is whole, and fits")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the number is whole, and fits"
+        )]
         Item::Float(number) if number.fract() == 0.0 && number.abs() < 1e30 => (2, number as i128),
         Item::Float(number) => (3, number.to_bits().into()),
         Item::Text { .. } => (4, 0),
@@ -145,7 +173,10 @@ impl<'c> Cursor<'c> {
         let name_bytes = u32::try_from(2 * name.len()).unwrap_or(u32::MAX);
         Self {
             index,
-            path_bytes: self.path_bytes.saturating_add(NAME_BYTES).saturating_add(name_bytes),
+            path_bytes: self
+                .path_bytes
+                .saturating_add(NAME_BYTES)
+                .saturating_add(name_bytes),
             ..self
         }
     }
@@ -153,7 +184,9 @@ impl<'c> Cursor<'c> {
     fn member(self, name: &str) -> Option<Self> {
         let names = self.check.tree.names(self.index);
         self.check.meter.spend(2 + name.len() / BYTES_IN_STEP);
-        let found = names.binary_search_by_key(&name, |own| self.check.tree.text(*own)).ok()?;
+        let found = names
+            .binary_search_by_key(&name, |own| self.check.tree.text(*own))
+            .ok()?;
         Some(self.inner(names[found] + 1, name))
     }
 }
@@ -172,14 +205,16 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
     }
 
     fn as_string(&self) -> Option<Cow<'c, str>> {
-        let text = matches!(self.item(), Item::Text { .. }).then(|| self.check.tree.text(self.index))?;
+        let text =
+            matches!(self.item(), Item::Text { .. }).then(|| self.check.tree.text(self.index))?;
         // Charges for the pattern or format check that reads the string.
         self.check.meter.spend(text.len());
         Some(text.into())
     }
 
     fn string_length(&self) -> Option<u64> {
-        matches!(self.item(), Item::Text { .. }).then(|| self.check.text(self.index).chars().count() as u64)
+        matches!(self.item(), Item::Text { .. })
+            .then(|| self.check.text(self.index).chars().count() as u64)
     }
 
     fn as_number(&self) -> Option<Number> {
@@ -192,7 +227,11 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
     }
 
     fn as_boolean(&self) -> Option<bool> {
-        if let Item::Boolean(value) = self.item() { Some(*value) } else { None }
+        if let Item::Boolean(value) = self.item() {
+            Some(*value)
+        } else {
+            None
+        }
     }
 
     fn is_null(&self) -> bool {
@@ -214,16 +253,21 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
         match (self.item(), expected) {
             (Item::Null, Value::Null) => true,
             (Item::Boolean(own), Value::Bool(expected)) => own == expected,
-            (Item::Text { .. }, Value::String(expected)) => self.check.tree.text(self.index) == expected,
+            (Item::Text { .. }, Value::String(expected)) => {
+                self.check.tree.text(self.index) == expected
+            }
             (Item::List { length, .. }, Value::Array(expected)) => {
                 *length as usize == expected.len()
-                    && self.elements().zip(expected).all(|(own, expected)| own.equals_value(expected))
+                    && self
+                        .elements()
+                        .zip(expected)
+                        .all(|(own, expected)| own.equals_value(expected))
             }
             (Item::Object { length, .. }, Value::Object(expected)) => {
                 *length as usize == expected.len()
-                    && expected
-                        .iter()
-                        .all(|(name, value)| self.member(name).is_some_and(|own| own.equals_value(value)))
+                    && expected.iter().all(|(name, value)| {
+                        self.member(name).is_some_and(|own| own.equals_value(value))
+                    })
             }
             (own, Value::Number(expected)) => {
                 let whole = expected.as_i128().map(|number| (2, number));
@@ -236,10 +280,24 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
     /// The validator calls this for each error. Violations never show values, so this only counts the
     /// memory of the error.
     fn to_value(&self) -> Cow<'c, Value> {
-        let Check { tree, meter, error_bytes, errors_bytes_left, .. } = self.check;
-        let names = tree.names(self.index).iter().map(|name| NAME_BYTES as usize + tree.text(*name).len());
+        let Check {
+            tree,
+            meter,
+            error_bytes,
+            errors_bytes_left,
+            ..
+        } = self.check;
+        let names = tree
+            .names(self.index)
+            .iter()
+            .map(|name| NAME_BYTES as usize + tree.text(*name).len());
         let bytes = error_bytes + self.path_bytes as usize + names.sum::<usize>();
-        errors_bytes_left.set(errors_bytes_left.get().checked_sub(bytes).unwrap_or_else(|| budget::stop()));
+        errors_bytes_left.set(
+            errors_bytes_left
+                .get()
+                .checked_sub(bytes)
+                .unwrap_or_else(|| budget::stop()),
+        );
         meter.spend(bytes / 8);
         meter.reserve(bytes);
         Cow::Owned(Value::Null)
@@ -251,14 +309,20 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
 
     /// The validator calls this for the key in its cache of results.
     fn container_identity(&self) -> Option<NodeIdentity> {
-        let Check { tree, meter, has_cache, .. } = self.check;
+        let Check {
+            tree,
+            meter,
+            has_cache,
+            ..
+        } = self.check;
         if !has_cache.replace(true) {
             if tree.large_count > CACHED_MAX + meter.message_bytes / BYTES_FOR_EACH_CACHED {
                 budget::stop();
             }
             meter.reserve(tree.large_count * CACHED_BYTES);
         }
-        self.identity().filter(|_| matches!(self.item(), Item::List { .. } | Item::Object { .. }))
+        self.identity()
+            .filter(|_| matches!(self.item(), Item::List { .. } | Item::Object { .. }))
     }
 }
 
@@ -276,7 +340,10 @@ impl<'c> Object<'c, Metered> for Cursor<'c> {
     }
 
     fn members(&self) -> Members<'c> {
-        Members { object: *self, names: self.check.tree.names(self.index).iter() }
+        Members {
+            object: *self,
+            names: self.check.tree.names(self.index).iter(),
+        }
     }
 
     fn try_for_each_name_node<B>(
@@ -285,7 +352,9 @@ impl<'c> Object<'c, Metered> for Cursor<'c> {
         mut f: impl FnMut(Cursor<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let tree = self.check.tree;
-        tree.names(self.index).iter().try_for_each(|name| f(self.inner(*name, tree.text(*name))))
+        tree.names(self.index)
+            .iter()
+            .try_for_each(|name| f(self.inner(*name, tree.text(*name))))
     }
 }
 
@@ -312,11 +381,18 @@ impl<'c> Array<'c, Metered> for Cursor<'c> {
     type ElementsIter = Elements<'c>;
 
     fn len(&self) -> usize {
-        if let Item::List { length, .. } = self.item() { *length as usize } else { 0 }
+        if let Item::List { length, .. } = self.item() {
+            *length as usize
+        } else {
+            0
+        }
     }
 
     fn elements(&self) -> Elements<'c> {
-        Elements { next: self.inner(self.index + 1, ""), end: self.check.tree.after(self.index) }
+        Elements {
+            next: self.inner(self.index + 1, ""),
+            end: self.check.tree.after(self.index),
+        }
     }
 
     /// Finds duplicates by sorting. The validator's own hash collides for many lists.
@@ -329,7 +405,9 @@ impl<'c> Array<'c, Metered> for Cursor<'c> {
         let mut elements = Vec::with_capacity(length);
         elements.extend(check.tree.elements(self.index));
         elements.sort_unstable_by(|one, other| check.compare(*one, *other));
-        elements.windows(2).all(|pair| check.compare(pair[0], pair[1]).is_ne())
+        elements
+            .windows(2)
+            .all(|pair| check.compare(pair[0], pair[1]).is_ne())
     }
 }
 

@@ -21,13 +21,22 @@ impl Document {
     /// Reads JSON or YAML.
     pub(crate) fn parse(document: &[u8]) -> Result<Self, String> {
         let root = crate::source::parse(document)?;
-        let text = |name: &str| root.get(name).map(|version| version.to_string().replace('"', ""));
+        let text = |name: &str| {
+            root.get(name)
+                .map(|version| version.to_string().replace('"', ""))
+        };
         let is_3_0 = match text("openapi") {
             Some(version) if version.starts_with("3.0") => true,
             Some(version) if version.starts_with("3.1") => false,
-            Some(version) => return Err(format!("OpenAPI {version} is not supported: use 3.0 or 3.1")),
+            Some(version) => {
+                return Err(format!(
+                    "OpenAPI {version} is not supported: use 3.0 or 3.1"
+                ));
+            }
             None if text("swagger").is_some() => {
-                return Err("Swagger 2.0 is not supported: convert the document to OpenAPI 3".to_owned());
+                return Err(
+                    "Swagger 2.0 is not supported: convert the document to OpenAPI 3".to_owned(),
+                );
             }
             None if root.is_object() => false,
             None => return Err("The document must be an object".to_owned()),
@@ -42,7 +51,9 @@ impl Document {
     /// Returns the value at a reference such as `#/components/schemas/Order`.
     pub(crate) fn resolve(&self, reference: &str) -> Result<&Value, String> {
         let Some(pointer) = reference.strip_prefix('#') else {
-            return Err(format!("`{reference}` is in another file: put all files into one document"));
+            return Err(format!(
+                "`{reference}` is in another file: put all files into one document"
+            ));
         };
         let pointer = percent_encoding::percent_decode_str(pointer).decode_utf8_lossy();
         let found = self.root.pointer(&pointer).filter(|_| !pointer.is_empty());
@@ -64,7 +75,12 @@ impl Document {
 /// Returns the paths of the `servers` of a document, a path item or an operation. Returns `None` if it
 /// names none.
 pub(crate) fn bases(owner: &Value) -> Option<BTreeSet<String>> {
-    let bases: BTreeSet<String> = owner.get("servers")?.as_array()?.iter().filter_map(base).collect();
+    let bases: BTreeSet<String> = owner
+        .get("servers")?
+        .as_array()?
+        .iter()
+        .filter_map(base)
+        .collect();
     (!bases.is_empty()).then_some(bases)
 }
 
@@ -74,7 +90,10 @@ fn base(server: &Value) -> Option<String> {
     let mut url = parts.next()?.to_owned();
     for part in parts {
         let (name, after) = part.split_once('}').unwrap_or((part, ""));
-        match server.get("variables").and_then(|variables| variables.get(name)) {
+        match server
+            .get("variables")
+            .and_then(|variables| variables.get(name))
+        {
             Some(variable) => url.extend([variable["default"].as_str().unwrap_or_default(), after]),
             None => url.extend(["{", part]),
         }
@@ -87,7 +106,11 @@ fn base(server: &Value) -> Option<String> {
         None => &url,
     };
     let path = path.trim_end_matches('/');
-    Some(if path.is_empty() || path.starts_with('/') { path.to_owned() } else { format!("/{path}") })
+    Some(if path.is_empty() || path.starts_with('/') {
+        path.to_owned()
+    } else {
+        format!("/{path}")
+    })
 }
 
 #[cfg(test)]
@@ -97,7 +120,8 @@ mod tests {
     #[test]
     fn the_paths_of_servers_are_bases() {
         let bases = |servers: &str| {
-            let document = Document::parse(format!("openapi: 3.1.0\nservers: {servers}").as_bytes()).unwrap();
+            let document =
+                Document::parse(format!("openapi: 3.1.0\nservers: {servers}").as_bytes()).unwrap();
             Vec::from_iter(bases(&document.root).unwrap_or_default())
         };
         assert_eq!(bases("[]"), [""; 0]);
@@ -106,7 +130,9 @@ mod tests {
             ["", "/v1"]
         );
         assert_eq!(
-            bases("[{url: 'https://{host}/{v}', variables: {host: {default: a}, v: {default: v2}}}]"),
+            bases(
+                "[{url: 'https://{host}/{v}', variables: {host: {default: a}, v: {default: v2}}}]"
+            ),
             ["/v2"]
         );
     }
@@ -120,7 +146,12 @@ mod tests {
             ("{", "not valid JSON"),
             ("a: b: c", "not valid YAML"),
         ] {
-            assert!(Document::parse(document.as_bytes()).unwrap_err().contains(error), "{document}");
+            assert!(
+                Document::parse(document.as_bytes())
+                    .unwrap_err()
+                    .contains(error),
+                "{document}"
+            );
         }
         assert!(Document::parse(b"openapi: 3.0.3").unwrap().is_3_0);
         assert!(!Document::parse(b"type: object").unwrap().is_open_api());

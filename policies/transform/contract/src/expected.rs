@@ -17,7 +17,10 @@ const TEXT_MAX: usize = 100;
 const LOCATION_BYTES_MAX: usize = 500;
 
 /// Returns the path of a value within another one, such as `body.items[0].price`.
-pub(crate) fn place<'s>(outer: &str, segments: impl Iterator<Item = LocationSegment<'s>>) -> String {
+pub(crate) fn place<'s>(
+    outer: &str,
+    segments: impl Iterator<Item = LocationSegment<'s>>,
+) -> String {
     let mut place = outer.to_owned();
     for segment in segments {
         if place.len() > LOCATION_BYTES_MAX {
@@ -66,15 +69,25 @@ pub(crate) fn add(
         ValidationErrorKind::AdditionalProperties { unexpected }
         | ValidationErrorKind::UnevaluatedProperties { unexpected } => {
             let left = VIOLATIONS_MAX - violations.len();
-            violations.extend(unexpected.iter().take(left).map(|name| member(name, "is not allowed")));
+            violations.extend(
+                unexpected
+                    .iter()
+                    .take(left)
+                    .map(|name| member(name, "is not allowed")),
+            );
         }
         ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {
             match intended_alternative(context, error.instance_path()) {
-                Some(errors) => errors.iter().for_each(|error| add(error, place, violations)),
+                Some(errors) => errors
+                    .iter()
+                    .for_each(|error| add(error, place, violations)),
                 None => violations.push(Violation::new(own, "must have one of the allowed forms")),
             }
         }
-        kind => violations.push(Violation { location: own, expected: describe(kind) }),
+        kind => violations.push(Violation {
+            location: own,
+            expected: describe(kind),
+        }),
     }
 }
 
@@ -87,9 +100,14 @@ fn intended_alternative<'e>(
     let is_other = |error: &ValidationError<'_>| {
         let kind = error.kind();
         error.instance_path().as_str() == place.as_str()
-            && matches!(kind, ValidationErrorKind::Type { .. } | ValidationErrorKind::Constant { .. })
+            && matches!(
+                kind,
+                ValidationErrorKind::Type { .. } | ValidationErrorKind::Constant { .. }
+            )
     };
-    let mut possible = alternatives.iter().filter(|errors| !errors.iter().any(is_other));
+    let mut possible = alternatives
+        .iter()
+        .filter(|errors| !errors.iter().any(is_other));
     let first = possible.next().filter(|errors| !errors.is_empty())?;
     possible.next().is_none().then_some(first)
 }
@@ -108,16 +126,26 @@ fn describe(kind: &ValidationErrorKind) -> String {
         ValidationErrorKind::Enum { options } => {
             let options = options.as_array().map_or(&[][..], Vec::as_slice);
             let shown: Vec<String> = options.iter().take(20).map(constant).collect();
-            let more = if options.len() > shown.len() { ", …" } else { "" };
+            let more = if options.len() > shown.len() {
+                ", …"
+            } else {
+                ""
+            };
             format!("must be one of {}{more}", shown.join(", "))
         }
-        ValidationErrorKind::Constant { expected_value } => format!("must be {}", constant(expected_value)),
+        ValidationErrorKind::Constant { expected_value } => {
+            format!("must be {}", constant(expected_value))
+        }
         ValidationErrorKind::Minimum { limit } => format!("must be at least {limit}"),
         ValidationErrorKind::Maximum { limit } => format!("must be at most {limit}"),
         ValidationErrorKind::ExclusiveMinimum { limit } => format!("must be more than {limit}"),
         ValidationErrorKind::ExclusiveMaximum { limit } => format!("must be less than {limit}"),
-        ValidationErrorKind::MultipleOf { multiple_of } => format!("must be a multiple of {multiple_of}"),
-        ValidationErrorKind::MinLength { limit } => format!("must have at least {limit} characters"),
+        ValidationErrorKind::MultipleOf { multiple_of } => {
+            format!("must be a multiple of {multiple_of}")
+        }
+        ValidationErrorKind::MinLength { limit } => {
+            format!("must have at least {limit} characters")
+        }
         ValidationErrorKind::MaxLength { limit } => format!("must have at most {limit} characters"),
         ValidationErrorKind::Pattern { pattern } => {
             format!("must match the pattern {}", shorten(pattern, TEXT_MAX))
@@ -125,18 +153,28 @@ fn describe(kind: &ValidationErrorKind) -> String {
         ValidationErrorKind::Format { format } => format!("must have the format {format}"),
         ValidationErrorKind::MinItems { limit } => format!("must have at least {limit} elements"),
         ValidationErrorKind::MaxItems { limit } => format!("must have at most {limit} elements"),
-        ValidationErrorKind::AdditionalItems { limit } => format!("must have at most {limit} elements"),
+        ValidationErrorKind::AdditionalItems { limit } => {
+            format!("must have at most {limit} elements")
+        }
         ValidationErrorKind::UniqueItems => "must not have equal elements".to_owned(),
-        ValidationErrorKind::MinProperties { limit } => format!("must have at least {limit} members"),
-        ValidationErrorKind::MaxProperties { limit } => format!("must have at most {limit} members"),
-        ValidationErrorKind::PropertyNames { .. } => "has a member whose name is not allowed".to_owned(),
+        ValidationErrorKind::MinProperties { limit } => {
+            format!("must have at least {limit} members")
+        }
+        ValidationErrorKind::MaxProperties { limit } => {
+            format!("must have at most {limit} members")
+        }
+        ValidationErrorKind::PropertyNames { .. } => {
+            "has a member whose name is not allowed".to_owned()
+        }
         ValidationErrorKind::Contains | ValidationErrorKind::MinContains { .. } => {
             "lacks an element that is needed".to_owned()
         }
         ValidationErrorKind::OneOfMultipleValid { .. } => {
             "must have only one of the allowed forms".to_owned()
         }
-        ValidationErrorKind::FalseSchema | ValidationErrorKind::Not { .. } => "is not allowed".to_owned(),
+        ValidationErrorKind::FalseSchema | ValidationErrorKind::Not { .. } => {
+            "is not allowed".to_owned()
+        }
         other => format!("must match the schema (`{}`)", other.keyword()),
     }
 }

@@ -28,10 +28,15 @@ pub(crate) fn object<'t>(
 ) -> Result<Value, Violation> {
     let fields = pairs.map(|(name, text)| {
         // A declared member name may itself contain brackets.
-        let start = name.find('[').filter(|start| *start > 0 && !shape.members.contains_key(name));
+        let start = name
+            .find('[')
+            .filter(|start| *start > 0 && !shape.members.contains_key(name));
         let parts = start.and_then(|start| Some((&name[..start], keys(&name[start..])?)));
         let (first, keys) = parts.map_or((name, None), |(first, keys)| (first, Some(keys)));
-        (std::iter::once(first).chain(keys.into_iter().flatten()), text)
+        (
+            std::iter::once(first).chain(keys.into_iter().flatten()),
+            text,
+        )
     });
     collect(fields, 1, place)?.members(Some(shape), place)
 }
@@ -45,12 +50,18 @@ pub(crate) fn parameter<'t>(
 ) -> Result<Option<Value>, Violation> {
     let fields = pairs.filter_map(|(own, text)| {
         let brackets = own.strip_prefix(name)?;
-        let keys = if brackets.is_empty() { None } else { Some(keys(brackets)?) };
+        let keys = if brackets.is_empty() {
+            None
+        } else {
+            Some(keys(brackets)?)
+        };
         Some((keys.into_iter().flatten(), text))
     });
     let field = collect(fields, 0, place)?;
     let is_missing = field.texts.is_empty() && field.inner.is_empty();
-    (!is_missing).then(|| field.value(Some(shape), place)).transpose()
+    (!is_missing)
+        .then(|| field.value(Some(shape), place))
+        .transpose()
 }
 
 /// Returns the keys in `[a][b]`.
@@ -90,7 +101,10 @@ impl Field<'_> {
         match (&*self.texts, self.inner.is_empty()) {
             ([], _)
                 if list.is_some()
-                    && self.inner.keys().all(|key| key.bytes().all(|byte| byte.is_ascii_digit())) =>
+                    && self
+                        .inner
+                        .keys()
+                        .all(|key| key.bytes().all(|byte| byte.is_ascii_digit())) =>
             {
                 let mut fields: Vec<_> = self.inner.into_iter().collect();
                 fields.sort_by_key(|(key, _)| key.len());
@@ -99,7 +113,8 @@ impl Field<'_> {
                     if key.is_empty() && field.inner.is_empty() {
                         elements.extend(field.texts.iter().map(|text| plain(element, text)));
                     } else {
-                        elements.push(field.value(element, &format!("{place}[{}]", elements.len()))?);
+                        elements
+                            .push(field.value(element, &format!("{place}[{}]", elements.len()))?);
                     }
                 }
                 Ok(elements.into())
@@ -107,7 +122,9 @@ impl Field<'_> {
             ([], _) => self.members(shape, place),
             // Some APIs take an empty string in place of a list.
             ([""], true) if list.is_some_and(Shape::allows_scalar) => Ok(plain(shape, "")),
-            (texts, true) if list.is_some() => Ok(texts.iter().map(|text| plain(element, text)).collect()),
+            (texts, true) if list.is_some() => {
+                Ok(texts.iter().map(|text| plain(element, text)).collect())
+            }
             ([text], true) => Ok(plain(shape, text)),
             // Upstream targets disagree on which duplicate wins.
             _ => Err(Violation::new(place, "may occur only once")),
@@ -117,8 +134,14 @@ impl Field<'_> {
     fn members(self, shape: Option<&Shape>, place: &str) -> Result<Value, Violation> {
         let mut members = Map::new();
         for (name, field) in self.inner {
-            let place = expected::place(place, std::iter::once(LocationSegment::Property(name.into())));
-            members.insert(name.to_owned(), field.value(shape.and_then(|shape| shape.member(name)), &place)?);
+            let place = expected::place(
+                place,
+                std::iter::once(LocationSegment::Property(name.into())),
+            );
+            members.insert(
+                name.to_owned(),
+                field.value(shape.and_then(|shape| shape.member(name)), &place)?,
+            );
         }
         Ok(members.into())
     }
@@ -126,5 +149,9 @@ impl Field<'_> {
 
 /// Decodes a name or a value of a query or a form.
 pub(crate) fn form_decode(text: &str) -> Cow<'_, str> {
-    if text.contains('+') { Cow::Owned(decode(&text.replace('+', " ")).into_owned()) } else { decode(text) }
+    if text.contains('+') {
+        Cow::Owned(decode(&text.replace('+', " ")).into_owned())
+    } else {
+        decode(text)
+    }
 }

@@ -34,15 +34,29 @@ pub(crate) fn remove(
             let mut targets = Map::new();
             add_targets(schema, &mut targets);
             for target in targets.keys() {
-                users.entry(target.clone()).or_default().push((part, name.clone()));
+                users
+                    .entry(target.clone())
+                    .or_default()
+                    .push((part, name.clone()));
             }
             let flaw = match missing.get(name).filter(|_| part == REFERRED) {
-                Some(problem) => Some(Flaw { pointer: String::new(), problem: problem.clone() }),
-                None => check(&json!({NAMED: {"one": schema}, REFERRED: targets})).err().map(|flaw| {
-                    let inner = flaw.pointer.strip_prefix("/properties/one").unwrap_or_default();
-                    let name = name.replace('~', "~0").replace('/', "~1");
-                    Flaw { pointer: format!("/{part}/{name}{inner}"), problem: flaw.problem }
+                Some(problem) => Some(Flaw {
+                    pointer: String::new(),
+                    problem: problem.clone(),
                 }),
+                None => check(&json!({NAMED: {"one": schema}, REFERRED: targets}))
+                    .err()
+                    .map(|flaw| {
+                        let inner = flaw
+                            .pointer
+                            .strip_prefix("/properties/one")
+                            .unwrap_or_default();
+                        let name = name.replace('~', "~0").replace('/', "~1");
+                        Flaw {
+                            pointer: format!("/{part}/{name}{inner}"),
+                            problem: flaw.problem,
+                        }
+                    }),
             };
             open.extend(flaw.map(|flaw| (part, name.clone(), Arc::new(flaw))));
         }
@@ -63,11 +77,17 @@ pub(crate) fn remove(
 /// Adds the schema `true` for each index that a schema refers to.
 fn add_targets(schema: &Value, targets: &mut Map<String, Value>) {
     match schema {
-        Value::Array(elements) => elements.iter().for_each(|element| add_targets(element, targets)),
+        Value::Array(elements) => elements
+            .iter()
+            .for_each(|element| add_targets(element, targets)),
         Value::Object(members) => {
-            let target = members.get("$ref").and_then(|target| target.as_str()?.strip_prefix("#/$defs/"));
+            let target = members
+                .get("$ref")
+                .and_then(|target| target.as_str()?.strip_prefix("#/$defs/"));
             targets.extend(target.map(|target| (target.to_owned(), Value::Bool(true))));
-            members.values().for_each(|member| add_targets(member, targets));
+            members
+                .values()
+                .for_each(|member| add_targets(member, targets));
         }
         _ => {}
     }

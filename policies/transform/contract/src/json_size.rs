@@ -15,7 +15,13 @@ impl JsonSize {
     /// Measures a document in one pass. It does not check the syntax: for invalid JSON, the result covers
     /// at least the part that a parser reads before the error.
     pub(crate) fn measure(json: &[u8]) -> Self {
-        let (mut size, mut rest) = (Self { values: 1, ..Self::default() }, json);
+        let (mut size, mut rest) = (
+            Self {
+                values: 1,
+                ..Self::default()
+            },
+            json,
+        );
         while let [byte, after @ ..] = rest {
             rest = after;
             match byte {
@@ -36,7 +42,10 @@ impl JsonSize {
 /// Returns the offset of a string's closing quote, or its length if it is unterminated.
 fn string_length(text: &[u8]) -> usize {
     let mut length = 0;
-    while let Some(offset) = text.get(length..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
+    while let Some(offset) = text
+        .get(length..)
+        .and_then(|rest| memchr::memchr2(b'"', b'\\', rest))
+    {
         length += offset;
         if text[length] == b'"' {
             return length;
@@ -60,7 +69,11 @@ mod tests {
         ] {
             assert_eq!(
                 JsonSize::measure(json.as_bytes()),
-                JsonSize { values, members, text_bytes },
+                JsonSize {
+                    values,
+                    members,
+                    text_bytes
+                },
                 "{json}"
             );
         }

@@ -81,7 +81,10 @@ pub struct Violation {
 
 impl Violation {
     fn new(location: impl Into<String>, expected: impl Into<String>) -> Self {
-        Self { location: location.into(), expected: expected.into() }
+        Self {
+            location: location.into(),
+            expected: expected.into(),
+        }
     }
 
     /// Returns the violation for a name that a target could confuse with a declared name.
@@ -107,7 +110,9 @@ impl Contract {
         let document = Document::parse(document)?;
         if !document.is_open_api() {
             let validators = Validators::for_schema(document.root)?;
-            return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(validators)))));
+            return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(
+                validators,
+            )))));
         }
         Ok(Self(Kind::OpenApi(operation::compile(&document, options)?)))
     }
@@ -123,8 +128,13 @@ impl Contract {
 
     /// Returns the names of the request headers that any operation describes.
     pub fn header_names(&self) -> std::collections::BTreeSet<&str> {
-        let Kind::OpenApi(Compiled { operations, .. }) = &self.0 else { return Default::default() };
-        operations.iter().flat_map(|rules| rules.names(parameter::Location::Header)).collect()
+        let Kind::OpenApi(Compiled { operations, .. }) = &self.0 else {
+            return Default::default();
+        };
+        operations
+            .iter()
+            .flat_map(|rules| rules.names(parameter::Location::Header))
+            .collect()
     }
 
     /// Returns the operation for a method and a path, without the query. Returns `None` if the document
@@ -133,9 +143,13 @@ impl Contract {
         match &self.0 {
             Kind::Schema(rules) => Some(Operation::new(rules, method, Vec::new())),
             // The longest base is tried first.
-            Kind::OpenApi(Compiled { tables, operations, .. }) => {
+            Kind::OpenApi(Compiled {
+                tables, operations, ..
+            }) => {
                 tables.iter().rev().find_map(|(base, table)| {
-                    let path = path.strip_prefix(base.as_str()).filter(|path| path.starts_with('/'))?;
+                    let path = path
+                        .strip_prefix(base.as_str())
+                        .filter(|path| path.starts_with('/'))?;
                     // Each GET can also be a HEAD (RFC 9110, section 9.3.2).
                     let found = table
                         .find(method, path)

@@ -24,7 +24,8 @@ impl Default for MemoryBudget {
 impl MemoryBudget {
     /// Charges memory. Returns `false` if the budget is exceeded: the stage should skip its work.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
-        self.0.set(self.0.get().and_then(|left| left.checked_sub(bytes)));
+        self.0
+            .set(self.0.get().and_then(|left| left.checked_sub(bytes)));
         self.0.get().is_some()
     }
 
@@ -44,7 +45,10 @@ pub(crate) fn value_bytes(value: &Value) -> usize {
         Value::Array(elements) => elements.iter().map(value_bytes).sum(),
         Value::Object(members) => {
             OBJECT_BYTES
-                + members.iter().map(|(name, member)| name.len() + value_bytes(member)).sum::<usize>()
+                + members
+                    .iter()
+                    .map(|(name, member)| name.len() + value_bytes(member))
+                    .sum::<usize>()
         }
         _ => 0,
     };

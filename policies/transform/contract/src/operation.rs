@@ -22,8 +22,9 @@ use crate::{
 /// The statuses that HTTP itself causes, or a server in front of the operation: conditions and
 /// ranges, authentication, limits of size and rate, and outages (RFC 9110, section 15; RFC 6585).
 /// Descriptions rarely list them, and clients must see them to react correctly.
-const PROTOCOL_STATUSES: [u16; 17] =
-    [304, 401, 407, 408, 411, 412, 413, 414, 416, 421, 425, 426, 429, 431, 502, 503, 504];
+const PROTOCOL_STATUSES: [u16; 17] = [
+    304, 401, 407, 408, 411, 412, 413, 414, 416, 421, 425, 426, 429, 431, 502, 503, 504,
+];
 /// 206 Partial Content.
 const PARTIAL: u16 = 206;
 
@@ -66,7 +67,9 @@ impl Rules {
     /// Returns the names of the parameters at this location.
     pub(crate) fn names(&self, location: Location) -> impl Iterator<Item = &str> {
         let parameters = self.parameters.iter();
-        parameters.filter(move |own| own.location == location).map(|own| own.name.as_str())
+        parameters
+            .filter(move |own| own.location == location)
+            .map(|own| own.name.as_str())
     }
 
     /// Returns the rules for bodies that all must match one schema.
@@ -83,7 +86,11 @@ impl Rules {
 
 impl Operation {
     pub(crate) fn new(rules: &Arc<Rules>, method: &str, path: Vec<String>) -> Self {
-        Self { rules: rules.clone(), path, has_body: matches!(method, "POST" | "PUT" | "PATCH") }
+        Self {
+            rules: rules.clone(),
+            path,
+            has_body: matches!(method, "POST" | "PUT" | "PATCH"),
+        }
     }
 
     /// True if the operation is [unsupported](crate::Contract::unsupported). Its rules are incomplete,
@@ -107,10 +114,24 @@ impl Operation {
         let head = Head::new(&self.path, query.unwrap_or_default(), headers);
         let mut violations = Vec::new();
         // Upstream targets disagree on which of several `Content-Type` headers wins.
-        if self.rules.body.is_some() && headers.get_all(http::header::CONTENT_TYPE).iter().nth(1).is_some() {
-            violations.push(Violation::new("headers.content-type", "may occur only once"));
+        if self.rules.body.is_some()
+            && headers
+                .get_all(http::header::CONTENT_TYPE)
+                .iter()
+                .nth(1)
+                .is_some()
+        {
+            violations.push(Violation::new(
+                "headers.content-type",
+                "may occur only once",
+            ));
         }
-        violations.extend(check_parameters(&self.rules.parameters, &head, &self.rules.requests, budget));
+        violations.extend(check_parameters(
+            &self.rules.parameters,
+            &head,
+            &self.rules.requests,
+            budget,
+        ));
         violations.truncate(VIOLATIONS_MAX);
         violations
     }
@@ -128,19 +149,36 @@ impl Operation {
     /// True if [`check_body`](Self::check_body) needs the content of a body with this `Content-Type`.
     /// A request without a body always needs that check.
     pub fn reads_body(&self, content_type: Option<&str>) -> bool {
-        self.rules.body.as_ref().is_some_and(|body| body.needs_content(content_type))
+        self.rules
+            .body
+            .as_ref()
+            .is_some_and(|body| body.needs_content(content_type))
     }
 
     /// True if a request body is checked as JSON, regardless of its `Content-Type`.
     pub fn is_always_json(&self) -> bool {
-        self.rules.body.as_ref().is_some_and(|body| body.is_always_json)
+        self.rules
+            .body
+            .as_ref()
+            .is_some_and(|body| body.is_always_json)
     }
 
     /// Validates a request body, which must be uncompressed and in UTF-8.
-    pub fn check_body(&self, content_type: Option<&str>, body: &[u8], budget: &dyn Budget) -> Vec<Violation> {
+    pub fn check_body(
+        &self,
+        content_type: Option<&str>,
+        body: &[u8],
+        budget: &dyn Budget,
+    ) -> Vec<Violation> {
         match &self.rules.body {
             Some(rules) => check_metered("body", body.len(), budget, |meter| {
-                rules.check(content_type, body, &self.rules.requests, self.has_body, meter)
+                rules.check(
+                    content_type,
+                    body,
+                    &self.rules.requests,
+                    self.has_body,
+                    meter,
+                )
             }),
             None => Vec::new(),
         }
@@ -148,13 +186,21 @@ impl Operation {
 
     /// True if [`check_response`](Self::check_response) needs the body of a response.
     pub fn reads_response(&self, status: u16, content_type: Option<&str>) -> bool {
-        let body = self.rules.responses.as_ref().and_then(|responses| responses.body(status));
+        let body = self
+            .rules
+            .responses
+            .as_ref()
+            .and_then(|responses| responses.body(status));
         body.is_some_and(|body| body.needs_content(content_type))
     }
 
     /// True if the target must not answer with a byte range, because only a whole body can be checked.
     pub fn needs_whole_response(&self) -> bool {
-        let body = self.rules.responses.as_ref().and_then(|responses| responses.body(PARTIAL));
+        let body = self
+            .rules
+            .responses
+            .as_ref()
+            .and_then(|responses| responses.body(PARTIAL));
         body.is_some_and(Body::checks_any_content)
     }
 
@@ -167,17 +213,24 @@ impl Operation {
         body: Option<&[u8]>,
         budget: &dyn Budget,
     ) -> Vec<Violation> {
-        let Some(responses) = &self.rules.responses else { return Vec::new() };
+        let Some(responses) = &self.rules.responses else {
+            return Vec::new();
+        };
         let Some(rules) = responses.find(status) else {
             if PROTOCOL_STATUSES.contains(&status) {
                 return Vec::new();
             }
-            return vec![Violation::new("status", "must be one that the document has")];
+            return vec![Violation::new(
+                "status",
+                "must be one that the document has",
+            )];
         };
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
         if let (Some(rules), Some(body)) = (responses.body(status), body) {
-            let content_type = headers.get(http::header::CONTENT_TYPE).and_then(|own| own.to_str().ok());
+            let content_type = headers
+                .get(http::header::CONTENT_TYPE)
+                .and_then(|own| own.to_str().ok());
             violations.extend(check_metered("body", body.len(), budget, |meter| {
                 rules.check(content_type, body, &responses.validators, false, meter)
             }));
@@ -197,14 +250,20 @@ impl Responses {
             return exact;
         }
         let class = || self.statuses.get(&format!("{}XX", status / 100));
-        exact.or_else(class).or_else(|| self.statuses.get("default"))
+        exact
+            .or_else(class)
+            .or_else(|| self.statuses.get("default"))
     }
 
     /// Returns the rules for the body of a status. Documents often list 206 without repeating the
     /// body of 200.
     fn body(&self, status: u16) -> Option<&Body> {
         let own = self.find(status)?.body.as_ref();
-        if status == PARTIAL { own.or_else(|| self.body(200)) } else { own }
+        if status == PARTIAL {
+            own.or_else(|| self.body(200))
+        } else {
+            own
+        }
     }
 }
 
@@ -233,9 +292,13 @@ fn check_parameters(
     check_metered("a parameter", name_bytes + value_bytes, budget, |meter| {
         // Each name in the query is compared with each name in the document.
         let names = parameters.len() + parameters.iter().flat_map(Parameter::query_names).count();
-        meter.spend(names * (head.query.len() + head.hidden_names.len() + name_bytes / 16) + value_bytes);
+        meter.spend(
+            names * (head.query.len() + head.hidden_names.len() + name_bytes / 16) + value_bytes,
+        );
         let mut values = Values::default();
-        let added = parameters.iter().map(|parameter| parameter.add_to(&mut values, head, meter));
+        let added = parameters
+            .iter()
+            .map(|parameter| parameter.add_to(&mut values, head, meter));
         let mut violations: Vec<Violation> = added.filter_map(Result::err).collect();
         let is_variant = |sent: &&str| {
             !parameters.iter().any(|parameter| parameter.checks(sent))
@@ -245,7 +308,11 @@ fn check_parameters(
             let name = std::iter::once(LocationSegment::Property(sent.into()));
             violations.push(Violation::misspelled(expected::place("query", name)));
         }
-        if head.hidden_names.iter().any(|sent| parameters.iter().any(|parameter| parameter.resembles(sent))) {
+        if head
+            .hidden_names
+            .iter()
+            .any(|sent| parameters.iter().any(|parameter| parameter.resembles(sent)))
+        {
             let expected = "must have `&` before each parameter, and `%3B` for `;` in a value";
             violations.push(Violation::new("query", expected));
         }

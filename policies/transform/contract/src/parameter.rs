@@ -70,8 +70,16 @@ pub(crate) struct Head<'h> {
 
 impl<'h> Head<'h> {
     pub(crate) fn new(path: &'h [String], query: &'h str, headers: &'h HeaderMap) -> Self {
-        let hidden = query.split(';').skip(1).filter_map(|rest| rest.split(['=', '&']).next());
-        Self { path, query: pairs(query), hidden_names: hidden.map(form_decode).collect(), headers }
+        let hidden = query
+            .split(';')
+            .skip(1)
+            .filter_map(|rest| rest.split(['=', '&']).next());
+        Self {
+            path,
+            query: pairs(query),
+            hidden_names: hidden.map(form_decode).collect(),
+            headers,
+        }
     }
 }
 
@@ -95,7 +103,12 @@ impl Parameter {
         if self.style == Style::Json
             && let [json] = *self.texts(head)
         {
-            return values.add_json(&self.schema, &self.place, self.decode(json).as_bytes(), meter);
+            return values.add_json(
+                &self.schema,
+                &self.place,
+                self.decode(json).as_bytes(),
+                meter,
+            );
         }
         match self.value(head)? {
             Some(value) => values.add(&self.schema, &self.place, &value),
@@ -108,10 +121,12 @@ impl Parameter {
     /// Returns the query names that carry this parameter's value.
     pub(crate) fn query_names(&self) -> impl Iterator<Item = &str> {
         let is_query = self.location == Location::Query;
-        let own =
-            (is_query && (!self.is_exploded_object() || self.shape.allows_scalar())).then_some(&self.name);
+        let own = (is_query && (!self.is_exploded_object() || self.shape.allows_scalar()))
+            .then_some(&self.name);
         let members = self.is_exploded_object().then(|| self.shape.members.keys());
-        own.into_iter().chain(members.into_iter().flatten()).map(String::as_str)
+        own.into_iter()
+            .chain(members.into_iter().flatten())
+            .map(String::as_str)
     }
 
     /// True if this parameter validates the query field with this name.
@@ -121,21 +136,25 @@ impl Parameter {
 
     /// True if a target could confuse this query name with the parameter.
     pub(crate) fn resembles(&self, sent: &str) -> bool {
-        self.query_names().any(|name| Spelling::Parameter.matches(sent, name))
+        self.query_names()
+            .any(|name| Spelling::Parameter.matches(sent, name))
     }
 
     /// True if a name in a query is for an element or member, such as `ids[]` or `filter[min]`.
     fn has_part(&self, sent: &str) -> bool {
-        let key = sent.strip_prefix(&*self.name).and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
-        key.filter(|_| self.location == Location::Query).is_some_and(|key| match self.style {
-            Style::DeepObject => true,
-            Style::Json => false,
-            _ => {
-                self.shape.is_list
-                    && !self.is_exploded_object()
-                    && key.bytes().all(|byte| byte.is_ascii_digit())
-            }
-        })
+        let key = sent
+            .strip_prefix(&*self.name)
+            .and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
+        key.filter(|_| self.location == Location::Query)
+            .is_some_and(|key| match self.style {
+                Style::DeepObject => true,
+                Style::Json => false,
+                _ => {
+                    self.shape.is_list
+                        && !self.is_exploded_object()
+                        && key.bytes().all(|byte| byte.is_ascii_digit())
+                }
+            })
     }
 
     /// True for an exploded object, whose members are separate query parameters.
@@ -153,7 +172,9 @@ impl Parameter {
             return fields::parameter(pairs, &self.name, &self.shape, &self.place);
         }
         if self.is_exploded_object() {
-            let mut members = pairs.filter(|(name, _)| self.shape.members.contains_key(*name)).peekable();
+            let mut members = pairs
+                .filter(|(name, _)| self.shape.members.contains_key(*name))
+                .peekable();
             if members.peek().is_some() {
                 return fields::object(members, &self.shape, &self.place).map(Some);
             }
@@ -161,22 +182,27 @@ impl Parameter {
                 return Ok(None);
             }
         }
-        self.read(head).map_err(|expected| Violation::new(&self.place, expected))
+        self.read(head)
+            .map_err(|expected| Violation::new(&self.place, expected))
     }
 
     /// Parses the raw values sent under the parameter's name. The error says what was expected.
     fn read(&self, head: &Head<'_>) -> Result<Option<Value>, String> {
         let texts = self.texts(head);
-        let Some(first) = texts.first() else { return Ok(None) };
+        let Some(first) = texts.first() else {
+            return Ok(None);
+        };
         let parts = self.split(first);
-        let is_list =
-            self.shape.is_list && (texts.len() > 1 || parts.len() > 1 || !self.shape.allows_scalar());
+        let is_list = self.shape.is_list
+            && (texts.len() > 1 || parts.len() > 1 || !self.shape.allows_scalar());
         if is_list && self.style != Style::Json {
             let parts: Vec<&str> = match self.location {
                 Location::Query | Location::Cookie if self.is_exploded => texts,
                 _ => texts.iter().flat_map(|text| self.split(text)).collect(),
             };
-            let elements = parts.into_iter().map(|part| self.shape.element_value(&self.decode(part)));
+            let elements = parts
+                .into_iter()
+                .map(|part| self.shape.element_value(&self.decode(part)));
             return Ok(Some(elements.collect()));
         }
         if texts.len() > 1 {
@@ -185,28 +211,44 @@ impl Parameter {
         if self.shape.is_object && !self.shape.allows_scalar() {
             return self.object(&parts).map(Some);
         }
-        Ok(Some(self.shape.value(&self.decode(self.strip_style_prefix(first)))))
+        Ok(Some(
+            self.shape
+                .value(&self.decode(self.strip_style_prefix(first))),
+        ))
     }
 
     fn texts<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
         match self.location {
-            Location::Path(number) => head.path.get(number).map(String::as_str).into_iter().collect(),
+            Location::Path(number) => head
+                .path
+                .get(number)
+                .map(String::as_str)
+                .into_iter()
+                .collect(),
             Location::Query => {
                 // Only some targets read `ids[]` as `ids`, so it can't satisfy `required`.
                 if self.is_required && !head.query.iter().any(|(name, _)| *name == self.name) {
                     return Vec::new();
                 }
-                let own = head.query.iter().filter(|(name, _)| *name == self.name || self.has_part(name));
+                let own = head
+                    .query
+                    .iter()
+                    .filter(|(name, _)| *name == self.name || self.has_part(name));
                 own.map(|(_, value)| *value).collect()
             }
             Location::Header => {
                 let values = head.headers.get_all(&self.name).iter();
                 // Non-ASCII bytes are opaque (RFC 9110, section 5.5).
-                values.map(|value| value.to_str().unwrap_or("\u{fffd}").trim()).collect()
+                values
+                    .map(|value| value.to_str().unwrap_or("\u{fffd}").trim())
+                    .collect()
             }
             Location::Cookie => {
-                let values = cookie::pairs(head.headers).filter_map(|pair| cookie::value(pair, &self.name));
-                values.map(|value| std::str::from_utf8(value).unwrap_or("\u{fffd}").trim()).collect()
+                let values =
+                    cookie::pairs(head.headers).filter_map(|pair| cookie::value(pair, &self.name));
+                values
+                    .map(|value| std::str::from_utf8(value).unwrap_or("\u{fffd}").trim())
+                    .collect()
             }
         }
     }
@@ -216,7 +258,9 @@ impl Parameter {
         match self.style {
             Style::Label => text.strip_prefix('.').unwrap_or(text),
             Style::Matrix => {
-                let value = text.strip_prefix(';').and_then(|text| text.strip_prefix(&*self.name));
+                let value = text
+                    .strip_prefix(';')
+                    .and_then(|text| text.strip_prefix(&*self.name));
                 value.map_or(text, |value| value.strip_prefix('=').unwrap_or(value))
             }
             _ => text,
@@ -230,7 +274,10 @@ impl Parameter {
             return Vec::new();
         }
         match self.style {
-            Style::Separated(' ') => bare.split("%20").flat_map(|part| part.split(['+', ' '])).collect(),
+            Style::Separated(' ') => bare
+                .split("%20")
+                .flat_map(|part| part.split(['+', ' ']))
+                .collect(),
             Style::Separated('|') => bare.split("%7C").flat_map(|part| part.split('|')).collect(),
             // Many clients percent-encode the separator. Only strings can contain a literal comma.
             Style::Separated(',')
@@ -243,7 +290,9 @@ impl Parameter {
             Style::Matrix if self.is_exploded => bare
                 .split(';')
                 .map(|part| {
-                    part.strip_prefix(&*self.name).and_then(|part| part.strip_prefix('=')).unwrap_or(part)
+                    part.strip_prefix(&*self.name)
+                        .and_then(|part| part.strip_prefix('='))
+                        .unwrap_or(part)
                 })
                 .collect(),
             Style::Label | Style::Matrix => bare.split(',').collect(),
@@ -254,9 +303,15 @@ impl Parameter {
     /// Returns an object from `a=1,b=2` or `a,1,b,2`.
     fn object(&self, parts: &[&str]) -> Result<Value, String> {
         let pairs: Vec<(&str, &str)> = if self.is_exploded {
-            parts.iter().map(|part| part.split_once('=').unwrap_or((part, ""))).collect()
+            parts
+                .iter()
+                .map(|part| part.split_once('=').unwrap_or((part, "")))
+                .collect()
         } else {
-            parts.chunks(2).map(|pair| (pair[0], pair.get(1).copied().unwrap_or_default())).collect()
+            parts
+                .chunks(2)
+                .map(|pair| (pair[0], pair.get(1).copied().unwrap_or_default()))
+                .collect()
         };
         let mut members = Map::new();
         for (name, value) in pairs {

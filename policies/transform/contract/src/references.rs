@@ -17,25 +17,43 @@ type Graph = HashMap<*const Value, Vec<*const Value>>;
 
 /// Returns the schemas within a schema that apply to the same value.
 pub(crate) fn parts(schema: &Value) -> impl Iterator<Item = &Value> {
-    let named = |keywords: &'static [&'static str]| keywords.iter().filter_map(|keyword| schema.get(keyword));
-    let lists = named(&["allOf", "anyOf", "oneOf"]).filter_map(Value::as_array).flatten();
+    let named = |keywords: &'static [&'static str]| {
+        keywords.iter().filter_map(|keyword| schema.get(keyword))
+    };
+    let lists = named(&["allOf", "anyOf", "oneOf"])
+        .filter_map(Value::as_array)
+        .flatten();
     let objects = named(&["dependentSchemas", "dependencies"]).filter_map(Value::as_object);
-    named(&["not", "if", "then", "else"]).chain(lists).chain(objects.flat_map(|schemas| schemas.values()))
+    named(&["not", "if", "then", "else"])
+        .chain(lists)
+        .chain(objects.flat_map(|schemas| schemas.values()))
 }
 
 /// Checks that no chain is too long. A cycle counts once: the validator does not repeat it.
 pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
     let failed = |error: ReferencingError| error.to_string();
     let resource = draft.create_resource_ref(root);
-    let base =
-        uri::from_str(resource.id().unwrap_or("json-schema:///").trim_end_matches('#')).map_err(failed)?;
-    let registry = Registry::new().draft(draft).retrieve_known_draft_meta_schemas(true);
-    let registry = registry.add(base.as_str(), root).and_then(|added| added.prepare()).map_err(failed)?;
+    let base = uri::from_str(
+        resource
+            .id()
+            .unwrap_or("json-schema:///")
+            .trim_end_matches('#'),
+    )
+    .map_err(failed)?;
+    let registry = Registry::new()
+        .draft(draft)
+        .retrieve_known_draft_meta_schemas(true);
+    let registry = registry
+        .add(base.as_str(), root)
+        .and_then(|added| added.prepare())
+        .map_err(failed)?;
 
     let (mut graph, mut order) = (Graph::new(), Vec::new());
     let mut open = vec![(root, registry.resolver(base.clone()), draft)];
     while let Some((schema, resolver, draft)) = open.pop() {
-        let Entry::Vacant(entry) = graph.entry(ptr::from_ref(schema)) else { continue };
+        let Entry::Vacant(entry) = graph.entry(ptr::from_ref(schema)) else {
+            continue;
+        };
         order.push(ptr::from_ref(schema));
         let next = entry.insert(parts(schema).map(ptr::from_ref).collect());
         for inner in draft.subresources_of(schema).chain(parts(schema)) {
@@ -57,7 +75,10 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
     }
     // All cluster nodes must get the same result, so it must not depend on hash order.
     let mut lengths = HashMap::new();
-    if order.into_iter().all(|schema| chain_length(&graph, schema, CHAIN_MAX, &mut lengths).is_some()) {
+    if order
+        .into_iter()
+        .all(|schema| chain_length(&graph, schema, CHAIN_MAX, &mut lengths).is_some())
+    {
         return Ok(());
     }
     Err(format!(

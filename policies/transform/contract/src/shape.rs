@@ -44,22 +44,37 @@ impl Shape {
     }
 
     /// Adds a schema. References can form cycles, so `depth` and `left` bound the recursion.
-    fn add(&mut self, schema: &Value, bundle: &Value, (levels, depth): (usize, usize), left: &mut usize) {
-        let (Some(depth), Some(fewer)) = (depth.checked_sub(1), left.checked_sub(1)) else { return };
+    fn add(
+        &mut self,
+        schema: &Value,
+        bundle: &Value,
+        (levels, depth): (usize, usize),
+        left: &mut usize,
+    ) {
+        let (Some(depth), Some(fewer)) = (depth.checked_sub(1), left.checked_sub(1)) else {
+            return;
+        };
         *left = fewer;
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str)
-            && let Some(target) = reference.strip_prefix('#').and_then(|pointer| bundle.pointer(pointer))
+            && let Some(target) = reference
+                .strip_prefix('#')
+                .and_then(|pointer| bundle.pointer(pointer))
         {
             self.add(target, bundle, (levels, depth), left);
         }
         match schema.get("type") {
             Some(Value::String(own)) => self.add_type(own),
-            Some(Value::Array(all)) => {
-                all.iter().filter_map(Value::as_str).for_each(|own| self.add_type(own))
-            }
+            Some(Value::Array(all)) => all
+                .iter()
+                .filter_map(Value::as_str)
+                .for_each(|own| self.add_type(own)),
             _ => {}
         }
-        let constants = schema.get("enum").and_then(Value::as_array).into_iter().flatten();
+        let constants = schema
+            .get("enum")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         for constant in constants.chain(schema.get("const")) {
             self.add_type(match constant {
                 Value::Null => "null",
@@ -71,21 +86,47 @@ impl Shape {
             });
         }
         for combined in ["allOf", "anyOf", "oneOf"] {
-            let schemas = schema.get(combined).and_then(Value::as_array).into_iter().flatten();
+            let schemas = schema
+                .get(combined)
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten();
             schemas.for_each(|schema| self.add(schema, bundle, (levels, depth), left));
         }
-        for branch in ["then", "else"].into_iter().filter_map(|branch| schema.get(branch)) {
+        for branch in ["then", "else"]
+            .into_iter()
+            .filter_map(|branch| schema.get(branch))
+        {
             self.add(branch, bundle, (levels, depth), left);
         }
-        let Some(levels) = levels.checked_sub(1) else { return };
+        let Some(levels) = levels.checked_sub(1) else {
+            return;
+        };
         if let Some(items) = schema.get("items") {
-            self.element.get_or_insert_default().add(items, bundle, (levels, depth), left);
+            self.element
+                .get_or_insert_default()
+                .add(items, bundle, (levels, depth), left);
         }
-        if let Some(other) = schema.get("additionalProperties").filter(|other| other.is_object()) {
-            self.other.get_or_insert_default().add(other, bundle, (levels, depth), left);
+        if let Some(other) = schema
+            .get("additionalProperties")
+            .filter(|other| other.is_object())
+        {
+            self.other
+                .get_or_insert_default()
+                .add(other, bundle, (levels, depth), left);
         }
-        for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-            self.members.entry(name.clone()).or_default().add(property, bundle, (levels, depth), left);
+        for (name, property) in schema
+            .get("properties")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten()
+        {
+            self.members.entry(name.clone()).or_default().add(
+                property,
+                bundle,
+                (levels, depth),
+                left,
+            );
         }
     }
 
@@ -103,8 +144,15 @@ impl Shape {
 
     /// Returns the approximate memory of the shape, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let members = self.members.iter().map(|(name, member)| name.len() + member.bytes());
-        let inner = self.element.iter().chain(&self.other).map(|shape| shape.bytes());
+        let members = self
+            .members
+            .iter()
+            .map(|(name, member)| name.len() + member.bytes());
+        let inner = self
+            .element
+            .iter()
+            .chain(&self.other)
+            .map(|shape| shape.bytes());
         2 * size_of::<Self>() + members.chain(inner).sum::<usize>()
     }
 
@@ -115,7 +163,9 @@ impl Shape {
 
     /// True for a list whose elements can't be strings.
     pub(crate) fn has_non_string_elements(&self) -> bool {
-        self.element.as_ref().is_some_and(|element| element.allows_scalar() && !element.has_text)
+        self.element
+            .as_ref()
+            .is_some_and(|element| element.allows_scalar() && !element.has_text)
     }
 
     /// Returns the shape of a member of an object.
@@ -141,12 +191,15 @@ impl Shape {
 
     /// Coerces a list element.
     pub(crate) fn element_value(&self, text: &str) -> Value {
-        self.element.as_ref().map_or_else(|| text.into(), |element| element.value(text))
+        self.element
+            .as_ref()
+            .map_or_else(|| text.into(), |element| element.value(text))
     }
 
     /// Coerces the value of an object member.
     pub(crate) fn member_value(&self, name: &str, text: &str) -> Value {
-        self.member(name).map_or_else(|| text.into(), |member| member.value(text))
+        self.member(name)
+            .map_or_else(|| text.into(), |member| member.value(text))
     }
 }
 
@@ -166,21 +219,36 @@ mod tests {
             (json!({}), "7", json!("7")),
             (json!({"$ref": "#/$defs/0"}), "-7", json!(-7)),
             (json!({"$ref": "#/$defs/1"}), "7", json!("7")),
-            (json!({"oneOf": [{"type": "number"}, {"enum": ["all"]}]}), "1.5", json!(1.5)),
-            (json!({"oneOf": [{"type": "number"}, {"enum": ["all"]}]}), "all", json!("all")),
+            (
+                json!({"oneOf": [{"type": "number"}, {"enum": ["all"]}]}),
+                "1.5",
+                json!(1.5),
+            ),
+            (
+                json!({"oneOf": [{"type": "number"}, {"enum": ["all"]}]}),
+                "all",
+                json!("all"),
+            ),
             (json!({"type": ["boolean", "null"]}), "true", json!(true)),
             (json!({"type": ["boolean", "null"]}), "", json!(null)),
             (json!({"type": "boolean"}), "True", json!(true)),
             (json!({"type": "boolean"}), "False", json!(false)),
             (json!({"type": "boolean"}), "yes", json!("yes")),
         ] {
-            assert_eq!(Shape::new(&schema, &bundle).value(text), value, "{schema} {text}");
+            assert_eq!(
+                Shape::new(&schema, &bundle).value(text),
+                value,
+                "{schema} {text}"
+            );
         }
         let object = Shape::new(
             &json!({"properties": {"a": {"type": "integer"}}, "items": {"type": "boolean"}}),
             &bundle,
         );
-        assert_eq!((object.member_value("a", "1"), object.member_value("b", "1")), (json!(1), json!("1")));
+        assert_eq!(
+            (object.member_value("a", "1"), object.member_value("b", "1")),
+            (json!(1), json!("1"))
+        );
         assert_eq!(object.element_value("true"), json!(true));
     }
 }

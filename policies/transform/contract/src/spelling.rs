@@ -27,7 +27,10 @@ pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
     }
     let mut names: BTreeSet<&str> = own_names(schema).collect();
     // A failing `if` or `not` stops before its own keyword, so its names are added here.
-    let mut conditions: Vec<&Value> = ["if", "not"].iter().filter_map(|name| schema.get(*name)).collect();
+    let mut conditions: Vec<&Value> = ["if", "not"]
+        .iter()
+        .filter_map(|name| schema.get(*name))
+        .collect();
     while let Some(condition) = conditions.pop() {
         names.extend(condition.as_object().into_iter().flat_map(own_names));
         conditions.extend(references::parts(condition));
@@ -39,10 +42,23 @@ pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
 }
 
 fn own_names(schema: &Map<String, Value>) -> impl Iterator<Item = &str> {
-    let keywords = ["properties", "dependentRequired", "dependentSchemas", "dependencies"].into_iter();
-    let keys = keywords.filter_map(|keyword| schema.get(keyword)?.as_object()).flat_map(Map::keys);
-    let required = schema.get("required").and_then(Value::as_array).into_iter().flatten();
-    keys.map(String::as_str).chain(required.filter_map(Value::as_str))
+    let keywords = [
+        "properties",
+        "dependentRequired",
+        "dependentSchemas",
+        "dependencies",
+    ]
+    .into_iter();
+    let keys = keywords
+        .filter_map(|keyword| schema.get(keyword)?.as_object())
+        .flat_map(Map::keys);
+    let required = schema
+        .get("required")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
+    keys.map(String::as_str)
+        .chain(required.filter_map(Value::as_str))
 }
 
 /// The compiled keyword, with sorted names.
@@ -50,7 +66,15 @@ pub(crate) struct Names(Vec<String>);
 
 impl Names {
     pub(crate) fn new(names: &Value) -> Self {
-        Self(names.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect())
+        Self(
+            names
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
+        )
     }
 }
 
@@ -61,17 +85,25 @@ impl<'i> Keyword<'i, Metered> for Names {
 
     fn is_valid(&self, Cursor { check, index, .. }: Cursor<'i>) -> bool {
         for name in check.tree.names(index) {
-            let (sent, Item::Text { mark, .. }) = (check.tree.text(*name), check.tree.item(*name)) else {
+            let (sent, Item::Text { mark, .. }) = (check.tree.text(*name), check.tree.item(*name))
+            else {
                 continue;
             };
             check.meter.spend(1);
-            if mark.get() == Mark::Declared || self.0.binary_search_by_key(&sent, String::as_str).is_ok() {
+            if mark.get() == Mark::Declared
+                || self.0.binary_search_by_key(&sent, String::as_str).is_ok()
+            {
                 mark.set(Mark::Declared);
                 continue;
             }
             // Most comparisons end at the first character. Only separators make them long.
-            let separators = sent.bytes().filter(|byte| !byte.is_ascii_alphanumeric()).count();
-            check.meter.spend(sent.len() / 8 + self.0.len() * (1 + separators / 8));
+            let separators = sent
+                .bytes()
+                .filter(|byte| !byte.is_ascii_alphanumeric())
+                .count();
+            check
+                .meter
+                .spend(sent.len() / 8 + self.0.len() * (1 + separators / 8));
             if self.0.iter().any(|name| check.spelling.matches(sent, name)) {
                 mark.set(Mark::Variant);
                 check.has_variants.set(true);
@@ -84,13 +116,20 @@ impl<'i> Keyword<'i, Metered> for Names {
 /// Returns the reversed path to the first member whose name is a variant spelling.
 pub(crate) fn find_variant(tree: &Tree, index: u32) -> Option<Vec<LocationSegment<'_>>> {
     let (mut path, segment) = match tree.item(index) {
-        Item::List { .. } => tree.elements(index).enumerate().find_map(|(number, element)| {
-            Some((find_variant(tree, element)?, LocationSegment::Index(number)))
-        })?,
+        Item::List { .. } => tree
+            .elements(index)
+            .enumerate()
+            .find_map(|(number, element)| {
+                Some((find_variant(tree, element)?, LocationSegment::Index(number)))
+            })?,
         _ => tree.names(index).iter().find_map(|name| {
             let is_variant =
                 matches!(tree.item(*name), Item::Text { mark, .. } if mark.get() == Mark::Variant);
-            let path = if is_variant { Vec::new() } else { find_variant(tree, name + 1)? };
+            let path = if is_variant {
+                Vec::new()
+            } else {
+                find_variant(tree, name + 1)?
+            };
             Some((path, LocationSegment::Property(tree.text(*name).into())))
         })?,
     };

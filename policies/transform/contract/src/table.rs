@@ -26,7 +26,13 @@ struct Pattern(Vec<Box<str>>);
 impl Table {
     /// Adds the operation for a method and a template such as `/orders/{id}`. One variable can match
     /// several segments: the variable `multi_segment`, or a variable that is written `{path+}` or `{+path}`.
-    pub(crate) fn add(&mut self, method: &str, template: &str, multi_segment: Option<&str>, number: usize) {
+    pub(crate) fn add(
+        &mut self,
+        method: &str,
+        template: &str,
+        multi_segment: Option<&str>,
+        number: usize,
+    ) {
         // With two such variables, the time of a search would be quadratic.
         let (mut table, mut has_multi_segment) = (self, false);
         for segment in template.trim_start_matches('/').split('/') {
@@ -41,12 +47,18 @@ impl Table {
             } else if pattern.0.len() == 1 {
                 table.texts.entry(segment.into()).or_default()
             } else {
-                let place = table.patterns.iter().position(|(own, _)| *own == pattern).unwrap_or_else(|| {
-                    let length = pattern.length();
-                    let place = table.patterns.partition_point(|(own, _)| own.length() >= length);
-                    table.patterns.insert(place, (pattern, Table::default()));
-                    place
-                });
+                let place = table
+                    .patterns
+                    .iter()
+                    .position(|(own, _)| *own == pattern)
+                    .unwrap_or_else(|| {
+                        let length = pattern.length();
+                        let place = table
+                            .patterns
+                            .partition_point(|(own, _)| own.length() >= length);
+                        table.patterns.insert(place, (pattern, Table::default()));
+                        place
+                    });
                 &mut table.patterns[place].1
             };
         }
@@ -82,8 +94,9 @@ impl Table {
         // The shortest value wins, so `/branches/{name+}/lock` comes before `/branches/{name+}`.
         number.or_else(|| {
             let table = self.multi_segment.as_ref()?;
-            let (length, number) = (1..=path.len())
-                .find_map(|length| Some((length, table.search(method, &path[length..], values)?)))?;
+            let (length, number) = (1..=path.len()).find_map(|length| {
+                Some((length, table.search(method, &path[length..], values)?))
+            })?;
             values.insert(count, path[..length].join("/"));
             Some(number)
         })
@@ -94,8 +107,9 @@ impl Pattern {
     fn parse(segment: &str) -> Self {
         let mut texts = Vec::new();
         let mut rest = segment;
-        while let Some((text, (_, after))) =
-            rest.split_once('{').and_then(|(text, variable)| Some((text, variable.split_once('}')?)))
+        while let Some((text, (_, after))) = rest
+            .split_once('{')
+            .and_then(|(text, variable)| Some((text, variable.split_once('}')?)))
         {
             texts.push(text.into());
             rest = after;
@@ -110,13 +124,19 @@ impl Pattern {
 
     /// Appends the values of the variables. Returns `false` if the segment doesn't match.
     fn read(&self, segment: &str, values: &mut Vec<String>) -> bool {
-        let [first, between @ .., last] = &*self.0 else { return false };
-        let Some(mut rest) = segment.strip_prefix(&**first).and_then(|rest| rest.strip_suffix(&**last))
+        let [first, between @ .., last] = &*self.0 else {
+            return false;
+        };
+        let Some(mut rest) = segment
+            .strip_prefix(&**first)
+            .and_then(|rest| rest.strip_suffix(&**last))
         else {
             return false;
         };
         for text in between {
-            let Some((value, after)) = rest.split_once(&**text) else { return false };
+            let Some((value, after)) = rest.split_once(&**text) else {
+                return false;
+            };
             values.push(value.to_owned());
             rest = after;
         }
@@ -166,7 +186,11 @@ mod tests {
             ("/orders/7", "/orders/{id}", "7"),
             ("/orders/latest", "/orders/latest", ""),
             ("/orders/l%61test", "/orders/latest", ""),
-            ("/orders/a%2Fb/items/c", "/orders/{id}/items/{item}", "a%2Fb c"),
+            (
+                "/orders/a%2Fb/items/c",
+                "/orders/{id}/items/{item}",
+                "a%2Fb c",
+            ),
             ("/files/a.b.pdf", "/files/{name}.{type}", "a b.pdf"),
             ("/files/a.txt", "/files/{name}.txt", "a"),
             ("/files/a", "/files/{name}", "a"),
@@ -179,10 +203,19 @@ mod tests {
             ("/orders/", "", ""),
             ("/orders/7/", "", ""),
         ] {
-            let found = table.find("GET", path).map(|(number, values)| (templates[number], values.join(" ")));
-            assert_eq!(found.unwrap_or_default(), (template, values.to_owned()), "{path}");
+            let found = table
+                .find("GET", path)
+                .map(|(number, values)| (templates[number], values.join(" ")));
+            assert_eq!(
+                found.unwrap_or_default(),
+                (template, values.to_owned()),
+                "{path}"
+            );
         }
         assert_eq!(table.find("PUT", "/"), None);
-        assert_eq!(variables("/a/{b}/{c}.{d}").collect::<Vec<_>>(), ["b", "c", "d"]);
+        assert_eq!(
+            variables("/a/{b}/{c}.{d}").collect::<Vec<_>>(),
+            ["b", "c", "d"]
+        );
     }
 }

@@ -64,13 +64,23 @@ pub(crate) struct Tree {
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { items: vec![Item::Null], texts: String::new(), names: Vec::new(), large_count: 0 }
+        Self {
+            items: vec![Item::Null],
+            texts: String::new(),
+            names: Vec::new(),
+            large_count: 0,
+        }
     }
 }
 
 impl Tree {
     /// Adds a JSON document. The error says what was expected.
-    pub(crate) fn add_json(&mut self, name: &str, json: &[u8], meter: &Meter<'_>) -> Result<(), String> {
+    pub(crate) fn add_json(
+        &mut self,
+        name: &str,
+        json: &[u8],
+        meter: &Meter<'_>,
+    ) -> Result<(), String> {
         let size = JsonSize::measure(json);
         // Each item but the last is followed by a comma, colon or bracket.
         let items = (size.values + size.members).min(json.len() / 2 + 1) + 1;
@@ -98,7 +108,9 @@ impl Tree {
     /// Adds a value.
     pub(crate) fn add_value(&mut self, name: &str, value: &Value) {
         self.push_text(name);
-        Builder(self).deserialize(value).expect("a value has each member once");
+        Builder(self)
+            .deserialize(value)
+            .expect("a value has each member once");
     }
 
     /// Closes the root object.
@@ -149,7 +161,11 @@ impl Tree {
     fn push_text(&mut self, text: &str) {
         let start = position(self.texts.len());
         self.texts.push_str(text);
-        self.push(Item::Text { start, end: position(self.texts.len()), mark: Cell::default() });
+        self.push(Item::Text {
+            start,
+            end: position(self.texts.len()),
+            mark: Cell::default(),
+        });
     }
 
     /// Closes the list or object at `index` around all later items, and returns its end.
@@ -169,9 +185,14 @@ impl Tree {
         }
         let names = &mut all[first..];
         names.sort_unstable_by_key(|name| self.text(*name));
-        let is_unique = names.windows(2).all(|pair| self.text(pair[0]) != self.text(pair[1]));
-        self.items[index as usize] =
-            Item::Object { length: position(names.len()), end, names: position(first) };
+        let is_unique = names
+            .windows(2)
+            .all(|pair| self.text(pair[0]) != self.text(pair[1]));
+        self.items[index as usize] = Item::Object {
+            length: position(names.len()),
+            end,
+            names: position(first),
+        };
         self.names = all;
         is_unique
     }
@@ -246,7 +267,11 @@ impl<'de> Visitor<'de> for Builder<'_> {
         while object.next_key_seed(Builder(self.0))?.is_some() {
             object.next_value_seed(Builder(self.0))?;
         }
-        if self.0.close_object(index) { Ok(()) } else { Err(A::Error::custom("a member occurs twice")) }
+        if self.0.close_object(index) {
+            Ok(())
+        } else {
+            Err(A::Error::custom("a member occurs twice"))
+        }
     }
 }
 
@@ -266,15 +291,28 @@ mod tests {
 
     #[test]
     fn a_member_may_occur_only_once() {
-        for json in [r#"{"a": 1, "b": [], "a": 1}"#, r#"[{"b": {"a": 1, "\u0061": 2}}]"#] {
-            assert!(parse(json.as_bytes()).unwrap_err().contains("twice"), "{json}");
+        for json in [
+            r#"{"a": 1, "b": [], "a": 1}"#,
+            r#"[{"b": {"a": 1, "\u0061": 2}}]"#,
+        ] {
+            assert!(
+                parse(json.as_bytes()).unwrap_err().contains("twice"),
+                "{json}"
+            );
         }
         assert!(parse(br#"[{"a": 1}, {"a": {"a": 1}}]"#).is_ok());
     }
 
     #[test]
     fn malformed_documents_are_refused() {
-        for json in [&b""[..], b"{", b"[1,]", b"1 2", b"\xff", "[".repeat(100_000).as_bytes()] {
+        for json in [
+            &b""[..],
+            b"{",
+            b"[1,]",
+            b"1 2",
+            b"\xff",
+            "[".repeat(100_000).as_bytes(),
+        ] {
             assert!(parse(json).unwrap_err().contains("valid JSON"));
         }
     }

@@ -32,8 +32,14 @@ const FEW_SCHEMAS: usize = 200;
 const ERROR_BYTES: usize = 400;
 
 /// Keywords whose value is a map of schemas, and keywords whose value is plain data.
-const SCHEMA_MAP_KEYWORDS: [&str; 6] =
-    ["properties", "patternProperties", "dependentSchemas", "dependencies", "$defs", "definitions"];
+const SCHEMA_MAP_KEYWORDS: [&str; 6] = [
+    "properties",
+    "patternProperties",
+    "dependentSchemas",
+    "dependencies",
+    "$defs",
+    "definitions",
+];
 const DATA_KEYWORDS: [&str; 5] = ["const", "enum", "default", "examples", "dependentRequired"];
 
 /// Schemas that are compiled together.
@@ -81,7 +87,9 @@ impl<'v> Values<'v> {
         json: &[u8],
         meter: &Meter<'_>,
     ) -> Result<(), Violation> {
-        self.tree.add_json(schema, json, meter).map_err(|expected| Violation::new(place, expected))?;
+        self.tree
+            .add_json(schema, json, meter)
+            .map_err(|expected| Violation::new(place, expected))?;
         self.places.push((schema, place));
         Ok(())
     }
@@ -93,12 +101,19 @@ impl Validators {
         let size = SchemaSize::prepare(&mut schema, Direction::Request)?;
         let validator = size.with_stack(|| build(&schema, options()));
         let validator = validator.map_err(|flaw| with_location(&flaw.pointer, &flaw.problem))?;
-        Ok(Self { validator: Some(validator), size, is_whole: true })
+        Ok(Self {
+            validator: Some(validator),
+            size,
+            is_whole: true,
+        })
     }
 
     /// Compiles the schema that [`Bundle::finish`] returned. Also returns the named schemas that
     /// can't be compiled. No value matches these.
-    pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &mut Value) -> Result<(Self, Flaws), String> {
+    pub(crate) fn for_bundle(
+        bundle: &Bundle<'_>,
+        schema: &mut Value,
+    ) -> Result<(Self, Flaws), String> {
         let size = SchemaSize::prepare(schema, bundle.direction)?;
         let compile = |schema: &Value| build(schema, options().with_draft(Draft::Draft202012));
         let missing = &bundle.missing;
@@ -112,15 +127,37 @@ impl Validators {
             (compile(schema), flaws)
         });
         let validator = validator.map_err(|flaw| describe(bundle, &flaw))?;
-        Ok((Self { validator: Some(validator), size, is_whole: false }, flaws))
+        Ok((
+            Self {
+                validator: Some(validator),
+                size,
+                is_whole: false,
+            },
+            flaws,
+        ))
     }
 
     /// Adds the violations of all values, up to [`VIOLATIONS_MAX`].
-    pub(crate) fn check(&self, values: Values<'_>, meter: &Meter<'_>, violations: &mut Vec<Violation>) {
-        let Values { mut tree, places, has_fields } = values;
-        let Some(validator) = self.validator.as_ref().filter(|_| !places.is_empty()) else { return };
+    pub(crate) fn check(
+        &self,
+        values: Values<'_>,
+        meter: &Meter<'_>,
+        violations: &mut Vec<Violation>,
+    ) {
+        let Values {
+            mut tree,
+            places,
+            has_fields,
+        } = values;
+        let Some(validator) = self.validator.as_ref().filter(|_| !places.is_empty()) else {
+            return;
+        };
         tree.finish();
-        let spelling = if has_fields { Spelling::Parameter } else { Spelling::Json };
+        let spelling = if has_fields {
+            Spelling::Parameter
+        } else {
+            Spelling::Json
+        };
         let check = Check::new(&tree, meter, spelling, ERROR_BYTES + self.size.copied_bytes);
         // A whole body is item 2, after the root object and the member name.
         let root = check.root(if self.is_whole { 2 } else { 0 });
@@ -128,21 +165,30 @@ impl Validators {
             if check.has_variants.get()
                 && let Some(path) = spelling::find_variant(&tree, root.index)
             {
-                violations.push(Violation::misspelled(self.place(&places, path.into_iter().rev())));
+                violations.push(Violation::misspelled(
+                    self.place(&places, path.into_iter().rev()),
+                ));
             }
         } else {
             let place = |path: &Location| self.place(&places, path.segments());
             // For an explanation, the validator collects the errors of all alternatives (`anyOf`,
             // `oneOf`). If alternatives contain each other, a body of 100 bytes can have billions.
-            let errors =
-                attempt(|| validator.iter_errors(root).take(VIOLATIONS_MAX).collect()).or_else(|| {
+            let errors = attempt(|| validator.iter_errors(root).take(VIOLATIONS_MAX).collect())
+                .or_else(|| {
                     check.errors_bytes_left.set(ERRORS_BYTES_MAX);
                     attempt(|| Vec::from_iter(validator.validate(root).err()))
                 });
             let before = violations.len();
-            errors.iter().flatten().for_each(|error| expected::add(error, &place, violations));
+            errors
+                .iter()
+                .flatten()
+                .for_each(|error| expected::add(error, &place, violations));
             if violations.len() == before {
-                let place = if let [(_, only)] = &*places { *only } else { "a parameter" };
+                let place = if let [(_, only)] = &*places {
+                    *only
+                } else {
+                    "a parameter"
+                };
                 violations.push(Violation::new(place, "must match its schema"));
             }
         }
@@ -157,7 +203,10 @@ impl Validators {
     ) -> String {
         let schema = if self.is_whole { None } else { path.next() };
         let name = schema.as_ref().map(ToString::to_string).unwrap_or_default();
-        let place = places.iter().find(|(own, _)| *own == name).or(places.first());
+        let place = places
+            .iter()
+            .find(|(own, _)| *own == name)
+            .or(places.first());
         expected::place(place.map_or("", |(_, place)| place), path)
     }
 }
@@ -185,7 +234,9 @@ impl SchemaSize {
         self.allowance_bytes += path_bytes;
         let keywords = match schema {
             Value::Array(schemas) => {
-                return schemas.iter_mut().for_each(|one| self.add(one, direction, path_bytes));
+                return schemas
+                    .iter_mut()
+                    .for_each(|one| self.add(one, direction, path_bytes));
             }
             Value::Object(keywords) => keywords,
             _ => return,
@@ -213,7 +264,11 @@ impl SchemaSize {
     }
 
     fn with_stack<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        panics::with_stack("schemas", STACK_BYTES + self.schemas * STACK_BYTES_FOR_EACH_SCHEMA, work)
+        panics::with_stack(
+            "schemas",
+            STACK_BYTES + self.schemas * STACK_BYTES_FOR_EACH_SCHEMA,
+            work,
+        )
     }
 }
 
@@ -221,11 +276,14 @@ type Options = ValidationOptions<'static, std::sync::Arc<dyn jsonschema::Retriev
 
 /// Compiles a schema.
 fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, Flaw> {
-    let validator = options
-        .build(schema)
-        .map_err(|error| Flaw { pointer: error.instance_path().to_string(), problem: error.to_string() })?;
-    references::check_chains(schema, validator.draft())
-        .map_err(|problem| Flaw { pointer: String::new(), problem })?;
+    let validator = options.build(schema).map_err(|error| Flaw {
+        pointer: error.instance_path().to_string(),
+        problem: error.to_string(),
+    })?;
+    references::check_chains(schema, validator.draft()).map_err(|problem| Flaw {
+        pointer: String::new(),
+        problem,
+    })?;
     Ok(validator)
 }
 
@@ -236,7 +294,11 @@ pub(crate) fn describe(bundle: &Bundle<'_>, flaw: &Flaw) -> String {
 
 /// Shortens both texts, because a problem can quote a large schema, and many operations can share it.
 fn with_location(place: &str, problem: &str) -> String {
-    if place.is_empty() { format!("{problem:.500}") } else { format!("{place:.500}: {problem:.500}") }
+    if place.is_empty() {
+        format!("{problem:.500}")
+    } else {
+        format!("{place:.500}: {problem:.500}")
+    }
 }
 
 /// Returns the options for all schemas. References can't leave the document.
@@ -260,6 +322,10 @@ fn options() -> Options {
         // Compiling a pattern from a client could take too long.
         .with_format("regex", |_| true)
         // The default check would build a `Value` tree.
-        .with_content_media_type("application/json", |text| serde_json::from_str::<IgnoredAny>(text).is_ok())
-        .with_keyword(spelling::KEYWORD, |_, names, _| Ok(Box::new(Names::new(names))))
+        .with_content_media_type("application/json", |text| {
+            serde_json::from_str::<IgnoredAny>(text).is_ok()
+        })
+        .with_keyword(spelling::KEYWORD, |_, names, _| {
+            Ok(Box::new(Names::new(names)))
+        })
 }

@@ -29,9 +29,16 @@ pub(super) type Addresses = BTreeMap<String, Vec<Address>>;
 pub(super) fn collect(schema: &Schema, base: &str) -> Addresses {
     let mut addresses = Addresses::new();
     for own in schema.addresses() {
-        let method = own.method.parse::<Method>().ok().filter(|method| method.as_str() != "*");
+        let method = own
+            .method
+            .parse::<Method>()
+            .ok()
+            .filter(|method| method.as_str() != "*");
         let paths = format!("{base}{}", own.paths).into();
-        addresses.entry(own.grpc_path.to_owned()).or_default().push(Address { method, paths });
+        addresses
+            .entry(own.grpc_path.to_owned())
+            .or_default()
+            .push(Address { method, paths });
     }
     addresses
 }
@@ -52,7 +59,11 @@ impl Transcode {
             arrival: exchange.arrival,
         };
         match self.addresses.get(exchange.path) {
-            Some(addresses) if addresses.iter().all(|address| exchange.remaining.owns(address, &head)) => {
+            Some(addresses)
+                if addresses
+                    .iter()
+                    .all(|address| exchange.remaining.owns(address, &head)) =>
+            {
                 Ok(())
             }
             Some(_) => denied(
@@ -84,7 +95,9 @@ impl Operations for Transcode {
         let (field, json) = if other.field_names == FieldNames::Exact {
             ("page_size", "pageSize")
         } else {
-            self.schema.field_names().find(|(field, json)| !Spelling::Json.matches(json, field))?
+            self.schema
+                .field_names()
+                .find(|(field, json)| !Spelling::Json.matches(json, field))?
         };
         Some(format!(
             "fields have two names (`{json}` and `{field}`), so clients can bypass policy {name}: \

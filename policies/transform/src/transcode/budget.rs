@@ -34,7 +34,11 @@ impl Limits {
 
     fn new(max: usize, growth: usize, memory: &Arc<Memory>) -> Self {
         let max = max.max(BUDGET_BYTES_MIN);
-        Self { work: max * WORK_PER_BYTE, bytes: max * growth, memory: memory.clone() }
+        Self {
+            work: max * WORK_PER_BYTE,
+            bytes: max * growth,
+            memory: memory.clone(),
+        }
     }
 
     /// Runs a conversion with its budget. A helper thread passes its waiter. Without one, the work is
@@ -49,9 +53,18 @@ impl Limits {
     ) -> T {
         let mut reserved = self.memory.reserve(None);
         let mut meter = |bytes: usize| {
-            !waiter.is_some_and(Waiter::is_gone) && reserved.grow(bytes + std::mem::take(&mut copied_bytes))
+            !waiter.is_some_and(Waiter::is_gone)
+                && reserved.grow(bytes + std::mem::take(&mut copied_bytes))
         };
-        let work = if waiter.is_some() { self.work } else { WORK_ON_WORKER };
-        convert(Budget { work, bytes: self.bytes, meter: &mut meter })
+        let work = if waiter.is_some() {
+            self.work
+        } else {
+            WORK_ON_WORKER
+        };
+        convert(Budget {
+            work,
+            bytes: self.bytes,
+            meter: &mut meter,
+        })
     }
 }

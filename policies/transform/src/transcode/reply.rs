@@ -16,8 +16,8 @@ use http_body::{Body, Frame};
 use model::{Code, Name};
 use percent_encoding::percent_decode;
 use policy::{
-    BodyError, DIAGNOSTIC, ErrorResponse, Form, Memory, Missing, Reason, ResponseBody, ResponseFacts,
-    ResponseHook, helper,
+    BodyError, DIAGNOSTIC, ErrorResponse, Form, Memory, Missing, Reason, ResponseBody,
+    ResponseFacts, ResponseHook, helper,
     message::{
         BodyStream,
         grpc::{self, GRPC_MESSAGE, GRPC_STATUS},
@@ -30,8 +30,14 @@ use super::{Transcode, budget::Limits};
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// The headers that describe the gRPC response.
-const GRPC_HEADERS: [HeaderName; 6] =
-    [GRPC_STATUS, GRPC_MESSAGE, DETAILS, grpc::GRPC_ACCEPT_ENCODING, header::CONTENT_LENGTH, header::TRAILER];
+const GRPC_HEADERS: [HeaderName; 6] = [
+    GRPC_STATUS,
+    GRPC_MESSAGE,
+    DETAILS,
+    grpc::GRPC_ACCEPT_ENCODING,
+    header::CONTENT_LENGTH,
+    header::TRAILER,
+];
 
 /// Decompresses the messages of a response, before [`ToJson`] reads them.
 #[derive(Debug)]
@@ -85,8 +91,12 @@ impl ToJson {
     /// Returns the messages of a response that is complete, or `None` for a stream.
     fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, ErrorResponse> {
         let body = response.body();
-        let mut statuses = [Some(response.headers()), body.trailers()].into_iter().flatten();
-        if let Some(error) = statuses.find_map(|headers| grpc_error(&self.schema, self.style, headers)) {
+        let mut statuses = [Some(response.headers()), body.trailers()]
+            .into_iter()
+            .flatten();
+        if let Some(error) =
+            statuses.find_map(|headers| grpc_error(&self.schema, self.style, headers))
+        {
             return Err(error);
         }
         match body.content() {
@@ -142,29 +152,57 @@ fn convert_on_helper(mut reply: Reply, part: Bytes, limits: Limits) -> Convertin
 
 /// The error in the headers or trailers of a gRPC response, if they have one.
 fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<ErrorResponse> {
-    let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().unwrap_or(u32::MAX);
+    let code = headers
+        .get(GRPC_STATUS)?
+        .to_str()
+        .ok()?
+        .parse()
+        .unwrap_or(u32::MAX);
     if code == 0 {
         return None;
     }
-    let message = headers
-        .get(GRPC_MESSAGE)
-        .map(|message| percent_decode(message.as_bytes()).decode_utf8_lossy().into_owned());
+    let message = headers.get(GRPC_MESSAGE).map(|message| {
+        percent_decode(message.as_bytes())
+            .decode_utf8_lossy()
+            .into_owned()
+    });
     // Some libraries add padding.
-    let details = headers.get(DETAILS).and_then(|details| details.to_str().ok());
-    let details = details.and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());
-    let status = schema.status(code, message.as_deref().unwrap_or_default(), details.as_deref(), style);
+    let details = headers
+        .get(DETAILS)
+        .and_then(|details| details.to_str().ok());
+    let details =
+        details.and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());
+    let status = schema.status(
+        code,
+        message.as_deref().unwrap_or_default(),
+        details.as_deref(),
+        style,
+    );
     let http = StatusCode::from_u16(status.http).unwrap_or(StatusCode::BAD_GATEWAY);
-    let mut form = Form { status: Some(http), ..Form::default() };
-    form.members.insert("grpc_status".to_owned(), status.name.into());
+    let mut form = Form {
+        status: Some(http),
+        ..Form::default()
+    };
+    form.members
+        .insert("grpc_status".to_owned(), status.name.into());
     if !status.details.is_empty() {
-        form.members.insert("details".to_owned(), status.details.into());
+        form.members
+            .insert("details".to_owned(), status.details.into());
     }
     let code = Code::from_http_status(http.as_u16());
-    Some(ErrorResponse::refusal(code, Reason::GrpcError, status.message, Some(Box::new(form))))
+    Some(ErrorResponse::refusal(
+        code,
+        Reason::GrpcError,
+        status.message,
+        Some(Box::new(form)),
+    ))
 }
 
 fn is_grpc(response: &Response<ResponseBody>) -> bool {
-    let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    let kind = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok());
     kind.and_then(|kind| kind.strip_prefix("application/grpc"))
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(['+', ';']))
 }
@@ -172,7 +210,11 @@ fn is_grpc(response: &Response<ResponseBody>) -> bool {
 impl ResponseHook for ToJson {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
         // The head of a stream waits for the first message, so that an early error has its own status.
-        is_grpc(response).then_some(if self.streams(response) { 0 } else { self.bytes_max })
+        is_grpc(response).then_some(if self.streams(response) {
+            0
+        } else {
+            self.bytes_max
+        })
     }
 
     fn prepare<'h>(
@@ -186,7 +228,10 @@ impl ResponseHook for ToJson {
             return None;
         }
         self.is_stream = self.streams(response);
-        let messages = self.messages(response).map_err(|error| self.error = Some(error)).ok()??;
+        let messages = self
+            .messages(response)
+            .map_err(|error| self.error = Some(error))
+            .ok()??;
         let (mut reply, mut messages) = (self.reply.take()?, messages);
         let limits = Limits::for_response(self.bytes_max, facts.memory);
         if messages.len() <= helper::DOCUMENT_BYTES_MAX {
@@ -208,9 +253,17 @@ impl ResponseHook for ToJson {
         self.error.clone()
     }
 
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        let Some(reply) = self.reply.take() else { return };
-        GRPC_HEADERS.iter().for_each(|name| drop(response.headers_mut().remove(name)));
+    fn respond(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        facts: &ResponseFacts<'_>,
+    ) {
+        let Some(reply) = self.reply.take() else {
+            return;
+        };
+        GRPC_HEADERS
+            .iter()
+            .for_each(|name| drop(response.headers_mut().remove(name)));
         // `Accept` chooses the format of a stream, even of an empty one.
         if reply.has_format() {
             vary::add(response.headers_mut(), &header::ACCEPT);
@@ -230,12 +283,15 @@ impl ResponseHook for ToJson {
             };
             // The first message has started to arrive. A `google.api.HttpBody` carries its own
             // content type.
-            if let Poll::Ready(Err(error)) = stream.receive(&mut Context::from_waker(Waker::noop())) {
+            if let Poll::Ready(Err(error)) = stream.receive(&mut Context::from_waker(Waker::noop()))
+            {
                 *response = self.unreadable(&error).response(facts.id);
                 return;
             }
-            let kind =
-                stream.reply.as_ref().and_then(|reply| HeaderValue::try_from(reply.content_type()).ok());
+            let kind = stream
+                .reply
+                .as_ref()
+                .and_then(|reply| HeaderValue::try_from(reply.content_type()).ok());
             *response.body_mut() = ResponseBody::stream(stream);
             kind
         } else {
@@ -286,8 +342,10 @@ impl JsonStream {
         if let Some(json) = convert_here(reply, &self.limits) {
             return Poll::Ready(self.store_result(json));
         }
-        self.converting =
-            self.reply.take().map(|reply| convert_on_helper(reply, Bytes::new(), self.limits.clone()));
+        self.converting = self
+            .reply
+            .take()
+            .map(|reply| convert_on_helper(reply, Bytes::new(), self.limits.clone()));
         Poll::Ready(Ok(()))
     }
 
@@ -295,7 +353,10 @@ impl JsonStream {
     fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         let reply = self.reply.as_mut().ok_or(BodyError::Service)?;
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let json = match frame.ok_or_else(|| failed(&"the status is missing"))??.into_data() {
+        let json = match frame
+            .ok_or_else(|| failed(&"the status is missing"))??
+            .into_data()
+        {
             Ok(data) => {
                 reply.push(&data);
                 convert_here(reply, &self.limits).unwrap_or(Ok(Vec::new()))
@@ -322,7 +383,11 @@ impl JsonStream {
     fn reserve(&mut self) -> Result<(), BodyError> {
         let bytes = self.json.len() + self.reply.as_ref().map_or(0, Reply::pending_bytes);
         self.reserved = None;
-        self.reserved = Some(self.memory.charge(bytes).ok_or_else(|| failed(&"no memory is left"))?);
+        self.reserved = Some(
+            self.memory
+                .charge(bytes)
+                .ok_or_else(|| failed(&"no memory is left"))?,
+        );
         Ok(())
     }
 }

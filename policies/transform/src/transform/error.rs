@@ -43,7 +43,11 @@ impl Expensive for MappingError {
 
 impl From<Failure> for MappingError {
     fn from(failure: Failure) -> Self {
-        if failure.is_cost() { Self::TooMuchWork } else { Self::Expression(failure) }
+        if failure.is_cost() {
+            Self::TooMuchWork
+        } else {
+            Self::Expression(failure)
+        }
     }
 }
 

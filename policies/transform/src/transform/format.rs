@@ -129,7 +129,10 @@ impl Format {
 
     /// Returns the format that a `Content-Type` names.
     fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        if matches!(ContentKind::from_headers(headers), ContentKind::Json | ContentKind::Unknown) {
+        if matches!(
+            ContentKind::from_headers(headers),
+            ContentKind::Json | ContentKind::Unknown
+        ) {
             return Some(Self::Json);
         }
         let kind = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
@@ -146,15 +149,35 @@ impl Format {
 /// True if a body may be another format of a JSON document. That is any type except those of media, web
 /// pages, downloads and events.
 pub(super) fn is_data(headers: &HeaderMap) -> bool {
-    const TEXTS: [&str; 7] = ["css", "event-stream", "html", "javascript", "markdown", "plain", "vtt"];
-    const FILES: [&str; 6] = ["javascript", "octet-stream", "pdf", "wasm", "xhtml+xml", "zip"];
+    const TEXTS: [&str; 7] = [
+        "css",
+        "event-stream",
+        "html",
+        "javascript",
+        "markdown",
+        "plain",
+        "vtt",
+    ];
+    const FILES: [&str; 6] = [
+        "javascript",
+        "octet-stream",
+        "pdf",
+        "wasm",
+        "xhtml+xml",
+        "zip",
+    ];
     const STREAMS: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok());
     match media_type::lowercase_essence(kind.unwrap_or_default()).split_once('/') {
         Some(("audio" | "font" | "image" | "video", _)) => false,
         Some(("text", name)) => !TEXTS.contains(&name),
         Some(("application", name)) if name.starts_with("grpc") => false,
-        Some(("application", name)) => !FILES.iter().chain(&STREAMS).any(|known| name.ends_with(known)),
+        Some(("application", name)) => !FILES
+            .iter()
+            .chain(&STREAMS)
+            .any(|known| name.ends_with(known)),
         _ => true,
     }
 }
@@ -181,7 +204,10 @@ impl Converter {
             check("xml.root".to_owned(), Xml::new("").map(drop));
         }
         for (prefix, namespace) in &spec.namespaces {
-            check(format!("xml.namespaces.{prefix}"), xml.namespace(prefix, namespace));
+            check(
+                format!("xml.namespaces.{prefix}"),
+                xml.namespace(prefix, namespace),
+            );
         }
         let mut add_each =
             |field: &str, names: &[String], add: &mut dyn FnMut(&str) -> Result<(), Problem>| {
@@ -191,11 +217,24 @@ impl Converter {
             };
         add_each("xml.lists", &spec.lists, &mut |name| xml.list(name));
         add_each("xml.numbers", &spec.numbers, &mut |name| xml.number(name));
-        add_each("xml.booleans", &spec.booleans, &mut |name| xml.boolean(name));
+        add_each("xml.booleans", &spec.booleans, &mut |name| {
+            xml.boolean(name)
+        });
         add_each("form.lists", &fields.lists, &mut |name| form.list(name));
-        add_each("form.numbers", &fields.numbers, &mut |name| form.number(name));
-        add_each("form.booleans", &fields.booleans, &mut |name| form.boolean(name));
-        Self { xml, root: spec.root, form, is_enabled, to, soap }
+        add_each("form.numbers", &fields.numbers, &mut |name| {
+            form.number(name)
+        });
+        add_each("form.booleans", &fields.booleans, &mut |name| {
+            form.boolean(name)
+        });
+        Self {
+            xml,
+            root: spec.root,
+            form,
+            is_enabled,
+            to,
+            soap,
+        }
     }
 
     /// True if bodies may be converted to another format.
@@ -212,7 +251,9 @@ impl Converter {
     pub(super) fn readable(&self, headers: &HeaderMap) -> Option<Format> {
         let format = Format::from_headers(headers);
         if self.reads_envelopes() {
-            return format.filter(|format| *format == Format::Xml).and(Some(Format::Soap));
+            return format
+                .filter(|format| *format == Format::Xml)
+                .and(Some(Format::Soap));
         }
         format.filter(|format| *format == Format::Json || self.is_enabled)
     }
@@ -227,7 +268,11 @@ impl Converter {
     pub(super) fn choose(&self, headers: &HeaderMap) -> Option<Format> {
         let weight = |format: &Format| {
             let accept = || headers.get_all(header::ACCEPT).iter();
-            let text = if *format == Format::Xml { accept::weight(accept(), ("text", "xml")) } else { 0 };
+            let text = if *format == Format::Xml {
+                accept::weight(accept(), ("text", "xml"))
+            } else {
+                0
+            };
             accept::weight(accept(), ("application", format.subtype())).max(text)
         };
         // Of equally good formats, the first one wins.
@@ -256,14 +301,20 @@ impl Converter {
             Format::Xml | Format::Soap => Xml::memory(&decoded),
             Format::Form => Form::memory(&decoded),
         };
-        let tree = budget.map(|budget| budget.reserve_for_stage(tree_bytes())).transpose()?;
+        let tree = budget
+            .map(|budget| budget.reserve_for_stage(tree_bytes()))
+            .transpose()?;
         let (root, json) = match format {
             Format::Json => (None, decoded),
             Format::Xml => {
                 let (root, json) = self.xml.read_named(&decoded).map_err(MappingError::Xml)?;
                 (Some(root), json.into())
             }
-            Format::Soap => match self.xml.read_envelope(&decoded).map_err(MappingError::Xml)? {
+            Format::Soap => match self
+                .xml
+                .read_envelope(&decoded)
+                .map_err(MappingError::Xml)?
+            {
                 Envelope::Body(json) => (None, json.into()),
                 Envelope::Fault(fault) => return Err(MappingError::SoapFault(Box::new(fault))),
             },
@@ -271,8 +322,13 @@ impl Converter {
         };
         drop(tree);
         // An edit copies the document.
-        budget.map(|budget| budget.reserve(2 * json.len() + Value::json_memory(&json))).transpose()?;
-        Ok(ReadBody { value: Value::from_json(json).map_err(MappingError::Json)?, root })
+        budget
+            .map(|budget| budget.reserve(2 * json.len() + Value::json_memory(&json)))
+            .transpose()?;
+        Ok(ReadBody {
+            value: Value::from_json(json).map_err(MappingError::Json)?,
+            root,
+        })
     }
 
     /// Serialises the transformed JSON in another format. `before` is the original parsed body.
@@ -287,10 +343,15 @@ impl Converter {
         if format == Format::Json {
             return Ok(json);
         }
-        budget.map(|budget| budget.reserve(Value::json_memory(&json) + 2 * json.len())).transpose()?;
+        budget
+            .map(|budget| budget.reserve(Value::json_memory(&json) + 2 * json.len()))
+            .transpose()?;
         let value = Value::from_json(json).map_err(MappingError::Json)?;
         if format == Format::Form {
-            return self.form.write(&value, bytes_max).map_err(MappingError::Form);
+            return self
+                .form
+                .write(&value, bytes_max)
+                .map_err(MappingError::Form);
         }
         if let Some(version) = self.soap.filter(|_| format == Format::Soap) {
             let written = self.xml.write_envelope(version, &value, bytes_max);
@@ -312,7 +373,14 @@ mod tests {
     use super::*;
 
     fn converter(to: &[Format]) -> Converter {
-        Converter::compile(None, None, to.to_vec(), None, "p", &mut Violations::default())
+        Converter::compile(
+            None,
+            None,
+            to.to_vec(),
+            None,
+            "p",
+            &mut Violations::default(),
+        )
     }
 
     fn headers(name: header::HeaderName, value: &'static str) -> HeaderMap {
@@ -332,7 +400,11 @@ mod tests {
             ("*/*", Format::Json),
             ("", Format::Json),
         ] {
-            assert_eq!(converter.choose(&headers(header::ACCEPT, accept)), Some(format), "{accept}");
+            assert_eq!(
+                converter.choose(&headers(header::ACCEPT, accept)),
+                Some(format),
+                "{accept}"
+            );
         }
         assert_eq!(converter.choose(&HeaderMap::new()), Some(Format::Json));
     }
@@ -349,7 +421,11 @@ mod tests {
         ] {
             let headers = headers(header::CONTENT_TYPE, kind);
             assert_eq!(all.readable(&headers), format, "{kind}");
-            assert_eq!(json.readable(&headers), format.filter(|format| *format == Format::Json), "{kind}");
+            assert_eq!(
+                json.readable(&headers),
+                format.filter(|format| *format == Format::Json),
+                "{kind}"
+            );
         }
     }
 
@@ -357,10 +433,24 @@ mod tests {
     fn violations_name_their_fields() {
         let xml = json!({"root": "", "lists": ["a..b"], "numbers": ["a"], "booleans": ["a"], "namespaces": {"a": ""}});
         let form = json!({"lists": [""], "numbers": ["a."]});
-        let (xml, form) = (serde_json::from_value(xml).unwrap(), serde_json::from_value(form).unwrap());
+        let (xml, form) = (
+            serde_json::from_value(xml).unwrap(),
+            serde_json::from_value(form).unwrap(),
+        );
         let mut violations = Violations::default();
-        Converter::compile(Some(xml), Some(form), Vec::new(), None, "p", &mut violations);
-        let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
+        Converter::compile(
+            Some(xml),
+            Some(form),
+            Vec::new(),
+            None,
+            "p",
+            &mut violations,
+        );
+        let paths: Vec<String> = violations
+            .into_vec()
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect();
         assert_eq!(
             paths,
             [

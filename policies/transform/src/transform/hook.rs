@@ -7,7 +7,8 @@ use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name};
 use policy::{
-    DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
+    DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody, ResponseFacts,
+    ResponseHook,
     facts::{MessageFacts, RequestCopy},
     helper,
     message::{changed_body, new_body::ChangeVersion, vary},
@@ -48,7 +49,16 @@ impl TransformResponse {
         to: Option<Format>,
     ) -> Self {
         let (stats, mapping) = (policy.stats.clone(), mapping.clone());
-        Self { policy: policy.name.clone(), stats, mapping, request, method, version, to, outcome: None }
+        Self {
+            policy: policy.name.clone(),
+            stats,
+            mapping,
+            request,
+            method,
+            version,
+            to,
+            outcome: None,
+        }
     }
 
     /// True if the mapping may apply to the response. Evaluates its condition if that is already
@@ -60,7 +70,10 @@ impl TransformResponse {
             return status.is_success() || self.mapping.formats.reads_envelopes();
         }
         status != StatusCode::SWITCHING_PROTOCOLS
-            && self.mapping.decide(&head_facts(&self.request, (status, response.headers()))) == Some(true)
+            && self
+                .mapping
+                .decide(&head_facts(&self.request, (status, response.headers())))
+                == Some(true)
     }
 
     /// True if the response has a body that the mapping reads.
@@ -84,7 +97,10 @@ impl TransformResponse {
         };
         let format = self.mapping.formats.readable(response.headers());
         let has_body = changed_body::has_whole_body(&self.method, response);
-        if has_body && !response.body().is_end_stream() && self.mapping.refuses_response(response.headers()) {
+        if has_body
+            && !response.body().is_end_stream()
+            && self.mapping.refuses_response(response.headers())
+        {
             return Err(MappingError::Type);
         }
         Ok(InputBody::new(response.headers(), format, self.to, body))
@@ -92,8 +108,14 @@ impl TransformResponse {
 }
 
 /// Returns the facts about the head of a response.
-fn head_facts<'r>(request: &'r RequestCopy, response: (StatusCode, &'r HeaderMap)) -> MessageFacts<'r> {
-    MessageFacts { response: Some(response), ..MessageFacts::head(request.view()) }
+fn head_facts<'r>(
+    request: &'r RequestCopy,
+    response: (StatusCode, &'r HeaderMap),
+) -> MessageFacts<'r> {
+    MessageFacts {
+        response: Some(response),
+        ..MessageFacts::head(request.view())
+    }
 }
 
 impl ResponseHook for TransformResponse {
@@ -103,8 +125,9 @@ impl ResponseHook for TransformResponse {
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
         let mapping = &self.mapping;
-        let is_needed =
-            |headers| mapping.formats.readable(headers).is_some() || mapping.refuses_response(headers);
+        let is_needed = |headers| {
+            mapping.formats.readable(headers).is_some() || mapping.refuses_response(headers)
+        };
         mapping.reads_body && partial.is_none_or(is_needed)
     }
 
@@ -131,11 +154,19 @@ impl ResponseHook for TransformResponse {
                 return None;
             }
         }
-        let (mapping, request, headers) =
-            (self.mapping.clone(), self.request.clone(), response.headers().clone());
+        let (mapping, request, headers) = (
+            self.mapping.clone(),
+            self.request.clone(),
+            response.headers().clone(),
+        );
         let memory = facts.memory.clone();
         let running = helper::run_for(move |waiter| {
-            mapping.run_on_helper(&input, head_facts(&request, (status, &headers)), memory, waiter)
+            mapping.run_on_helper(
+                &input,
+                head_facts(&request, (status, &headers)),
+                memory,
+                waiter,
+            )
         });
         Some(Box::pin(async {
             self.outcome = Some(running.await.unwrap_or(Err(MappingError::TooMuchWork)));
@@ -143,13 +174,16 @@ impl ResponseHook for TransformResponse {
     }
 
     fn failure(&self) -> Option<ErrorResponse> {
-        let Some(Err(error)) = &self.outcome else { return None };
+        let Some(Err(error)) = &self.outcome else {
+            return None;
+        };
         tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, %error, "a response can't be transformed");
         // A response that can't be transformed is an error also in shadow mode.
         self.stats.refuse(false);
         Some(match error {
             MappingError::NoMemory => {
-                let text = "The gateway has no memory left to transform the response. Try again later.";
+                let text =
+                    "The gateway has no memory left to transform the response. Try again later.";
                 ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)
             }
             MappingError::Ambiguous(why) => {
@@ -175,7 +209,9 @@ impl ResponseHook for TransformResponse {
                 Some(body) => {
                     version.correct_response(response.headers_mut(), Some(body.len()));
                     if let Some(format) = changes.format {
-                        response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
+                        response
+                            .headers_mut()
+                            .insert(header::CONTENT_TYPE, format.content_type());
                     }
                     response.body_mut().replace(body.into());
                 }
@@ -184,7 +220,9 @@ impl ResponseHook for TransformResponse {
                     // The server would announce the length of a body that the gateway has made.
                     *response.body_mut() = ResponseBody::omitted();
                     if let Some(format) = self.to {
-                        response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
+                        response
+                            .headers_mut()
+                            .insert(header::CONTENT_TYPE, format.content_type());
                     }
                 }
                 None if is_readable => version.mark_unchanged(response.headers_mut()),

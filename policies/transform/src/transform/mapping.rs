@@ -82,7 +82,10 @@ impl From<Program> for Condition {
             "response" => Reads::Response,
             _ => Reads::Request,
         });
-        Self { reads: reads.max().unwrap_or(Reads::Request), program }
+        Self {
+            reads: reads.max().unwrap_or(Reads::Request),
+            program,
+        }
     }
 }
 
@@ -131,7 +134,9 @@ impl InputBody {
         body: Option<Bytes>,
     ) -> Self {
         let is_assumed_json = ContentKind::from_headers(headers) == ContentKind::Unknown;
-        let is_type_ambiguous = body.as_ref().is_some_and(|body| !reading::has_one_format(headers, body));
+        let is_type_ambiguous = body
+            .as_ref()
+            .is_some_and(|body| !reading::has_one_format(headers, body));
         let format = format.unwrap_or(Format::Json);
         Self {
             encoding: BodyEncoding::from_headers(headers),
@@ -145,7 +150,9 @@ impl InputBody {
 
     /// True if the mapping would take too long for a worker thread.
     pub(super) fn is_long(&self) -> bool {
-        self.body.as_ref().is_some_and(|body| self.encoding.is_long(body.len()))
+        self.body
+            .as_ref()
+            .is_some_and(|body| self.encoding.is_long(body.len()))
     }
 }
 
@@ -164,19 +171,43 @@ impl Mapping {
             let text = text.as_deref()?;
             compile(text, scope, &format!("{path}.{field}"), violations)
         };
-        let (when, body, status) =
-            (program("when", &spec.when), program("body", &spec.body), program("status", &spec.status));
+        let (when, body, status) = (
+            program("when", &spec.when),
+            program("body", &spec.body),
+            program("status", &spec.status),
+        );
         if spec.body.is_some() && spec.edit.is_some() {
-            violations
-                .add(format!("{path}.edit"), "can't be combined with body: remove one of them".to_owned());
+            violations.add(
+                format!("{path}.edit"),
+                "can't be combined with body: remove one of them".to_owned(),
+            );
         }
-        let edit = spec.edit.map(|edit| compile_edit(edit, scope, &format!("{path}.edit"), violations));
-        let formats =
-            Converter::compile(spec.xml, spec.form, spec.to.into_vec(), spec.soap, path, violations);
-        let headers =
-            CompiledHeaders::compile(&spec.headers, scope, secrets, &format!("{path}.headers"), violations);
+        let edit = spec
+            .edit
+            .map(|edit| compile_edit(edit, scope, &format!("{path}.edit"), violations));
+        let formats = Converter::compile(
+            spec.xml,
+            spec.form,
+            spec.to.into_vec(),
+            spec.soap,
+            path,
+            violations,
+        );
+        let headers = CompiledHeaders::compile(
+            &spec.headers,
+            scope,
+            secrets,
+            &format!("{path}.headers"),
+            violations,
+        );
         let query = secrets.map_or_else(CompiledQuery::default, |secrets| {
-            CompiledQuery::compile(&spec.query, scope, secrets, &format!("{path}.query"), violations)
+            CompiledQuery::compile(
+                &spec.query,
+                scope,
+                secrets,
+                &format!("{path}.query"),
+                violations,
+            )
         });
         let head_needs_body = [&when, &status]
             .into_iter()
@@ -185,13 +216,23 @@ impl Mapping {
             .chain(headers.names())
             .any(|name| name.as_str() == "body");
         let (reads_body, field_names, variables) = {
-            let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
+            let programs = [&when, &status, &body]
+                .into_iter()
+                .flatten()
+                .flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());
-            let names: Vec<_> = names.chain(edit.iter().flat_map(Edit::names)).cloned().collect();
+            let names: Vec<_> = names
+                .chain(edit.iter().flat_map(Edit::names))
+                .cloned()
+                .collect();
             let reads_body = names.iter().any(|name| name.as_str() == "body");
             let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
             // Edits cover all spellings of a name, but an expression reads exactly one member.
-            let field_names = if reads_body { FieldNames::Exact } else { FieldNames::AnySpelling };
+            let field_names = if reads_body {
+                FieldNames::Exact
+            } else {
+                FieldNames::AnySpelling
+            };
             (reads_body || changes_body, field_names, names)
         };
         let body = match (edit, body) {
@@ -259,9 +300,20 @@ impl Mapping {
     /// message passes unchanged, and `None` if a condition about the caller fails. Clients can make
     /// other conditions false anyway.
     pub(super) fn decide(&self, facts: &MessageFacts<'_>) -> Option<bool> {
-        let known = if facts.response.is_some() { Reads::Response } else { Reads::Request };
-        let Some(when) = self.when.as_ref().filter(|when| when.reads <= known) else { return Some(true) };
-        let reads_caller = || when.program.names().iter().any(|name| name.root() == "caller");
+        let known = if facts.response.is_some() {
+            Reads::Response
+        } else {
+            Reads::Request
+        };
+        let Some(when) = self.when.as_ref().filter(|when| when.reads <= known) else {
+            return Some(true);
+        };
+        let reads_caller = || {
+            when.program
+                .names()
+                .iter()
+                .any(|name| name.root() == "caller")
+        };
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
             Ok(Ok(applies)) => Some(applies),
             Ok(Err(failure)) if !failure.is_cost() => {
@@ -276,7 +328,11 @@ impl Mapping {
     /// Returns the changes to apply if the condition fails to evaluate. It is then unknown whether
     /// headers and parameters must be set, so the sender's values are removed.
     pub(super) fn removals(&self) -> Changes {
-        Changes { headers: self.headers.removals(), query: self.query.removals(), ..Changes::default() }
+        Changes {
+            headers: self.headers.removals(),
+            query: self.query.removals(),
+            ..Changes::default()
+        }
     }
 
     /// Returns the changes to a message.
@@ -312,10 +368,23 @@ impl Mapping {
         memory: Arc<Memory>,
         waiter: &Waiter,
     ) -> Result<Changes, MappingError> {
-        let budget = Budget::new(memory, self.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE, waiter);
-        let outcome = self.run(input, MessageFacts { budget: Some(&budget), ..facts }, COST_ON_HELPER);
+        let budget = Budget::new(
+            memory,
+            self.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE,
+            waiter,
+        );
+        let outcome = self.run(
+            input,
+            MessageFacts {
+                budget: Some(&budget),
+                ..facts
+            },
+            COST_ON_HELPER,
+        );
         // A condition that has failed for lack of memory must not let the body pass unchanged.
-        budget.shortage().map_or(outcome, |shortage| Err(shortage.into()))
+        budget
+            .shortage()
+            .map_or(outcome, |shortage| Err(shortage.into()))
     }
 
     fn changes(
@@ -339,11 +408,15 @@ impl Mapping {
         let is_request = facts.response.is_none();
         // If the body can stay as it is, the target must read it as the expressions do.
         let is_converted = input.to.is_some_and(|to| to != input.format);
-        let may_stay = self.when.is_some() || (matches!(self.body, BodyChange::None) && !is_converted);
+        let may_stay =
+            self.when.is_some() || (matches!(self.body, BodyChange::None) && !is_converted);
         if is_request && may_stay && value.is_some() && input.is_type_ambiguous {
             return Err(MappingError::Type);
         }
-        let facts = MessageFacts { body: value, ..facts };
+        let facts = MessageFacts {
+            body: value,
+            ..facts
+        };
         if let Some(when) = &self.when {
             let agreed = Decision::new(&when.program, facts.request).condition(&facts, cost_max);
             match agreed.map_err(MappingError::Ambiguous)? {
@@ -353,7 +426,10 @@ impl Mapping {
                 Ok(false) => return Ok(Changes::default()),
                 Err(failure) => {
                     tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
-                    return Ok(Changes { failures: vec![failure.reason()], ..self.removals() });
+                    return Ok(Changes {
+                        failures: vec![failure.reason()],
+                        ..self.removals()
+                    });
                 }
             }
         }
@@ -367,47 +443,85 @@ impl Mapping {
                 let spelling = input.to.unwrap_or(input.format).spelling();
                 Some(edit.apply_untrusted(document, spelling, &facts, cost_max)?)
             }
-            (BodyChange::Edit(edit), Some(document)) => Some(edit.apply(document, &facts, cost_max)?),
+            (BodyChange::Edit(edit), Some(document)) => {
+                Some(edit.apply(document, &facts, cost_max)?)
+            }
             _ => None,
         };
-        let format = input.to.filter(|to| *to != input.format && (body.is_some() || is_new));
+        let format = input
+            .to
+            .filter(|to| *to != input.format && (body.is_some() || is_new));
         let unchanged = || value.map_or_else(|| b"{}".to_vec(), Value::to_json);
         let changed = changed.or_else(|| format.map(|_| unchanged()));
         let to = format.unwrap_or(input.format);
-        let write = |json| self.formats.write(to, json, body.as_ref(), self.bytes_max, facts.budget);
+        let write = |json| {
+            self.formats
+                .write(to, json, body.as_ref(), self.bytes_max, facts.budget)
+        };
         let body = changed.map(write).transpose()?;
         // A JSON string can smuggle form fields.
         let needs_type = is_request && (input.is_type_ambiguous || input.is_assumed_json);
         let format = format.or(needs_type.then_some(input.format));
-        let status = self.status.as_ref().map(|status| run_status(status, &facts, cost_max));
-        let (headers, query) = (self.headers.render(&facts, cost_max), self.query.render(&facts, cost_max));
+        let status = self
+            .status
+            .as_ref()
+            .map(|status| run_status(status, &facts, cost_max));
+        let (headers, query) = (
+            self.headers.render(&facts, cost_max),
+            self.query.render(&facts, cost_max),
+        );
         let mut failures = [&*headers.failures, &*query.failures].concat();
         let status = status.and_then(|status| status.map_err(|reason| failures.push(reason)).ok());
         if failures.contains(&Reason::Cost) && cost_max < COST_ON_HELPER {
             return Err(MappingError::TooMuchWork);
         }
-        Ok(Changes { body, format, status, headers, query, failures })
+        Ok(Changes {
+            body,
+            format,
+            status,
+            headers,
+            query,
+            failures,
+        })
     }
 
     /// Returns the body as a value.
-    fn read(&self, input: &InputBody, budget: Option<&Budget>) -> Result<Option<ReadBody>, MappingError> {
+    fn read(
+        &self,
+        input: &InputBody,
+        budget: Option<&Budget>,
+    ) -> Result<Option<ReadBody>, MappingError> {
         let body = input.body.clone();
-        body.map(|body| self.formats.read(input.format, &input.encoding, body, self.bytes_max, budget))
-            .transpose()
+        body.map(|body| {
+            self.formats
+                .read(input.format, &input.encoding, body, self.bytes_max, budget)
+        })
+        .transpose()
     }
 }
 
 /// Evaluates the status expression. Returns the reason if it yields no valid status.
-fn run_status(program: &Program, facts: &MessageFacts<'_>, cost_max: u64) -> Result<StatusCode, Reason> {
-    let status = program.run(facts, cost_max).map_err(|failure| failure.reason())?.as_int();
+fn run_status(
+    program: &Program,
+    facts: &MessageFacts<'_>,
+    cost_max: u64,
+) -> Result<StatusCode, Reason> {
+    let status = program
+        .run(facts, cost_max)
+        .map_err(|failure| failure.reason())?
+        .as_int();
     // A 206 response would need a `Content-Range`.
     let status = status.filter(|status| (200..=599).contains(status) && *status != 206);
-    status.and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok()).ok_or(Reason::Invalid)
+    status
+        .and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok())
+        .ok_or(Reason::Invalid)
 }
 
 /// Compiles an expression of the config.
 fn compile(text: &str, scope: &Scope, path: &str, violations: &mut Violations) -> Option<Program> {
-    Program::compile(text, scope).map_err(|problems| violations.add_problems(path, &problems)).ok()
+    Program::compile(text, scope)
+        .map_err(|problems| violations.add_problems(path, &problems))
+        .ok()
 }
 
 fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Violations) -> Edit {
@@ -434,7 +548,9 @@ fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Viol
         let path = format!("{path}.set.{member}");
         match Program::compile(text, scope) {
             Ok(program) => add(path, edit.set(member, program)),
-            Err(problems) => problems.into_iter().for_each(|problem| add(path.clone(), Err(problem))),
+            Err(problems) => problems
+                .into_iter()
+                .for_each(|problem| add(path.clone(), Err(problem))),
         }
     }
     edit

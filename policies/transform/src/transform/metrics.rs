@@ -47,44 +47,72 @@ impl MappingCounts {
     pub(super) fn count(&self, duration: Duration, failures: &[Reason]) {
         let stripe = &self.0[stripes::thread_number() % STRIPES];
         let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        stripe.durations[BOUNDS_US.partition_point(|bound| bound * 1_000 < ns)].fetch_add(1, Relaxed);
+        stripe.durations[BOUNDS_US.partition_point(|bound| bound * 1_000 < ns)]
+            .fetch_add(1, Relaxed);
         stripe.duration_ns.fetch_add(ns, Relaxed);
-        for at in failures.iter().filter_map(|reason| REASONS.iter().position(|own| own == reason)) {
+        for at in failures
+            .iter()
+            .filter_map(|reason| REASONS.iter().position(|own| own == reason))
+        {
             stripe.failures[at].fetch_add(1, Relaxed);
         }
     }
 
     fn sum(&self, read: impl Fn(&Stripe) -> &AtomicU64) -> u64 {
-        self.0.iter().map(|stripe| read(stripe).load(Relaxed)).fold(0, u64::wrapping_add)
+        self.0
+            .iter()
+            .map(|stripe| read(stripe).load(Relaxed))
+            .fold(0, u64::wrapping_add)
     }
 
     fn is_used(&self) -> bool {
-        self.0.iter().flat_map(|stripe| &stripe.durations).any(|count| count.load(Relaxed) > 0)
+        self.0
+            .iter()
+            .flat_map(|stripe| &stripe.durations)
+            .any(|count| count.load(Relaxed) > 0)
     }
 }
 
 /// Registers the metrics of all policies that have transformed a message.
 pub(super) fn register(node: &StartContext<'_>) -> Result<(), prometheus::Error> {
     let policies = node.policies.clone();
-    let used = move || policies.with::<MappingCounts>().into_iter().filter(|(_, counts)| counts.is_used());
+    let used = move || {
+        policies
+            .with::<MappingCounts>()
+            .into_iter()
+            .filter(|(_, counts)| counts.is_used())
+    };
     let used_again = used.clone();
-    node.registry.add(MetricType::COUNTER, FAILURES, &["policy", "reason"], move || {
-        let mut failures = Vec::new();
-        for (name, counts) in used() {
-            for (at, reason) in REASONS.into_iter().enumerate() {
-                let count = counts.sum(|stripe| &stripe.failures[at]);
-                failures.push(counter(&[("policy", name.as_str()), ("reason", reason.as_str())], count));
+    node.registry.add(
+        MetricType::COUNTER,
+        FAILURES,
+        &["policy", "reason"],
+        move || {
+            let mut failures = Vec::new();
+            for (name, counts) in used() {
+                for (at, reason) in REASONS.into_iter().enumerate() {
+                    let count = counts.sum(|stripe| &stripe.failures[at]);
+                    failures.push(counter(
+                        &[("policy", name.as_str()), ("reason", reason.as_str())],
+                        count,
+                    ));
+                }
             }
-        }
-        failures
-    })?;
-    node.registry.add(MetricType::HISTOGRAM, SECONDS, &["policy"], move || {
-        let histograms = used_again().map(|(name, counts)| {
-            let sum_us = counts.sum(|stripe| &stripe.duration_ns) / 1_000;
-            let mut seconds = histogram(&BOUNDS_US, |at| counts.sum(|stripe| &stripe.durations[at]), sum_us);
-            seconds.set_label(labels(&[("policy", name.as_str())]));
-            seconds
-        });
-        histograms.collect()
-    })
+            failures
+        },
+    )?;
+    node.registry
+        .add(MetricType::HISTOGRAM, SECONDS, &["policy"], move || {
+            let histograms = used_again().map(|(name, counts)| {
+                let sum_us = counts.sum(|stripe| &stripe.duration_ns) / 1_000;
+                let mut seconds = histogram(
+                    &BOUNDS_US,
+                    |at| counts.sum(|stripe| &stripe.durations[at]),
+                    sum_us,
+                );
+                seconds.set_label(labels(&[("policy", name.as_str())]));
+                seconds
+            });
+            histograms.collect()
+        })
 }

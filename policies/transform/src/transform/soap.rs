@@ -22,21 +22,32 @@ pub(crate) struct SoapRequest {
 
 impl SoapRequest {
     pub(crate) fn new(version: SoapVersion, action: &str) -> Result<Self, Problem> {
-        let is_valid = action.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'));
-        let values = HeaderValue::try_from(version.content_type(action))
-            .and_then(|content_type| Ok((content_type, HeaderValue::try_from(format!("\"{action}\""))?)));
+        let is_valid = action
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'));
+        let values = HeaderValue::try_from(version.content_type(action)).and_then(|content_type| {
+            Ok((
+                content_type,
+                HeaderValue::try_from(format!("\"{action}\""))?,
+            ))
+        });
         let (Ok((content_type, action)), true) = (values, is_valid) else {
             let message = "must be a URI, without spaces and quotes".to_owned();
             return Err(Problem { column: 1, message });
         };
-        Ok(Self { content_type, action: (version == SoapVersion::V1_1).then_some(action) })
+        Ok(Self {
+            content_type,
+            action: (version == SoapVersion::V1_1).then_some(action),
+        })
     }
 
     /// Changes the head of a request whose body has become an envelope.
     pub(super) fn prepare(&self, exchange: &mut Exchange<'_>) {
         exchange.new_method = Some(Method::POST);
         exchange.query = None;
-        exchange.headers.insert(header::CONTENT_TYPE, self.content_type.clone());
+        exchange
+            .headers
+            .insert(header::CONTENT_TYPE, self.content_type.clone());
         if let Some(action) = &self.action {
             exchange.headers.insert(SOAP_ACTION, action.clone());
         }
@@ -49,11 +60,23 @@ pub(super) fn problem(fault: &formats::Fault) -> ErrorResponse {
     if !fault.blames_client {
         return ErrorResponse::from_target(Reason::SoapFault);
     }
-    let mut form = Form { status: Some(StatusCode::BAD_REQUEST), ..Form::default() };
-    form.members.insert("fault".to_owned(), fault.code.clone().into());
-    let detail = fault.detail.as_ref().filter(|detail| detail.len() <= DETAIL_BYTES_MAX);
+    let mut form = Form {
+        status: Some(StatusCode::BAD_REQUEST),
+        ..Form::default()
+    };
+    form.members
+        .insert("fault".to_owned(), fault.code.clone().into());
+    let detail = fault
+        .detail
+        .as_ref()
+        .filter(|detail| detail.len() <= DETAIL_BYTES_MAX);
     if let Some(detail) = detail.and_then(|detail| serde_json::from_slice(detail).ok()) {
         form.members.insert("fault_detail".to_owned(), detail);
     }
-    ErrorResponse::refusal(Code::Invalid, Reason::SoapFault, fault.reason.clone(), Some(Box::new(form)))
+    ErrorResponse::refusal(
+        Code::Invalid,
+        Reason::SoapFault,
+        fault.reason.clone(),
+        Some(Box::new(form)),
+    )
 }

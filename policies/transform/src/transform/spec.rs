@@ -185,9 +185,18 @@ pub(super) enum Otherwise {
 impl EditSpec {
     /// Refuses wildcards, JSONPath and JSON Pointers, which would be read as names of members.
     fn review(&self, path: &str, review: &mut Review) {
-        for member in self.remove.iter().chain(self.rename.keys()).chain(self.set.keys()) {
+        for member in self
+            .remove
+            .iter()
+            .chain(self.rename.keys())
+            .chain(self.set.keys())
+        {
             let has_wildcard = member.contains('*') && !member.contains("['");
-            if has_wildcard || ["$.", "$[", "/"].iter().any(|start| member.starts_with(start)) {
+            if has_wildcard
+                || ["$.", "$[", "/"]
+                    .iter()
+                    .any(|start| member.starts_with(start))
+            {
                 let message = format!(
                     "{member:?} would be read literally: write a path such as customer.mail or \
                      items[].price, or ['NAME'] for a literal name"
@@ -210,7 +219,11 @@ impl RequestSpec {
 
     /// Returns the references to secrets.
     pub(crate) fn references(&self) -> Vec<Reference> {
-        [self.headers.references("request.headers"), self.query.references("request.query")].concat()
+        [
+            self.headers.references("request.headers"),
+            self.query.references("request.query"),
+        ]
+        .concat()
     }
 
     /// True if `to` names another format than XML.
@@ -222,7 +235,10 @@ impl RequestSpec {
     pub(crate) fn wrap(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);
         self.to = Some(Format::Soap);
-        self.xml.get_or_insert_default().namespaces.extend(namespaces.clone());
+        self.xml
+            .get_or_insert_default()
+            .namespaces
+            .extend(namespaces.clone());
     }
 }
 
@@ -236,12 +252,19 @@ impl MappingSpec {
     }
 
     /// Unwraps response bodies from their SOAP envelopes. By default, they become JSON.
-    pub(crate) fn unwrap_envelope(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
+    pub(crate) fn unwrap_envelope(
+        &mut self,
+        version: SoapVersion,
+        namespaces: &BTreeMap<String, String>,
+    ) {
         self.soap = Some(version);
         if matches!(&self.to, FormatsSpec::Several(formats) if formats.is_empty()) {
             self.to = FormatsSpec::One(Format::Json);
         }
-        self.xml.get_or_insert_default().namespaces.extend(namespaces.clone());
+        self.xml
+            .get_or_insert_default()
+            .namespaces
+            .extend(namespaces.clone());
     }
 }
 

@@ -30,12 +30,15 @@ pub(super) struct Budget<'w> {
 impl contract::Budget for Budget<'_> {
     fn reserve(&self, bytes: usize) -> bool {
         let is_reserved = self.reserved.borrow_mut().grow(bytes);
-        self.lacks_memory.set(self.lacks_memory.get() || !is_reserved);
+        self.lacks_memory
+            .set(self.lacks_memory.get() || !is_reserved);
         is_reserved
     }
 
     fn may_continue(&self, steps: usize) -> bool {
-        let has_time = self.waiter.map_or(steps <= STEPS_ON_WORKER, |waiter| !waiter.is_gone());
+        let has_time = self
+            .waiter
+            .map_or(steps <= STEPS_ON_WORKER, |waiter| !waiter.is_gone());
         self.lacks_time.set(self.lacks_time.get() || !has_time);
         has_time
     }
@@ -47,10 +50,23 @@ fn run<T>(
     waiter: Option<&Waiter>,
     check: impl FnOnce(&Budget<'_>) -> T,
 ) -> Option<Result<T, Overloaded>> {
-    let Some(reserved) = memory.charge(0).map(RefCell::new) else { return Some(Err(Overloaded)) };
-    let budget = Budget { reserved, waiter, lacks_memory: Cell::new(false), lacks_time: Cell::new(false) };
+    let Some(reserved) = memory.charge(0).map(RefCell::new) else {
+        return Some(Err(Overloaded));
+    };
+    let budget = Budget {
+        reserved,
+        waiter,
+        lacks_memory: Cell::new(false),
+        lacks_time: Cell::new(false),
+    };
     let outcome = check(&budget);
-    (!budget.lacks_time.get()).then(|| if budget.lacks_memory.get() { Err(Overloaded) } else { Ok(outcome) })
+    (!budget.lacks_time.get()).then(|| {
+        if budget.lacks_memory.get() {
+            Err(Overloaded)
+        } else {
+            Ok(outcome)
+        }
+    })
 }
 
 /// Tries a check on this thread. Returns `None` if it needs a helper thread.
@@ -83,10 +99,14 @@ mod tests {
         let contract = Contract::compile(br#"{"uniqueItems": true}"#, &Options::default()).unwrap();
         let operation = contract.find("POST", "/").unwrap();
         let check = |memory_bytes, length: usize| {
-            let body = format!("{:?}", Vec::from_iter((0..length).map(|number| number * 7_919 % 10_007)));
+            let body = format!(
+                "{:?}",
+                Vec::from_iter((0..length).map(|number| number * 7_919 % 10_007))
+            );
             let memory = Memory::new(memory_bytes);
-            let outcome =
-                try_here(&memory, |budget| operation.check_body(None, body.as_bytes(), budget).len());
+            let outcome = try_here(&memory, |budget| {
+                operation.check_body(None, body.as_bytes(), budget).len()
+            });
             assert_eq!(memory.used_bytes(), 0);
             outcome.map(Result::ok)
         };

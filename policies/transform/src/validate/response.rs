@@ -28,12 +28,19 @@ pub(super) struct CheckResponse {
 
 impl CheckResponse {
     pub(super) fn new(policy: &Validate, operation: Operation, method: &Method) -> Self {
-        Self { policy: policy.clone(), operation, method: method.clone(), problem: None }
+        Self {
+            policy: policy.clone(),
+            operation,
+            method: method.clone(),
+            problem: None,
+        }
     }
 
     fn reads(&self, response: &Response<ResponseBody>) -> bool {
         changed_body::has_whole_body(&self.method, response)
-            && self.operation.reads_response(response.status().as_u16(), content_type(response.headers()))
+            && self
+                .operation
+                .reads_response(response.status().as_u16(), content_type(response.headers()))
     }
 }
 
@@ -48,7 +55,9 @@ impl ResponseHook for CheckResponse {
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
         let is_read = |headers| self.operation.reads_response(206, content_type(headers));
-        !self.policy.is_shadow && self.operation.needs_whole_response() && partial.is_none_or(is_read)
+        !self.policy.is_shadow
+            && self.operation.needs_whole_response()
+            && partial.is_none_or(is_read)
     }
 
     fn prepare<'h>(
@@ -65,8 +74,12 @@ impl ResponseHook for CheckResponse {
             Some(Ok(body)) => Some(body.clone()),
             Some(Err(missing)) => {
                 self.problem = Some(match missing {
-                    Missing::Larger => format!("body may have at most {} bytes", self.policy.bytes_max),
-                    Missing::NoMemory => "body can't be checked: there is no memory left".to_owned(),
+                    Missing::Larger => {
+                        format!("body may have at most {} bytes", self.policy.bytes_max)
+                    }
+                    Missing::NoMemory => {
+                        "body can't be checked: there is no memory left".to_owned()
+                    }
                     Missing::Broken => "body is incomplete".to_owned(),
                 });
                 return None;
@@ -74,31 +87,42 @@ impl ResponseHook for CheckResponse {
         };
         let encoding = BodyEncoding::from_headers(response.headers());
         let (operation, bytes_max) = (self.operation.clone(), self.policy.bytes_max);
-        let is_long = body.as_ref().is_some_and(|body| encoding.is_long(body.len()));
+        let is_long = body
+            .as_ref()
+            .is_some_and(|body| encoding.is_long(body.len()));
         let check = move |headers: &HeaderMap, budget: &Budget<'_>| {
-            let Ok(body) = body.as_ref().map(|body| decode(&encoding, body, bytes_max, budget)).transpose()
+            let Ok(body) = body
+                .as_ref()
+                .map(|body| decode(&encoding, body, bytes_max, budget))
+                .transpose()
             else {
                 return Some("body can't be decoded".to_owned());
             };
-            let violations = operation.check_response(status.as_u16(), headers, body.as_deref(), budget);
+            let violations =
+                operation.check_response(status.as_u16(), headers, body.as_deref(), budget);
             violations.first().map(Violation::to_string)
         };
         if !is_long
-            && let Some(outcome) = budget::try_here(facts.memory, |budget| check(response.headers(), budget))
+            && let Some(outcome) =
+                budget::try_here(facts.memory, |budget| check(response.headers(), budget))
         {
             self.problem = outcome.unwrap_or_else(overloaded);
             return None;
         }
         let headers = response.headers().clone();
-        let checking = budget::run_on_helper(facts.memory.clone(), move |budget| check(&headers, budget));
-        Some(Box::pin(async { self.problem = checking.await.unwrap_or_else(overloaded) }))
+        let checking =
+            budget::run_on_helper(facts.memory.clone(), move |budget| check(&headers, budget));
+        Some(Box::pin(async {
+            self.problem = checking.await.unwrap_or_else(overloaded)
+        }))
     }
 
     fn failure(&self) -> Option<ErrorResponse> {
         let problem = self.problem.as_ref()?;
         tracing::debug!(target: DIAGNOSTIC, policy = %self.policy.name, problem, "a response does not match the description of its API");
         self.policy.stats.refuse(self.policy.is_shadow);
-        (!self.policy.is_shadow).then(|| ErrorResponse::from_target(reasons::CONTRACT_BROKEN_BY_TARGET))
+        (!self.policy.is_shadow)
+            .then(|| ErrorResponse::from_target(reasons::CONTRACT_BROKEN_BY_TARGET))
     }
 
     fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}

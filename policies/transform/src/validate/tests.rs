@@ -18,7 +18,10 @@ paths:
 
 /// Compiles a policy with this schema.
 fn compiled(files: &[(&str, &str)], fields: &str) -> CompileResult {
-    let files = files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
+    let files = files
+        .iter()
+        .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
+        .collect();
     compiled_set(&pack(&files).unwrap(), fields)
 }
 
@@ -26,10 +29,19 @@ fn compiled_set(set: &FileSet, fields: &str) -> CompileResult {
     let name = |name| Name::new(name).unwrap();
     let doc = document::canonical(&json!(set));
     let mut config = Config::default();
-    let ops = vec![Op::Put { kind: Kind::Schema, name: name("shop"), doc }];
-    config.apply(&Change { base: config.revision, ops });
-    let policy =
-        serde_json::from_str(&format!(r#"{{"type": "validate", "schema": "shop"{fields}}}"#)).unwrap();
+    let ops = vec![Op::Put {
+        kind: Kind::Schema,
+        name: name("shop"),
+        doc,
+    }];
+    config.apply(&Change {
+        base: config.revision,
+        ops,
+    });
+    let policy = serde_json::from_str(&format!(
+        r#"{{"type": "validate", "schema": "shop"{fields}}}"#
+    ))
+    .unwrap();
     Compiler::check(KIT.catalog(), &config).build(&name("p"), &policy)
 }
 
@@ -43,7 +55,11 @@ fn requests_must_match_the_description() {
         ("/customers", Some(reasons::OPERATION_UNKNOWN)),
     ] {
         let found = run(&policy, |exchange| exchange.path = path);
-        assert_eq!(found.as_ref().err().map(|refusal| refusal.reason), reason, "{path}");
+        assert_eq!(
+            found.as_ref().err().map(|refusal| refusal.reason),
+            reason,
+            "{path}"
+        );
         if let Err(refusal) = found {
             assert!(!refusal.detail.contains("seven"), "{refusal:?}");
         }
@@ -53,7 +69,8 @@ fn requests_must_match_the_description() {
 
 #[test]
 fn no_reading_of_a_request_may_be_another_operation() {
-    let document = "openapi: 3.1.0\npaths: {'/users/{name}': {get: {}, put: {}}, /users/admin: {get: {}}}";
+    let document =
+        "openapi: 3.1.0\npaths: {'/users/{name}': {get: {}, put: {}}, /users/admin: {get: {}}}";
     let policy = compiled(&[("shop.yaml", document)], "").unwrap();
     for (path, query, is_ambiguous) in [
         ("/users/a%40b;v=1", "_method=GET", false),
@@ -61,7 +78,9 @@ fn no_reading_of_a_request_may_be_another_operation() {
         ("/users/ann", "_method=PUT", true),
         ("/users/ann", "_method=DELETE", true),
     ] {
-        let found = run(&policy, |exchange| (exchange.path, exchange.query) = (path, Some(query.into())));
+        let found = run(&policy, |exchange| {
+            (exchange.path, exchange.query) = (path, Some(query.into()))
+        });
         assert_eq!(
             found.is_err_and(|refusal| refusal.reason == Reason::Invalid),
             is_ambiguous,
@@ -74,24 +93,52 @@ fn no_reading_of_a_request_may_be_another_operation() {
 fn unusable_descriptions_are_reported() {
     for (files, fields, reason) in [
         (&[("a.yaml", "openapi: 2.0")][..], "", "is not supported"),
-        (&[("a.yaml", DOCUMENT), ("b.yaml", DOCUMENT)], "", "has 2 files"),
-        (&[("a.yaml", DOCUMENT)], r#", "max": "1GiB""#, "at most 16MiB"),
+        (
+            &[("a.yaml", DOCUMENT), ("b.yaml", DOCUMENT)],
+            "",
+            "has 2 files",
+        ),
+        (
+            &[("a.yaml", DOCUMENT)],
+            r#", "max": "1GiB""#,
+            "at most 16MiB",
+        ),
     ] {
         let found = compiled(files, fields).unwrap_err();
-        assert!(found.iter().any(|violation| violation.message.contains(reason)), "{found:?}");
+        assert!(
+            found
+                .iter()
+                .any(|violation| violation.message.contains(reason)),
+            "{found:?}"
+        );
     }
 }
 
 #[test]
 fn requests_for_operations_that_are_left_out_are_refused() {
-    let document = "openapi: 3.1.0\npaths: {'/{name}': {get: {}}, /admin: {get: {parameters: [{in: body}]}}}";
+    let document =
+        "openapi: 3.1.0\npaths: {'/{name}': {get: {}}, /admin: {get: {parameters: [{in: body}]}}}";
     let set = pack(&[("a.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let found = compiled_set(&set, "").unwrap_err();
-    assert!(found.iter().any(|violation| violation.message.contains("GET /admin")), "{found:?}");
-    let policy = compiled_set(&FileSet { skip_unsupported: true, ..set }, "").unwrap();
-    for (path, reason) in
-        [("/ann", None), ("/admin", Some(reasons::OPERATION_UNKNOWN)), ("/admin;x", Some(Reason::Invalid))]
-    {
+    assert!(
+        found
+            .iter()
+            .any(|violation| violation.message.contains("GET /admin")),
+        "{found:?}"
+    );
+    let policy = compiled_set(
+        &FileSet {
+            skip_unsupported: true,
+            ..set
+        },
+        "",
+    )
+    .unwrap();
+    for (path, reason) in [
+        ("/ann", None),
+        ("/admin", Some(reasons::OPERATION_UNKNOWN)),
+        ("/admin;x", Some(Reason::Invalid)),
+    ] {
         let found = run(&policy, |exchange| exchange.path = path);
         assert_eq!(found.err().map(|refusal| refusal.reason), reason, "{path}");
     }

@@ -52,8 +52,14 @@ impl Binding {
 
     /// True if a message, or its field with index `part`, is a single `google.api.HttpBody`.
     pub(crate) fn is_http_body(&self, message: &Message, part: Option<usize>) -> bool {
-        let Some(field) = part.map(|index| &message.fields[index]) else { return message.is_http_body() };
-        field.shape == Shape::Single && self.types.message_type(field).is_some_and(Message::is_http_body)
+        let Some(field) = part.map(|index| &message.fields[index]) else {
+            return message.is_http_body();
+        };
+        field.shape == Shape::Single
+            && self
+                .types
+                .message_type(field)
+                .is_some_and(Message::is_http_body)
     }
 }
 
@@ -79,15 +85,28 @@ impl Rule {
     /// Returns the HTTP rules of a method. A method without rules gets its gRPC path.
     pub(crate) fn for_method(method: &MethodDescriptor) -> Vec<Self> {
         let options = method.options();
-        let extension = method.parent_pool().get_extension_by_name("google.api.http");
+        let extension = method
+            .parent_pool()
+            .get_extension_by_name("google.api.http");
         let option = extension.filter(|extension| options.has_extension(extension));
-        let Some(option) = option.map(|extension| options.get_extension(&extension).into_owned()) else {
+        let Some(option) = option.map(|extension| options.get_extension(&extension).into_owned())
+        else {
             let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-            return vec![Self { method: "POST".into(), path, body: "*".into(), ..Self::default() }];
+            return vec![Self {
+                method: "POST".into(),
+                path,
+                body: "*".into(),
+                ..Self::default()
+            }];
         };
-        let Some(rule) = option.as_message() else { return Vec::new() };
+        let Some(rule) = option.as_message() else {
+            return Vec::new();
+        };
         let more = rule.get_field_by_name("additional_bindings");
-        let more = more.as_deref().and_then(|more| more.as_list()).unwrap_or_default();
+        let more = more
+            .as_deref()
+            .and_then(|more| more.as_list())
+            .unwrap_or_default();
         let more = more.iter().filter_map(|rule| rule.as_message());
         std::iter::once(rule).chain(more).map(Self::new).collect()
     }
@@ -95,39 +114,66 @@ impl Rule {
     fn new(rule: &DynamicMessage) -> Self {
         let text = |message: &DynamicMessage, name: &str| {
             let value = message.get_field_by_name(name);
-            value.as_deref().and_then(|value| value.as_str()).unwrap_or_default().to_owned()
+            value
+                .as_deref()
+                .and_then(|value| value.as_str())
+                .unwrap_or_default()
+                .to_owned()
         };
         let standard = ["get", "put", "post", "delete", "patch"].into_iter();
-        let named =
-            standard.map(|name| (name.to_uppercase(), text(rule, name))).find(|(_, path)| !path.is_empty());
+        let named = standard
+            .map(|name| (name.to_uppercase(), text(rule, name)))
+            .find(|(_, path)| !path.is_empty());
         let custom = || {
             let custom = rule.get_field_by_name("custom");
             let custom = custom.as_deref().and_then(|custom| custom.as_message());
             custom.map(|custom| (text(custom, "kind"), text(custom, "path")))
         };
         let (method, path) = named.or_else(custom).unwrap_or_default();
-        Self { method, path, body: text(rule, "body"), response_body: text(rule, "response_body") }
+        Self {
+            method,
+            path,
+            body: text(rule, "body"),
+            response_body: text(rule, "response_body"),
+        }
     }
 
     /// Compiles the rule, or returns an error message.
-    pub(crate) fn compile(&self, method: &MethodDescriptor, types: &Arc<Types>) -> Result<Binding, String> {
-        let indexes = types.index(method.input().full_name()).zip(types.index(method.output().full_name()));
+    pub(crate) fn compile(
+        &self,
+        method: &MethodDescriptor,
+        types: &Arc<Types>,
+    ) -> Result<Binding, String> {
+        let indexes = types
+            .index(method.input().full_name())
+            .zip(types.index(method.output().full_name()));
         let (input, output) = indexes.ok_or("its types are unknown")?;
-        let template =
-            Template::parse(&self.path).map_err(|error| format!("the path `{}`: {error}", self.path))?;
+        let template = Template::parse(&self.path)
+            .map_err(|error| format!("the path `{}`: {error}", self.path))?;
         let variables = template.variables.iter().map(|variable| {
             let fields = types.resolve(&types.messages[input], &variable.field, false);
-            let fields = fields.filter(|(_, last)| last.shape == Shape::Single).map(|(indexes, _)| indexes);
+            let fields = fields
+                .filter(|(_, last)| last.shape == Shape::Single)
+                .map(|(indexes, _)| indexes);
             fields.ok_or_else(|| {
-                format!("the path `{}` needs a field `{}` with a plain value", self.path, variable.field)
+                format!(
+                    "the path `{}` needs a field `{}` with a plain value",
+                    self.path, variable.field
+                )
             })
         });
         let variables = variables.collect::<Result<_, _>>()?;
         let find = |message: usize, option: &str, name: &str| {
-            let Message { descriptor, fields, .. } = &types.messages[message];
+            let Message {
+                descriptor, fields, ..
+            } = &types.messages[message];
             let index = fields.iter().position(|field| *field.name == *name);
-            index
-                .ok_or_else(|| format!("`{option}` names `{name}`, which `{}` lacks", descriptor.full_name()))
+            index.ok_or_else(|| {
+                format!(
+                    "`{option}` names `{name}`, which `{}` lacks",
+                    descriptor.full_name()
+                )
+            })
         };
         let body = match &*self.body {
             "" => Body::None,

@@ -51,7 +51,12 @@ pub(crate) struct Output<'b> {
 
 impl<'b> Output<'b> {
     pub(crate) fn new(budget: Budget<'b>) -> Self {
-        Self { bytes: Vec::new(), budget, work: 0, meter_at: METER_INTERVAL }
+        Self {
+            bytes: Vec::new(),
+            budget,
+            work: 0,
+            meter_at: METER_INTERVAL,
+        }
     }
 
     /// Counts work.
@@ -110,7 +115,11 @@ impl<'b> Output<'b> {
     }
 
     fn meter(&mut self, bytes: usize) -> Result<(), Exceeded> {
-        if (self.budget.meter)(bytes) { Ok(()) } else { Err(Exceeded::Meter) }
+        if (self.budget.meter)(bytes) {
+            Ok(())
+        } else {
+            Err(Exceeded::Meter)
+        }
     }
 }
 
@@ -126,7 +135,10 @@ struct Writer<'w, 'b>(&'w mut Output<'b>);
 
 impl io::Write for Writer<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.push(bytes).map(|()| bytes.len()).map_err(io::Error::other)
+        self.0
+            .push(bytes)
+            .map(|()| bytes.len())
+            .map_err(io::Error::other)
     }
 
     fn flush(&mut self) -> io::Result<()> {

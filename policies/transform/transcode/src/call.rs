@@ -22,8 +22,15 @@ pub struct Call {
 impl Call {
     pub(crate) fn new(binding: &Arc<Binding>, path: &[&str]) -> Self {
         let template = &binding.template;
-        let values = template.variables.iter().map(|variable| template.value(variable, path)).collect();
-        Self { binding: binding.clone(), values }
+        let values = template
+            .variables
+            .iter()
+            .map(|variable| template.value(variable, path))
+            .collect();
+        Self {
+            binding: binding.clone(),
+            values,
+        }
     }
 
     /// Returns the path of the gRPC request: `/package.Service/Method`.
@@ -53,27 +60,38 @@ impl Call {
         let (binding, mut output) = (&*self.binding, Output::new(budget));
         output.spend(body.len())?;
         let parameters = self.parameters(query, options, &mut output)?;
-        let part = if let Body::Field(index) = binding.body { Some(index) } else { None };
-        let mut write = |source: Source<'_, '_>, parameters: &Parameters| -> Result<(), InvalidRequest> {
-            let start = output.len();
-            let mut encoder = Encoder::new(&binding.types, &mut output, options);
-            let patch = match &source {
-                Source::Json(Token::Object, json) if binding.http_method == "PATCH" => {
-                    Some(Tokens::clone(json))
-                }
-                _ => None,
-            };
-            encoder.write(binding.input(), part, source, parameters)?;
-            if let Some((part, patch)) = part.zip(patch) {
-                encoder.update_mask(binding.input(), part, patch, parameters)?;
-            }
-            Ok(frame::insert_header(&mut output, start)?)
+        let part = if let Body::Field(index) = binding.body {
+            Some(index)
+        } else {
+            None
         };
+        let mut write =
+            |source: Source<'_, '_>, parameters: &Parameters| -> Result<(), InvalidRequest> {
+                let start = output.len();
+                let mut encoder = Encoder::new(&binding.types, &mut output, options);
+                let patch = match &source {
+                    Source::Json(Token::Object, json) if binding.http_method == "PATCH" => {
+                        Some(Tokens::clone(json))
+                    }
+                    _ => None,
+                };
+                encoder.write(binding.input(), part, source, parameters)?;
+                if let Some((part, patch)) = part.zip(patch) {
+                    encoder.update_mask(binding.input(), part, patch, parameters)?;
+                }
+                Ok(frame::insert_header(&mut output, start)?)
+            };
         let is_stream = binding.method.is_client_streaming();
         if binding.body == Body::None {
             write(Source::None, &parameters)?;
         } else if binding.is_http_body(binding.input(), part) {
-            write(Source::Raw { content_type, data: body }, &parameters)?;
+            write(
+                Source::Raw {
+                    content_type,
+                    data: body,
+                },
+                &parameters,
+            )?;
         } else {
             let is_list = is_stream && body.trim_ascii_start().starts_with(b"[");
             let is_empty = body.trim_ascii().is_empty();
@@ -84,9 +102,14 @@ impl Call {
             // The path and the query belong to the first message of a stream.
             let mut unused = Some(&parameters);
             while let Some(token) = json.next() {
-                write(Source::Json(token, &mut json), unused.take().unwrap_or(&NONE))?;
+                write(
+                    Source::Json(token, &mut json),
+                    unused.take().unwrap_or(&NONE),
+                )?;
             }
-            if let Some(parameters) = unused.filter(|parameters| !is_stream || !parameters.is_empty()) {
+            if let Some(parameters) =
+                unused.filter(|parameters| !is_stream || !parameters.is_empty())
+            {
                 write(Source::None, parameters)?;
             }
         }
@@ -103,16 +126,28 @@ impl Call {
         let (binding, mut parameters) = (&*self.binding, Parameters::default());
         let variables = binding.variables.iter().zip(&binding.template.variables);
         for ((path, variable), value) in variables.zip(&self.values) {
-            parameters.add(path, false, value.clone(), &format!("`{}` in the path", variable.field))?;
+            parameters.add(
+                path,
+                false,
+                value.clone(),
+                &format!("`{}` in the path", variable.field),
+            )?;
         }
         // Each two bytes of a dotted name can add a nested message.
         output.spend(query.len().saturating_mul(VALUE_WORK))?;
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             let subject = format!("The query parameter `{}`", shorten(&name));
-            let found = binding.types.resolve(binding.input(), &name, options.has_strict_names);
+            let found = binding
+                .types
+                .resolve(binding.input(), &name, options.has_strict_names);
             match found.filter(|(path, _)| self.is_in_query(path)) {
                 Some((path, field)) => {
-                    parameters.add(&path, field.shape == Shape::List, value.into_owned(), &subject)?;
+                    parameters.add(
+                        &path,
+                        field.shape == Shape::List,
+                        value.into_owned(),
+                        &subject,
+                    )?;
                 }
                 // Google's clients send system parameters such as `$alt`. No field has such a name.
                 None if options.unknown_query == UnknownNames::Ignore || name.starts_with('$') => {}
@@ -129,6 +164,11 @@ impl Call {
             Body::Whole => true,
             Body::Field(index) => path.first() == Some(index),
         };
-        !is_in_body && !self.binding.variables.iter().any(|variable| variable == path)
+        !is_in_body
+            && !self
+                .binding
+                .variables
+                .iter()
+                .any(|variable| variable == path)
     }
 }

@@ -8,7 +8,8 @@
 use std::borrow::Cow;
 
 use prost_reflect::prost_types::{
-    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, UninterpretedOption,
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
+    UninterpretedOption,
     field_descriptor_proto::{Label, Type},
 };
 
@@ -40,7 +41,8 @@ impl<'s> Rewriter<'s> {
         let previous = std::mem::replace(&mut self.previous, token);
         self.count += 1;
         self.is_edition |= self.count == 1 && token == "edition";
-        let is_name = token.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
+        let is_name =
+            token.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
         let is_reserved_name = self.is_in_reserved && is_name;
         self.is_in_reserved = (self.is_in_reserved && (is_name || token == ","))
             || (token == "reserved" && matches!(previous, ";" | "{" | "}"));
@@ -48,10 +50,16 @@ impl<'s> Rewriter<'s> {
             _ if !self.is_edition => token.into(),
             (1, _) => "syntax ".into(),
             (3, "\"2023\"" | "'2023'") => "'proto3'".into(),
-            (3, _) => return Err(format!("edition {token:.20} is not supported: use 2023, or proto3")),
+            (3, _) => {
+                return Err(format!(
+                    "edition {token:.20} is not supported: use 2023, or proto3"
+                ));
+            }
             _ if is_reserved_name => format!("'{token}'").into(),
             // A default value never appears in a message or in JSON, so it is dropped with the features.
-            (_, "default") if matches!(previous, "[" | ",") && after.trim_ascii_start().starts_with('=') => {
+            (_, "default")
+                if matches!(previous, "[" | ",") && after.trim_ascii_start().starts_with('=') =>
+            {
                 "features.default_value".into()
             }
             _ => token.into(),
@@ -72,7 +80,9 @@ impl Features {
     fn take(mut self, options: Option<&mut Vec<UninterpretedOption>>) -> Self {
         let Some(options) = options else { return self };
         options.retain(|option| {
-            let [first, inner @ ..] = &*option.name else { return true };
+            let [first, inner @ ..] = &*option.name else {
+                return true;
+            };
             if first.is_extension || first.name_part != "features" {
                 return true;
             }
@@ -81,7 +91,10 @@ impl Features {
             }
             // The other form is `features = {field_presence: IMPLICIT}`.
             let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
-            let words = option.aggregate_value().split(is_separator).filter(|word| !word.is_empty());
+            let words = option
+                .aggregate_value()
+                .split(is_separator)
+                .filter(|word| !word.is_empty());
             for (feature, value) in words.clone().zip(words.skip(1)) {
                 self.set(feature, value);
             }
@@ -103,7 +116,10 @@ impl Features {
 /// Returns the options of a file, message, field or enum. Each has its own type for options.
 macro_rules! options {
     ($part:expr) => {
-        $part.options.as_mut().map(|options| &mut options.uninterpreted_option)
+        $part
+            .options
+            .as_mut()
+            .map(|options| &mut options.uninterpreted_option)
     };
 }
 
@@ -111,9 +127,13 @@ macro_rules! options {
 pub(crate) fn lower(mut file: FileDescriptorProto) -> FileDescriptorProto {
     let features = Features::default().take(options!(file));
     file.syntax = None;
-    file.message_type.iter_mut().for_each(|message| lower_message(message, features));
+    file.message_type
+        .iter_mut()
+        .for_each(|message| lower_message(message, features));
     file.enum_type.iter_mut().for_each(lower_enum);
-    file.extension.iter_mut().for_each(|field| lower_field(field, features));
+    file.extension
+        .iter_mut()
+        .for_each(|field| lower_field(field, features));
     file
 }
 
@@ -126,12 +146,21 @@ pub(crate) fn is_implicit(field: &FieldDescriptorProto) -> bool {
 fn lower_message(message: &mut DescriptorProto, inherited: Features) {
     let features = inherited.take(options!(message));
     // The keys and values of maps inherit nothing.
-    let is_map_entry = |inner: &DescriptorProto| inner.options.as_ref().is_some_and(|own| own.map_entry());
-    for inner in message.nested_type.iter_mut().filter(|inner| !is_map_entry(inner)) {
+    let is_map_entry =
+        |inner: &DescriptorProto| inner.options.as_ref().is_some_and(|own| own.map_entry());
+    for inner in message
+        .nested_type
+        .iter_mut()
+        .filter(|inner| !is_map_entry(inner))
+    {
         lower_message(inner, features);
     }
     message.enum_type.iter_mut().for_each(lower_enum);
-    message.field.iter_mut().chain(&mut message.extension).for_each(|field| lower_field(field, features));
+    message
+        .field
+        .iter_mut()
+        .chain(&mut message.extension)
+        .for_each(|field| lower_field(field, features));
 }
 
 fn lower_enum(values: &mut EnumDescriptorProto) {

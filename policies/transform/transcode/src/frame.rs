@@ -12,7 +12,9 @@ const HEAD: usize = 5;
 
 /// Turns all bytes from `start` on into a frame.
 pub(crate) fn insert_header(output: &mut Output<'_>, start: usize) -> Result<(), Exceeded> {
-    let [a, b, c, d] = u32::try_from(output.len() - start).map_err(|_| Exceeded::Size)?.to_be_bytes();
+    let [a, b, c, d] = u32::try_from(output.len() - start)
+        .map_err(|_| Exceeded::Size)?
+        .to_be_bytes();
     output.insert(start, &[0, a, b, c, d])
 }
 
@@ -26,7 +28,10 @@ pub(crate) struct Frames {
 impl Frames {
     /// Returns a reader for messages with at most `message_max` bytes.
     pub(crate) fn new(message_max: usize) -> Self {
-        Self { pending: BytesMut::new(), message_max }
+        Self {
+            pending: BytesMut::new(),
+            message_max,
+        }
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) {
@@ -35,7 +40,9 @@ impl Frames {
 
     /// Returns the next complete message without removing it.
     pub(crate) fn peek(&self) -> Result<Option<&[u8]>, InvalidReply> {
-        let Some((head, _)) = self.pending.split_first_chunk::<HEAD>() else { return Ok(None) };
+        let Some((head, _)) = self.pending.split_first_chunk::<HEAD>() else {
+            return Ok(None);
+        };
         let [flag, length @ ..] = *head;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if flag != 0 {

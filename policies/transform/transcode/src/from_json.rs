@@ -52,7 +52,12 @@ pub(crate) struct Encoder<'e, 'b> {
 
 impl<'e, 'b> Encoder<'e, 'b> {
     pub(crate) fn new(types: &'e Types, output: &'e mut Output<'b>, options: Options) -> Self {
-        Self { types, output, options, depth: 1 }
+        Self {
+            types,
+            output,
+            options,
+            depth: 1,
+        }
     }
 
     /// Appends a message. With `part`, the source is the value of the field with this index.
@@ -67,7 +72,9 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let mut seen = SeenFields::new();
         match (source, part) {
             (Source::None, _) => {}
-            (Source::Json(token, json), None) => return self.content(message, token, json, parameters),
+            (Source::Json(token, json), None) => {
+                return self.content(message, token, json, parameters);
+            }
             (Source::Json(token, json), Some(index)) => {
                 let written = self.member(message, index, token, json, parameters, &mut seen);
                 written.map_err(|error| error.in_member(&message.fields[index].json_name))?;
@@ -95,12 +102,17 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
     ) -> Result {
         match (message.form, token) {
-            (Form::Object | Form::Empty, Token::Object) => self.members(message, json, parameters, false),
+            (Form::Object | Form::Empty, Token::Object) => {
+                self.members(message, json, parameters, false)
+            }
             (Form::Object | Form::Empty, _) => Err(wrong_form(message)),
             _ if !parameters.is_empty() => Err(Violation::new("also has a value in the path")),
-            (Form::Wrapper, token) => {
-                self.field(message.field(1).ok_or_else(|| wrong_form(message))?, token, json, &NONE)
-            }
+            (Form::Wrapper, token) => self.field(
+                message.field(1).ok_or_else(|| wrong_form(message))?,
+                token,
+                json,
+                &NONE,
+            ),
             (Form::Any, Token::Object) => self.any(message, json),
             (Form::Value, token) => self.value(message, token, json),
             (Form::Timestamp | Form::Duration, Token::Text(text)) => self.time(message, &text),
@@ -125,9 +137,9 @@ impl<'e, 'b> Encoder<'e, 'b> {
             }
             let written = match message.find(&name, self.options.has_strict_names) {
                 Some(index) => self.member(message, index, token, json, parameters, &mut seen),
-                None if self.options.unknown_members == UnknownNames::Ignore => {
-                    Ok(self.output.spend(json.skip_value(&token) * VALUE_WORK / 2)?)
-                }
+                None if self.options.unknown_members == UnknownNames::Ignore => Ok(self
+                    .output
+                    .spend(json.skip_value(&token) * VALUE_WORK / 2)?),
                 None => Err(Violation::new("is unknown")),
             };
             written.map_err(|error| error.in_member(&name))?;
@@ -136,12 +148,19 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Returns the name of the next member and the first token of its value, or `None` at the end.
-    fn next_member<'j>(&mut self, json: &mut Tokens<'j>) -> Result<Option<(Cow<'j, str>, Token<'j>)>> {
+    fn next_member<'j>(
+        &mut self,
+        json: &mut Tokens<'j>,
+    ) -> Result<Option<(Cow<'j, str>, Token<'j>)>> {
         self.output.spend(2 * VALUE_WORK)?;
-        let Some(name) = json.next() else { return Ok(None) };
+        let Some(name) = json.next() else {
+            return Ok(None);
+        };
         match (name, json.next()) {
             (Token::Text(name), Some(token)) => Ok(Some((name, token))),
-            _ => Err(Violation::new("has a member whose name is not valid Unicode")),
+            _ => Err(Violation::new(
+                "has a member whose name is not valid Unicode",
+            )),
         }
     }
 
@@ -196,7 +215,10 @@ impl<'e, 'b> Encoder<'e, 'b> {
             }
             let other = &message.fields[other];
             if other_has_value && oneof.is_some() && other.oneof == oneof {
-                return Err(Violation::new(format!("can't be combined with `{}`", other.json_name)));
+                return Err(Violation::new(format!(
+                    "can't be combined with `{}`",
+                    other.json_name
+                )));
             }
         }
         seen.push((index, has_value));
@@ -212,7 +234,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
     ) -> Result {
         for (&index, own) in &parameters.fields {
             if seen.iter().all(|(other, _)| *other != index) {
-                self.mark_seen(message, index, true, seen).map_err(|error| error.about(&own.subject))?;
+                self.mark_seen(message, index, true, seen)
+                    .map_err(|error| error.about(&own.subject))?;
                 self.parameter(&message.fields[index], own)?;
             }
         }
@@ -223,22 +246,31 @@ impl<'e, 'b> Encoder<'e, 'b> {
     fn parameter(&mut self, field: &Field, own: &Parameters) -> Result {
         let json = &mut Tokens::default();
         let written = match (&*own.texts, self.types.message_type(field)) {
-            ([], Some(message)) => {
-                self.nested(field, |this| this.unseen_parameters(message, own, &mut SeenFields::new()))
-            }
+            ([], Some(message)) => self.nested(field, |this| {
+                this.unseen_parameters(message, own, &mut SeenFields::new())
+            }),
             ([text], _) if field.shape == Shape::Single => {
                 self.append_value(field, self.token_for_text(field, text), json, &NONE)
             }
             (texts, _) => {
-                let mut tokens =
-                    texts.iter().map(|text| self.token_for_text(field, text)).collect::<Vec<_>>().into_iter();
+                let mut tokens = texts
+                    .iter()
+                    .map(|text| self.token_for_text(field, text))
+                    .collect::<Vec<_>>()
+                    .into_iter();
                 self.list(field, json, |_| tokens.next())
             }
         };
         written.map_err(|error| error.about(&own.subject))
     }
 
-    fn field(&mut self, field: &Field, token: Token<'_>, json: &mut Tokens<'_>, own: &Parameters) -> Result {
+    fn field(
+        &mut self,
+        field: &Field,
+        token: Token<'_>,
+        json: &mut Tokens<'_>,
+        own: &Parameters,
+    ) -> Result {
         match (field.shape, token) {
             (Shape::Single, token) => self.append_value(field, token, json, own),
             (Shape::List, Token::List) => self.list(field, json, Tokens::next),
@@ -294,8 +326,12 @@ impl<'e, 'b> Encoder<'e, 'b> {
     /// Appends map entries from an opened object. For a repeated key, the service takes the last
     /// value, as JSON parsers do.
     fn map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
-        let fields = self.types.message_type(field).and_then(|entry| entry.field(1).zip(entry.field(2)));
-        let (key, value) = fields.ok_or_else(|| Violation::new("is not a valid map in the schema"))?;
+        let fields = self
+            .types
+            .message_type(field)
+            .and_then(|entry| entry.field(1).zip(entry.field(2)));
+        let (key, value) =
+            fields.ok_or_else(|| Violation::new("is not a valid map in the schema"))?;
         while let Some((name, token)) = self.next_member(json)? {
             let written = self.nested(field, |this| {
                 let key_token = this.token_for_text(key, &name);
@@ -310,7 +346,11 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
     /// Appends a record with a message, whose content `write` appends.
     fn nested(&mut self, field: &Field, write: impl FnOnce(&mut Self) -> Result) -> Result {
-        let wire_type = if field.is_group { WireType::StartGroup } else { WireType::LengthDelimited };
+        let wire_type = if field.is_group {
+            WireType::StartGroup
+        } else {
+            WireType::LengthDelimited
+        };
         wire::write_key(self.output, field.number, wire_type)?;
         let start = self.output.len();
         self.descend(write)?;

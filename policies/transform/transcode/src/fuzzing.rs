@@ -7,13 +7,22 @@ use crate::Call;
 /// Returns a message of the response as JSON.
 pub fn to_json(call: &Call, message: &[u8], has_defaults: bool) -> Option<Vec<u8>> {
     let message = DynamicMessage::decode(call.binding.method.output(), message).ok()?;
-    let (options, mut json) = (SerializeOptions::new().skip_default_fields(!has_defaults), Vec::new());
-    message.serialize_with_options(&mut serde_json::Serializer::new(&mut json), &options).ok()?;
+    let (options, mut json) = (
+        SerializeOptions::new().skip_default_fields(!has_defaults),
+        Vec::new(),
+    );
+    message
+        .serialize_with_options(&mut serde_json::Serializer::new(&mut json), &options)
+        .ok()?;
     Some(json)
 }
 
 /// Returns JSON as the message of the request.
 pub fn from_json(call: &Call, json: &[u8]) -> Option<Vec<u8>> {
     let mut reader = serde_json::Deserializer::from_slice(json);
-    Some(DynamicMessage::deserialize(call.binding.method.input(), &mut reader).ok()?.encode_to_vec())
+    Some(
+        DynamicMessage::deserialize(call.binding.method.input(), &mut reader)
+            .ok()?
+            .encode_to_vec(),
+    )
 }

@@ -47,7 +47,14 @@ impl Call {
     /// - A message may have at most `message_max` bytes.
     pub fn reply(&self, format: Format, style: Style, message_max: usize) -> Reply {
         let (binding, frames) = (self.binding.clone(), Frames::new(message_max));
-        Reply { binding, format, style, frames, count: 0, content_type: None }
+        Reply {
+            binding,
+            format,
+            style,
+            frames,
+            count: 0,
+            content_type: None,
+        }
     }
 }
 
@@ -88,7 +95,9 @@ impl Reply {
     }
 
     fn convert_next(&mut self, output: &mut Output<'_>) -> Result<(), InvalidReply> {
-        let Some(message) = self.frames.peek()? else { return Ok(()) };
+        let Some(message) = self.frames.peek()? else {
+            return Ok(());
+        };
         let (binding, length) = (&*self.binding, message.len());
         let is_stream = binding.method.is_server_streaming();
         if self.count > 0 && !is_stream {
@@ -98,7 +107,11 @@ impl Reply {
         if self.is_raw() {
             let mut decoder = Decoder::new(&binding.types, output, self.style);
             let own = decoder.write_raw(binding.output(), binding.reply, message)?;
-            self.content_type.get_or_insert(if own.is_empty() { UNKNOWN_TYPE.to_owned() } else { own });
+            self.content_type.get_or_insert(if own.is_empty() {
+                UNKNOWN_TYPE.to_owned()
+            } else {
+                own
+            });
         } else {
             let (before, after): (&[u8], &[u8]) = match self.format {
                 _ if !is_stream => (b"", b""),
@@ -131,7 +144,9 @@ impl Reply {
         }
         match (self.binding.method.is_server_streaming(), self.format) {
             (false, _) if self.count == 0 => Err(InvalidReply::Count),
-            (true, Format::List) if !self.is_raw() => Ok(if self.count == 0 { b"[]" } else { b"]" }),
+            (true, Format::List) if !self.is_raw() => {
+                Ok(if self.count == 0 { b"[]" } else { b"]" })
+            }
             _ => Ok(b""),
         }
     }
@@ -142,8 +157,12 @@ impl Reply {
         match (&self.content_type, self.format) {
             (Some(own), _) => own,
             (None, _) if self.is_raw() => self.pending_content_type().unwrap_or(UNKNOWN_TYPE),
-            (None, Format::Lines) if self.binding.method.is_server_streaming() => "application/x-ndjson",
-            (None, Format::Events) if self.binding.method.is_server_streaming() => "text/event-stream",
+            (None, Format::Lines) if self.binding.method.is_server_streaming() => {
+                "application/x-ndjson"
+            }
+            (None, Format::Events) if self.binding.method.is_server_streaming() => {
+                "text/event-stream"
+            }
             (None, _) => "application/json",
         }
     }
@@ -155,12 +174,15 @@ impl Reply {
 
     /// True if each message, or its field that is the response, is a `google.api.HttpBody`.
     fn is_raw(&self) -> bool {
-        self.binding.is_http_body(self.binding.output(), self.binding.reply)
+        self.binding
+            .is_http_body(self.binding.output(), self.binding.reply)
     }
 
     /// Returns the content type at the start of a `google.api.HttpBody`, which may be incomplete.
     fn pending_content_type(&self) -> Option<&str> {
         let first = wire::read(&mut self.frames.beginning())?;
-        std::str::from_utf8(first.bytes).ok().filter(|_| first.number == 1 && self.binding.reply.is_none())
+        std::str::from_utf8(first.bytes)
+            .ok()
+            .filter(|_| first.number == 1 && self.binding.reply.is_none())
     }
 }

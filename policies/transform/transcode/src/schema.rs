@@ -74,8 +74,10 @@ impl FileResolver for Sources {
         if LANGUAGE_FEATURE_FILES.contains(&name) {
             return File::from_source(name, "");
         }
-        let (_, source) =
-            SHIPPED.iter().find(|(own, _)| *own == name).ok_or_else(|| Error::file_not_found(name))?;
+        let (_, source) = SHIPPED
+            .iter()
+            .find(|(own, _)| *own == name)
+            .ok_or_else(|| Error::file_not_found(name))?;
         File::from_source(name, source)
     }
 }
@@ -102,9 +104,13 @@ impl Schema {
         let mut compiler = Compiler::with_file_resolver(resolver);
         compiler.include_imports(true);
         // Errors of any service can have these types.
-        names.extend(["google/rpc/status.proto", "google/rpc/error_details.proto"].map(str::to_owned));
+        names.extend(
+            ["google/rpc/status.proto", "google/rpc/error_details.proto"].map(str::to_owned),
+        );
         // Only the `Debug` format has the file, line and column.
-        let problems = names.iter().filter_map(|name| Some(format!("{:?}", compiler.open_file(name).err()?)));
+        let problems = names
+            .iter()
+            .filter_map(|name| Some(format!("{:?}", compiler.open_file(name).err()?)));
         let problems: Vec<String> = problems.take(PROBLEMS_MAX).collect();
         if !problems.is_empty() {
             return Err(problems);
@@ -118,18 +124,23 @@ impl Schema {
         let types = Arc::new(Types::new(pool));
         let (mut table, mut bindings) = (Table::default(), Vec::<Arc<Binding>>::new());
         let (mut unsupported, mut left_out) = (Vec::new(), Vec::new());
-        let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+        let methods = pool
+            .services()
+            .flat_map(|service| service.methods().collect::<Vec<_>>());
         for method in methods {
             for rule in Rule::for_method(&method) {
                 if bindings.len() + unsupported.len() == BINDINGS_MAX {
-                    return Err(vec![format!("the methods may have at most {BINDINGS_MAX} paths")]);
+                    return Err(vec![format!(
+                        "the methods may have at most {BINDINGS_MAX} paths"
+                    )]);
                 }
                 let binding = rule.compile(&method, &types).and_then(|binding| {
                     match table.add(&binding.http_method, &binding.template, bindings.len()) {
                         Ok(()) => Ok(binding),
-                        Err(other) => {
-                            Err(format!("has the same path as {}", bindings[other].method.full_name()))
-                        }
+                        Err(other) => Err(format!(
+                            "has the same path as {}",
+                            bindings[other].method.full_name()
+                        )),
                     }
                 });
                 match binding {
@@ -150,7 +161,12 @@ impl Schema {
         if bindings.is_empty() && unsupported.is_empty() {
             return Err(vec!["the files have no service".to_owned()]);
         }
-        Ok(Self { types, table, bindings, unsupported })
+        Ok(Self {
+            types,
+            table,
+            bindings,
+            unsupported,
+        })
     }
 
     /// Returns the problem of each path that was left out, with the name of its method.
@@ -169,7 +185,11 @@ impl Schema {
 
     /// Returns both names of each field: in the `.proto` file, and in JSON.
     pub fn field_names(&self) -> impl Iterator<Item = (&str, &str)> {
-        let fields = self.types.messages.iter().flat_map(|message| &message.fields);
+        let fields = self
+            .types
+            .messages
+            .iter()
+            .flat_map(|message| &message.fields);
         fields.map(|field| (&*field.name, &*field.json_name))
     }
 

@@ -35,11 +35,19 @@ const IMPORT_STEPS_MAX: usize = 1_000_000;
 /// The problems, each with its file.
 pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, Vec<String>> {
     if sources.len() > FILES_MAX {
-        return Err(vec![format!("there are {} files, but at most {FILES_MAX} are allowed", sources.len())]);
+        return Err(vec![format!(
+            "there are {} files, but at most {FILES_MAX} are allowed",
+            sources.len()
+        )]);
     }
     let (mut files, mut problems, mut tokens) = (HashMap::<String, File>::new(), Vec::new(), 0);
     for (name, source) in sources {
-        let mut scanner = Scanner { source, offset: 0, tokens: 0, rewriter: Rewriter::default() };
+        let mut scanner = Scanner {
+            source,
+            offset: 0,
+            tokens: 0,
+            rewriter: Rewriter::default(),
+        };
         let scanned = scanner.scan();
         tokens += scanner.tokens;
         if tokens > TOKENS_MAX {
@@ -53,7 +61,9 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             .and_then(|text| File::from_source(name, &text).map_err(|error| format!("{error:?}")));
         match file {
             Ok(file) if longest_name(file.file_descriptor_proto()) > NAME_BYTES_MAX => {
-                problems.push(format!("{name}: a full name has more than {NAME_BYTES_MAX} bytes"));
+                problems.push(format!(
+                    "{name}: a full name has more than {NAME_BYTES_MAX} bytes"
+                ));
             }
             Ok(file) if scanner.rewriter.is_edition => {
                 files.insert((*name).to_owned(), editions::lower(file.into()).into());
@@ -63,7 +73,11 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
         }
     }
     problems.extend(check_imports(&files).err());
-    if problems.is_empty() { Ok(files) } else { Err(problems) }
+    if problems.is_empty() {
+        Ok(files)
+    } else {
+        Err(problems)
+    }
 }
 
 /// Checks the limits of one file.
@@ -80,12 +94,17 @@ impl Scanner<'_> {
     /// where this scanner has seen a comment. Strings get escapes for characters outside ASCII,
     /// because the compiler's lexer recurses for each such character in a debug build.
     fn scan(&mut self) -> Result<String, String> {
-        let (mut text, mut closers, mut dots) = (String::with_capacity(self.source.len()), Vec::new(), 0);
+        let (mut text, mut closers, mut dots) =
+            (String::with_capacity(self.source.len()), Vec::new(), 0);
         let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         while let Some(first) = self.source[self.offset..].chars().next() {
             let rest = &self.source[self.offset..];
             if let Some(length) = comment_length(rest)? {
-                text.extend(rest[..length].bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }));
+                text.extend(
+                    rest[..length]
+                        .bytes()
+                        .map(|byte| if byte == b'\n' { '\n' } else { ' ' }),
+                );
                 self.offset += length;
                 continue;
             }
@@ -108,15 +127,23 @@ impl Scanner<'_> {
             }
             self.tokens += usize::from(!first.is_ascii_whitespace());
             if closers.len() > DEPTH_MAX {
-                return Err(format!("brackets may be nested at most {DEPTH_MAX} levels deep"));
+                return Err(format!(
+                    "brackets may be nested at most {DEPTH_MAX} levels deep"
+                ));
             } else if dots >= DEPTH_MAX {
                 return Err(format!("a name may have at most {DEPTH_MAX} parts"));
             } else if is_word(first) && length > NAME_BYTES_MAX {
                 return Err(format!("a name may have at most {NAME_BYTES_MAX} bytes"));
             } else if self.tokens > FILE_TOKENS_MAX {
-                return Err(format!("a file may have at most {FILE_TOKENS_MAX} tokens: split it"));
+                return Err(format!(
+                    "a file may have at most {FILE_TOKENS_MAX} tokens: split it"
+                ));
             }
-            for letter in self.rewriter.rewrite(&rest[..length], &rest[length..])?.chars() {
+            for letter in self
+                .rewriter
+                .rewrite(&rest[..length], &rest[length..])?
+                .chars()
+            {
                 if letter.is_ascii() || !matches!(first, '"' | '\'') {
                     text.push(letter);
                 } else {
@@ -149,7 +176,8 @@ fn string_length(rest: &[u8]) -> Result<usize, String> {
     let mut end = 1;
     while end <= STRING_BYTES_MAX {
         let has_digits = |count: usize| {
-            rest.get(end + 2..end + 2 + count).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+            rest.get(end + 2..end + 2 + count)
+                .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
         };
         end += match &rest[end..] {
             [] | [b'\n' | 0, ..] => return Err("a string has no end".to_owned()),
@@ -162,15 +190,21 @@ fn string_length(rest: &[u8]) -> Result<usize, String> {
             _ => 1,
         };
     }
-    Err(format!("a string may have at most {STRING_BYTES_MAX} bytes"))
+    Err(format!(
+        "a string may have at most {STRING_BYTES_MAX} bytes"
+    ))
 }
 
 /// Returns the size of the longest full name of a type or service. Each field stores a copy of it.
 fn longest_name(file: &FileDescriptorProto) -> usize {
     fn longest(messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) -> usize {
-        let messages =
-            messages.iter().map(|own| own.name().len() + longest(&own.nested_type, &own.enum_type));
-        messages.chain(enums.iter().map(|own| own.name().len())).max().map_or(0, |length| length + 1)
+        let messages = messages
+            .iter()
+            .map(|own| own.name().len() + longest(&own.nested_type, &own.enum_type));
+        messages
+            .chain(enums.iter().map(|own| own.name().len()))
+            .max()
+            .map_or(0, |length| length + 1)
     }
     let services = file.service.iter().map(|service| service.name().len() + 1);
     file.package().len() + services.fold(longest(&file.message_type, &file.enum_type), usize::max)
@@ -180,29 +214,42 @@ fn longest_name(file: &FileDescriptorProto) -> usize {
 fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
     // For each file whose depth is known: the steps for following its public imports.
     let mut steps = HashMap::<&str, usize>::new();
-    let mut waiting: Vec<_> =
-        files.iter().map(|(name, file)| (&**name, file.file_descriptor_proto())).collect();
+    let mut waiting: Vec<_> = files
+        .iter()
+        .map(|(name, file)| (&**name, file.file_descriptor_proto()))
+        .collect();
     let mut total = 0usize;
     for _ in 0..DEPTH_MAX {
-        let is_known = |import: &String| steps.contains_key(&**import) || !files.contains_key(import);
-        let (ready, later): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(_, file)| file.dependency.iter().all(is_known));
+        let is_known =
+            |import: &String| steps.contains_key(&**import) || !files.contains_key(import);
+        let (ready, later): (Vec<_>, Vec<_>) = waiting
+            .into_iter()
+            .partition(|(_, file)| file.dependency.iter().all(is_known));
         waiting = later;
         for (name, file) in ready {
             let steps_of = |import: &String| steps.get(&**import).copied().unwrap_or_default();
-            total = file.dependency.iter().map(steps_of).fold(total, usize::saturating_add);
+            total = file
+                .dependency
+                .iter()
+                .map(steps_of)
+                .fold(total, usize::saturating_add);
             let public = file.public_dependency.iter();
-            let public = public.filter_map(|index| file.dependency.get(usize::try_from(*index).ok()?));
+            let public =
+                public.filter_map(|index| file.dependency.get(usize::try_from(*index).ok()?));
             let own = file.dependency.len() * (1 + file.public_dependency.len() / 64);
             let all = public.map(steps_of).fold(own, usize::saturating_add);
             steps.insert(name, all);
         }
     }
     if let Some(name) = waiting.iter().map(|(name, _)| name).min() {
-        return Err(format!("{name}: its imports form a cycle, or are more than {DEPTH_MAX} levels deep"));
+        return Err(format!(
+            "{name}: its imports form a cycle, or are more than {DEPTH_MAX} levels deep"
+        ));
     }
     if total > IMPORT_STEPS_MAX {
-        return Err("public imports reach the same files by too many paths: use plain imports".to_owned());
+        return Err(
+            "public imports reach the same files by too many paths: use plain imports".to_owned(),
+        );
     }
     Ok(())
 }

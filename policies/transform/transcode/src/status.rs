@@ -55,21 +55,40 @@ impl Schema {
         let (name, http) = *code.unwrap_or(&CODES[2]);
         let mut rest = details.unwrap_or_default();
         let records = std::iter::from_fn(|| wire::read(&mut rest));
-        let records = records.filter(|record| record.number == DETAILS_FIELD).take(DETAILS_MAX);
+        let records = records
+            .filter(|record| record.number == DETAILS_FIELD)
+            .take(DETAILS_MAX);
         let mut meter = |_: usize| true;
-        let mut output =
-            Output::new(Budget { work: DETAILS_WORK_MAX, bytes: DETAILS_WORK_MAX, meter: &mut meter });
+        let mut output = Output::new(Budget {
+            work: DETAILS_WORK_MAX,
+            bytes: DETAILS_WORK_MAX,
+            meter: &mut meter,
+        });
         let details = records.map(|record| {
             self.detail(record.bytes, &mut output, style)
-                .unwrap_or_else(|| json!({ "@type": Any::decode(record.bytes).unwrap_or_default().type_url }))
+                .unwrap_or_else(
+                    || json!({ "@type": Any::decode(record.bytes).unwrap_or_default().type_url }),
+                )
         });
-        Status { http, name, message: message.to_owned(), details: details.collect() }
+        Status {
+            http,
+            name,
+            message: message.to_owned(),
+            details: details.collect(),
+        }
     }
 
-    fn detail(&self, bytes: &[u8], output: &mut Output<'_>, style: Style) -> Option<serde_json::Value> {
+    fn detail(
+        &self,
+        bytes: &[u8],
+        output: &mut Output<'_>,
+        style: Style,
+    ) -> Option<serde_json::Value> {
         let any = &self.types.messages[self.types.index("google.protobuf.Any")?];
         output.truncate(0);
-        Decoder::new(&self.types, output, style).write(any, None, bytes).ok()?;
+        Decoder::new(&self.types, output, style)
+            .write(any, None, bytes)
+            .ok()?;
         serde_json::from_slice(output).ok()
     }
 }

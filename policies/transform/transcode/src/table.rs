@@ -43,8 +43,20 @@ struct Search<'s> {
 
 impl Table {
     /// Adds a template. Fails with the index of an earlier one with the same path and method.
-    pub(crate) fn add(&mut self, method: &str, template: &Template, number: usize) -> Result<(), usize> {
-        let (mut table, end) = (self, Leaf { method: method.into(), verb: template.verb.clone(), number });
+    pub(crate) fn add(
+        &mut self,
+        method: &str,
+        template: &Template,
+        number: usize,
+    ) -> Result<(), usize> {
+        let (mut table, end) = (
+            self,
+            Leaf {
+                method: method.into(),
+                verb: template.verb.clone(),
+                number,
+            },
+        );
         for (at, segment) in template.segments.iter().enumerate() {
             table = match segment {
                 Segment::Literal(text) => table.literals.entry(text.clone()).or_default(),
@@ -56,8 +68,14 @@ impl Table {
                         return Err(other.end.number);
                     }
                     let before = template.segments[..at].iter().rev();
-                    let wildcards_before = before.take_while(|segment| **segment == Segment::One).count();
-                    table.tails.push(Tail { wildcards_before, suffix, end });
+                    let wildcards_before = before
+                        .take_while(|segment| **segment == Segment::One)
+                        .count();
+                    table.tails.push(Tail {
+                        wildcards_before,
+                        suffix,
+                        end,
+                    });
                     return Ok(());
                 }
             };
@@ -77,8 +95,16 @@ impl Table {
         path: &'s str,
     ) -> Result<(usize, Vec<&'s str>), Vec<&'s str>> {
         let path = path.strip_prefix('/').unwrap_or(path);
-        let segments: Vec<&str> = if path.is_empty() { Vec::new() } else { path.split('/').collect() };
-        let mut search = Search { method, verb: None, others: Vec::new() };
+        let segments: Vec<&str> = if path.is_empty() {
+            Vec::new()
+        } else {
+            path.split('/').collect()
+        };
+        let mut search = Search {
+            method,
+            verb: None,
+            others: Vec::new(),
+        };
         if let Some((last, verb)) = segments.last().and_then(|last| last.rsplit_once(':')) {
             let segments = [&segments[..segments.len() - 1], &[last]].concat();
             search.verb = Some(verb);
@@ -87,12 +113,16 @@ impl Table {
             }
             search.verb = None;
         }
-        self.search(&segments, &mut search).map(|number| (number, segments)).ok_or(search.others)
+        self.search(&segments, &mut search)
+            .map(|number| (number, segments))
+            .ok_or(search.others)
     }
 
     fn search<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
         let Some((segment, after)) = path.split_first() else {
-            return search.choose(self.ends.iter()).or_else(|| self.search_rests(path, search));
+            return search
+                .choose(self.ends.iter())
+                .or_else(|| self.search_rests(path, search));
         };
         let literal = self.literals.get(&*decode(segment));
         let found = literal.and_then(|table| table.search(after, search));
@@ -103,7 +133,11 @@ impl Table {
     }
 
     fn search_rests<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
-        let mut tails: Vec<&Tail> = self.tails.iter().filter(|tail| tail.matches(path)).collect();
+        let mut tails: Vec<&Tail> = self
+            .tails
+            .iter()
+            .filter(|tail| tail.matches(path))
+            .collect();
         tails.sort_by_key(|tail| tail.precedence(path.len()));
         search.choose(tails.into_iter().map(|tail| &tail.end))
     }
@@ -113,10 +147,14 @@ impl Tail {
     /// True if the segments from the position of `**` on match.
     fn matches(&self, path: &[&str]) -> bool {
         path.len() >= self.suffix.len()
-            && path.iter().rev().zip(self.suffix.iter().rev()).all(|(own, segment)| match segment {
-                Segment::Literal(text) => decode(own) == **text,
-                Segment::One | Segment::Rest => !own.is_empty(),
-            })
+            && path
+                .iter()
+                .rev()
+                .zip(self.suffix.iter().rev())
+                .all(|(own, segment)| match segment {
+                    Segment::Literal(text) => decode(own) == **text,
+                    Segment::One | Segment::Rest => !own.is_empty(),
+                })
     }
 
     /// Returns the sort key among the templates that match a path with this number of segments.
@@ -124,7 +162,11 @@ impl Tail {
     /// More literals win. Then resource names decide, which alternate between collections and ids
     /// (AIP-122). So `docs/a/1` is a `{name=docs/**}`, and `docs/a/1/b` a `{parent=docs/**}/{id}`.
     fn precedence(&self, segments: usize) -> (Reverse<usize>, usize, Reverse<usize>) {
-        let literals = self.suffix.iter().filter(|segment| matches!(segment, Segment::Literal(_))).count();
+        let literals = self
+            .suffix
+            .iter()
+            .filter(|segment| matches!(segment, Segment::Literal(_)))
+            .count();
         let unpaired = (self.wildcards_before + segments - self.suffix.len()) % 2;
         (Reverse(literals), unpaired, Reverse(self.suffix.len()))
     }
@@ -159,9 +201,13 @@ mod tests {
     fn find<'t>(templates: &[&'t str], path: &str) -> &'t str {
         let mut table = Table::default();
         for (number, template) in templates.iter().enumerate() {
-            table.add("GET", &Template::parse(template).unwrap(), number).unwrap();
+            table
+                .add("GET", &Template::parse(template).unwrap(), number)
+                .unwrap();
         }
-        table.find("GET", path).map_or("", |(number, _)| templates[number])
+        table
+            .find("GET", path)
+            .map_or("", |(number, _)| templates[number])
     }
 
     #[test]
@@ -187,7 +233,13 @@ mod tests {
 
     #[test]
     fn texts_can_follow_any_number_of_segments() {
-        let templates = ["/a/{x=b/**}", "/a/{x=b/**}/z", "/a/{x=b/**}/y/z", "/a/{x=**}", "/a/{x=b/**}:verb"];
+        let templates = [
+            "/a/{x=b/**}",
+            "/a/{x=b/**}/z",
+            "/a/{x=b/**}/y/z",
+            "/a/{x=**}",
+            "/a/{x=b/**}:verb",
+        ];
         for (path, template) in [
             ("/a/b/hello/world/c", templates[0]),
             ("/a/b/world/c/z", templates[1]),
@@ -201,8 +253,16 @@ mod tests {
 
     #[test]
     fn pairs_of_collection_and_id_decide_between_ambiguous_templates() {
-        let short = ["/{name=docs/**}", "/{parent=docs/**}/{id}", "/{parent=docs/**}/{id}/logs"];
-        let long = ["/{name=docs/*/**}", "/{parent=docs/*/**}/{id}", "/{parent=docs}/{id}"];
+        let short = [
+            "/{name=docs/**}",
+            "/{parent=docs/**}/{id}",
+            "/{parent=docs/**}/{id}/logs",
+        ];
+        let long = [
+            "/{name=docs/*/**}",
+            "/{parent=docs/*/**}/{id}",
+            "/{parent=docs}/{id}",
+        ];
         for (path, in_short, in_long) in [
             ("/docs/users", 1, 2),
             ("/docs/users/ann", 0, 0),
@@ -210,7 +270,11 @@ mod tests {
             ("/docs/users/ann/posts/7", 0, 0),
             ("/docs/users/ann/logs", 2, 1),
         ] {
-            assert_eq!([find(&short, path), find(&long, path)], [short[in_short], long[in_long]], "{path}");
+            assert_eq!(
+                [find(&short, path), find(&long, path)],
+                [short[in_short], long[in_long]],
+                "{path}"
+            );
         }
         assert_eq!(find(&short[1..], "/docs/users/ann"), short[1]);
         assert_eq!(find(&short[1..], "/docs/users/"), "");
@@ -230,8 +294,14 @@ mod tests {
         ] {
             assert_eq!(find(&templates, path), template, "{path}");
         }
-        assert_eq!(find(&["/{a=*}/{b=*}:verb"], "/some:verb/const:verb"), "/{a=*}/{b=*}:verb");
-        assert_eq!(find(&["/foo/*/hello"], "/foo/other:verb/hello"), "/foo/*/hello");
+        assert_eq!(
+            find(&["/{a=*}/{b=*}:verb"], "/some:verb/const:verb"),
+            "/{a=*}/{b=*}:verb"
+        );
+        assert_eq!(
+            find(&["/foo/*/hello"], "/foo/other:verb/hello"),
+            "/foo/*/hello"
+        );
     }
 
     #[test]
@@ -239,13 +309,23 @@ mod tests {
         let mut table = Table::default();
         for (number, method) in ["GET", "POST", "PATCH"].into_iter().enumerate() {
             let path = if method == "PATCH" { "/a/*" } else { "/a/b" };
-            table.add(method, &Template::parse(path).unwrap(), number).unwrap();
+            table
+                .add(method, &Template::parse(path).unwrap(), number)
+                .unwrap();
         }
         assert_eq!(table.find("PATCH", "/a/b").unwrap().0, 2);
-        assert_eq!(table.find("PUT", "/a/b").unwrap_err(), ["GET", "POST", "PATCH"]);
+        assert_eq!(
+            table.find("PUT", "/a/b").unwrap_err(),
+            ["GET", "POST", "PATCH"]
+        );
         assert_eq!(table.find("GET", "/b").unwrap_err(), [""; 0]);
-        assert_eq!(table.add("GET", &Template::parse("/a/b").unwrap(), 9), Err(0));
-        table.add("*", &Template::parse("/any").unwrap(), 4).unwrap();
+        assert_eq!(
+            table.add("GET", &Template::parse("/a/b").unwrap(), 9),
+            Err(0)
+        );
+        table
+            .add("*", &Template::parse("/any").unwrap(), 4)
+            .unwrap();
         assert_eq!(table.find("PUT", "/any").unwrap().0, 4);
     }
 }

@@ -39,17 +39,28 @@ pub(crate) struct Variable {
 impl Template {
     /// Parses a template, or returns an error message.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let mut template = Self { segments: Vec::new(), verb: None, variables: Vec::new() };
+        let mut template = Self {
+            segments: Vec::new(),
+            verb: None,
+            variables: Vec::new(),
+        };
         let mut rest = text.strip_prefix('/').ok_or("it must begin with a slash")?;
         while !rest.is_empty() || !template.segments.is_empty() {
             let after = match rest.strip_prefix('{') {
                 Some(variable) => {
-                    let (variable, after) = variable.split_once('}').ok_or("a brace is not closed")?;
+                    let (variable, after) =
+                        variable.split_once('}').ok_or("a brace is not closed")?;
                     let (field, segments) = variable.split_once('=').unwrap_or((variable, "*"));
                     let start = template.segments.len();
-                    segments.split('/').try_for_each(|segment| template.add(segment))?;
+                    segments
+                        .split('/')
+                        .try_for_each(|segment| template.add(segment))?;
                     let end = template.segments.len();
-                    template.variables.push(Variable { field: field.trim().into(), start, end });
+                    template.variables.push(Variable {
+                        field: field.trim().into(),
+                        start,
+                        end,
+                    });
                     after
                 }
                 None => {
@@ -98,13 +109,20 @@ impl Template {
             Segment::One => "*",
             Segment::Rest => "**",
         });
-        let verb = self.verb.as_ref().map(|verb| format!(":{verb}")).unwrap_or_default();
+        let verb = self
+            .verb
+            .as_ref()
+            .map(|verb| format!(":{verb}"))
+            .unwrap_or_default();
         format!("/{}{verb}", segments.collect::<Vec<_>>().join("/"))
     }
 
     /// Extracts a variable's value from a path that matches the template.
     pub(crate) fn value(&self, variable: &Variable, path: &[&str]) -> String {
-        let rest = self.segments.iter().position(|segment| *segment == Segment::Rest);
+        let rest = self
+            .segments
+            .iter()
+            .position(|segment| *segment == Segment::Rest);
         // Segments after `**` are counted from the end.
         let position = |at: usize| match rest {
             Some(rest) if at > rest => (path.len() + at).saturating_sub(self.segments.len()),
@@ -113,7 +131,10 @@ impl Template {
         let (start, end) = (position(variable.start), position(variable.end));
         let parts = path.get(start..end).unwrap_or_default();
         if variable.end - variable.start == 1 && rest != Some(variable.start) {
-            return parts.first().map(|part| decode(part).into_owned()).unwrap_or_default();
+            return parts
+                .first()
+                .map(|part| decode(part).into_owned())
+                .unwrap_or_default();
         }
         // An escaped slash stays escaped, to distinguish it from a separator.
         let decoded = parts.iter().map(|part| {
@@ -135,23 +156,37 @@ mod tests {
 
     /// Returns a template in a short form: its segments, variables and verb.
     fn parsed(text: &str) -> String {
-        let Template { segments, verb, variables } = Template::parse(text).unwrap();
+        let Template {
+            segments,
+            verb,
+            variables,
+        } = Template::parse(text).unwrap();
         let segment = |segment: &Segment| match segment {
             Segment::Literal(text) => text.to_string(),
             Segment::One => "*".to_owned(),
             Segment::Rest => "**".to_owned(),
         };
         let segments: Vec<String> = segments.iter().map(segment).collect();
-        let variables: Vec<String> =
-            variables.iter().map(|own| format!("{}={}..{}", own.field, own.start, own.end)).collect();
-        format!("{} {} {}", segments.join("/"), variables.join(","), verb.unwrap_or_default())
+        let variables: Vec<String> = variables
+            .iter()
+            .map(|own| format!("{}={}..{}", own.field, own.start, own.end))
+            .collect();
+        format!(
+            "{} {} {}",
+            segments.join("/"),
+            variables.join(","),
+            verb.unwrap_or_default()
+        )
     }
 
     #[test]
     fn templates_have_segments_variables_and_a_verb() {
         for (text, expected) in [
             ("/", "  "),
-            ("/shelves/{shelf}/books/{book}", "shelves/*/books/* shelf=1..2,book=3..4 "),
+            (
+                "/shelves/{shelf}/books/{book}",
+                "shelves/*/books/* shelf=1..2,book=3..4 ",
+            ),
             ("/**", "**  "),
             ("/a/b/c:foo", "a/b/c  foo"),
             ("/*/a/**", "*/a/**  "),
@@ -195,16 +230,25 @@ mod tests {
         let value = |template: &str, path: &str| {
             let template = Template::parse(template).unwrap();
             let path: Vec<&str> = path[1..].split('/').collect();
-            let values = template.variables.iter().map(|variable| template.value(variable, &path));
+            let values = template
+                .variables
+                .iter()
+                .map(|variable| template.value(variable, &path));
             values.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(value("/a/{x}/c", "/a/p%20q%2Fr+/c"), "p q/r+");
         assert_eq!(value("/a/{x=**}/c", "/a/p%20q%2fr/s/c"), "p q%2Fr/s");
         assert_eq!(
-            value("/alpha/{x=*}/beta/{y=**}/gamma", "/alpha/dog/beta/eat/bones/gamma"),
+            value(
+                "/alpha/{x=*}/beta/{y=**}/gamma",
+                "/alpha/dog/beta/eat/bones/gamma"
+            ),
             "dog eat/bones"
         );
-        assert_eq!(value("/{x=a/*}/b/{y=*}/c", "/a/hello/b/world/c"), "a/hello world");
+        assert_eq!(
+            value("/{x=a/*}/b/{y=*}/c", "/a/hello/b/world/c"),
+            "a/hello world"
+        );
         assert_eq!(value("/a/{x=**}", "/a/"), "");
         assert_eq!(value("/a/**/{x=c}", "/a/b/b/c"), "c");
         assert_eq!(value("/{x=a/**}/{y}", "/a/b/c/d%2Fe"), "a/b/c d/e");

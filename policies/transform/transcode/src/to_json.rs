@@ -40,13 +40,21 @@ pub(crate) struct Decoder<'d, 'b> {
 
 impl<'d, 'b> Decoder<'d, 'b> {
     pub(crate) fn new(types: &'d Types, output: &'d mut Output<'b>, style: Style) -> Self {
-        Self { types, output, style, depth: 0, runs: 0 }
+        Self {
+            types,
+            output,
+            style,
+            depth: 0,
+            runs: 0,
+        }
     }
 
     /// Appends a message, or only its field with the index `part`.
     pub(crate) fn write(&mut self, message: &Message, part: Option<usize>, bytes: &[u8]) -> Result {
         self.read(message, bytes, |this, runs| {
-            let Some(index) = part else { return this.message(message, runs) };
+            let Some(index) = part else {
+                return this.message(message, runs);
+            };
             match (&message.fields[index], runs_of(runs, Some(index))) {
                 (field, []) if field.has_presence => this.push(b"{}"),
                 (field, runs) => this.field(field, runs).map(drop),
@@ -95,8 +103,15 @@ impl<'d, 'b> Decoder<'d, 'b> {
         parts: &[Run<'m>],
         visit: impl FnOnce(&mut Self, &Message, &[Run<'m>]) -> Result<T>,
     ) -> Result<T> {
-        let message = self.types.message_type(field).ok_or(InvalidReply::Message)?;
-        let wire_type = if field.is_group { WireType::StartGroup } else { WireType::LengthDelimited };
+        let message = self
+            .types
+            .message_type(field)
+            .ok_or(InvalidReply::Message)?;
+        let wire_type = if field.is_group {
+            WireType::StartGroup
+        } else {
+            WireType::LengthDelimited
+        };
         let mut runs = Vec::new();
         for part in parts {
             let mut rest = part.bytes;
@@ -109,7 +124,12 @@ impl<'d, 'b> Decoder<'d, 'b> {
     }
 
     /// Adds the runs in a part of a message. Skips unknown fields.
-    fn collect<'m>(&mut self, message: &Message, part: &'m [u8], runs: &mut Vec<Run<'m>>) -> Result {
+    fn collect<'m>(
+        &mut self,
+        message: &Message,
+        part: &'m [u8],
+        runs: &mut Vec<Run<'m>>,
+    ) -> Result {
         // The number of the field in the last run, and the rest of the part from that run on.
         let (mut rest, mut last) = (part, None::<(u32, &'m [u8])>);
         while !rest.is_empty() {
@@ -124,7 +144,10 @@ impl<'d, 'b> Decoder<'d, 'b> {
                 if self.runs > RUNS_MAX {
                     return Err(Exceeded::Size.into());
                 }
-                runs.push(Run { field, bytes: &start[..start.len() - rest.len()] });
+                runs.push(Run {
+                    field,
+                    bytes: &start[..start.len() - rest.len()],
+                });
                 last = Some((number, start));
             } else {
                 last = None;
@@ -159,14 +182,23 @@ impl<'d, 'b> Decoder<'d, 'b> {
     fn record<'m>(&mut self, rest: &mut &'m [u8]) -> Result<Record<'m>> {
         let record = wire::read(rest).ok_or(InvalidReply::Message)?;
         // A group has no length, so all its records were read.
-        let inner = if record.wire_type == WireType::StartGroup { 4 * record.bytes.len() } else { 0 };
+        let inner = if record.wire_type == WireType::StartGroup {
+            4 * record.bytes.len()
+        } else {
+            0
+        };
         self.output.spend(VALUE_WORK + inner)?;
         Ok(record)
     }
 
     /// Returns the last record of a field, or its default value.
     fn last<'m>(&mut self, runs: &[Run<'m>], wire_type: WireType) -> Result<Record<'m>> {
-        let mut last = Record { number: 0, wire_type, bits: 0, bytes: &[] };
+        let mut last = Record {
+            number: 0,
+            wire_type,
+            bits: 0,
+            bytes: &[],
+        };
         let mut rest = runs.last().map_or(&[][..], |run| run.bytes);
         while !rest.is_empty() {
             last = self.record(&mut rest)?;
@@ -176,7 +208,12 @@ impl<'d, 'b> Decoder<'d, 'b> {
 
     /// Returns the text or bytes in the field with this number.
     fn bytes<'m>(&mut self, message: &Message, runs: &[Run<'m>], number: u32) -> Result<&'m [u8]> {
-        Ok(self.last(runs_of(runs, message.index(number)), WireType::LengthDelimited)?.bytes)
+        Ok(self
+            .last(
+                runs_of(runs, message.index(number)),
+                WireType::LengthDelimited,
+            )?
+            .bytes)
     }
 
     fn message(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
@@ -200,10 +237,12 @@ impl<'d, 'b> Decoder<'d, 'b> {
     /// Appends the members of a message, each with a comma.
     fn members(&mut self, message: &Message, mut runs: &[Run<'_>]) -> Result {
         for (index, field) in message.fields.iter().enumerate() {
-            let (own, later) = runs.split_at(runs.iter().take_while(|run| run.field == index).count());
+            let (own, later) =
+                runs.split_at(runs.iter().take_while(|run| run.field == index).count());
             runs = later;
             let is_extension = || field.json_name.starts_with('[');
-            if own.is_empty() && (!self.style.has_defaults || field.has_presence || is_extension()) {
+            if own.is_empty() && (!self.style.has_defaults || field.has_presence || is_extension())
+            {
                 continue;
             }
             let start = self.output.len();
@@ -236,11 +275,18 @@ impl<'d, 'b> Decoder<'d, 'b> {
             while !rest.is_empty() {
                 let before = rest;
                 let record = self.record(&mut rest)?;
-                let own = [Run { bytes: &before[..before.len() - rest.len()], ..*run }];
+                let own = [Run {
+                    bytes: &before[..before.len() - rest.len()],
+                    ..*run
+                }];
                 match field.message {
                     None => self.scalars(field, record)?,
                     Some(_) => {
-                        let write = if field.shape == Shape::Map { Self::entry } else { Self::message };
+                        let write = if field.shape == Shape::Map {
+                            Self::entry
+                        } else {
+                            Self::message
+                        };
                         self.read_field(field, &own, write)?;
                         self.push(b",")?;
                     }
@@ -263,16 +309,22 @@ impl<'d, 'b> Decoder<'d, 'b> {
 
     /// Appends an entry of a map.
     fn entry(&mut self, entry: &Message, runs: &[Run<'_>]) -> Result {
-        let (key, value) = entry.field(1).zip(entry.field(2)).ok_or(InvalidReply::Message)?;
-        let (start, record) =
-            (self.output.len(), self.last(runs_of(runs, entry.index(1)), key.kind.wire_type())?);
+        let (key, value) = entry
+            .field(1)
+            .zip(entry.field(2))
+            .ok_or(InvalidReply::Message)?;
+        let (start, record) = (
+            self.output.len(),
+            self.last(runs_of(runs, entry.index(1)), key.kind.wire_type())?,
+        );
         self.scalar(key, record)?;
         if self.output.get(start) != Some(&b'"') {
             self.output.insert(start, b"\"")?;
             self.push(b"\"")?;
         }
         self.push(b":")?;
-        self.append_value(value, runs_of(runs, entry.index(2))).map(drop)
+        self.append_value(value, runs_of(runs, entry.index(2)))
+            .map(drop)
     }
 
     /// Ends a list or an object, and removes the comma after its last value.
@@ -306,11 +358,16 @@ fn remove_overridden_oneofs(message: &Message, runs: &mut Vec<Run<'_>>) {
 /// Returns the runs of the field with this index. `runs` is sorted.
 fn runs_of<'r, 'm>(runs: &'r [Run<'m>], field: Option<usize>) -> &'r [Run<'m>] {
     let Some(field) = field else { return &[] };
-    &runs[runs.partition_point(|run| run.field < field)..runs.partition_point(|run| run.field <= field)]
+    &runs[runs.partition_point(|run| run.field < field)
+        ..runs.partition_point(|run| run.field <= field)]
 }
 
 fn expect(record: Record<'_>, wire_type: WireType) -> Result<Record<'_>> {
-    if record.wire_type == wire_type { Ok(record) } else { Err(InvalidReply::Message) }
+    if record.wire_type == wire_type {
+        Ok(record)
+    } else {
+        Err(InvalidReply::Message)
+    }
 }
 
 fn text(bytes: &[u8]) -> Result<&str> {

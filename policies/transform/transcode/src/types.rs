@@ -69,9 +69,17 @@ pub(crate) enum Shape {
 
 impl Types {
     pub(crate) fn new(pool: &DescriptorPool) -> Self {
-        let names = pool.all_messages().map(|message| Box::from(message.full_name()));
+        let names = pool
+            .all_messages()
+            .map(|message| Box::from(message.full_name()));
         let indexes = names.zip(0..).collect();
-        Self { messages: pool.all_messages().map(|own| Message::new(own, &indexes)).collect(), indexes }
+        Self {
+            messages: pool
+                .all_messages()
+                .map(|own| Message::new(own, &indexes))
+                .collect(),
+            indexes,
+        }
     }
 
     /// Returns the index of a type by its full name.
@@ -101,7 +109,9 @@ impl Types {
         for name in path.split('.') {
             let message = match last {
                 None => message,
-                Some(field) if field.shape != Shape::Single || indexes.len() == LEVELS_MAX => return None,
+                Some(field) if field.shape != Shape::Single || indexes.len() == LEVELS_MAX => {
+                    return None;
+                }
                 Some(field) => self.message_type(field)?,
             };
             let index = message.find(name, has_strict_names)?;
@@ -112,11 +122,14 @@ impl Types {
     }
 
     fn takes_text(&self, field: &Field) -> bool {
-        self.message_type(field).is_none_or(|message| match message.form {
-            Form::Timestamp | Form::Duration | Form::FieldMask => true,
-            Form::Wrapper => message.field(1).is_some_and(|value| value.message.is_none()),
-            Form::Object | Form::Empty | Form::Any | Form::Value => false,
-        })
+        self.message_type(field)
+            .is_none_or(|message| match message.form {
+                Form::Timestamp | Form::Duration | Form::FieldMask => true,
+                Form::Wrapper => message
+                    .field(1)
+                    .is_some_and(|value| value.message.is_none()),
+                Form::Object | Form::Empty | Form::Any | Form::Value => false,
+            })
     }
 }
 
@@ -130,7 +143,11 @@ impl Message {
                     name: $own.name().into(),
                     json_name: $own.json_name().into(),
                     kind: $own.kind(),
-                    message: $own.kind().as_message().and_then(|own| types.get(own.full_name())).copied(),
+                    message: $own
+                        .kind()
+                        .as_message()
+                        .and_then(|own| types.get(own.full_name()))
+                        .copied(),
                     shape: match ($own.is_map(), $own.is_list()) {
                         (true, _) => Shape::Map,
                         (_, true) => Shape::List,
@@ -145,13 +162,21 @@ impl Message {
                 }
             };
         }
-        let extensions =
-            descriptor.extensions().map(|own| Field { name: own.json_name().into(), ..field!(own) });
-        let mut fields: Vec<Field> = descriptor.fields().map(|own| field!(own)).chain(extensions).collect();
+        let extensions = descriptor.extensions().map(|own| Field {
+            name: own.json_name().into(),
+            ..field!(own)
+        });
+        let mut fields: Vec<Field> = descriptor
+            .fields()
+            .map(|own| field!(own))
+            .chain(extensions)
+            .collect();
         fields.sort_by_key(|field| field.number);
         // If two fields have the same name, the name in JSON wins.
         let names = fields.iter().map(|field| field.name.clone()).zip(0..);
-        let indexes = names.chain(fields.iter().map(|field| field.json_name.clone()).zip(0..)).collect();
+        let indexes = names
+            .chain(fields.iter().map(|field| field.json_name.clone()).zip(0..))
+            .collect();
         let form = match descriptor.full_name().strip_prefix("google.protobuf.") {
             Some("Empty") => Form::Empty,
             Some("Any") => Form::Any,
@@ -160,12 +185,18 @@ impl Message {
             Some("Duration") => Form::Duration,
             Some("FieldMask") => Form::FieldMask,
             Some(
-                "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value" | "UInt64Value"
-                | "Int32Value" | "UInt32Value" | "BoolValue" | "StringValue" | "BytesValue",
+                "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value"
+                | "UInt64Value" | "Int32Value" | "UInt32Value" | "BoolValue" | "StringValue"
+                | "BytesValue",
             ) => Form::Wrapper,
             _ => Form::Object,
         };
-        Self { descriptor, form, fields, indexes }
+        Self {
+            descriptor,
+            form,
+            fields,
+            indexes,
+        }
     }
 
     /// Returns the index of the field with this name in JSON or, unless names are strict, in the `.proto`
@@ -177,7 +208,9 @@ impl Message {
 
     /// Returns the index of the field with this number.
     pub(crate) fn index(&self, number: u32) -> Option<usize> {
-        self.fields.binary_search_by_key(&number, |field| field.number).ok()
+        self.fields
+            .binary_search_by_key(&number, |field| field.number)
+            .ok()
     }
 
     /// Returns the field with this number.
@@ -194,6 +227,8 @@ impl Message {
 impl Field {
     /// True for the enum whose only value is `null` in JSON.
     pub(crate) fn is_null_value(&self) -> bool {
-        self.kind.as_enum().is_some_and(|values| values.full_name() == "google.protobuf.NullValue")
+        self.kind
+            .as_enum()
+            .is_some_and(|values| values.full_name() == "google.protobuf.NullValue")
     }
 }

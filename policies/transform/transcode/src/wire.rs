@@ -1,7 +1,9 @@
 //! The [wire format of Protobuf](https://protobuf.dev/programming-guides/encoding/).
 
 pub(crate) use prost_reflect::prost::encoding::WireType;
-use prost_reflect::prost::encoding::{decode_key, decode_varint, encode_varint, encoded_len_varint};
+use prost_reflect::prost::encoding::{
+    decode_key, decode_varint, encode_varint, encoded_len_varint,
+};
 
 use crate::budget::{DEPTH_MAX, Exceeded, Output};
 
@@ -24,7 +26,11 @@ pub(crate) fn read<'m>(rest: &mut &'m [u8]) -> Option<Record<'m>> {
 }
 
 /// Reads a value without a key, as in a packed list.
-pub(crate) fn read_value<'m>(number: u32, wire_type: WireType, rest: &mut &'m [u8]) -> Option<Record<'m>> {
+pub(crate) fn read_value<'m>(
+    number: u32,
+    wire_type: WireType,
+    rest: &mut &'m [u8],
+) -> Option<Record<'m>> {
     let mut bytes: &'m [u8] = &[];
     let bits = match wire_type {
         WireType::Varint => decode_varint(rest).ok()?,
@@ -41,7 +47,12 @@ pub(crate) fn read_value<'m>(number: u32, wire_type: WireType, rest: &mut &'m [u
         }
         WireType::EndGroup => return None,
     };
-    Some(Record { number, wire_type, bits, bytes })
+    Some(Record {
+        number,
+        wire_type,
+        bits,
+        bytes,
+    })
 }
 
 /// Reads up to the end of a group, and returns its content.
@@ -60,7 +71,11 @@ fn read_group<'m>(number: u32, rest: &mut &'m [u8]) -> Option<&'m [u8]> {
 }
 
 /// Appends the key of a record.
-pub(crate) fn write_key(output: &mut Output<'_>, number: u32, wire_type: WireType) -> Result<(), Exceeded> {
+pub(crate) fn write_key(
+    output: &mut Output<'_>,
+    number: u32,
+    wire_type: WireType,
+) -> Result<(), Exceeded> {
     write_varint(output, (u64::from(number) << 3) | wire_type as u64)
 }
 
@@ -69,7 +84,11 @@ pub(crate) fn write_varint(output: &mut Output<'_>, value: u64) -> Result<(), Ex
 }
 
 /// Appends a record with a string or bytes.
-pub(crate) fn write_bytes(output: &mut Output<'_>, number: u32, bytes: &[u8]) -> Result<(), Exceeded> {
+pub(crate) fn write_bytes(
+    output: &mut Output<'_>,
+    number: u32,
+    bytes: &[u8],
+) -> Result<(), Exceeded> {
     write_key(output, number, WireType::LengthDelimited)?;
     write_varint(output, bytes.len() as u64)?;
     output.push(bytes)

@@ -1,6 +1,8 @@
 //! The arguments of a request, with limits.
 
-use crate::{escapes::decode_text, graphql, request::Fields, unclear::Unclear, yielding::YieldPoints};
+use crate::{
+    escapes::decode_text, graphql, request::Fields, unclear::Unclear, yielding::YieldPoints,
+};
 
 /// The maximum number of fields of the query and of a form together. Many frameworks ignore further
 /// ones.
@@ -26,7 +28,11 @@ impl Arguments {
     /// Returns a collector for a request that already has `count` arguments.
     pub(crate) fn new(count: usize) -> Self {
         let too_many = Unclear::Malformed("it has more than 1,000 arguments");
-        Self { left: ARGUMENTS_MAX.saturating_sub(count), too_many, ..Self::for_json() }
+        Self {
+            left: ARGUMENTS_MAX.saturating_sub(count),
+            too_many,
+            ..Self::for_json()
+        }
     }
 
     /// Returns a collector for JSON values, with a higher limit for bulk requests.
@@ -42,7 +48,11 @@ impl Arguments {
 
     /// Lifts the limits if `is_tolerant`. Values beyond the limit for names are stored without a name.
     pub(crate) fn tolerant(self, is_tolerant: bool) -> Self {
-        Self { left: if is_tolerant { usize::MAX } else { self.left }, is_tolerant, ..self }
+        Self {
+            left: if is_tolerant { usize::MAX } else { self.left },
+            is_tolerant,
+            ..self
+        }
     }
 
     /// True if the limits are lifted.
@@ -52,8 +62,14 @@ impl Arguments {
 
     /// Adds an argument. Of a GraphQL query, only the values are added.
     pub(crate) async fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
-        let values = if graphql::is_query_name(name) { graphql::values(value).await } else { None };
-        let Some(values) = values else { return self.add_text(name, value).await };
+        let values = if graphql::is_query_name(name) {
+            graphql::values(value).await
+        } else {
+            None
+        };
+        let Some(values) = values else {
+            return self.add_text(name, value).await;
+        };
         if values.is_empty() {
             return self.push(name, b"");
         }
@@ -87,7 +103,9 @@ impl Arguments {
         } else if self.is_tolerant {
             Ok(&[])
         } else {
-            Err(Unclear::Malformed("the names of its arguments are too long"))
+            Err(Unclear::Malformed(
+                "the names of its arguments are too long",
+            ))
         }
     }
 

@@ -42,10 +42,19 @@ impl Request {
         if syntax == Syntax::Multipart {
             return self.read_multipart(&raw, usize::MAX).await.map(drop);
         }
-        let charset = media_type.as_ref().and_then(|media_type| media_type.parameter("charset"));
-        let mut body = Body { syntax, ..Body::default() };
+        let charset = media_type
+            .as_ref()
+            .and_then(|media_type| media_type.parameter("charset"));
+        let mut body = Body {
+            syntax,
+            ..Body::default()
+        };
         let is_form = syntax == Syntax::Form;
-        let mut arguments = if is_form { self.form_arguments() } else { self.json_arguments() };
+        let mut arguments = if is_form {
+            self.form_arguments()
+        } else {
+            self.json_arguments()
+        };
         let read: Result<(), Unclear> = async {
             match syntax {
                 Syntax::None | Syntax::Multipart => Ok(()),
@@ -74,7 +83,10 @@ impl Request {
         if body.arguments.is_empty() {
             body.arguments = arguments.into_fields();
         } else {
-            arguments.fields().iter().for_each(|(name, value)| body.arguments.push(name, value));
+            arguments
+                .fields()
+                .iter()
+                .for_each(|(name, value)| body.arguments.push(name, value));
         }
         self.keep(Body { raw, ..body }, read)
     }
@@ -86,13 +98,31 @@ impl Request {
     /// If applications may read the body in different ways.
     pub async fn read_multipart(&mut self, raw: &[u8], bytes_max: usize) -> Result<bool, Unclear> {
         let media_type = self.media_type()?;
-        let boundary = media_type.as_ref().and_then(|media_type| media_type.parameter("boundary"));
-        let mut body = Body { syntax: Syntax::Multipart, multipart_len: raw.len(), ..Body::default() };
+        let boundary = media_type
+            .as_ref()
+            .and_then(|media_type| media_type.parameter("boundary"));
+        let mut body = Body {
+            syntax: Syntax::Multipart,
+            multipart_len: raw.len(),
+            ..Body::default()
+        };
         let mut arguments = self.form_arguments();
-        let parts = Parts { arguments: &mut arguments, body: &mut body, bytes_left: bytes_max };
-        let read = parts.read(raw, boundary.unwrap_or_default(), self.is_truncated).await;
+        let parts = Parts {
+            arguments: &mut arguments,
+            body: &mut body,
+            bytes_left: bytes_max,
+        };
+        let read = parts
+            .read(raw, boundary.unwrap_or_default(), self.is_truncated)
+            .await;
         let read = read.and_then(|is_whole| form::check_charset(&arguments).map(|()| is_whole));
-        self.keep(Body { arguments: arguments.into_fields(), ..body }, read)
+        self.keep(
+            Body {
+                arguments: arguments.into_fields(),
+                ..body
+            },
+            read,
+        )
     }
 
     /// Parses a body by its content, because `Content-Type` names a type that is not inspected.
@@ -105,7 +135,10 @@ impl Request {
         if syntax == Syntax::None {
             return Ok(());
         }
-        let mut body = Body { syntax, ..Body::default() };
+        let mut body = Body {
+            syntax,
+            ..Body::default()
+        };
         let read = self.read_as(syntax, &raw, &mut body).await;
         self.keep(Body { raw, ..body }, read)
     }
@@ -142,18 +175,25 @@ impl Request {
     }
 
     fn media_type(&self) -> Result<Option<MediaType>, Unclear> {
-        let mut headers = self.headers.iter().filter(|header| header.name == b"content-type");
+        let mut headers = self
+            .headers
+            .iter()
+            .filter(|header| header.name == b"content-type");
         let first = headers.next();
         if headers.next().is_some() {
             return Err(Unclear::Malformed("it has two Content-Type headers"));
         }
-        first.map(|header| MediaType::parse(&header.value)).transpose()
+        first
+            .map(|header| MediaType::parse(&header.value))
+            .transpose()
     }
 }
 
 fn syntax(media_type: Option<&MediaType>) -> Syntax {
     // Some frameworks read a body without a type as a form.
-    let Some(media_type) = media_type else { return Syntax::Form };
+    let Some(media_type) = media_type else {
+        return Syntax::Form;
+    };
     match media_type.essence() {
         // Some frameworks compare only a prefix.
         name if name.starts_with("application/x-www-form-urlencoded") => Syntax::Form,

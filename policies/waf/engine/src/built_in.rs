@@ -13,10 +13,18 @@ pub struct Rule {
 }
 
 /// Finds SQL injection.
-pub(crate) const SQL: Rule = Rule { id: 942_100, tag: "attack-sqli", message: "SQL injection" };
+pub(crate) const SQL: Rule = Rule {
+    id: 942_100,
+    tag: "attack-sqli",
+    message: "SQL injection",
+};
 
 /// Finds cross-site scripting.
-pub(crate) const SCRIPT: Rule = Rule { id: 941_100, tag: "attack-xss", message: "Cross-site scripting" };
+pub(crate) const SCRIPT: Rule = Rule {
+    id: 941_100,
+    tag: "attack-xss",
+    message: "Cross-site scripting",
+};
 
 /// Finds ambiguous requests, which applications may parse differently.
 pub(crate) const UNCLEAR: Rule = Rule {

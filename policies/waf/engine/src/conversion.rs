@@ -79,7 +79,10 @@ pub(crate) fn for_each_token<'v>(
     chunk: Range<usize>,
     mut convert: impl FnMut(u8, &'v [u8]) -> &'v [u8],
 ) -> usize {
-    let (mut rest, later) = (value.get(chunk.start..).unwrap_or_default(), value.len() - chunk.end);
+    let (mut rest, later) = (
+        value.get(chunk.start..).unwrap_or_default(),
+        value.len() - chunk.end,
+    );
     while rest.len() > later
         && let Some((first, after)) = rest.split_first()
     {

@@ -37,7 +37,9 @@ pub fn unclear_head(reason: Unclear, exceptions: &[Exception]) -> Option<Finding
 }
 
 fn unclear(list: List, reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    let is_ignored = exceptions.iter().any(|exception| exception.covers(UNCLEAR, list, b""));
+    let is_ignored = exceptions
+        .iter()
+        .any(|exception| exception.covers(UNCLEAR, list, b""));
     (!is_ignored).then(|| finding(UNCLEAR, list, b"", reason.to_string().as_bytes(), 0..0))
 }
 
@@ -111,18 +113,32 @@ impl Detection {
     pub fn new(work_factor: usize) -> Self {
         let mut work = WorkMeter::for_level(1);
         work.multiply_max(work_factor);
-        Self { work, ..Self::default() }
+        Self {
+            work,
+            ..Self::default()
+        }
     }
 
     /// Starts inspecting the path, query, cookies, and headers that applications often store.
     pub fn begin_head(&mut self, request: &Request) {
         self.path = decode_path(request.path());
-        self.begin(&[Section::Path, Section::Segments, Section::Headers, Section::Cookies, Section::Query]);
+        self.begin(&[
+            Section::Path,
+            Section::Segments,
+            Section::Headers,
+            Section::Cookies,
+            Section::Query,
+        ]);
     }
 
     /// Starts inspecting the body's values and file names.
     pub fn begin_body(&mut self) {
-        self.begin(&[Section::Arguments, Section::FileNames, Section::XmlTexts, Section::XmlAttributes]);
+        self.begin(&[
+            Section::Arguments,
+            Section::FileNames,
+            Section::XmlTexts,
+            Section::XmlAttributes,
+        ]);
     }
 
     fn begin(&mut self, sections: &'static [Section]) {
@@ -130,7 +146,12 @@ impl Detection {
     }
 
     /// Continues the current part for about `work` nanoseconds.
-    pub fn advance(&mut self, request: &Request, exceptions: &[Exception], work: usize) -> Progress {
+    pub fn advance(
+        &mut self,
+        request: &Request,
+        exceptions: &[Exception],
+        work: usize,
+    ) -> Progress {
         self.work.begin_time_slice(work);
         let path = take(&mut self.path);
         let inspected = self.inspect(request, &path, exceptions);
@@ -147,7 +168,12 @@ impl Detection {
         &self.findings
     }
 
-    fn inspect(&mut self, request: &Request, path: &[u8], exceptions: &[Exception]) -> Result<(), Yielded> {
+    fn inspect(
+        &mut self,
+        request: &Request,
+        path: &[u8],
+        exceptions: &[Exception],
+    ) -> Result<(), Yielded> {
         while let Some((section, rest)) = self.sections.split_first()
             && self.findings.len() < FINDINGS_MAX
         {
@@ -157,7 +183,11 @@ impl Detection {
             };
             self.work.check()?;
             self.inspect_value(value, *section, exceptions)?;
-            self.index += if *section == Section::Segments { value.bytes.len() + 1 } else { 1 };
+            self.index += if *section == Section::Segments {
+                value.bytes.len() + 1
+            } else {
+                1
+            };
         }
         Ok(())
     }
@@ -171,11 +201,14 @@ impl Detection {
         if self.current.is_none() {
             self.current = self.select_searches(value, section, exceptions);
         }
-        let Some(searches) = &mut self.current else { return Ok(()) };
+        let Some(searches) = &mut self.current else {
+            return Ok(());
+        };
         while let Some((rule, rest)) = searches.rules.split_first()
             && self.findings.len() < FINDINGS_MAX
         {
-            self.findings.extend(searches.find(*rule, value, &mut self.work)?);
+            self.findings
+                .extend(searches.find(*rule, value, &mut self.work)?);
             (searches.rules, searches.reads_decoded) = (rest, false);
         }
         self.current = None;
@@ -190,15 +223,19 @@ impl Detection {
         exceptions: &[Exception],
     ) -> Option<ValueSearch> {
         let Value { list, name, bytes } = value;
-        self.work.add(VALUE_COST + (bytes.len() + name.len()) * BYTE_COST);
+        self.work
+            .add(VALUE_COST + (bytes.len() + name.len()) * BYTE_COST);
         let rules = section.rules(value);
         let applies = |rule: Rule| {
             // The path is inspected as a whole, and in segments.
-            let is_known =
-                || list == List::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id);
+            let is_known = || {
+                list == List::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id)
+            };
             rules.contains(&rule)
                 && !is_known()
-                && !exceptions.iter().any(|exception| exception.covers(rule, list, name))
+                && !exceptions
+                    .iter()
+                    .any(|exception| exception.covers(rule, list, name))
         };
         let rules: &[Rule] = match (applies(SQL), applies(SCRIPT)) {
             (true, true) => &[SQL, SCRIPT],
@@ -207,17 +244,30 @@ impl Detection {
             (false, false) => return None,
         };
         let (decoded, search) = Default::default();
-        Some(ValueSearch { rules, decoded, reads_decoded: false, search })
+        Some(ValueSearch {
+            rules,
+            decoded,
+            reads_decoded: false,
+            search,
+        })
     }
 }
 
 impl Section {
     fn value<'a>(self, index: usize, request: &'a Request, path: &'a [u8]) -> Option<Value<'a>> {
-        let unnamed = |list, bytes| Value { list, name: b"", bytes };
+        let unnamed = |list, bytes| Value {
+            list,
+            name: b"",
+            bytes,
+        };
         // A field has two values: its name, and then its value.
         let from_field = |field: Option<(&'a [u8], &'a [u8])>, names, values| {
             let (name, value) = field?;
-            let (list, bytes) = if index.is_multiple_of(2) { (names, name) } else { (values, value) };
+            let (list, bytes) = if index.is_multiple_of(2) {
+                (names, name)
+            } else {
+                (values, value)
+            };
             Some(Value { list, name, bytes })
         };
         let body = &request.body;
@@ -225,29 +275,47 @@ impl Section {
             Self::Path => (index == 0).then(|| unnamed(List::Path, path)),
             Self::Segments => {
                 let rest = path.get(index..)?;
-                Some(unnamed(List::Path, rest.get(..memchr::memchr(b'/', rest).unwrap_or(rest.len()))?))
+                Some(unnamed(
+                    List::Path,
+                    rest.get(..memchr::memchr(b'/', rest).unwrap_or(rest.len()))?,
+                ))
             }
             Self::Headers => {
                 let Field { name, value } = request.headers.get(index)?;
-                Some(Value { list: List::Headers, name, bytes: value })
+                Some(Value {
+                    list: List::Headers,
+                    name,
+                    bytes: value,
+                })
             }
-            Self::Cookies => {
-                from_field(request.cookies.get(index / 2).map(Field::parts), List::CookieNames, List::Cookies)
-            }
+            Self::Cookies => from_field(
+                request.cookies.get(index / 2).map(Field::parts),
+                List::CookieNames,
+                List::Cookies,
+            ),
             Self::Query => from_field(
                 request.query.get(index / 2).map(Field::parts),
                 List::QueryNames,
                 List::QueryArguments,
             ),
-            Self::Arguments => {
-                from_field(body.arguments.get(index / 2), List::BodyNames, List::BodyArguments)
-            }
+            Self::Arguments => from_field(
+                body.arguments.get(index / 2),
+                List::BodyNames,
+                List::BodyArguments,
+            ),
             Self::FileNames => {
                 let file = body.files.get(index)?;
-                Some(Value { list: List::Files, name: &file.field, bytes: &file.name })
+                Some(Value {
+                    list: List::Files,
+                    name: &file.field,
+                    bytes: &file.name,
+                })
             }
             Self::XmlTexts => Some(unnamed(List::XmlTexts, body.xml_texts.get(index)?)),
-            Self::XmlAttributes => Some(unnamed(List::XmlAttributes, body.xml_attributes.get(index)?)),
+            Self::XmlAttributes => Some(unnamed(
+                List::XmlAttributes,
+                body.xml_attributes.get(index)?,
+            )),
         }
     }
 
@@ -277,7 +345,9 @@ impl ValueSearch {
         loop {
             let mut bytes = value.bytes;
             if self.reads_decoded {
-                let Some(decoded) = decode_again(bytes, &mut self.decoded, work)? else { return Ok(None) };
+                let Some(decoded) = decode_again(bytes, &mut self.decoded, work)? else {
+                    return Ok(None);
+                };
                 bytes = decoded;
             }
             let found = self.search.advance(rule, Value { bytes, ..value }, work)?;
@@ -301,15 +371,22 @@ impl FormSearch {
         loop {
             match self {
                 Self::Tokens(sql, script) => {
-                    let found =
-                        if rule == SQL { sql.advance(bytes, work) } else { script.advance(bytes, work) }?;
+                    let found = if rule == SQL {
+                        sql.advance(bytes, work)
+                    } else {
+                        script.advance(bytes, work)
+                    }?;
                     if let Some(found) = found {
                         return Ok(Some(finding(rule, list, name, bytes, found)));
                     }
                     *self = Self::Signatures(SignatureSearch::default());
                 }
                 Self::Signatures(search) => {
-                    let signatures = if rule == SQL { &signatures::SQL } else { &signatures::SCRIPT };
+                    let signatures = if rule == SQL {
+                        &signatures::SQL
+                    } else {
+                        &signatures::SCRIPT
+                    };
                     let found = search.advance(signatures, bytes, work)?;
                     return Ok(found.map(|found| finding(rule, list, name, search.text(), found)));
                 }
@@ -320,17 +397,24 @@ impl FormSearch {
 
 /// True for long values with only base64 characters.
 fn is_token(value: &[u8]) -> bool {
-    value.len() >= 16 && value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_=.".contains(byte))
+    value.len() >= 16
+        && value
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_=.".contains(byte))
 }
 
 /// True for values such as `Secret!@#`, a common password ending. No database accepts `!@#` after a
 /// name or number, unless an earlier quote opens a string.
 fn is_password(value: &[u8]) -> bool {
     let mut rests = memchr::memchr_iter(b'!', value).filter_map(|at| value.split_at_checked(at));
-    let before = rests.find(|(_, rest)| rest.starts_with(b"!@#")).map(|(before, _)| before);
+    let before = rests
+        .find(|(_, rest)| rest.starts_with(b"!@#"))
+        .map(|(before, _)| before);
     before.is_some_and(|before| {
         before.last().is_some_and(u8::is_ascii_alphanumeric)
-            && !before.iter().any(|byte| matches!(byte, b'\'' | b'"' | b'`'))
+            && !before
+                .iter()
+                .any(|byte| matches!(byte, b'\'' | b'"' | b'`'))
     })
 }
 
@@ -339,7 +423,12 @@ fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], found: Range<usize
     // Show some text before the match if there is room.
     let room = VALUE_MAX.saturating_sub(end - found.start.min(end));
     let start = found.start.saturating_sub(room / 2);
-    let part = |start: usize, end: usize| value.get(start..end.min(value.len())).unwrap_or_default().to_vec();
+    let part = |start: usize, end: usize| {
+        value
+            .get(start..end.min(value.len()))
+            .unwrap_or_default()
+            .to_vec()
+    };
     Finding {
         rule: rule.id,
         target: format_target(list.variable(), name),
@@ -358,8 +447,14 @@ mod tests {
     use crate::head::Head;
 
     fn request(path: &str, query: &str, headers: &[(&str, &str)], body: &str) -> Request {
-        let head = Head { path, query: Some(query), ..Head::default() };
-        let headers = headers.iter().map(|(name, value)| (*name, value.as_bytes()));
+        let head = Head {
+            path,
+            query: Some(query),
+            ..Head::default()
+        };
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (*name, value.as_bytes()));
         let mut request = Request::from_head(head, headers);
         crate::run_to_end(request.read_body(body.as_bytes().to_vec())).unwrap();
         request
@@ -377,7 +472,11 @@ mod tests {
 
     fn inspect(request: &Request, exceptions: &[Exception]) -> Vec<Finding> {
         let findings = inspect_in_turns(request, exceptions, usize::MAX);
-        assert_eq!(inspect_in_turns(request, exceptions, 1), findings, "yielding changes the findings");
+        assert_eq!(
+            inspect_in_turns(request, exceptions, 1),
+            findings,
+            "yielding changes the findings"
+        );
         findings
     }
 
@@ -388,8 +487,10 @@ mod tests {
             let mut detection = Detection::new(factor);
             detection.begin_body();
             let turns = std::iter::repeat_with(|| detection.advance(&request, &[], 100_000));
-            let (count, progress) =
-                turns.enumerate().find(|(_, progress)| *progress != Progress::More).unwrap();
+            let (count, progress) = turns
+                .enumerate()
+                .find(|(_, progress)| *progress != Progress::More)
+                .unwrap();
             assert_eq!(progress, expected);
             assert!(count > 200, "{count}");
         }
@@ -397,7 +498,10 @@ mod tests {
 
     fn found(request: &Request, exceptions: &[Exception]) -> Vec<String> {
         let findings = inspect(request, exceptions);
-        findings.iter().map(|finding| format!("{} {}", finding.rule, finding.target)).collect()
+        findings
+            .iter()
+            .map(|finding| format!("{} {}", finding.rule, finding.target))
+            .collect()
     }
 
     #[test]
@@ -406,23 +510,45 @@ mod tests {
         let all = |path: &str, query: &str, headers: &[(&str, &str)], body: &str| {
             found(&request(path, query, headers, body), &[])
         };
-        assert_eq!(all("/a/1/b-c.html", "q=x+y&z=1-2", &[("user-agent", "curl/8.1")], "a=b+c"), [""; 0]);
-        assert_eq!(all(&format!("/users/{sql}/orders"), "", &[], ""), ["942100 REQUEST_FILENAME"]);
+        assert_eq!(
+            all(
+                "/a/1/b-c.html",
+                "q=x+y&z=1-2",
+                &[("user-agent", "curl/8.1")],
+                "a=b+c"
+            ),
+            [""; 0]
+        );
+        assert_eq!(
+            all(&format!("/users/{sql}/orders"), "", &[], ""),
+            ["942100 REQUEST_FILENAME"]
+        );
         assert_eq!(all("/", &format!("q={sql}"), &[], ""), ["942100 ARGS:q"]);
-        assert_eq!(all("/", "<script>=1", &[], ""), ["941100 ARGS_NAMES:<script>"]);
-        assert_eq!(all("/", "", &[("cookie", &format!("a={sql}"))], ""), ["942100 REQUEST_COOKIES:a"]);
-        assert_eq!(all("/", "", &[("referer", "<script>")], ""), ["941100 REQUEST_HEADERS:referer"]);
+        assert_eq!(
+            all("/", "<script>=1", &[], ""),
+            ["941100 ARGS_NAMES:<script>"]
+        );
+        assert_eq!(
+            all("/", "", &[("cookie", &format!("a={sql}"))], ""),
+            ["942100 REQUEST_COOKIES:a"]
+        );
+        assert_eq!(
+            all("/", "", &[("referer", "<script>")], ""),
+            ["941100 REQUEST_HEADERS:referer"]
+        );
         assert_eq!(all("/", "", &[], "a=<script>"), ["941100 ARGS:a"]);
         let json = [("content-type", "application/json")];
-        assert_eq!(all("/", "", &json, r#"{"a":["<script>"]}"#), ["941100 ARGS:json.a.0"]);
+        assert_eq!(
+            all("/", "", &json, r#"{"a":["<script>"]}"#),
+            ["941100 ARGS:json.a.0"]
+        );
         let xml = [("content-type", "text/xml")];
         assert_eq!(
             all("/", "", &xml, "<a b='&lt;script>'>&lt;script></a>"),
             ["941100 XML:/*", "941100 XML://@*"]
         );
         let multipart = [("content-type", "multipart/form-data; boundary=x")];
-        let file =
-            "--x\r\nContent-Disposition: form-data; name=f; filename=\"<script>\"\r\n\r\n<script>\r\n--x--";
+        let file = "--x\r\nContent-Disposition: form-data; name=f; filename=\"<script>\"\r\n\r\n<script>\r\n--x--";
         assert_eq!(
             all("/", "", &multipart, file),
             ["941100 FILES:f"],
@@ -439,7 +565,10 @@ mod tests {
                 "user-agent",
                 "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/130.0.0.0 Safari/537.36",
             ),
-            ("referer", "https://www.search.example/results?q=red+shoes&page=2&sort=-price#top"),
+            (
+                "referer",
+                "https://www.search.example/results?q=red+shoes&page=2&sort=-price#top",
+            ),
             (
                 "cookie",
                 "_ga=GA1.2.1203.1698; theme=dark; cart=[1,2]; t=eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.c2ln-bmF0_dXJl",
@@ -450,7 +579,15 @@ mod tests {
             "at": "2026-10-27T10:00:00+01:00", "url": "https://a.example/x?y=z", "price": 19.90, "html": "<b>new</b>"}"#;
         let path = "/de/products/red-shoes--size-42_(new)/reviews.html";
         assert_eq!(
-            found(&request(path, "q=5+%3C+6&from=2026-01-01&filter[a]=b", &headers, body), &[]),
+            found(
+                &request(
+                    path,
+                    "q=5+%3C+6&from=2026-01-01&filter[a]=b",
+                    &headers,
+                    body
+                ),
+                &[]
+            ),
             [""; 0]
         );
     }
@@ -460,7 +597,10 @@ mod tests {
         let found = |cookie: &str| found(&request("/", "", &[("cookie", cookie)], ""), &[]);
         assert_eq!(found("s=9--rrsH8woQdPN6RCm4gDfmStNnxwNU"), [""; 0]);
         assert_eq!(found("s=9--"), ["942100 REQUEST_COOKIES:s"]);
-        assert_eq!(found("s=9-- rrsH8woQdPN6RCm4gDfmStNnxwNU"), ["942100 REQUEST_COOKIES:s"]);
+        assert_eq!(
+            found("s=9-- rrsH8woQdPN6RCm4gDfmStNnxwNU"),
+            ["942100 REQUEST_COOKIES:s"]
+        );
     }
 
     #[test]
@@ -476,10 +616,22 @@ mod tests {
         let rules = |ids: &[u32], target: &str| Exception::for_rules(ids, Some(target)).unwrap();
         let (a, pref) = ("941100 ARGS:a", "941100 ARGS:pref_a");
         assert_eq!(found(&request, &[]), [a, pref, "942100 ARGS:a"]);
-        assert_eq!(found(&request, &[rules(&[941_100], "ARGS:A")]), [pref, "942100 ARGS:a"]);
-        assert_eq!(found(&request, &[rules(&[941_100, 942_100], "ARGS")]), [""; 0]);
-        assert_eq!(found(&request, &[rules(&[942_100], "ARGS_GET:a")]), [a, pref, "942100 ARGS:a"]);
-        assert_eq!(found(&request, &[rules(&[942_100], "ARGS_POST:a")]), [a, pref]);
+        assert_eq!(
+            found(&request, &[rules(&[941_100], "ARGS:A")]),
+            [pref, "942100 ARGS:a"]
+        );
+        assert_eq!(
+            found(&request, &[rules(&[941_100, 942_100], "ARGS")]),
+            [""; 0]
+        );
+        assert_eq!(
+            found(&request, &[rules(&[942_100], "ARGS_GET:a")]),
+            [a, pref, "942100 ARGS:a"]
+        );
+        assert_eq!(
+            found(&request, &[rules(&[942_100], "ARGS_POST:a")]),
+            [a, pref]
+        );
         let tag = Exception::for_tag("attack-xss", Some("ARGS:/^pref_/")).unwrap();
         assert_eq!(found(&request, &[tag]), [a, "942100 ARGS:a"]);
     }
@@ -488,9 +640,17 @@ mod tests {
     fn findings_show_the_part_that_matches() {
         let value = format!("{}<script>{}", "a ".repeat(200), "b ".repeat(200));
         let findings = inspect(&request("/", &format!("q={value}"), &[], ""), &[]);
-        let [finding] = &*findings else { panic!("{findings:?}") };
-        assert!(String::from_utf8_lossy(&finding.value).contains("a <script>b"), "{finding:?}");
-        assert_eq!((finding.value.len(), &*finding.matched), (VALUE_MAX, &b"<script"[..]));
+        let [finding] = &*findings else {
+            panic!("{findings:?}")
+        };
+        assert!(
+            String::from_utf8_lossy(&finding.value).contains("a <script>b"),
+            "{finding:?}"
+        );
+        assert_eq!(
+            (finding.value.len(), &*finding.matched),
+            (VALUE_MAX, &b"<script"[..])
+        );
     }
 
     #[test]
@@ -508,6 +668,9 @@ mod tests {
     #[test]
     fn the_number_of_findings_is_limited() {
         let query = vec!["a=<script>"; 1000].join("&");
-        assert_eq!(inspect(&request("/", &query, &[], ""), &[]).len(), FINDINGS_MAX);
+        assert_eq!(
+            inspect(&request("/", &query, &[], ""), &[]).len(),
+            FINDINGS_MAX
+        );
     }
 }

@@ -26,7 +26,10 @@ pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
     if !text.contains(&b'%') {
         return text.to_vec();
     }
-    conversion::run(|text, chunk, output| convert_percent(text, chunk, output, b'+'), text)
+    conversion::run(
+        |text, chunk, output| convert_percent(text, chunk, output, b'+'),
+        text,
+    )
 }
 
 /// Decodes a value a second time. Returns `None` if nothing changes. Some applications decode
@@ -65,7 +68,11 @@ fn convert_form(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize
 #[inline]
 fn convert_percent(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>, plus: u8) -> usize {
     for_each_token(text, chunk, |first, after| {
-        let escape = if first == b'%' { escaped_byte(after) } else { None };
+        let escape = if first == b'%' {
+            escaped_byte(after)
+        } else {
+            None
+        };
         let (byte, after) = escape.unwrap_or((if first == b'+' { plus } else { first }, after));
         output.push(byte);
         after
@@ -98,11 +105,13 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
     for_each_token(text, chunk, |first, after| {
         let character = match (first, after) {
             (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(|(code, after)| {
-                (char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER), after)
+                (
+                    char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER),
+                    after,
+                )
             }),
-            (0xc0.., _) => {
-                lenient_utf8(first, after).and_then(|(code, after)| Some((char::from_u32(code)?, after)))
-            }
+            (0xc0.., _) => lenient_utf8(first, after)
+                .and_then(|(code, after)| Some((char::from_u32(code)?, after))),
             _ => None,
         };
         let Some((character, after)) = character else {
@@ -119,8 +128,11 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
 pub(crate) fn lenient_utf8(first: u8, after: &[u8]) -> Option<(u32, &[u8])> {
     let len = Some(first.leading_ones()).filter(|len| (2..=6).contains(len))?;
     let (tail, rest) = after.split_at_checked(len as usize - 1)?;
-    let append = |code: u32, byte: &u8| (byte & 0xc0 == 0x80).then(|| (code << 6) | u32::from(byte & 0x3f));
-    let code = tail.iter().try_fold(u32::from(first & (0x7f >> len)), append)?;
+    let append =
+        |code: u32, byte: &u8| (byte & 0xc0 == 0x80).then(|| (code << 6) | u32::from(byte & 0x3f));
+    let code = tail
+        .iter()
+        .try_fold(u32::from(first & (0x7f >> len)), append)?;
     (code <= u32::from(char::MAX)).then_some((code, rest))
 }
 
@@ -134,14 +146,21 @@ fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
 pub(crate) fn number(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
     let (digits, after) = text.split_at_checked(len)?;
     let append = |number: u32, digit: &u8| Some(number << 4 | char::from(*digit).to_digit(16)?);
-    Some((u16::try_from(digits.iter().try_fold(0, append)?).ok()?, after))
+    Some((
+        u16::try_from(digits.iter().try_fold(0, append)?).ok()?,
+        after,
+    ))
 }
 
 /// Returns the byte that old applications truncate a character to. Fullwidth forms such as `＜` map
 /// to ASCII.
 fn narrow(code: u16) -> u8 {
     let [high, low] = code.to_be_bytes();
-    if high == 0xff && low <= 0x5e { low.wrapping_add(0x20) } else { low }
+    if high == 0xff && low <= 0x5e {
+        low.wrapping_add(0x20)
+    } else {
+        low
+    }
 }
 
 #[cfg(test)]
@@ -151,21 +170,34 @@ mod tests {
 
     #[test]
     fn forms_are_decoded_as_browsers_do() {
-        for (text, decoded) in
-            [("a+b%20c", "a b c"), ("100%", "100%"), ("%2", "%2"), ("%+1%2B", "% 1+"), ("%u0027", "%u0027")]
-        {
-            assert_eq!(run_to_end(decode_form(text.as_bytes())), decoded.as_bytes(), "{text}");
+        for (text, decoded) in [
+            ("a+b%20c", "a b c"),
+            ("100%", "100%"),
+            ("%2", "%2"),
+            ("%+1%2B", "% 1+"),
+            ("%u0027", "%u0027"),
+        ] {
+            assert_eq!(
+                run_to_end(decode_form(text.as_bytes())),
+                decoded.as_bytes(),
+                "{text}"
+            );
         }
         assert_eq!(decode_path(b"a+b%27"), b"a+b'");
     }
 
     #[test]
     fn texts_can_have_escapes_of_json() {
-        let decoded =
-            |text: &[u8]| run_to_end(decode_text(text)).map(|text| String::from_utf8(text).unwrap());
-        assert_eq!(decoded(br"' \u006fr\u00201 \u20ac"), Some("' or 1 €".to_owned()));
+        let decoded = |text: &[u8]| {
+            run_to_end(decode_text(text)).map(|text| String::from_utf8(text).unwrap())
+        };
+        assert_eq!(
+            decoded(br"' \u006fr\u00201 \u20ac"),
+            Some("' or 1 €".to_owned())
+        );
         assert_eq!(decoded(b"\xc0\xae\xc0\xaf\xc1\x81"), Some("./A".to_owned()));
-        let slashes = b"\xe0\x80\xaf\xf0\x80\x80\xaf\xf8\x80\x80\x80\xaf\xfc\x80\x80\x80\x80\xaf\xc3\xa9";
+        let slashes =
+            b"\xe0\x80\xaf\xf0\x80\x80\xaf\xf8\x80\x80\x80\xaf\xfc\x80\x80\x80\x80\xaf\xc3\xa9";
         assert_eq!(decoded(slashes), Some("////é".to_owned()));
         assert_eq!(decoded(br"C:\users\u12"), None);
         assert_eq!(decoded("é".as_bytes()), None);

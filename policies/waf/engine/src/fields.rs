@@ -40,7 +40,11 @@ impl Fields {
         let bytes = Arc::make_mut(&mut self.bytes);
         let more = name.len() + value.len();
         let is_large = bytes.len() + more > bytes.capacity().max(COPIED_BYTES_MAX);
-        bytes.reserve(if is_large { more + RESERVED_BYTES } else { more });
+        bytes.reserve(if is_large {
+            more + RESERVED_BYTES
+        } else {
+            more
+        });
         let mut append = |text: &[u8]| {
             bytes.extend_from_slice(text);
             u32::try_from(bytes.len()).unwrap_or(u32::MAX)
@@ -77,8 +81,14 @@ impl Fields {
     /// Returns where the name and the value of a field are in the buffer.
     pub(crate) fn ranges(&self, index: usize) -> Option<(Range<usize>, Range<usize>)> {
         let (name_end, end) = *self.ends.get(index)?;
-        let start = index.checked_sub(1).and_then(|before| self.ends.get(before)).map_or(0, |ends| ends.1);
-        Some((start as usize..name_end as usize, name_end as usize..end as usize))
+        let start = index
+            .checked_sub(1)
+            .and_then(|before| self.ends.get(before))
+            .map_or(0, |ends| ends.1);
+        Some((
+            start as usize..name_end as usize,
+            name_end as usize..end as usize,
+        ))
     }
 }
 

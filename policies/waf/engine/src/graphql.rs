@@ -29,14 +29,21 @@ pub(crate) fn is_query_name(name: &[u8]) -> bool {
 /// Returns the strings and comments of a document, which are its only free text. Returns `None` if
 /// the text is not a GraphQL document with operations, or if it is also an attack in another language.
 pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut lexer = Lexer { text, at: 0, yielding: YieldPoints::default() };
+    let mut lexer = Lexer {
+        text,
+        at: 0,
+        yielding: YieldPoints::default(),
+    };
     let (mut grammar, mut values) = (Grammar::default(), Vec::new());
     let (mut first_opening, mut span) = (None, None);
     while let Some(&first) = text.get(lexer.at) {
         lexer.yielding.reach(lexer.at).await;
         let start = lexer.at;
         let value = match first {
-            b'#' => lexer.take_while(|byte| !matches!(byte, b'\n' | b'\r')).get(1..)?.to_vec(),
+            b'#' => lexer
+                .take_while(|byte| !matches!(byte, b'\n' | b'\r'))
+                .get(1..)?
+                .to_vec(),
             b'"' => {
                 grammar.accept(Token::Literal)?;
                 lexer.string().await?
@@ -87,7 +94,8 @@ async fn search<T>(mut advance: impl FnMut(&mut WorkMeter) -> Result<T, Yielded>
 
 /// True if the value can begin a string, a comment or a tag in another language.
 fn has_opening(value: &[u8]) -> bool {
-    memchr::memchr3(b'\'', b'`', b'<', value).is_some() || memchr::memmem::find(value, b"/*").is_some()
+    memchr::memchr3(b'\'', b'`', b'<', value).is_some()
+        || memchr::memmem::find(value, b"/*").is_some()
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -117,13 +125,22 @@ impl<'a> Lexer<'a> {
         let first = *self.rest().first()?;
         Some(match first {
             b'-' | b'0'..=b'9' => {
-                let digits = self.take_while(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
-                std::str::from_utf8(digits).ok()?.parse::<f64>().ok().map(|_| Token::Literal)?
+                let digits =
+                    self.take_while(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
+                std::str::from_utf8(digits)
+                    .ok()?
+                    .parse::<f64>()
+                    .ok()
+                    .map(|_| Token::Literal)?
             }
             b'$' | b'@' => {
                 self.at += 1;
                 self.take_while(is_in_name).first()?;
-                if first == b'$' { Token::Variable } else { Token::Directive }
+                if first == b'$' {
+                    Token::Variable
+                } else {
+                    Token::Directive
+                }
             }
             b'!' | b'(' | b')' | b':' | b'=' | b'[' | b']' | b'{' | b'}' => {
                 self.at += 1;
@@ -165,8 +182,11 @@ impl<'a> Lexer<'a> {
             b'f' => 0x0c,
             b'r' => 0x0d,
             b'u' if self.skip(b"{") => {
-                let digits = std::str::from_utf8(self.take_while(|byte| byte.is_ascii_hexdigit())).ok()?;
-                u32::from_str_radix(digits, 16).ok().filter(|_| self.skip(b"}"))?
+                let digits =
+                    std::str::from_utf8(self.take_while(|byte| byte.is_ascii_hexdigit())).ok()?;
+                u32::from_str_radix(digits, 16)
+                    .ok()
+                    .filter(|_| self.skip(b"}"))?
             }
             b'u' => {
                 let (unit, _) = number(self.rest(), 4)?;
@@ -194,7 +214,11 @@ impl<'a> Lexer<'a> {
     }
 
     fn take_while(&mut self, is_taken: impl Fn(u8) -> bool) -> &'a [u8] {
-        let taken = self.rest().split(|byte| !is_taken(*byte)).next().unwrap_or_default();
+        let taken = self
+            .rest()
+            .split(|byte| !is_taken(*byte))
+            .next()
+            .unwrap_or_default();
         self.at += taken.len();
         taken
     }
@@ -279,8 +303,14 @@ mod tests {
     #[test]
     fn documents_become_their_strings_and_comments() {
         for (text, expected) in [
-            ("query Q($size: Int) {\n  orders(first: $size) { total }\n}", ""),
-            ("query($a: [ID!]! = [1, -2.5e3]) @b { c: d ...e ... on F { g @skip(if: $a) } }", ""),
+            (
+                "query Q($size: Int) {\n  orders(first: $size) { total }\n}",
+                "",
+            ),
+            (
+                "query($a: [ID!]! = [1, -2.5e3]) @b { c: d ...e ... on F { g @skip(if: $a) } }",
+                "",
+            ),
             ("{ a } fragment b on C { d } #note", "note"),
             (r#"mutation { a(b: {c: "\u003e\u{3e}\"", d: ""}) }"#, ">>\""),
             (r#"{ a(b: """x\n"\"""y""") }"#, r#"x\n""""y"#),

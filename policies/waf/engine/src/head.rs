@@ -28,14 +28,20 @@ pub struct Head<'a> {
 
 impl Request {
     /// Reads the head of a request, without yielding. The names of the headers are in lower case.
-    pub fn from_head<'h>(head: Head<'_>, headers: impl Iterator<Item = (&'h str, &'h [u8])>) -> Self {
+    pub fn from_head<'h>(
+        head: Head<'_>,
+        headers: impl Iterator<Item = (&'h str, &'h [u8])>,
+    ) -> Self {
         let mut request = Self::copy_head(head, headers);
         run_to_end(request.read_head());
         request
     }
 
     /// Only copies the head of a request. Call [`read_head`](Self::read_head) next.
-    pub fn copy_head<'h>(head: Head<'_>, headers: impl Iterator<Item = (&'h str, &'h [u8])>) -> Self {
+    pub fn copy_head<'h>(
+        head: Head<'_>,
+        headers: impl Iterator<Item = (&'h str, &'h [u8])>,
+    ) -> Self {
         let target = match head.query {
             Some(query) => format!("{}?{query}", head.path),
             None => head.path.to_owned(),
@@ -46,7 +52,12 @@ impl Request {
             target: target.into(),
             protocol: head.protocol,
             client_address: head.client_address.to_owned(),
-            headers: headers.map(|(name, value)| Field { name: name.into(), value: value.into() }).collect(),
+            headers: headers
+                .map(|(name, value)| Field {
+                    name: name.into(),
+                    value: value.into(),
+                })
+                .collect(),
             ..Self::default()
         }
     }
@@ -62,15 +73,27 @@ impl Request {
         self.query = query
             .fields()
             .iter()
-            .map(|(name, value)| Field { name: name.into(), value: value.into() })
+            .map(|(name, value)| Field {
+                name: name.into(),
+                value: value.into(),
+            })
             .collect();
-        let cookies = self.headers.iter().filter(|header| header.name == b"cookie");
-        let cookies = cookies
-            .flat_map(|header| parse_cookies(&header.value).chain(parse_quoted_cookies(&header.value)));
-        let cookies_max = if self.is_tolerant { usize::MAX } else { ARGUMENTS_MAX };
+        let cookies = self
+            .headers
+            .iter()
+            .filter(|header| header.name == b"cookie");
+        let cookies = cookies.flat_map(|header| {
+            parse_cookies(&header.value).chain(parse_quoted_cookies(&header.value))
+        });
+        let cookies_max = if self.is_tolerant {
+            usize::MAX
+        } else {
+            ARGUMENTS_MAX
+        };
         self.cookies = cookies.take(cookies_max.saturating_add(1)).collect();
         if self.cookies.len() > cookies_max {
-            self.excess.get_or_insert(Unclear::Malformed("it has more than 1,000 cookies"));
+            self.excess
+                .get_or_insert(Unclear::Malformed("it has more than 1,000 cookies"));
         }
     }
 
@@ -92,7 +115,9 @@ async fn read_path_parameters(path: &[u8], arguments: &mut Arguments) -> Result<
         return Ok(());
     }
     for segment in decode_path(path).split(|byte| *byte == b'/') {
-        let parts = segment.split(|byte| matches!(byte, b';' | b'&' | b'?')).skip(1);
+        let parts = segment
+            .split(|byte| matches!(byte, b';' | b'&' | b'?'))
+            .skip(1);
         for (name, value) in parts.filter_map(|part| form::split_once(part, b'=')) {
             arguments.add(name, value).await?;
         }
@@ -114,7 +139,10 @@ fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
             // Without an escape or separator, the default reading gives the same result.
             if raw.strip_suffix(b"\"").unwrap_or(raw) != value || value.contains(&b';') {
                 let name = before.rsplit(|byte| matches!(byte, b';' | b',')).next()?;
-                return Some(Field { name: name.trim_ascii().into(), value });
+                return Some(Field {
+                    name: name.trim_ascii().into(),
+                    value,
+                });
             }
         }
     })
@@ -128,7 +156,13 @@ fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
         rest = match rest {
             [] => return (value, rest),
             [b'"', after @ ..] => return (value, after),
-            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', after @ ..] => {
+            [
+                b'\\',
+                a @ b'0'..=b'3',
+                b @ b'0'..=b'7',
+                c @ b'0'..=b'7',
+                after @ ..,
+            ] => {
                 value.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
                 after
             }
@@ -142,11 +176,16 @@ fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
 
 /// Reads a `Cookie` header. A cookie without `=` has no name, as in browsers.
 fn parse_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
-    let cookies =
-        header.split(|byte| *byte == b';').map(<[u8]>::trim_ascii).filter(|cookie| !cookie.is_empty());
+    let cookies = header
+        .split(|byte| *byte == b';')
+        .map(<[u8]>::trim_ascii)
+        .filter(|cookie| !cookie.is_empty());
     cookies.map(|cookie| {
         let (name, value) = form::split_once(cookie, b'=').unwrap_or((b"", cookie));
-        Field { name: name.trim_ascii_end().into(), value: value.trim_ascii_start().into() }
+        Field {
+            name: name.trim_ascii_end().into(),
+            value: value.trim_ascii_start().into(),
+        }
     })
 }
 
@@ -156,7 +195,9 @@ mod tests {
 
     fn texts(fields: &[Field]) -> String {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-        let fields = fields.iter().map(|field| format!("{}={}", text(&field.name), text(&field.value)));
+        let fields = fields
+            .iter()
+            .map(|field| format!("{}={}", text(&field.name), text(&field.value)));
         fields.collect::<Vec<_>>().join("|")
     }
 
@@ -167,7 +208,10 @@ mod tests {
             texts(&Request::from_head(Head::default(), headers.into_iter()).cookies)
         };
         assert_eq!(cookies(r#"a="1"; b=2"#), r#"a="1"|b=2"#);
-        assert_eq!(cookies(r#"$Version=1; a="\074script\>""#), r#"$Version=1|a="\074script\>"|a=<script>"#);
+        assert_eq!(
+            cookies(r#"$Version=1; a="\074script\>""#),
+            r#"$Version=1|a="\074script\>"|a=<script>"#
+        );
         assert_eq!(cookies(r#"x=1; a="1;or 1""#), r#"x=1|a="1|=or 1"|a=1;or 1"#);
         assert_eq!(cookies(r#"a="\\"#), r#"a="\\|a=\"#);
     }
@@ -175,7 +219,10 @@ mod tests {
     #[test]
     fn the_number_of_arguments_and_cookies_is_limited() {
         let excess = |query: &str, cookies: &str| {
-            let head = Head { query: Some(query), ..Head::default() };
+            let head = Head {
+                query: Some(query),
+                ..Head::default()
+            };
             Request::from_head(head, [("cookie", cookies.as_bytes())].into_iter()).excess
         };
         assert_eq!(excess(&"a=1&".repeat(1000), &"a=1;".repeat(1000)), None);
@@ -186,7 +233,11 @@ mod tests {
     #[test]
     fn paths_can_have_parameters() {
         let query = |path: &str| {
-            let head = Head { path, query: Some("a=1"), ..Head::default() };
+            let head = Head {
+                path,
+                query: Some("a=1"),
+                ..Head::default()
+            };
             texts(&Request::from_head(head, std::iter::empty()).query)
         };
         assert_eq!(query("/cars;color=red;x/1"), "a=1|color=red");
@@ -197,9 +248,16 @@ mod tests {
 
     #[test]
     fn the_head_is_split_into_its_values() {
-        let head = Head { path: "/a%20b", query: Some("x=1&y=%27"), ..Head::default() };
-        let headers: [(&str, &[u8]); 3] =
-            [("cookie", b"a=1; b = \"x=y\" ;;c"), ("accept", b"*/*"), ("cookie", b"d=2")];
+        let head = Head {
+            path: "/a%20b",
+            query: Some("x=1&y=%27"),
+            ..Head::default()
+        };
+        let headers: [(&str, &[u8]); 3] = [
+            ("cookie", b"a=1; b = \"x=y\" ;;c"),
+            ("accept", b"*/*"),
+            ("cookie", b"d=2"),
+        ];
         let request = Request::from_head(head, headers.into_iter());
         assert_eq!(request.target, b"/a%20b?x=1&y=%27");
         assert_eq!(request.path(), b"/a%20b");

@@ -32,7 +32,9 @@ const CONTEXTS: [Context; 5] = [
 
 /// Finds cross-site scripting in a value. Returns the range of the match.
 pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
-    ScriptSearch::default().advance(value, &mut WorkMeter::unlimited()).unwrap_or_default()
+    ScriptSearch::default()
+        .advance(value, &mut WorkMeter::unlimited())
+        .unwrap_or_default()
 }
 
 /// A search for cross-site scripting. It can yield between HTML tokens.
@@ -61,8 +63,10 @@ impl ScriptSearch {
                 Context::Text => memchr(b'<', value).is_some(),
                 Context::Attribute(quote) => quote == 0 || memchr(quote, value).is_some(),
             };
-            if let Some(position) =
-                self.suspended.take().or_else(|| is_needed().then(|| Position::new(*context)))
+            if let Some(position) = self
+                .suspended
+                .take()
+                .or_else(|| is_needed().then(|| Position::new(*context)))
                 && let Some(found) = self.find_from(position, value, work)?
             {
                 return Ok(Some(found));
@@ -81,7 +85,8 @@ impl ScriptSearch {
         let mut parts = Parts::new(value, position);
         while !parts.is_at_end() {
             let before = parts.position();
-            work.check().inspect_err(|_| self.suspended = Some(before))?;
+            work.check()
+                .inspect_err(|_| self.suspended = Some(before))?;
             let found = parts.step().and_then(|part| self.find_in(part, value));
             work.add(STEP_COST + parts.position().at.saturating_sub(before.at) * BYTE_COST);
             if found.is_some() {
@@ -94,10 +99,11 @@ impl ScriptSearch {
     fn find_in(&mut self, part: Part, value: &[u8]) -> Option<Range<usize>> {
         let text = |range: &Range<usize>| value.get(range.clone()).unwrap_or_default();
         match part {
-            Part::Element(name) => {
-                names::is_dangerous_element(text(&name)).then(|| name.start.saturating_sub(1)..name.end)
+            Part::Element(name) => names::is_dangerous_element(text(&name))
+                .then(|| name.start.saturating_sub(1)..name.end),
+            Part::Comment(comment) => {
+                names::is_dangerous_comment(text(&comment)).then_some(comment)
             }
-            Part::Comment(comment) => names::is_dangerous_comment(text(&comment)).then_some(comment),
             Part::Doctype(doctype) => Some(doctype),
             Part::Attribute(name) => {
                 self.attribute = Some((names::classify_attribute(text(&name)), name.start));
@@ -109,7 +115,9 @@ impl ScriptSearch {
                     AttributeRisk::None => false,
                     AttributeRisk::Script => true,
                     AttributeRisk::Url => names::is_dangerous_url(text(&value)),
-                    AttributeRisk::Name => names::classify_attribute(text(&value)) != AttributeRisk::None,
+                    AttributeRisk::Name => {
+                        names::classify_attribute(text(&value)) != AttributeRisk::None
+                    }
                 };
                 is_dangerous.then_some(start..value.end)
             }

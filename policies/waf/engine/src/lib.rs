@@ -1,7 +1,12 @@
 //! The engine of the web application firewall.
 #![cfg_attr(
     not(test),
-    deny(clippy::indexing_slicing, clippy::panic, clippy::expect_used, clippy::unreachable)
+    deny(
+        clippy::indexing_slicing,
+        clippy::panic,
+        clippy::expect_used,
+        clippy::unreachable
+    )
 )]
 
 mod arguments;

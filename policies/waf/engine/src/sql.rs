@@ -26,16 +26,33 @@ use crate::work::{WorkMeter, Yielded};
 /// The contexts in which a value is parsed. The second of each pair (MySQL) is only needed if MySQL
 /// would see different comments.
 const CONTEXTS: [Context; 5] = [
-    Context { quote: 0, is_mysql: false },
-    Context { quote: 0, is_mysql: true },
-    Context { quote: b'\'', is_mysql: false },
-    Context { quote: b'\'', is_mysql: true },
-    Context { quote: b'"', is_mysql: true },
+    Context {
+        quote: 0,
+        is_mysql: false,
+    },
+    Context {
+        quote: 0,
+        is_mysql: true,
+    },
+    Context {
+        quote: b'\'',
+        is_mysql: false,
+    },
+    Context {
+        quote: b'\'',
+        is_mysql: true,
+    },
+    Context {
+        quote: b'"',
+        is_mysql: true,
+    },
 ];
 
 /// Finds SQL injection in a value. Returns the range of the match.
 pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
-    SqlSearch::default().advance(value, &mut WorkMeter::unlimited()).unwrap_or_default()
+    SqlSearch::default()
+        .advance(value, &mut WorkMeter::unlimited())
+        .unwrap_or_default()
 }
 
 /// A search for SQL injection. Most values need only a few tokens, but `1+1+1+…` is read to its
@@ -52,7 +69,10 @@ pub(crate) struct SqlSearch {
 impl SqlSearch {
     /// Returns a search with fewer false positives than libinjection. Use it together with signatures.
     pub(crate) fn tolerant() -> Self {
-        Self { is_tolerant: true, ..Self::default() }
+        Self {
+            is_tolerant: true,
+            ..Self::default()
+        }
     }
 
     /// Continues the search. If it yields, call it again with the same value.
@@ -77,15 +97,26 @@ impl SqlSearch {
                     continue;
                 }
             };
-            fold.advance(work).inspect_err(|_| self.suspended = Some(Box::new(fold.suspend())))?;
+            fold.advance(work)
+                .inspect_err(|_| self.suspended = Some(Box::new(fold.suspend())))?;
             let folded = fold.folded();
-            if is_attack(value, &folded) && !(self.is_tolerant && is_ordinary_text(value, folded.tokens)) {
+            if is_attack(value, &folded)
+                && !(self.is_tolerant && is_ordinary_text(value, folded.tokens))
+            {
                 let tokens = folded.tokens;
                 let start = tokens.first().map_or(0, |token| token.start);
-                let end = tokens.iter().map(|token| token.end).max().unwrap_or_default();
+                let end = tokens
+                    .iter()
+                    .map(|token| token.end)
+                    .max()
+                    .unwrap_or_default();
                 return Ok(Some(start..end.max(start)));
             }
-            self.context += if context.is_mysql || folded.depends_on_dialect { 1 } else { 2 };
+            self.context += if context.is_mysql || folded.depends_on_dialect {
+                1
+            } else {
+                2
+            };
         }
         Ok(None)
     }
@@ -134,9 +165,9 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
             (Text, Operator | Logic, Text) => {
                 !(first.opening == 0 && last.closing == 0 && first.closing == last.opening)
             }
-            (Text, Logic, Word) | (Word | Number, Logic, Number) | (Number, Logic, Variable | Text) => {
-                count == 3
-            }
+            (Text, Logic, Word)
+            | (Word | Number, Logic, Number)
+            | (Number, Logic, Variable | Text) => count == 3,
             (_, Keyword, _) => !(middle.text().len() >= 5 && is_into(middle)),
             _ => false,
         },
@@ -154,7 +185,9 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     {
         return value.iter().all(is_path);
     }
-    let follows_quote = tokens.first().is_some_and(|first| first.kind == Text && first.opening == 0);
+    let follows_quote = tokens
+        .first()
+        .is_some_and(|first| first.kind == Text && first.opening == 0);
     let is_specific = |token: &Token<'_>| match token.kind {
         Comment | Evil | Group | Logic | Statement | Union => true,
         Function => follows_quote,
@@ -162,12 +195,17 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     };
     // A value such as `'='` completes the statement with the application's closing quote.
     let ends_with_quote = matches!(value.trim_ascii_end().last(), Some(b'\'' | b'"'));
-    !tokens.iter().any(is_specific) && !ends_with_quote && memchr(b'\n', value.trim_ascii()).is_some()
+    !tokens.iter().any(is_specific)
+        && !ends_with_quote
+        && memchr(b'\n', value.trim_ascii()).is_some()
 }
 
 /// True for `INTO OUTFILE` and `INTO DUMPFILE`.
 fn is_into(token: &Token<'_>) -> bool {
-    token.text().get(..4).is_some_and(|text| text.eq_ignore_ascii_case(b"into"))
+    token
+        .text()
+        .get(..4)
+        .is_some_and(|text| text.eq_ignore_ascii_case(b"into"))
 }
 
 #[cfg(test)]

@@ -38,17 +38,26 @@ pub(crate) struct WorkMeter {
 impl WorkMeter {
     /// Returns the meter for a request. Each higher paranoia level allows 50% more work.
     pub(crate) fn for_level(paranoia: u8) -> Self {
-        Self { max: WORK_MAX / 2 * (usize::from(paranoia) + 1), ..Self::default() }
+        Self {
+            max: WORK_MAX / 2 * (usize::from(paranoia) + 1),
+            ..Self::default()
+        }
     }
 
     /// Returns a counter that never yields.
     pub(crate) fn unlimited() -> Self {
-        Self { done: 0, slice_end: usize::MAX, max: usize::MAX }
+        Self {
+            done: 0,
+            slice_end: usize::MAX,
+            max: usize::MAX,
+        }
     }
 
     /// Runs a search that yields as often as it can.
     #[cfg(test)]
-    pub(crate) fn in_shortest_slices<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Yielded>) -> T {
+    pub(crate) fn in_shortest_slices<T>(
+        mut advance: impl FnMut(&mut Self) -> Result<T, Yielded>,
+    ) -> T {
         let mut work = Self::unlimited();
         loop {
             work.begin_time_slice(1);
@@ -82,7 +91,11 @@ impl WorkMeter {
 
     /// Fails if the time slice is used up.
     pub(crate) fn check(&self) -> Result<(), Yielded> {
-        if self.done < self.slice_end { Ok(()) } else { Err(Yielded) }
+        if self.done < self.slice_end {
+            Ok(())
+        } else {
+            Err(Yielded)
+        }
     }
 
     /// Returns the capacity to reserve in a full list of `len` items, which needs `more`. Adding an

@@ -40,7 +40,10 @@ pub(crate) struct YieldingInput<'a> {
 
 impl<'a> YieldingInput<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, left: STEP_BYTES }
+        Self {
+            rest: bytes,
+            left: STEP_BYTES,
+        }
     }
 }
 
@@ -56,7 +59,10 @@ impl AsyncBufRead for YieldingInput<'_> {
     }
 
     fn consume(mut self: Pin<&mut Self>, len: usize) {
-        (self.rest, self.left) = (self.rest.get(len..).unwrap_or_default(), self.left.saturating_sub(len));
+        (self.rest, self.left) = (
+            self.rest.get(len..).unwrap_or_default(),
+            self.left.saturating_sub(len),
+        );
     }
 }
 
@@ -95,7 +101,10 @@ fn yield_if(mut is_due: bool) -> impl Future<Output = ()> {
 pub fn run_to_end<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if let Poll::Ready(output) = future
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
             return output;
         }
     }

@@ -34,7 +34,10 @@ pub(super) struct BodyNeed {
 
 impl BodyNeed {
     pub(super) fn new(policy: &Waf, request: &Request, headers: &HeaderMap) -> Self {
-        let (syntax, is_compressed) = (request.body_syntax().unwrap_or_default(), is_compressed(headers));
+        let (syntax, is_compressed) = (
+            request.body_syntax().unwrap_or_default(),
+            is_compressed(headers),
+        );
         let has_files = syntax == Syntax::Multipart && !is_compressed;
         Self {
             is_guessed: syntax == Syntax::None && !is_compressed,
@@ -45,12 +48,15 @@ impl BodyNeed {
     /// True if a body that begins with these bytes is inspected.
     pub(super) fn includes(self, bytes: &[u8]) -> bool {
         let beginning = beginning(bytes);
-        !self.is_guessed || Syntax::needs_more(beginning) || Syntax::guess(beginning) != Syntax::None
+        !self.is_guessed
+            || Syntax::needs_more(beginning)
+            || Syntax::guess(beginning) != Syntax::None
     }
 
     /// Returns the size up to which the body must be read, or `None` if these bytes are enough.
     pub(super) fn limit_after(self, bytes: &[u8]) -> Option<usize> {
-        let is_undecided = self.is_guessed && bytes.len() <= BEGINNING_MAX && Syntax::needs_more(bytes);
+        let is_undecided =
+            self.is_guessed && bytes.len() <= BEGINNING_MAX && Syntax::needs_more(bytes);
         let limit = match bytes {
             [] if is_undecided => 0,
             _ if is_undecided => BEGINNING_MAX,
@@ -119,12 +125,13 @@ impl RawBody {
             decompression = decompression.partial(self.is_truncated);
         }
         let is_compressed = decompression.is_needed();
-        let mut bytes = match turns::decompress(decompression, decompression_time_max(bytes_max)).await {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return Err(Unreadable::TooSlow),
-            Err(DecodeError::Larger) => return Err(Unreadable::TooLarge),
-            Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
-        };
+        let mut bytes =
+            match turns::decompress(decompression, decompression_time_max(bytes_max)).await {
+                Ok(Some(bytes)) => bytes,
+                Ok(None) => return Err(Unreadable::TooSlow),
+                Err(DecodeError::Larger) => return Err(Unreadable::TooLarge),
+                Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
+            };
         let is_long = bytes.len() > bytes_max;
         let is_cut = is_long && is_compressed;
         if is_cut {
@@ -133,21 +140,30 @@ impl RawBody {
         request.is_truncated = self.is_truncated || is_cut;
         // Large bodies have many values. If such bodies may pass, their number must not refuse them.
         request.is_tolerant |= request.is_truncated || (is_long && passes_larger);
-        let mut reserved = charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
+        let mut reserved =
+            charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
         let syntax = request.body_syntax().unwrap_or_default();
         let is_whole = match syntax {
-            Syntax::Multipart if !bytes.is_empty() => request.read_multipart(&bytes, bytes_max).await,
+            Syntax::Multipart if !bytes.is_empty() => {
+                request.read_multipart(&bytes, bytes_max).await
+            }
             Syntax::None => request.read_hidden_body(bytes.into()).await.map(|()| true),
             _ => request.read_body(bytes.into()).await.map(|()| true),
         };
         let body = &request.body;
-        let values =
-            body.arguments.len() + body.part_headers.len() + body.xml_texts.len() + body.xml_attributes.len();
+        let values = body.arguments.len()
+            + body.part_headers.len()
+            + body.xml_texts.len()
+            + body.xml_attributes.len();
         if !reserved.grow(values * VALUE_BYTES) {
             request.body = Default::default();
             return Err(Unreadable::NoMemory);
         }
-        Ok(ParsedBody { reserved, unclear: is_whole.err(), is_too_large: is_cut || is_whole == Ok(false) })
+        Ok(ParsedBody {
+            reserved,
+            unclear: is_whole.err(),
+            is_too_large: is_cut || is_whole == Ok(false),
+        })
     }
 }
 
@@ -155,21 +171,32 @@ impl RawBody {
 /// whether it is a form, JSON or XML.
 fn is_compressed(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::CONTENT_ENCODING).iter();
-    let mut names = values.flat_map(|value| value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()));
+    let mut names =
+        values.flat_map(|value| value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()));
     names.any(|name| {
-        ["gzip", "deflate", "br", "zstd"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+        ["gzip", "deflate", "br", "zstd"]
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
     })
 }
 
 /// Returns the reason to refuse a compressed body, even though it could be decompressed.
-pub(super) fn check_compression(headers: &HeaderMap, bytes: &[u8], request: &Request) -> Option<Unclear> {
+pub(super) fn check_compression(
+    headers: &HeaderMap,
+    bytes: &[u8],
+    request: &Request,
+) -> Option<Unclear> {
     if headers.get_all(header::CONTENT_ENCODING).iter().count() > 1 {
         return Some(Unclear::Unsupported("it has two Content-Encoding headers"));
     }
-    let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| is_compressed(headers))?;
+    let encoding = headers
+        .get(header::CONTENT_ENCODING)
+        .filter(|_| is_compressed(headers))?;
     // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
     if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
-        return Some(Unclear::Unsupported("its body is compressed with Brotli; use gzip or zstd"));
+        return Some(Unclear::Unsupported(
+            "its body is compressed with Brotli; use gzip or zstd",
+        ));
     }
     // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
     let has_two_readings = match request.body_syntax().ok()? {

@@ -39,7 +39,7 @@ pub(super) fn charge_transformations(
 ) -> bool {
     // `rules.memory()` already includes one copy.
     let needed = (COPIES - 1) * body_bytes + rules.memory();
-    reserved
-        .as_mut()
-        .is_none_or(|reserved| needed <= reserved.amount() || reserved.grow(needed - reserved.amount()))
+    reserved.as_mut().is_none_or(|reserved| {
+        needed <= reserved.amount() || reserved.grow(needed - reserved.amount())
+    })
 }

@@ -23,18 +23,29 @@ const NOT_GRPC: Unclear = Unclear::Malformed("its body has the type of gRPC, but
 /// True if the only `Content-Type` is gRPC.
 pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
     let mut types = headers.get_all(header::CONTENT_TYPE).iter();
-    let rest = types.next().and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    let rest = types
+        .next()
+        .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     matches!(rest, Some([] | [b'+' | b';', ..])) && types.next().is_none()
 }
 
 /// Installs a filter that aborts the body unless it starts like a gRPC message.
 pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
-    let Some(finding) = waf_engine::unclear_body(NOT_GRPC, &policy.exceptions.all) else { return };
+    let Some(finding) = waf_engine::unclear_body(NOT_GRPC, &policy.exceptions.all) else {
+        return;
+    };
     let outcome = policy.outcome(true);
-    let report = Some((policy.record(exchange, outcome, waf_engine::CRITICAL), to_reported(&finding)));
+    let report = Some((
+        policy.record(exchange, outcome, waf_engine::CRITICAL),
+        to_reported(&finding),
+    ));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
-        body.filter(GrpcPrefixCheck { beginning: Vec::new(), report, attacks });
+        body.filter(GrpcPrefixCheck {
+            beginning: Vec::new(),
+            report,
+            attacks,
+        });
     }
 }
 
@@ -81,7 +92,12 @@ mod tests {
 
     #[test]
     fn messages_differ_from_texts() {
-        for message in [&b""[..], b"\0\0\0\0\0\0\0", b"\x01\0\0\x01\0\x1f\x8b", b"\0\x01\0\0\0\x0a\0"] {
+        for message in [
+            &b""[..],
+            b"\0\0\0\0\0\0\0",
+            b"\x01\0\0\x01\0\x1f\x8b",
+            b"\0\x01\0\0\0\x0a\0",
+        ] {
             assert!(may_be_grpc(message), "{message:?}");
         }
         for text in [&b"{"[..], b"a=b", b"\0{\0\"", b"\0\0\0{\0\0\0"] {

@@ -83,7 +83,10 @@ enum Search {
 impl Part {
     /// True if this part is too large to start on a worker thread.
     pub(super) fn is_long(&self, request: &Request) -> bool {
-        let headers = request.headers.iter().map(|header| header.name.len() + header.value.len());
+        let headers = request
+            .headers
+            .iter()
+            .map(|header| header.name.len() + header.value.len());
         request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
             || matches!(self, Self::Body(RawBody { encoding, bytes, .. })
                 if bytes.len() > WORKER_BODY_BYTES_MAX || encoding.is_long(bytes.len()))
@@ -103,8 +106,12 @@ impl Inspection {
             Engine::BuiltIn => Search::BuiltIn(Box::new(Detection::new(factor))),
             Engine::Rules(program) => {
                 let exceptions = policy.exceptions.all.clone();
-                let inspection = rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
-                Search::Rules(Box::new(inspection.with_work_factor(factor)), program.clone())
+                let inspection =
+                    rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
+                Search::Rules(
+                    Box::new(inspection.with_work_factor(factor)),
+                    program.clone(),
+                )
             }
         };
         Self {
@@ -121,7 +128,11 @@ impl Inspection {
 
     /// Finishes a part on helper threads, and returns the elapsed time. `part` is `None` if the
     /// part has already started. Returns `None` if a helper thread fails.
-    pub(super) async fn complete(self, policy: Arc<Waf>, part: Option<Part>) -> Option<(Self, Duration)> {
+    pub(super) async fn complete(
+        self,
+        policy: Arc<Waf>,
+        part: Option<Part>,
+    ) -> Option<(Self, Duration)> {
         let is_large = part.as_ref().is_some_and(Part::is_large);
         let turns = turns::take_turns((self, policy, part, false), is_large, |state, turn| {
             let (inspection, policy, part, is_complete) = state;
@@ -142,7 +153,9 @@ impl Inspection {
             }
             *is_complete
         });
-        turns.await.map(|((inspection, ..), took)| (inspection, took))
+        turns
+            .await
+            .map(|((inspection, ..), took)| (inspection, took))
     }
 
     /// Frees the values, which can take too long for a worker thread.
@@ -188,7 +201,12 @@ impl Inspection {
             }
             encoding = BodyEncoding::from_headers(headers);
         }
-        Part::Body(RawBody { encoding, bytes, is_truncated: is_too_large || !is_whole, memory })
+        Part::Body(RawBody {
+            encoding,
+            bytes,
+            is_truncated: is_too_large || !is_whole,
+            memory,
+        })
     }
 
     /// Starts inspecting a part of the request.
@@ -219,10 +237,16 @@ impl Inspection {
 
     /// Begins the rules for the part that was read.
     fn begin_rules(&mut self, policy: &Waf, result: ReadResult) {
-        let ReadResult::Body(result) = result else { return self.begin_head_rules(policy) };
+        let ReadResult::Body(result) = result else {
+            return self.begin_head_rules(policy);
+        };
         let has_body = result.is_ok();
         match result {
-            Ok(ParsedBody { reserved, unclear, is_too_large }) => {
+            Ok(ParsedBody {
+                reserved,
+                unclear,
+                is_too_large,
+            }) => {
                 self.reserved = Some(reserved);
                 if let Some(unclear) = unclear {
                     self.fail(policy, unclear);
@@ -233,7 +257,10 @@ impl Inspection {
             }
             Err(Unreadable::NoMemory) => self.obstacle = Some(Obstacle::NoMemory),
             Err(Unreadable::Encoding) => {
-                self.fail(policy, Unclear::Unsupported("its Content-Encoding is wrong or not supported"));
+                self.fail(
+                    policy,
+                    Unclear::Unsupported("its Content-Encoding is wrong or not supported"),
+                );
             }
             Err(Unreadable::TooLarge) => self.record_too_large(policy, policy.bytes_max),
             Err(Unreadable::TooSlow) => self.record_too_slow(),
@@ -243,7 +270,10 @@ impl Inspection {
 
     fn begin_head_rules(&mut self, policy: &Waf) {
         if let Some(excess) = self.request.excess {
-            self.record_ambiguity(excess, waf_engine::unclear_head(excess, &policy.exceptions.all));
+            self.record_ambiguity(
+                excess,
+                waf_engine::unclear_head(excess, &policy.exceptions.all),
+            );
         }
         match &mut self.search {
             Search::BuiltIn(detection) => detection.begin_head(&self.request),
@@ -262,7 +292,9 @@ impl Inspection {
     /// Runs the inspection for one turn. Returns true if the part is complete.
     pub(super) fn advance(&mut self, policy: &Waf, turn: Turn) -> bool {
         if let Some(reading) = &mut self.reading {
-            let Some((request, result)) = turn.read(reading) else { return false };
+            let Some((request, result)) = turn.read(reading) else {
+                return false;
+            };
             (self.request, self.reading) = (request, None);
             self.begin_rules(policy, result);
             if turn.is_over() {
@@ -290,7 +322,10 @@ impl Inspection {
 
     /// Records that the body is ambiguous.
     pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
-        self.record_ambiguity(unclear, waf_engine::unclear_body(unclear, &policy.exceptions.all));
+        self.record_ambiguity(
+            unclear,
+            waf_engine::unclear_body(unclear, &policy.exceptions.all),
+        );
     }
 
     /// Records an ambiguity. `finding` is `None` if an exception covers it.
@@ -311,7 +346,8 @@ impl Inspection {
         let obstacle = Obstacle::Unclear(Unclear::Malformed("inspecting it would take too long"));
         if self.obstacle.replace(obstacle) != Some(obstacle) {
             let message = "Inspecting the request would take too long";
-            self.findings.push(limit_finding("DURATION", String::new(), message));
+            self.findings
+                .push(limit_finding("DURATION", String::new(), message));
         }
     }
 
@@ -323,8 +359,11 @@ impl Inspection {
             self.obstacle = Some(Obstacle::TooLarge(bytes_max));
             let size = format!("more than {bytes_max} bytes");
             let message = "The body is too large to be inspected";
-            let target =
-                if bytes_max > policy.bytes_max { "FILES_COMBINED_SIZE" } else { "REQUEST_BODY_LENGTH" };
+            let target = if bytes_max > policy.bytes_max {
+                "FILES_COMBINED_SIZE"
+            } else {
+                "REQUEST_BODY_LENGTH"
+            };
             self.findings.push(limit_finding(target, size, message));
         }
     }
@@ -332,7 +371,9 @@ impl Inspection {
     /// True if the findings so far are enough to refuse the request.
     pub(super) fn is_denied(&self, policy: &Waf) -> bool {
         match &self.search {
-            Search::BuiltIn(detection) => self.own_score() + total_score(detection) >= policy.threshold,
+            Search::BuiltIn(detection) => {
+                self.own_score() + total_score(detection) >= policy.threshold
+            }
             Search::Rules(rules, _) => rules.is_denied(),
         }
     }
@@ -343,15 +384,20 @@ impl Inspection {
 
     /// Returns the number of regex searches.
     pub(super) fn searches(&self) -> u64 {
-        if let Search::Rules(rules, _) = &self.search { rules.searches() } else { 0 }
+        if let Search::Rules(rules, _) = &self.search {
+            rules.searches()
+        } else {
+            0
+        }
     }
 
     /// Returns the score and the findings.
     pub(super) fn findings(&self) -> (u32, Vec<ReportedFinding>) {
         let (score, mut findings) = match &self.search {
-            Search::BuiltIn(detection) => {
-                (total_score(detection), detection.findings().iter().map(to_reported).collect())
-            }
+            Search::BuiltIn(detection) => (
+                total_score(detection),
+                detection.findings().iter().map(to_reported).collect(),
+            ),
             Search::Rules(rules, _) => collect_findings(rules),
         };
         let score = score.saturating_add(self.own_score());
@@ -361,14 +407,24 @@ impl Inspection {
 }
 
 fn total_score(detection: &Detection) -> u32 {
-    detection.findings().iter().map(|finding| points(finding.score)).sum()
+    detection
+        .findings()
+        .iter()
+        .map(|finding| points(finding.score))
+        .sum()
 }
 
 /// Returns the score of an inspection by a rule set, and the findings that have led to it.
 pub(super) fn collect_findings(inspection: &rules::Inspection) -> (u32, Vec<ReportedFinding>) {
     let is_sum = |finding: &rules::Finding| finding.tags.iter().any(|tag| tag == SUM_TAG);
-    let findings = inspection.findings().iter().filter(|finding| !is_sum(finding));
-    (points(inspection.score()), findings.map(to_reported).collect())
+    let findings = inspection
+        .findings()
+        .iter()
+        .filter(|finding| !is_sum(finding));
+    (
+        points(inspection.score()),
+        findings.map(to_reported).collect(),
+    )
 }
 
 fn points(score: i64) -> u32 {
@@ -379,7 +435,15 @@ fn points(score: i64) -> u32 {
 fn limit_finding(target: &str, value: String, message: &str) -> ReportedFinding {
     let (rule, score) = (waf_engine::TOO_LARGE_RULE, waf_engine::CRITICAL);
     let (target, message) = (target.to_owned(), message.to_owned());
-    ReportedFinding { rule, target, value, matched: String::new(), score, message, has_macros: false }
+    ReportedFinding {
+        rule,
+        target,
+        value,
+        matched: String::new(),
+        score,
+        message,
+        has_macros: false,
+    }
 }
 
 /// Converts a finding for the log.

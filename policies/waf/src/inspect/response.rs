@@ -91,7 +91,8 @@ impl InspectResponse {
 
     /// True if the gateway must not wait for the body.
     fn must_flow(&self, response: &Response<ResponseBody>) -> bool {
-        self.policy.is_shadow && stream::is_stream(response.body().size_hint().exact(), self.policy.bytes_max)
+        self.policy.is_shadow
+            && stream::is_stream(response.body().size_hint().exact(), self.policy.bytes_max)
     }
 
     /// Finishes a job on helper threads.
@@ -114,7 +115,9 @@ impl InspectResponse {
         }
         let (score, findings) = collect_findings(&job.inspection);
         let outcome = self.policy.outcome(job.inspection.is_denied());
-        self.policy.attacks.count_searches(job.inspection.searches());
+        self.policy
+            .attacks
+            .count_searches(job.inspection.searches());
         if !findings.is_empty() {
             let inspection = log::Inspection {
                 id: id.clone(),
@@ -144,7 +147,8 @@ impl Job {
         memory: Arc<Memory>,
     ) -> Self {
         let (exceptions, bytes_max) = (hook.policy.exceptions.all.clone(), hook.policy.bytes_max);
-        let inspection = rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
+        let inspection =
+            rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
         // No work limit: `max` bounds the time, and a leak late in the body must still be found.
         let mut inspection = inspection.with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
@@ -154,8 +158,13 @@ impl Job {
         Self {
             inspection,
             program: hook.program.clone(),
-            request: Request { response, ..Request::default() },
-            body: Some(Box::pin(async move { turns::decompress(body, time_max).await.ok()? })),
+            request: Request {
+                response,
+                ..Request::default()
+            },
+            body: Some(Box::pin(async move {
+                turns::decompress(body, time_max).await.ok()?
+            })),
             is_large,
             bytes_max,
             is_partial: !is_whole,
@@ -169,8 +178,11 @@ impl Job {
     fn advance(&mut self, turn: Turn) -> bool {
         loop {
             let progress = turn.advance_rules(&mut self.inspection, &self.program, &self.request);
-            if !charge_transformations(&mut self.reserved, &self.inspection, self.request.response.body.len())
-            {
+            if !charge_transformations(
+                &mut self.reserved,
+                &self.inspection,
+                self.request.response.body.len(),
+            ) {
                 self.lacks_memory = true;
                 return true;
             }
@@ -182,8 +194,12 @@ impl Job {
                 }
                 Progress::Done => {}
             }
-            let Some(reading) = &mut self.body else { return true };
-            let Some(body) = turn.read(reading) else { return false };
+            let Some(reading) = &mut self.body else {
+                return true;
+            };
+            let Some(body) = turn.read(reading) else {
+                return false;
+            };
             self.body = None;
             self.is_partial |= body.as_ref().is_none_or(|body| body.len() > self.bytes_max);
             self.request.response.body = body.unwrap_or_default().into();
@@ -213,8 +229,12 @@ pub(super) fn ask_for_readable_text(request: &mut HeaderMap) {
 
 /// True for text content types, which can be inspected for leaks. Event streams can't be buffered.
 fn is_text(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let Some(content_type) = content_type else { return true };
+    let content_type = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let Some(content_type) = content_type else {
+        return true;
+    };
     let essence = media_type::lowercase_essence(content_type);
     (essence.starts_with("text/") && essence != "text/event-stream")
         || essence == "application/json"
@@ -229,7 +249,11 @@ fn read_head(response: &Response<ResponseBody>) -> (Inspected, BodyEncoding) {
         value: value.as_bytes().into(),
     };
     let (status, headers) = (response.status().as_u16(), response.headers());
-    let head = Inspected { status, headers: headers.iter().map(field).collect(), body: Vec::new() };
+    let head = Inspected {
+        status,
+        headers: headers.iter().map(field).collect(),
+        body: Vec::new(),
+    };
     (head, BodyEncoding::from_headers(headers))
 }
 
@@ -263,13 +287,19 @@ impl ResponseHook for InspectResponse {
                 self.failure = (!self.policy.is_shadow).then_some(Failure::NoMemory);
                 return None;
             }
-            Some(Err(Missing::Larger | Missing::Broken)) => {
-                (response.body().beginning().cloned().unwrap_or_default(), false)
-            }
+            Some(Err(Missing::Larger | Missing::Broken)) => (
+                response.body().beginning().cloned().unwrap_or_default(),
+                false,
+            ),
         };
         let (head, encoding) = read_head(response);
         let is_long = body.len() > WORKER_BYTES_MAX || encoding.is_long(body.len());
-        let mut job = Box::new(Job::new(self, (head, encoding), (body, is_whole), facts.memory.clone()));
+        let mut job = Box::new(Job::new(
+            self,
+            (head, encoding),
+            (body, is_whole),
+            facts.memory.clone(),
+        ));
         let (id, now_us) = (facts.id.clone(), (facts.now_us)());
         if !is_long && job.advance(Turn::first()) {
             self.finish(&job, &id, now_us);
@@ -282,24 +312,39 @@ impl ResponseHook for InspectResponse {
         Some(match self.failure? {
             Failure::Leak => ErrorResponse::from_target(reasons::LEAK_FOUND),
             Failure::NoMemory => {
-                let text = "The gateway has no memory left to inspect the response. Try again later.";
+                let text =
+                    "The gateway has no memory left to inspect the response. Try again later.";
                 ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)
             }
         })
     }
 
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        facts: &ResponseFacts<'_>,
+    ) {
         if !self.is_deferred {
             return;
         }
-        let (head, memory, attacks) =
-            (read_head(response), facts.memory.clone(), self.policy.attacks.clone());
+        let (head, memory, attacks) = (
+            read_head(response),
+            facts.memory.clone(),
+            self.policy.attacks.clone(),
+        );
         let (id, now_us) = (facts.id.clone(), (facts.now_us)());
-        let need = BodyNeed { is_guessed: false, bytes_max: self.policy.bytes_max };
-        let copy = StreamCopy::new(need, facts.memory.reserve(None), move |bytes, is_whole| async move {
-            let job = Box::new(Job::new(&self, head, (bytes, is_whole), memory));
-            self.complete(job, id, now_us).await;
-        });
+        let need = BodyNeed {
+            is_guessed: false,
+            bytes_max: self.policy.bytes_max,
+        };
+        let copy = StreamCopy::new(
+            need,
+            facts.memory.reserve(None),
+            move |bytes, is_whole| async move {
+                let job = Box::new(Job::new(&self, head, (bytes, is_whole), memory));
+                self.complete(job, id, now_us).await;
+            },
+        );
         match copy {
             Some(copy) => copy.attach(response.body_mut()),
             None => attacks.count_uninspected(),

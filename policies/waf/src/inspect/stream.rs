@@ -70,7 +70,9 @@ impl StreamCopy {
     }
 
     fn add(&mut self, data: &[u8]) {
-        let Some((_, reserved)) = &mut self.receiver else { return };
+        let Some((_, reserved)) = &mut self.receiver else {
+            return;
+        };
         let has_memory = reserved.grow(data.len());
         if has_memory {
             self.bytes.extend_from_slice(data);
@@ -83,7 +85,11 @@ impl StreamCopy {
     fn hand_over(&mut self) {
         if let Some((sender, reserved)) = self.receiver.take() {
             // The task is gone only if the worker stops.
-            let _ = sender.send((std::mem::take(&mut self.bytes).into(), self.has_ended.get(), reserved));
+            let _ = sender.send((
+                std::mem::take(&mut self.bytes).into(),
+                self.has_ended.get(),
+                reserved,
+            ));
         }
     }
 }
@@ -130,7 +136,11 @@ impl Body for CopiedResponse {
         {
             copy.add(data);
         }
-        copy.has_ended.set(frame.as_ref().is_none_or(|frame| frame.is_ok() && inner.is_end_stream()));
+        copy.has_ended.set(
+            frame
+                .as_ref()
+                .is_none_or(|frame| frame.is_ok() && inner.is_end_stream()),
+        );
         Poll::Ready(frame)
     }
 

@@ -20,11 +20,16 @@ fn run(
     let mut upload = (!body.is_empty()).then(|| Upload::from_bytes(Bytes::copy_from_slice(body)));
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.query = Some(Cow::Owned(query.to_owned()));
-        exchange.headers.insert(header.0, HeaderValue::from_str(header.1).unwrap());
+        exchange
+            .headers
+            .insert(header.0, HeaderValue::from_str(header.1).unwrap());
         std::mem::swap(exchange.body, &mut upload);
     };
     let refusal = run_under(&World::default(), &plan, policy, prepare, |_| ()).err()?;
-    let status = refusal.form.and_then(|form| form.status).map_or(0, |status| status.as_u16());
+    let status = refusal
+        .form
+        .and_then(|form| form.status)
+        .map_or(0, |status| status.as_u16());
     Some((refusal.reason, status))
 }
 
@@ -33,8 +38,14 @@ fn in_shadow_mode() -> (Arc<CompiledPolicy>, Arc<AttackLog>) {
     let (mut state, attacks) = (policy::StateMap::default(), Arc::<AttackLog>::default());
     state.insert(attacks.clone());
     let spec = serde_json::from_str(r#"{"type": "waf", "shadow": true}"#).unwrap();
-    let compiler = Compiler { node: Some(&state), ..KIT.compiler() };
-    (compiler.build(&Name::new("p").unwrap(), &spec).unwrap(), attacks)
+    let compiler = Compiler {
+        node: Some(&state),
+        ..KIT.compiler()
+    };
+    (
+        compiler.build(&Name::new("p").unwrap(), &spec).unwrap(),
+        attacks,
+    )
 }
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -44,40 +55,77 @@ const ATTACK: &str = "q=1'%20or%201=1--";
 #[test]
 fn requests_with_attacks_are_refused_from_the_threshold_on() {
     let strict = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
-    let tolerant = KIT.policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#).unwrap();
+    let tolerant = KIT
+        .policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#)
+        .unwrap();
     assert_eq!(run(&strict, "q=1", FORM, b"a=b"), None);
-    assert_eq!(run(&strict, ATTACK, FORM, b""), Some((reasons::ATTACK_FOUND, 0)));
-    assert_eq!(run(&strict, "", JSON, br#"["<script>"]"#), Some((reasons::ATTACK_FOUND, 0)));
+    assert_eq!(
+        run(&strict, ATTACK, FORM, b""),
+        Some((reasons::ATTACK_FOUND, 0))
+    );
+    assert_eq!(
+        run(&strict, "", JSON, br#"["<script>"]"#),
+        Some((reasons::ATTACK_FOUND, 0))
+    );
     assert_eq!(run(&tolerant, ATTACK, FORM, b""), None);
     // The findings in the head and in the body count together.
-    assert_eq!(run(&tolerant, ATTACK, FORM, b"a=<script>"), Some((reasons::ATTACK_FOUND, 0)));
+    assert_eq!(
+        run(&tolerant, ATTACK, FORM, b"a=<script>"),
+        Some((reasons::ATTACK_FOUND, 0))
+    );
 }
 
 #[test]
 fn a_helper_thread_finds_attacks_in_long_bodies() {
     let built = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let form = format!("a={}&b=<script>", "x".repeat(8_000));
-    assert_eq!(run(&built, "", FORM, form.as_bytes()), Some((reasons::ATTACK_FOUND, 0)));
+    assert_eq!(
+        run(&built, "", FORM, form.as_bytes()),
+        Some((reasons::ATTACK_FOUND, 0))
+    );
 }
 
 #[test]
 fn bodies_that_can_not_be_inspected_are_refused() {
-    let built = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
+    let built = KIT
+        .policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#)
+        .unwrap();
     let unclear = |status| Some((reasons::REQUEST_UNCLEAR, status));
     assert_eq!(run(&built, "", JSON, b"{"), unclear(0));
-    assert_eq!(run(&built, "", ("content-type", "application/json; charset=utf-7"), b"{}"), unclear(415));
-    assert_eq!(run(&built, "", FORM, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
+    assert_eq!(
+        run(
+            &built,
+            "",
+            ("content-type", "application/json; charset=utf-7"),
+            b"{}"
+        ),
+        unclear(415)
+    );
+    assert_eq!(
+        run(&built, "", FORM, b"a=123456789"),
+        Some((Reason::BodyTooLarge, 413))
+    );
     // Other bodies are not inspected.
     let png = ("content-type", "image/png");
     assert_eq!(run(&built, "", png, b"\x89PNG<script>123"), None);
     // But a body that looks like a form may be one.
-    assert_eq!(run(&built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
-    assert_eq!(run(&built, "", png, b"a=<script>"), Some((reasons::ATTACK_FOUND, 0)));
-    let passing = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
-    assert_eq!(run(&passing, "", FORM, b"a=<script>9"), Some((reasons::ATTACK_FOUND, 0)));
+    assert_eq!(
+        run(&built, "", png, b"a=123456789"),
+        Some((Reason::BodyTooLarge, 413))
+    );
+    assert_eq!(
+        run(&built, "", png, b"a=<script>"),
+        Some((reasons::ATTACK_FOUND, 0))
+    );
+    let passing = KIT
+        .policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#)
+        .unwrap();
+    assert_eq!(
+        run(&passing, "", FORM, b"a=<script>9"),
+        Some((reasons::ATTACK_FOUND, 0))
+    );
     assert_eq!(run(&passing, "", FORM, b"a=123456789"), None);
-    let excepting =
-        r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
+    let excepting = r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
     assert_eq!(run(&KIT.policy(excepting).unwrap(), "", JSON, b"{"), None);
 }
 
@@ -89,11 +137,17 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
     assert_eq!(built.stats().sums(), [0, 0, 2]);
     let reports = attacks.explain("id");
     assert_eq!(reports.len(), 1, "both requests have the same id here");
-    let found: Vec<_> =
-        reports[0].findings.iter().map(|finding| (finding.rule, finding.target.as_str())).collect();
+    let found: Vec<_> = reports[0]
+        .findings
+        .iter()
+        .map(|finding| (finding.rule, finding.target.as_str()))
+        .collect();
     assert_eq!(
         (reports[0].outcome, found),
-        (WafOutcome::WouldRefuse, vec![(942_100, "ARGS:q"), (200_002, "REQUEST_BODY")])
+        (
+            WafOutcome::WouldRefuse,
+            vec![(942_100, "ARGS:q"), (200_002, "REQUEST_BODY")]
+        )
     );
     assert!(attacks.explain("other").is_empty());
 }
@@ -103,9 +157,17 @@ fn values_with_names_of_credentials_are_hidden() {
     let (built, attacks) = in_shadow_mode();
     run(&built, "comment=<script>&password=<script>", FORM, b"");
     let findings = attacks.explain("id").swap_remove(0).findings;
-    let values: Vec<_> =
-        findings.iter().map(|finding| (finding.target.as_str(), finding.value.as_str())).collect();
-    assert_eq!(values, [("ARGS:comment", "<script>"), ("ARGS:password", model::credential::HIDDEN)]);
+    let values: Vec<_> = findings
+        .iter()
+        .map(|finding| (finding.target.as_str(), finding.value.as_str()))
+        .collect();
+    assert_eq!(
+        values,
+        [
+            ("ARGS:comment", "<script>"),
+            ("ARGS:password", model::credential::HIDDEN)
+        ]
+    );
 }
 
 fn finding(target: &str, value: &str, matched: &str) -> ReportedFinding {
@@ -124,10 +186,25 @@ fn finding(target: &str, value: &str, matched: &str) -> ReportedFinding {
 #[test]
 fn credentials_in_other_values_are_hidden() {
     for (target, value, matched, expected) in [
-        ("ARGS:q", "a=1' or 1", "' or 1", ["a=1' or 1", "' or 1", "SQL: ' or 1"]),
+        (
+            "ARGS:q",
+            "a=1' or 1",
+            "' or 1",
+            ["a=1' or 1", "' or 1", "SQL: ' or 1"],
+        ),
         ("ARGS:password", "x", "x", [HIDDEN, HIDDEN, HIDDEN]),
-        ("REQUEST_URI", "/?q=<a>&token=x", "<a>", [HIDDEN, "<a>", "SQL: <a>"]),
-        ("REQUEST_BODY", "{\"password\": \"x\"}", "{", [HIDDEN, "{", "SQL: {"]),
+        (
+            "REQUEST_URI",
+            "/?q=<a>&token=x",
+            "<a>",
+            [HIDDEN, "<a>", "SQL: <a>"],
+        ),
+        (
+            "REQUEST_BODY",
+            "{\"password\": \"x\"}",
+            "{",
+            [HIDDEN, "{", "SQL: {"],
+        ),
     ] {
         let attacks = AttackLog::default();
         let inspection = log::Inspection {
@@ -141,8 +218,15 @@ fn credentials_in_other_values_are_hidden() {
         };
         attacks.add(inspection, vec![finding(target, value, matched)]);
         let found = attacks.explain("id").swap_remove(0).findings.swap_remove(0);
-        assert_eq!([found.value, found.matched, found.message], expected, "{target}");
-        assert!(attacks.suggest(None)[0].descriptions.is_empty(), "the message quotes the request");
+        assert_eq!(
+            [found.value, found.matched, found.message],
+            expected,
+            "{target}"
+        );
+        assert!(
+            attacks.suggest(None)[0].descriptions.is_empty(),
+            "the message quotes the request"
+        );
     }
 }
 
@@ -163,7 +247,10 @@ fn the_log_keeps_the_newest_findings() {
         log.add(inspection, vec![finding.clone()]);
     }
     assert!(log.explain("0").is_empty());
-    assert_eq!((log.explain("1")[0].at_ms, log.explain("10000").len()), (5, 1));
+    assert_eq!(
+        (log.explain("1")[0].at_ms, log.explain("10000").len()),
+        (5, 1)
+    );
 }
 
 #[test]
@@ -174,8 +261,15 @@ fn groups_can_have_another_threshold() {
         let fields = [(field.to_owned(), value.into())].into_iter().collect();
         policy::host::build_override(&name, &spec, &group, &fields, KIT.compiler())
     };
-    assert_eq!(run(&with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
-    assert!(with("max", 10).unwrap_err()[0].message.contains("shadow, threshold"));
+    assert_eq!(
+        run(&with("threshold", 10).unwrap(), ATTACK, FORM, b""),
+        None
+    );
+    assert!(
+        with("max", 10).unwrap_err()[0]
+            .message
+            .contains("shadow, threshold")
+    );
 }
 
 #[test]
@@ -183,8 +277,14 @@ fn errors_in_the_config_name_their_field() {
     let error = |doc: &str| KIT.policy(doc).unwrap_err().swap_remove(0);
     // Nobody should refuse requests by accident, or believe that they do.
     assert!(error(r#"{"type": "waf"}"#).message.contains("shadow"));
-    assert_eq!(error(r#"{"type": "waf", "shadow": true, "threshold": 0}"#).path, "policies.p.threshold");
-    assert_eq!(error(r#"{"type": "waf", "shadow": true, "max": "17MiB"}"#).path, "policies.p.max");
+    assert_eq!(
+        error(r#"{"type": "waf", "shadow": true, "threshold": 0}"#).path,
+        "policies.p.threshold"
+    );
+    assert_eq!(
+        error(r#"{"type": "waf", "shadow": true, "max": "17MiB"}"#).path,
+        "policies.p.max"
+    );
     for field in [r#""paranoia": 2"#, r#""responses": true"#] {
         let message = error(&format!(r#"{{"type": "waf", "shadow": true, {field}}}"#)).message;
         assert!(message.starts_with("needs `rules`"), "{message}");
@@ -197,7 +297,9 @@ fn errors_in_the_config_name_their_field() {
         r#"{"rules": [1], "target": "ARGS"}"#,
         r#"{"tag": "attack-xss", "target": "A"}"#,
     ] {
-        let error = error(&format!(r#"{{"type": "waf", "shadow": true, "except": [{except}]}}"#));
+        let error = error(&format!(
+            r#"{{"type": "waf", "shadow": true, "except": [{except}]}}"#
+        ));
         assert_eq!(error.path, "policies.p.except[0]", "{except}");
     }
 }
@@ -210,9 +312,16 @@ fn files_do_not_count_for_max_and_hide_no_fields() {
             format!("--x\r\nContent-Disposition: form-data; {parameters}\r\n\r\n{content}\r\n")
         };
         let file = part("name=f; filename=a.png", &"y".repeat(file_bytes));
-        format!("{}{file}{}--x--", part("name=a", before), part("name=b", after))
+        format!(
+            "{}{file}{}--x--",
+            part("name=a", before),
+            part("name=b", after)
+        )
     };
-    let (attack, too_large) = (Some((reasons::ATTACK_FOUND, 0)), Some((Reason::BodyTooLarge, 413)));
+    let (attack, too_large) = (
+        Some((reasons::ATTACK_FOUND, 0)),
+        Some((Reason::BodyTooLarge, 413)),
+    );
     let padded = format!("<script>{}", " ".repeat(2_000));
     for (body, refusing, passing) in [
         (form("1", 90_000, "2"), None, None),
@@ -224,8 +333,14 @@ fn files_do_not_count_for_max_and_hide_no_fields() {
     ] {
         for (larger, expected) in [("refuse", refusing), ("pass", passing)] {
             let limits = format!(r#""max": "1KiB", "max_files": "100KiB", "larger": "{larger}""#);
-            let built = KIT.policy(&format!(r#"{{"type": "waf", "shadow": false, {limits}}}"#)).unwrap();
-            assert_eq!(run(&built, "", multipart, body.as_bytes()), expected, "{larger}: {body:.70}");
+            let built = KIT
+                .policy(&format!(r#"{{"type": "waf", "shadow": false, {limits}}}"#))
+                .unwrap();
+            assert_eq!(
+                run(&built, "", multipart, body.as_bytes()),
+                expected,
+                "{larger}: {body:.70}"
+            );
         }
     }
 }

@@ -55,7 +55,10 @@ impl Turn {
     }
 
     fn begin(earlier_time: Duration) -> Self {
-        Self { began: Instant::now(), earlier_time }
+        Self {
+            began: Instant::now(),
+            earlier_time,
+        }
     }
 
     pub(super) fn elapsed(self) -> Duration {
@@ -63,13 +66,21 @@ impl Turn {
     }
 
     pub(super) fn is_over(self) -> bool {
-        self.elapsed() >= if self.earlier_time.is_zero() { FIRST_TURN } else { LATER_TURN }
+        self.elapsed()
+            >= if self.earlier_time.is_zero() {
+                FIRST_TURN
+            } else {
+                LATER_TURN
+            }
     }
 
     /// Polls `reading` until it completes. Returns `None` if the turn ends first.
     pub(super) fn read<T>(self, reading: &mut Reading<T>) -> Option<T> {
         loop {
-            match reading.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            match reading
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+            {
                 Poll::Ready(output) => return Some(output),
                 Poll::Pending if self.is_over() => return None,
                 Poll::Pending => {}
@@ -95,7 +106,9 @@ impl Turn {
         program: &Arc<Program>,
         request: &Request,
     ) -> Progress {
-        with_scratch(program, |scratch| self.advance(|work| inspection.advance(request, scratch, work)))
+        with_scratch(program, |scratch| {
+            self.advance(|work| inspection.advance(request, scratch, work))
+        })
     }
 }
 
@@ -158,9 +171,13 @@ mod tests {
     fn only_decompressing_is_limited_by_time() {
         let body = Bytes::from(zstd::encode_all(&[b'a'; 1 << 20][..], 1).unwrap());
         let length = |encoding, time_max| {
-            let headers = HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static(encoding))]);
-            let decompression = BodyEncoding::from_headers(&headers).decompression(body.clone(), 1 << 20);
-            waf_engine::run_to_end(decompress(decompression, time_max)).unwrap().map(|body| body.len())
+            let headers =
+                HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static(encoding))]);
+            let decompression =
+                BodyEncoding::from_headers(&headers).decompression(body.clone(), 1 << 20);
+            waf_engine::run_to_end(decompress(decompression, time_max))
+                .unwrap()
+                .map(|body| body.len())
         };
         assert_eq!(length("zstd", Duration::MAX), Some(1 << 20));
         assert_eq!(length("zstd", Duration::ZERO), None);
@@ -170,10 +187,15 @@ mod tests {
     #[test]
     fn a_turn_that_never_ends_holds_up_no_other_inspection() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.max_blocking_threads(policy::host::THREADS_MAX).build().unwrap();
+        let runtime = runtime
+            .max_blocking_threads(policy::host::THREADS_MAX)
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let (release, is_released) = mpsc::channel();
-            let stuck = take_turns(is_released, true, |is_released, _| is_released.recv().is_ok());
+            let stuck = take_turns(is_released, true, |is_released, _| {
+                is_released.recv().is_ok()
+            });
             let others = async {
                 for is_large in [false, true] {
                     let counted = take_turns(0, is_large, |turns, _| {

@@ -26,11 +26,15 @@ impl RuleCounts {
             self.built_in[at].fetch_add(1, Relaxed);
             return;
         }
-        let slots = self.slots.get_or_init(|| (0..RULES_MAX).map(|_| Default::default()).collect());
+        let slots = self
+            .slots
+            .get_or_init(|| (0..RULES_MAX).map(|_| Default::default()).collect());
         // Related rules have consecutive ids, so they don't collide.
         let first = rule as usize % RULES_MAX;
         for (id, count) in slots[first..].iter().chain(&slots[..first]) {
-            let known = id.compare_exchange(0, rule, Relaxed, Relaxed).unwrap_or_else(|known| known);
+            let known = id
+                .compare_exchange(0, rule, Relaxed, Relaxed)
+                .unwrap_or_else(|known| known);
             if known == 0 || known == rule {
                 count.fetch_add(1, Relaxed);
                 return;
@@ -41,7 +45,10 @@ impl RuleCounts {
     /// Returns the rule ids with their counts. The built-in rules come first, and are always
     /// included.
     pub(super) fn all(&self) -> impl Iterator<Item = (u32, u64)> {
-        let built_in = RULES.iter().zip(&self.built_in).map(|(rule, count)| (rule.id, count.load(Relaxed)));
+        let built_in = RULES
+            .iter()
+            .zip(&self.built_in)
+            .map(|(rule, count)| (rule.id, count.load(Relaxed)));
         let slots = self.slots.get().into_iter().flatten();
         let others = slots.map(|(id, count)| (id.load(Relaxed), count.load(Relaxed)));
         built_in.chain(others.filter(|(id, _)| *id != 0))
@@ -60,7 +67,10 @@ mod tests {
         }
         let mut found: Vec<(u32, u64)> = counts.all().filter(|(_, count)| *count > 0).collect();
         found.sort_unstable();
-        assert_eq!(found, [(7, 2), (4095, 1), (4103, 1), (8191, 1), (942_100, 1)]);
+        assert_eq!(
+            found,
+            [(7, 2), (4095, 1), (4103, 1), (8191, 1), (942_100, 1)]
+        );
     }
 
     #[test]

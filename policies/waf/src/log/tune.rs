@@ -24,13 +24,18 @@ impl AttackLog {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries() {
             if policy.is_none_or(|policy| entry.inspection.policy == *policy) {
-                let target =
-                    (entry.inspection.policy.clone(), generalize_array_indexes(&entry.finding.target));
+                let target = (
+                    entry.inspection.policy.clone(),
+                    generalize_array_indexes(&entry.finding.target),
+                );
                 let found = by_target.entry(target).or_default();
                 let finding = &entry.finding;
                 found.rules.insert(finding.rule);
                 if !finding.has_macros && !finding.message.is_empty() && finding.message != HIDDEN {
-                    found.descriptions.entry(finding.rule).or_insert_with(|| finding.message.clone());
+                    found
+                        .descriptions
+                        .entry(finding.rule)
+                        .or_insert_with(|| finding.message.clone());
                 }
                 found.requests.insert(entry.inspection.id.clone());
             }
@@ -58,7 +63,11 @@ fn generalize_array_indexes(target: &str) -> String {
     match target.split_once(':') {
         Some((variable, name)) if name.starts_with("json.") && name.split('.').any(is_number) => {
             let parts = name.split('.').map(|part| {
-                if is_number(part) { r"\d+".to_owned() } else { regex::escape(part).replace('/', r"\x2f") }
+                if is_number(part) {
+                    r"\d+".to_owned()
+                } else {
+                    regex::escape(part).replace('/', r"\x2f")
+                }
             });
             format!("{variable}:/^{}$/", parts.collect::<Vec<_>>().join(r"\."))
         }
@@ -83,7 +92,10 @@ mod tests {
         ] {
             assert_eq!(generalize_array_indexes(target), wanted);
             assert!(
-                Exception::for_rules(&[942_100], Some(wanted)).unwrap().check_built_in().is_ok(),
+                Exception::for_rules(&[942_100], Some(wanted))
+                    .unwrap()
+                    .check_built_in()
+                    .is_ok(),
                 "{wanted}"
             );
         }

@@ -27,13 +27,19 @@ pub(super) async fn watch(consensus: &Consensus) {
     loop {
         sleep(consensus.inner.settings.election_min).await;
         let began = Instant::now();
-        let Some(contact) = followed_leader(consensus) else { continue };
+        let Some(contact) = followed_leader(consensus) else {
+            continue;
+        };
         let works = check(consensus, &contact, &mut received).await;
         let earlier = failing.filter(|(vote, _)| *vote == contact.vote);
         failing = (!works).then(|| earlier.unwrap_or((contact.vote, began)));
-        let is_failing = failing.is_some_and(|(_, since)| since.elapsed() >= patience(consensus, &contact));
+        let is_failing =
+            failing.is_some_and(|(_, since)| since.elapsed() >= patience(consensus, &contact));
         consensus.inner.contact.send_if_modified(|current| {
-            if let Some(current) = current.as_mut().filter(|current| current.vote == contact.vote) {
+            if let Some(current) = current
+                .as_mut()
+                .filter(|current| current.vote == contact.vote)
+            {
                 current.is_failing = is_failing;
             }
             // This is not a message of the leader.
@@ -49,15 +55,23 @@ pub(super) async fn watch(consensus: &Consensus) {
 fn followed_leader(consensus: &Consensus) -> Option<Contact> {
     let status = consensus.status();
     let contact = *consensus.inner.contact.borrow();
-    contact.filter(|contact| status.role == Role::Voter && status.term == contact.vote.leader_id.term)
+    contact
+        .filter(|contact| status.role == Role::Voter && status.term == contact.vote.leader_id.term)
 }
 
 /// True if the leader answers, has a quorum, and gets its entries through to this node. `received`
 /// is carried from one check to the next.
 async fn check(consensus: &Consensus, contact: &Contact, received: &mut Received) -> bool {
-    let Some(leader) = probe(consensus, contact).await else { return false };
-    let Ok(own) = consensus.leader_state(contact.leader()).await else { return true };
-    let (last, bytes) = (own.last.map(wire::read_log_id), consensus.inner.inbox.received());
+    let Some(leader) = probe(consensus, contact).await else {
+        return false;
+    };
+    let Ok(own) = consensus.leader_state(contact.leader()).await else {
+        return true;
+    };
+    let (last, bytes) = (
+        own.last.map(wire::read_log_id),
+        consensus.inner.inbox.received(),
+    );
     let has_advanced = std::mem::replace(received, (last, bytes)) != (last, bytes);
     let is_waiting = leader.is_uploading && leader.last.map(wire::read_log_id) > last;
     leader.has_quorum && (has_advanced || !is_waiting)

@@ -21,8 +21,10 @@ impl Backlog {
         if installed >= newest {
             return self.0.clear();
         }
-        self.0.retain(|(missing, _)| installed < *missing && *missing <= newest);
-        if self.0.len() < MISSING_MAX && self.0.back().is_none_or(|(missing, _)| *missing < newest) {
+        self.0
+            .retain(|(missing, _)| installed < *missing && *missing <= newest);
+        if self.0.len() < MISSING_MAX && self.0.back().is_none_or(|(missing, _)| *missing < newest)
+        {
             self.0.push_back((newest, Instant::now()));
         }
     }
@@ -34,7 +36,10 @@ impl Backlog {
 
     /// The oldest missing revision, if it has been missing for too long.
     pub(super) fn overdue(&self) -> Option<Revision> {
-        self.0.front().filter(|(_, since)| since.elapsed() >= LAG_MAX).map(|(revision, _)| *revision)
+        self.0
+            .front()
+            .filter(|(_, since)| since.elapsed() >= LAG_MAX)
+            .map(|(revision, _)| *revision)
     }
 }
 
@@ -101,7 +106,11 @@ mod tests {
         for (seconds, installed, newest, overdue) in steps {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             backlog.update(Revision(installed), Revision(newest));
-            assert_eq!(backlog.overdue(), overdue.map(Revision), "{installed} of {newest}");
+            assert_eq!(
+                backlog.overdue(),
+                overdue.map(Revision),
+                "{installed} of {newest}"
+            );
         }
     }
 
@@ -115,9 +124,14 @@ mod tests {
         };
         let start = Start::default().advance(at(None, 5, 1, 1));
         assert_eq!(start, Start::Unknown);
-        let start = start.advance(at(Some(50), 5, 1, 1)).advance(at(Some(70), 55, 30, 20));
+        let start = start
+            .advance(at(Some(50), 5, 1, 1))
+            .advance(at(Some(70), 55, 30, 20));
         assert_eq!(start, Start::Installing(Revision(30)));
         assert_eq!(start.advance(at(Some(90), 80, 60, 30)), Start::CaughtUp);
-        assert_eq!(Start::default().advance(at(Some(5), 5, 1, 1)), Start::CaughtUp);
+        assert_eq!(
+            Start::default().advance(at(Some(5), 5, 1, 1)),
+            Start::CaughtUp
+        );
     }
 }

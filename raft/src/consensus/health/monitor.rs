@@ -14,7 +14,8 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use super::{
-    Assessment, Fault, REPORT_LIFETIME, SLOW_AFTER, backlog::Position, report::Report, rollback::Rollbacks,
+    Assessment, Fault, REPORT_LIFETIME, SLOW_AFTER, backlog::Position, report::Report,
+    rollback::Rollbacks,
 };
 use crate::{
     consensus::{Consensus, Role},
@@ -65,7 +66,11 @@ impl Monitor<'_> {
         loop {
             for node in nodes {
                 if called.insert(node) {
-                    calls.push(exchange(self.consensus, node, self.rollbacks.lost.get(&node).copied()));
+                    calls.push(exchange(
+                        self.consensus,
+                        node,
+                        self.rollbacks.lost.get(&node).copied(),
+                    ));
                 }
             }
             nodes = tokio::select! {
@@ -89,30 +94,46 @@ impl Monitor<'_> {
         let consensus = self.consensus;
         consensus.inner.health.probe_if_idle(PROBE_INTERVAL);
         consensus.end_abstention();
-        let (status, Assessment { position, fault, lags, .. }) = (consensus.status(), consensus.assess());
+        let (
+            status,
+            Assessment {
+                position,
+                fault,
+                lags,
+                ..
+            },
+        ) = (consensus.status(), consensus.assess());
         let kind = fault.as_ref().map(discriminant);
         let has_changed = std::mem::replace(&mut self.fault, kind) != kind;
         match &fault {
-            Some(fault @ Fault::Behind) if has_changed => tracing::warn!(%fault, "this node is behind"),
+            Some(fault @ Fault::Behind) if has_changed => {
+                tracing::warn!(%fault, "this node is behind")
+            }
             Some(fault) if has_changed => tracing::error!(%fault, "this node can't store changes"),
             None if has_changed => tracing::info!("this node is healthy again"),
             _ => {}
         }
-        let is_slow =
-            status.role == Role::Leader && (fault.is_some() || consensus.disk_delay() >= SLOW_AFTER);
+        let is_slow = status.role == Role::Leader
+            && (fault.is_some() || consensus.disk_delay() >= SLOW_AFTER);
         self.slow_since = is_slow.then(|| self.slow_since.unwrap_or_else(Instant::now));
         let before = std::mem::replace(&mut self.position, position);
         let may_lag = lags
             || !status.quorum
             || position.applied < before.committed
             || position.installed < before.revision;
-        if (fault.is_some() || has_changed || is_slow || may_lag) && !consensus.was_removed_itself() {
+        if (fault.is_some() || has_changed || is_slow || may_lag) && !consensus.was_removed_itself()
+        {
             // All members show a fault. Without a quorum, only followers may have the newer config.
             let needs_all = fault.is_some() || has_changed || (lags && !status.quorum);
             let cluster = consensus.cluster().borrow().clone();
-            let followers = status.learners.into_iter().filter(|id| needs_all && !cluster.is_stopped(*id));
+            let followers = status
+                .learners
+                .into_iter()
+                .filter(|id| needs_all && !cluster.is_stopped(*id));
             let members = status.voters.into_iter().chain(followers);
-            return members.filter(|node| *node != consensus.identity().node_id).collect();
+            return members
+                .filter(|node| *node != consensus.identity().node_id)
+                .collect();
         }
         self.rollbacks.lost.keys().copied().collect()
     }
@@ -123,7 +144,10 @@ impl Monitor<'_> {
             let metrics = self.consensus.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
             let none = BTreeMap::new();
-            self.rollbacks.observe(metrics.current_term, metrics.replication.as_ref().unwrap_or(&none))
+            self.rollbacks.observe(
+                metrics.current_term,
+                metrics.replication.as_ref().unwrap_or(&none),
+            )
         };
         for node in &found {
             tracing::warn!(
@@ -141,8 +165,15 @@ impl Monitor<'_> {
         let Some(since) = self.slow_since else { return };
         let consensus = self.consensus;
         let (status, disk) = (consensus.status(), consensus.inner.health.disk.state());
-        let delay = if disk.failure.is_some() { Duration::MAX } else { disk.delay };
-        if status.role != Role::Leader || delay < SLOW_AFTER || self.stepped_down == Some(status.term) {
+        let delay = if disk.failure.is_some() {
+            Duration::MAX
+        } else {
+            disk.delay
+        };
+        if status.role != Role::Leader
+            || delay < SLOW_AFTER
+            || self.stepped_down == Some(status.term)
+        {
             return;
         }
         // The first report makes a member probe its disk. Only later ones show the result.
@@ -156,9 +187,22 @@ impl Monitor<'_> {
         if !status.has_majority(is_fast) {
             return;
         }
-        let matched = consensus.inner.raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
-        let candidates = status.voters.iter().copied().filter(|voter| is_fast(*voter));
-        let Some(to) = candidates.max_by_key(|voter| matched.get(&voter.0).copied()) else { return };
+        let matched = consensus
+            .inner
+            .raft
+            .metrics()
+            .borrow_watched()
+            .replication
+            .clone()
+            .unwrap_or_default();
+        let candidates = status
+            .voters
+            .iter()
+            .copied()
+            .filter(|voter| is_fast(*voter));
+        let Some(to) = candidates.max_by_key(|voter| matched.get(&voter.0).copied()) else {
+            return;
+        };
         self.stepped_down = Some(status.term);
         tracing::warn!(
             %to,
@@ -168,14 +212,29 @@ impl Monitor<'_> {
         );
         // This also ends the heartbeats, so an election follows even if the transfer fails. If
         // Raft's task hangs, it sends no heartbeats anyway.
-        let _ = timeout(INTERVAL, consensus.inner.raft.trigger().transfer_leader(to.0)).await;
+        let _ = timeout(
+            INTERVAL,
+            consensus.inner.raft.trigger().transfer_leader(to.0),
+        )
+        .await;
     }
 }
 
 /// Exchanges reports with a member, and tells it of the entry that it has `lost`. Returns the
 /// member, and that entry if the member has it again.
-async fn exchange(consensus: &Consensus, node: NodeId, lost: Option<LogId>) -> (NodeId, Option<LogId>) {
-    let reply = timeout(REPORT_LIFETIME, consensus.probe(node, ProbeDetail::None, lost)).await;
+async fn exchange(
+    consensus: &Consensus,
+    node: NodeId,
+    lost: Option<LogId>,
+) -> (NodeId, Option<LogId>) {
+    let reply = timeout(
+        REPORT_LIFETIME,
+        consensus.probe(node, ProbeDetail::None, lost),
+    )
+    .await;
     let health = reply.ok().and_then(|reply| reply.ok()?.health);
-    (node, lost.filter(|_| health.is_some_and(|health| health.fault.is_none())))
+    (
+        node,
+        lost.filter(|_| health.is_some_and(|health| health.fault.is_none())),
+    )
 }

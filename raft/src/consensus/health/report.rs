@@ -25,7 +25,9 @@ pub enum Fault {
     #[error("it can't write to its disk: {0}")]
     Failed(String),
     /// The member has lost entries that it had acknowledged, and has not recovered them yet.
-    #[error("its disk was rolled back: it has lost changes that it had stored, and receives them again")]
+    #[error(
+        "its disk was rolled back: it has lost changes that it had stored, and receives them again"
+    )]
     RolledBack,
     /// The member has lacked a change for 10 s, while other members use it.
     #[error("it has not applied a change that other members have used for more than 10 s")]
@@ -54,19 +56,40 @@ impl From<Report> for HealthReport {
             Fault::RolledBack => health_report::Fault::RolledBack(true),
             Fault::Behind => health_report::Fault::Behind(true),
         });
-        let transfer = report.transfer.map(|TransferStatus { kind, done_bytes, total_bytes }| {
-            let kind =
-                if kind == TransferKind::Snapshot { UploadKind::Snapshot } else { UploadKind::Changes };
-            Transfer { kind: kind.into(), done_bytes, total_bytes }
-        });
-        Self { fault, disk_delay_ms: millis(report.disk_delay), installed: report.installed.0, transfer }
+        let transfer = report.transfer.map(
+            |TransferStatus {
+                 kind,
+                 done_bytes,
+                 total_bytes,
+             }| {
+                let kind = if kind == TransferKind::Snapshot {
+                    UploadKind::Snapshot
+                } else {
+                    UploadKind::Changes
+                };
+                Transfer {
+                    kind: kind.into(),
+                    done_bytes,
+                    total_bytes,
+                }
+            },
+        );
+        Self {
+            fault,
+            disk_delay_ms: millis(report.disk_delay),
+            installed: report.installed.0,
+            transfer,
+        }
     }
 }
 
 impl From<HealthReport> for Report {
     fn from(report: HealthReport) -> Self {
         let clean = |text: String| -> String {
-            text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
+            text.chars()
+                .filter(|c| !c.is_control())
+                .take(TEXT_CHARS_MAX)
+                .collect()
         };
         let fault = report.fault.map(|fault| match fault {
             health_report::Fault::Stalled(operation) => Fault::Stalled(clean(operation)),
@@ -84,7 +107,13 @@ impl From<HealthReport> for Report {
             done_bytes: transfer.done_bytes,
             total_bytes: transfer.total_bytes,
         });
-        Self { fault, disk_delay, installed: Revision(report.installed), transfer, at: Instant::now() }
+        Self {
+            fault,
+            disk_delay,
+            installed: Revision(report.installed),
+            transfer,
+            at: Instant::now(),
+        }
     }
 }
 
@@ -95,7 +124,13 @@ mod tests {
     #[test]
     fn the_text_of_a_peer_is_bounded_and_has_no_control_characters() {
         let fault = Some(health_report::Fault::Failed("a\u{1b}\n".repeat(1_000)));
-        let report = Report::from(HealthReport { fault, ..HealthReport::default() });
-        assert_eq!(report.fault, Some(Fault::Failed("a".repeat(TEXT_CHARS_MAX))));
+        let report = Report::from(HealthReport {
+            fault,
+            ..HealthReport::default()
+        });
+        assert_eq!(
+            report.fault,
+            Some(Fault::Failed("a".repeat(TEXT_CHARS_MAX)))
+        );
     }
 }

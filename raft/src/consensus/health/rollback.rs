@@ -20,11 +20,19 @@ pub(super) struct Rollbacks {
 impl Rollbacks {
     /// Records the last entry that each member is known to have. `matched` is empty on a node that
     /// does not lead. Returns the members with a new rollback.
-    pub(super) fn observe(&mut self, term: u64, matched: &BTreeMap<u64, Option<LogId>>) -> Vec<NodeId> {
+    pub(super) fn observe(
+        &mut self,
+        term: u64,
+        matched: &BTreeMap<u64, Option<LogId>>,
+    ) -> Vec<NodeId> {
         if term != self.term {
-            *self = Self { term, ..Self::default() };
+            *self = Self {
+                term,
+                ..Self::default()
+            };
         }
-        self.acknowledged.retain(|node, _| matched.contains_key(node));
+        self.acknowledged
+            .retain(|node, _| matched.contains_key(node));
         self.lost.retain(|node, _| matched.contains_key(&node.0));
         let mut found = Vec::new();
         for (node, matched) in matched {
@@ -50,7 +58,10 @@ mod tests {
     fn a_rollback_is_found_once_and_a_new_term_is_none() {
         let mut rollbacks = Rollbacks::default();
         let mut observe = |term, index: Option<u64>| {
-            rollbacks.observe(term, &BTreeMap::from([(7, index.map(|index| log_id(1, index)))]))
+            rollbacks.observe(
+                term,
+                &BTreeMap::from([(7, index.map(|index| log_id(1, index)))]),
+            )
         };
         assert!(observe(1, None).is_empty() && observe(1, Some(9)).is_empty());
         assert!(observe(2, None).is_empty() && observe(2, Some(20)).is_empty());

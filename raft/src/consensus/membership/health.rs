@@ -35,26 +35,37 @@ struct Tracked {
 
 impl Tracker {
     pub(super) fn new(promote_after: Duration) -> Self {
-        Self { promote_after, term: 0, members: BTreeMap::new() }
+        Self {
+            promote_after,
+            term: 0,
+            members: BTreeMap::new(),
+        }
     }
 
     /// Notes which members are up to date now.
     pub(super) fn update(&mut self, metrics: &Metrics) {
         let membership = metrics.membership_config.membership();
-        let is_same_term = std::mem::replace(&mut self.term, metrics.current_term) == metrics.current_term;
-        self.members.retain(|id, _| is_same_term && membership.get_node(id).is_some());
+        let is_same_term =
+            std::mem::replace(&mut self.term, metrics.current_term) == metrics.current_term;
+        self.members
+            .retain(|id, _| is_same_term && membership.get_node(id).is_some());
         let (now, last) = (Instant::now(), metrics.last_log_index.unwrap_or_default());
         for (id, _) in membership.nodes() {
-            let has_log =
-                *id == metrics.id || matched_index(metrics, *id).is_some_and(|at| at + LAG_MAX >= last);
+            let has_log = *id == metrics.id
+                || matched_index(metrics, *id).is_some_and(|at| at + LAG_MAX >= last);
             let is_current = has_log && is_answering(metrics, *id);
-            let member = self.members.entry(*id).or_insert(Tracked { since: now, current_since: None });
+            let member = self.members.entry(*id).or_insert(Tracked {
+                since: now,
+                current_since: None,
+            });
             member.current_since = is_current.then_some(member.current_since.unwrap_or(now));
         }
     }
 
     pub(super) fn fitness(&self, metrics: &Metrics, id: u64) -> Fitness {
-        let Some(member) = self.members.get(&id) else { return Fitness::Late };
+        let Some(member) = self.members.get(&id) else {
+            return Fitness::Late;
+        };
         match member.current_since {
             Some(since) if since.elapsed() >= self.promote_after => Fitness::Stable,
             Some(_) => Fitness::Current,
@@ -68,7 +79,10 @@ impl Tracker {
     /// False while a member that is new to this leader has had no time to show its fitness.
     pub(super) fn is_known(&self, metrics: &Metrics, id: u64) -> bool {
         self.fitness(metrics, id) != Fitness::Late
-            || self.members.get(&id).is_some_and(|member| member.since.elapsed() >= SILENT_AFTER)
+            || self
+                .members
+                .get(&id)
+                .is_some_and(|member| member.since.elapsed() >= SILENT_AFTER)
     }
 }
 
@@ -92,7 +106,10 @@ pub(super) fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
 
 /// Appends a blank entry. Returns once a majority of `voters`, and all of them that have no vote
 /// yet, have stored it. A heartbeat is not enough, because it needs no disk.
-pub(super) async fn confirm_storing(consensus: &Consensus, voters: &BTreeSet<NodeId>) -> Option<()> {
+pub(super) async fn confirm_storing(
+    consensus: &Consensus,
+    voters: &BTreeSet<NodeId>,
+) -> Option<()> {
     let index = consensus.inner.raft.write_blank().await.ok()?.log_id.index;
     wait_for(consensus, |metrics| {
         let has_stored = |id: u64| matched_index(metrics, id) >= Some(index);
@@ -113,7 +130,11 @@ pub(super) async fn answers_heartbeat(consensus: &Consensus, id: NodeId) -> bool
         })
         .await
     };
-    timeout(SILENT_AFTER, waiting).await.ok().flatten().is_some()
+    timeout(SILENT_AFTER, waiting)
+        .await
+        .ok()
+        .flatten()
+        .is_some()
 }
 
 /// Waits until the metrics meet a condition. Returns `None` if Raft has stopped.

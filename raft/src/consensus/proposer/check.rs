@@ -60,12 +60,23 @@ pub(super) fn check(
     levels: &Levels,
     admission: &dyn Admission,
 ) -> Checked {
-    let State { config, made_by, cluster, history, .. } = state_machine.state();
-    let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
+    let State {
+        config,
+        made_by,
+        cluster,
+        history,
+        ..
+    } = state_machine.state();
+    let waiting = history
+        .unconfirmed()
+        .map(|change| state_machine.waiting_for(change));
     let mut expected = ProjectedState {
         oldest_base: history.oldest_base(config.revision),
         before_open: None,
-        past: Past { config: config.clone(), history },
+        past: Past {
+            config: config.clone(),
+            history,
+        },
         config,
         made_by,
         cluster: &cluster,
@@ -78,10 +89,19 @@ pub(super) fn check(
     let mut admits_node = false;
     for job in jobs {
         let (key, fingerprint) = match &job.proposal {
-            Proposal::Request(request) => (&request.idempotency_key, outcomes::fingerprint(&request.command)),
-            Proposal::Edit(edit) => (&edit.idempotency_key, outcomes::fingerprint_of_ops(&edit.ops)),
+            Proposal::Request(request) => (
+                &request.idempotency_key,
+                outcomes::fingerprint(&request.command),
+            ),
+            Proposal::Edit(edit) => (
+                &edit.idempotency_key,
+                outcomes::fingerprint_of_ops(&edit.ops),
+            ),
         };
-        if let Some(known) = key.as_deref().and_then(|key| state_machine.outcome(key, fingerprint)) {
+        if let Some(known) = key
+            .as_deref()
+            .and_then(|key| state_machine.outcome(key, fingerprint))
+        {
             drop(job.answer.send(known.map_err(ForwardError::Failed)));
             continue;
         }
@@ -117,13 +137,26 @@ pub(super) fn check(
         };
         match request {
             Ok(request) => {
-                admits_node |= matches!(request.command, Command::Cluster(ClusterChange::Admit { .. }));
-                admitted.push((job, Request { feature_level, ..request }));
+                admits_node |= matches!(
+                    request.command,
+                    Command::Cluster(ClusterChange::Admit { .. })
+                );
+                admitted.push((
+                    job,
+                    Request {
+                        feature_level,
+                        ..request
+                    },
+                ));
             }
             Err(error) => refused.push((job, error)),
         }
     }
-    Checked { admitted, refused, revision: expected.config.revision }
+    Checked {
+        admitted,
+        refused,
+        revision: expected.config.revision,
+    }
 }
 
 /// Runs the check of a change.
@@ -137,7 +170,10 @@ pub(super) fn catch_panic<T>(check: impl FnOnce() -> T) -> Result<T, Error> {
             panic.location()
         );
         panic.report(panics::Operation::Check);
-        Error::Refused { code: Code::Internal, reason }
+        Error::Refused {
+            code: Code::Internal,
+            reason,
+        }
     })
 }
 
@@ -152,7 +188,12 @@ fn removal_target(job: &Job) -> Option<NodeId> {
 impl ProjectedState<'_> {
     /// The members that are left after the earlier jobs of the batch.
     fn members(&self) -> Vec<NodeId> {
-        self.cluster.nodes.keys().copied().filter(|id| !self.removed.contains(id)).collect()
+        self.cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| !self.removed.contains(id))
+            .collect()
     }
 
     /// Fails if the job's admin token was deleted, or the node that has forwarded the job was
@@ -160,20 +201,31 @@ impl ProjectedState<'_> {
     fn check_sender(&self, job: &Job) -> Result<(), Error> {
         let is_deleted = |id: &str| {
             // An earlier job of the batch may have changed the `sso` of a login.
-            let is_login = self.cluster.logins.get(id).is_some_and(|login| self.config.upholds(login));
+            let is_login = self
+                .cluster
+                .logins
+                .get(id)
+                .is_some_and(|login| self.config.upholds(login));
             !(is_login || self.cluster.admin_tokens.contains_key(id))
                 || self.deleted_tokens.iter().any(|deleted| deleted == id)
         };
         if job.proposal.token_id().is_some_and(is_deleted) {
             let reason = "the admin token was deleted".to_owned();
-            return Err(Error::Refused { code: Code::Unauthenticated, reason });
+            return Err(Error::Refused {
+                code: Code::Unauthenticated,
+                reason,
+            });
         }
-        let is_member = |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
+        let is_member =
+            |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
         let repeats_removal = removal_target(job).is_some_and(|node| !is_member(node));
         match job.conditions.caller {
             Some(caller) if !is_member(caller) && !repeats_removal => {
                 let reason = format!("node {caller} was removed in the meantime: use another node");
-                Err(Error::Refused { code: Code::Unavailable, reason })
+                Err(Error::Refused {
+                    code: Code::Unavailable,
+                    reason,
+                })
             }
             _ => Ok(()),
         }
@@ -183,24 +235,32 @@ impl ProjectedState<'_> {
     /// the config, which the sender's node may not know yet.
     fn check_role(&self, proposal: &Proposal, after: &Config) -> Result<(), Error> {
         let role = proposal.action().and_then(|action| action.role);
-        let Some(role) = role.filter(|role| *role < Role::Admin) else { return Ok(()) };
+        let Some(role) = role.filter(|role| *role < Role::Admin) else {
+            return Ok(());
+        };
 
         let checked = match proposal {
-            Proposal::Edit(edit) => {
-                catch_panic(|| self.admission.authorize_operator(&self.config, after, &edit.ops))?
-            }
+            Proposal::Edit(edit) => catch_panic(|| {
+                self.admission
+                    .authorize_operator(&self.config, after, &edit.ops)
+            })?,
             Proposal::Request(request) => match &request.command {
                 Command::Cluster(change) => model::check::target_change(&self.config, change, role),
                 _ => Ok(()),
             },
         };
-        checked.map_err(|error| Error::Refused { code: Code::Denied, reason: error.to_string() })
+        checked.map_err(|error| Error::Refused {
+            code: Code::Denied,
+            reason: error.to_string(),
+        })
     }
 
     /// False if the job removes a node that the quorum needs after all earlier removals.
     fn keeps_quorum(&self, job: &Job) -> bool {
         let removal = removal_target(job).zip(job.conditions.attendance.as_ref());
-        removal.is_none_or(|(node, attendance)| attendance.check_removal(&self.members(), node).is_ok())
+        removal.is_none_or(|(node, attendance)| {
+            attendance.check_removal(&self.members(), node).is_ok()
+        })
     }
 
     /// Prepares the proposal of a request that does not change the config.
@@ -215,21 +275,44 @@ impl ProjectedState<'_> {
             Command::Cluster(ClusterChange::Remove { node_id }) => {
                 if self.members().iter().all(|id| id == node_id) {
                     let reason = "this is the last node of the cluster: stop it instead".to_owned();
-                    return Err(Error::Refused { code: Code::Conflict, reason });
+                    return Err(Error::Refused {
+                        code: Code::Conflict,
+                        reason,
+                    });
                 }
-                let may_vote =
-                    |id: &NodeId| self.cluster.nodes.get(id).is_some_and(|node| !node.voting.never_votes);
-                if !self.members().iter().any(|id| id != node_id && may_vote(id)) {
-                    let reason = "no other member may vote: first restart one with may_vote = on".to_owned();
-                    return Err(Error::Refused { code: Code::Conflict, reason });
+                let may_vote = |id: &NodeId| {
+                    self.cluster
+                        .nodes
+                        .get(id)
+                        .is_some_and(|node| !node.voting.never_votes)
+                };
+                if !self
+                    .members()
+                    .iter()
+                    .any(|id| id != node_id && may_vote(id))
+                {
+                    let reason =
+                        "no other member may vote: first restart one with may_vote = on".to_owned();
+                    return Err(Error::Refused {
+                        code: Code::Conflict,
+                        reason,
+                    });
                 }
                 self.removed.push(*node_id);
             }
-            Command::Cluster(ClusterChange::Admit { node, .. } | ClusterChange::Update { node, .. }) => {
-                model::check::member_addresses(node, &self.config)
-                    .map_err(|reason| Error::Refused { code: Code::Invalid, reason })?;
+            Command::Cluster(
+                ClusterChange::Admit { node, .. } | ClusterChange::Update { node, .. },
+            ) => {
+                model::check::member_addresses(node, &self.config).map_err(|reason| {
+                    Error::Refused {
+                        code: Code::Invalid,
+                        reason,
+                    }
+                })?;
             }
-            Command::Cluster(ClusterChange::DeleteAdminToken { id }) => self.deleted_tokens.push(id.clone()),
+            Command::Cluster(ClusterChange::DeleteAdminToken { id }) => {
+                self.deleted_tokens.push(id.clone())
+            }
             _ => {}
         }
         Ok(request.clone())
@@ -237,12 +320,17 @@ impl ProjectedState<'_> {
 
     /// Checks that all members support a proposal, and that an edit is valid. Returns the feature
     /// level for the log entry, and the config after the proposal.
-    fn check_proposal(&self, proposal: &Proposal, levels: &Levels) -> Result<(FeatureLevel, Config), Error> {
+    fn check_proposal(
+        &self,
+        proposal: &Proposal,
+        levels: &Levels,
+    ) -> Result<(FeatureLevel, Config), Error> {
         let supported = |level: FeatureLevel| levels.check(&level, self.cluster).map(|()| level);
         match proposal {
-            Proposal::Request(request) => {
-                Ok((supported(self.admission.feature_level(&request.command))?, self.config.clone()))
-            }
+            Proposal::Request(request) => Ok((
+                supported(self.admission.feature_level(&request.command))?,
+                self.config.clone(),
+            )),
             Proposal::Edit(edit) => {
                 let level = supported(edit.feature_level(self.admission))?;
                 Ok((level, self.check_edit(edit)?))
@@ -253,7 +341,9 @@ impl ProjectedState<'_> {
     /// Returns the level that keeps a proposal from displacing the audit records of admins. A
     /// higher level prevents a downgrade, so it is only used when these records are at risk.
     fn audit_level(&self, proposal: &Proposal, levels: &Levels) -> FeatureLevel {
-        let is_by_lower_role = proposal.action().is_some_and(|action| action.role != Some(Role::Admin));
+        let is_by_lower_role = proposal
+            .action()
+            .is_some_and(|action| action.role != Some(Role::Admin));
         let level = FeatureLevel::from_number(PER_ROLE_LEVEL.into());
         if is_by_lower_role
             && self.past.history.is_nearly_full()
@@ -280,30 +370,52 @@ impl ProjectedState<'_> {
             let reason = format!(
                 "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
             );
-            return Err(Error::Refused { code: Code::Unavailable, reason });
+            return Err(Error::Refused {
+                code: Code::Unavailable,
+                reason,
+            });
         }
         if !is_renewal {
             self.check_unconfirmed(edit)?;
         }
         self.check_expectations(edit)?;
-        let change = Change { base: self.config.revision, ops: edit.ops.clone() };
+        let change = Change {
+            base: self.config.revision,
+            ops: edit.ops.clone(),
+        };
         let checked = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
         let mut violations = checked.as_ref().err().cloned().unwrap_or_default();
         // A member that has joined in the meantime must not block an automatic revert.
         if edit.reverts_unconfirmed.is_none() {
-            violations.extend(model::check::floating_ips_of_members(&edit.ops, self.cluster));
+            violations.extend(model::check::floating_ips_of_members(
+                &edit.ops,
+                self.cluster,
+            ));
         }
-        checked.ok().filter(|_| violations.is_empty()).ok_or(Error::Invalid(violations))
+        checked
+            .ok()
+            .filter(|_| violations.is_empty())
+            .ok_or(Error::Invalid(violations))
     }
 
     /// Continues with the config `after` from the check of an edit, and returns the request to propose.
     fn admit(&mut self, edit: &Edit, after: Config) -> Request {
-        let change = Change { base: self.config.revision, ops: edit.ops.clone() };
-        let link = Link { id: random(), after: self.made_by };
+        let change = Change {
+            base: self.config.revision,
+            ops: edit.ops.clone(),
+        };
+        let link = Link {
+            id: random(),
+            after: self.made_by,
+        };
         let before = std::mem::replace(&mut self.config, after);
         // An edit that creates and deletes the same object produces a revision that can't be
         // reverted. Waiting for its confirmation would block all other changes.
-        let mut targets = edit.ops.iter().map(Op::target).filter(|(kind, _)| kind.is_in_documents());
+        let mut targets = edit
+            .ops
+            .iter()
+            .map(Op::target)
+            .filter(|(kind, _)| kind.is_in_documents());
         let has_effect = edit.is_tentative()
             && targets.any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name));
         let confirm_within = edit.confirm_within.filter(|_| has_effect);
@@ -311,7 +423,8 @@ impl ProjectedState<'_> {
             idempotency_key: edit.idempotency_key.clone(),
             link,
             action: edit.action.clone(),
-            confirm_within_ms: confirm_within.and_then(|within| u64::try_from(within.as_millis()).ok()),
+            confirm_within_ms: confirm_within
+                .and_then(|within| u64::try_from(within.as_millis()).ok()),
             guard: edit.guard.clone().filter(|_| has_effect),
             reverts_unconfirmed: edit.reverts_unconfirmed,
             ..Request::new(&edit.author, Command::Change(change))
@@ -337,13 +450,29 @@ impl ProjectedState<'_> {
         let now_s = now_ms() / 1_000;
         !edit.is_tentative()
             && !edit.ops.is_empty()
-            && edit.ops.iter().all(|op| self.config.only_revokes_access(op, self.admission.catalog(), now_s))
+            && edit.ops.iter().all(|op| {
+                self.config
+                    .only_revokes_access(op, self.admission.catalog(), now_s)
+            })
     }
 
     /// True if the cluster itself stores a certificate that an ACME authority has issued.
     fn is_renewal(&self, edit: &Edit) -> bool {
-        let [Op::Put { kind: Kind::Certificate, name, doc }] = &edit.ops[..] else { return false };
-        let both = self.config.certificates.get(name).zip(serde_json::from_slice(doc).ok());
+        let [
+            Op::Put {
+                kind: Kind::Certificate,
+                name,
+                doc,
+            },
+        ] = &edit.ops[..]
+        else {
+            return false;
+        };
+        let both = self
+            .config
+            .certificates
+            .get(name)
+            .zip(serde_json::from_slice(doc).ok());
         edit.action.is_none()
             && !edit.is_tentative()
             && edit.reverts_unconfirmed.is_none()
@@ -352,7 +481,9 @@ impl ProjectedState<'_> {
 
     fn check_unconfirmed(&self, edit: &Edit) -> Result<(), Error> {
         let is_open = |revision| {
-            self.waiting.as_ref().is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
+            self.waiting
+                .as_ref()
+                .is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
         };
         if let Some(revision) = edit.reverts_unconfirmed
             && !is_open(revision)
@@ -363,12 +494,20 @@ impl ProjectedState<'_> {
             });
         }
 
-        let Some(waiting) = &self.waiting else { return Ok(()) };
+        let Some(waiting) = &self.waiting else {
+            return Ok(());
+        };
         let before = || match &self.before_open {
             Some(before) => before.clone(),
             None => self.past.without_open_change(),
         };
-        unconfirmed::check_edit(waiting, edit, &self.config, before, self.admission.catalog())
+        unconfirmed::check_edit(
+            waiting,
+            edit,
+            &self.config,
+            before,
+            self.admission.catalog(),
+        )
     }
 
     /// Checks that the config and its objects are at the expected revisions.
@@ -376,13 +515,20 @@ impl ProjectedState<'_> {
         let current = self.config.revision;
         let conflict = |what: String| Err(Error::Conflict { what, current });
         // Controllers change only their own objects, so a busy one must not starve other authors.
-        let oldest = if edit.controller().is_some() { current } else { self.oldest_base };
+        let oldest = if edit.controller().is_some() {
+            current
+        } else {
+            self.oldest_base
+        };
         if let Some(base) = edit.base.filter(|base| !(oldest..=current).contains(base)) {
             return conflict(format!("the change was made for revision {base}"));
         }
         for expect in &edit.expect {
             let (kind, name) = (expect.kind, &expect.name);
-            let what = match (self.config.get(kind, name).map(|stored| stored.changed), expect.changed) {
+            let what = match (
+                self.config.get(kind, name).map(|stored| stored.changed),
+                expect.changed,
+            ) {
                 (Some(changed), None) => {
                     format!("{kind} {name} already exists, last changed in revision {changed}")
                 }

@@ -9,22 +9,33 @@ use super::{
 /// Members with ids from 1 on. Each letter is the zone of one member, and `-` never votes.
 fn cluster(zones: &str, voters_max: u32) -> Cluster {
     let node = |zone: char| Node {
-        voting: Voting { zone: zone.to_string(), never_votes: zone == '-', voters_max: Some(voters_max) },
+        voting: Voting {
+            zone: zone.to_string(),
+            never_votes: zone == '-',
+            voters_max: Some(voters_max),
+        },
         ..Node::default()
     };
-    Cluster { nodes: (1..).map(NodeId).zip(zones.chars().map(node)).collect(), ..Cluster::default() }
+    Cluster {
+        nodes: (1..).map(NodeId).zip(zones.chars().map(node)).collect(),
+        ..Cluster::default()
+    }
 }
 
 fn chosen(cluster: &Cluster, voters: &[u64], others: Fitness, lost: &[u64]) -> Vec<u64> {
     let voters = voters.iter().copied().map(NodeId).collect();
     let fitness = |id: NodeId| if lost.contains(&id.0) { Lost } else { others };
-    choose(cluster, &voters, Some(NodeId(1)), fitness).into_iter().map(|id| id.0).collect()
+    choose(cluster, &voters, Some(NodeId(1)), fitness)
+        .into_iter()
+        .map(|id| id.0)
+        .collect()
 }
 
 #[test]
 fn the_number_of_voters_is_odd_and_limited() {
-    let counts =
-        |max| (1..=8).map(move |nodes| chosen(&cluster(&"a".repeat(nodes), max), &[1], Stable, &[]).len());
+    let counts = |max| {
+        (1..=8).map(move |nodes| chosen(&cluster(&"a".repeat(nodes), max), &[1], Stable, &[]).len())
+    };
     assert!(counts(3).eq([1, 2, 3, 3, 3, 3, 3, 3]));
     assert!(counts(5).eq([1, 2, 3, 3, 5, 5, 5, 5]));
     assert!(counts(7).eq([1, 2, 3, 3, 5, 5, 7, 7]));
@@ -42,7 +53,10 @@ fn a_new_member_replaces_a_lost_voter_at_once_but_adds_no_vote() {
 #[test]
 fn a_new_member_becomes_the_third_voter_at_once() {
     assert_eq!(chosen(&cluster("aaa", 3), &[1, 2], Current, &[]), [1, 2, 3]);
-    assert_eq!(chosen(&cluster("aaaaa", 5), &[1, 2], Current, &[]), [1, 2, 3]);
+    assert_eq!(
+        chosen(&cluster("aaaaa", 5), &[1, 2], Current, &[]),
+        [1, 2, 3]
+    );
     assert_eq!(chosen(&cluster("aaa", 3), &[1, 2], Late, &[]), [1, 2]);
     assert_eq!(chosen(&cluster("aa", 3), &[1], Current, &[]), [1]);
 }
@@ -53,7 +67,10 @@ fn voters_become_fewer_only_if_that_tolerates_more() {
     assert_eq!(chosen(&five, &all, Stable, &[2]), all);
     assert_eq!(chosen(&five, &all, Stable, &[2, 3]), [1, 4, 5]);
     assert_eq!(chosen(&five, &all, Stable, &[2, 3, 4]), [1, 2, 5]);
-    assert_eq!(chosen(&cluster("aaa", 5), &[1, 2, 3], Stable, &[2, 3]), [1, 2, 3]);
+    assert_eq!(
+        chosen(&cluster("aaa", 5), &[1, 2, 3], Stable, &[2, 3]),
+        [1, 2, 3]
+    );
 }
 
 #[test]
@@ -79,8 +96,14 @@ fn two_sites_and_a_third_voter_survive_the_loss_of_a_site() {
 #[test]
 fn a_change_of_the_number_of_voters_gives_no_zone_a_majority() {
     assert_eq!(chosen(&cluster("aaabc", 5), &[1], Stable, &[]), [1, 4, 5]);
-    assert_eq!(chosen(&cluster("aaabc", 5), &[1, 4, 5], Stable, &[]), [1, 4, 5]);
-    assert_eq!(chosen(&cluster("aabbc", 5), &[1, 2, 3, 4, 5], Stable, &[3, 4]), [1, 3, 5]);
+    assert_eq!(
+        chosen(&cluster("aaabc", 5), &[1, 4, 5], Stable, &[]),
+        [1, 4, 5]
+    );
+    assert_eq!(
+        chosen(&cluster("aabbc", 5), &[1, 2, 3, 4, 5], Stable, &[3, 4]),
+        [1, 3, 5]
+    );
 }
 
 #[test]
@@ -94,26 +117,39 @@ fn a_scale_in_to_one_zone_keeps_the_quorum() {
 
 #[test]
 fn the_removal_of_the_last_member_of_a_zone_frees_its_vote() {
-    assert_eq!(chosen(&cluster("aab", 3), &[1, 3, 4], Stable, &[]), [1, 2, 3]);
+    assert_eq!(
+        chosen(&cluster("aab", 3), &[1, 3, 4], Stable, &[]),
+        [1, 2, 3]
+    );
 }
 
 #[test]
 fn a_member_that_never_votes_gives_up_its_vote_unless_it_has_the_only_one() {
     assert_eq!(chosen(&cluster("aa--", 3), &[1, 2, 3], Stable, &[]), [1, 2]);
-    assert_eq!(chosen(&cluster("aaa-", 3), &[1, 2, 3], Stable, &[2]), [1, 2, 3]);
+    assert_eq!(
+        chosen(&cluster("aaa-", 3), &[1, 2, 3], Stable, &[2]),
+        [1, 2, 3]
+    );
     assert_eq!(chosen(&cluster("--", 3), &[1], Stable, &[]), [1]);
 }
 
 /// A cluster, its voters, and the fitness of its members.
 fn situation() -> impl Strategy<Value = (Cluster, BTreeSet<NodeId>, BTreeMap<NodeId, Fitness>)> {
     let fitness = select(vec![Stable, Stable, Current, Late, Lost]);
-    let member = (select(vec!['a', 'a', 'b', 'c', '-']), any::<bool>(), fitness);
+    let member = (
+        select(vec!['a', 'a', 'b', 'c', '-']),
+        any::<bool>(),
+        fitness,
+    );
     (vec(member, 1..14), select(vec![3_u32, 5, 7])).prop_map(|(members, max)| {
         let zones: String = members.iter().map(|member| member.0).collect();
         let numbered = || (1..).map(NodeId).zip(&members);
-        let voters: BTreeSet<NodeId> =
-            numbered().filter(|(id, member)| id.0 == 1 || member.1).map(|(id, _)| id).collect();
-        let fitness: BTreeMap<NodeId, Fitness> = numbered().map(|(id, member)| (id, member.2)).collect();
+        let voters: BTreeSet<NodeId> = numbered()
+            .filter(|(id, member)| id.0 == 1 || member.1)
+            .map(|(id, _)| id)
+            .collect();
+        let fitness: BTreeMap<NodeId, Fitness> =
+            numbered().map(|(id, member)| (id, member.2)).collect();
         (cluster(&zones, max), voters, fitness)
     })
 }

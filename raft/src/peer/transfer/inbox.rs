@@ -95,7 +95,10 @@ pub(crate) struct Inbox {
 /// Removes the matching uploads. They are dropped without the lock, because a snapshot then deletes
 /// its file, and the disk may hang.
 fn discard(slots: &Mutex<Slots>, matches: impl Fn(&Id, &Slot) -> bool) {
-    let removed: Vec<_> = slots.lock().extract_if(.., |id, slot| matches(id, slot)).collect();
+    let removed: Vec<_> = slots
+        .lock()
+        .extract_if(.., |id, slot| matches(id, slot))
+        .collect();
     drop(removed);
 }
 
@@ -109,15 +112,30 @@ fn not_stored(error: impl std::fmt::Display) -> Status {
 
 impl Inbox {
     /// Begins or resumes an upload into memory. Returns the number of bytes that are already here.
-    pub(crate) fn begin(&self, from: NodeId, kind: UploadKind, upload: &Upload) -> Result<u64, Status> {
+    pub(crate) fn begin(
+        &self,
+        from: NodeId,
+        kind: UploadKind,
+        upload: &Upload,
+    ) -> Result<u64, Status> {
         let bytes_max = match kind {
             UploadKind::Changes => MESSAGE_BYTES_MAX,
             UploadKind::Question => QUESTION_BYTES_MAX,
-            UploadKind::Snapshot => return Err(Status::invalid_argument("a snapshot has its own call")),
+            UploadKind::Snapshot => {
+                return Err(Status::invalid_argument("a snapshot has its own call"));
+            }
         };
-        let Some(bytes) = usize::try_from(upload.bytes).ok().filter(|bytes| *bytes <= bytes_max) else {
-            let reason = format!("it may have at most {bytes_max} bytes; this one has {}", upload.bytes);
-            return Err(Status::out_of_range(format!("the message is too large: {reason}")));
+        let Some(bytes) = usize::try_from(upload.bytes)
+            .ok()
+            .filter(|bytes| *bytes <= bytes_max)
+        else {
+            let reason = format!(
+                "it may have at most {bytes_max} bytes; this one has {}",
+                upload.bytes
+            );
+            return Err(Status::out_of_range(format!(
+                "the message is too large: {reason}"
+            )));
         };
         let id = new_id(from, upload)?;
         discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
@@ -149,7 +167,12 @@ impl Inbox {
     ) -> Result<(), Status> {
         let id = new_id(from, upload)?;
         let file = snapshot.create().map_err(not_stored)?;
-        let slot = self.new_slot(&id, UploadKind::Snapshot, Content::File(snapshot, file), upload.bytes);
+        let slot = self.new_slot(
+            &id,
+            UploadKind::Snapshot,
+            Content::File(snapshot, file),
+            upload.bytes,
+        );
         self.slots.lock().insert(id, slot);
         Ok(())
     }
@@ -162,13 +185,18 @@ impl Inbox {
             slot.kind == UploadKind::Snapshot && (*other != id || slot.total != upload.bytes)
         });
         let mut slots = self.slots.lock();
-        let slot = slots.get_mut(&id).filter(|slot| slot.kind == UploadKind::Snapshot)?;
+        let slot = slots
+            .get_mut(&id)
+            .filter(|slot| slot.kind == UploadKind::Snapshot)?;
         slot.used = Instant::now();
         Some(slot.received)
     }
 
     fn new_slot(&self, id: &Id, kind: UploadKind, content: Content, total: u64) -> Slot {
-        let expiry = AbortOnDropHandle::new(tokio::spawn(expire(Arc::downgrade(&self.slots), id.clone())));
+        let expiry = AbortOnDropHandle::new(tokio::spawn(expire(
+            Arc::downgrade(&self.slots),
+            id.clone(),
+        )));
         Slot {
             kind,
             content,
@@ -197,13 +225,17 @@ impl Inbox {
                 return Err(outside());
             }
             if offset > slot.received && slot.early.len() >= EARLY_PARTS_MAX {
-                return Err(Status::resource_exhausted("too many parts have overtaken a missing one"));
+                return Err(Status::resource_exhausted(
+                    "too many parts have overtaken a missing one",
+                ));
             }
             slot.used = Instant::now();
             match &mut slot.content {
                 Content::Memory(data) => {
                     let start = usize::try_from(offset).map_err(|_| outside())?;
-                    let place = Arc::make_mut(data).get_mut(start..start + part.len()).ok_or_else(outside)?;
+                    let place = Arc::make_mut(data)
+                        .get_mut(start..start + part.len())
+                        .ok_or_else(outside)?;
                     place.copy_from_slice(&part);
                     self.record(slot, offset, end);
                     return Ok(());
@@ -236,7 +268,9 @@ impl Inbox {
     /// Returns the data of an upload in memory, and keeps the upload.
     pub(crate) fn read(&self, from: NodeId, upload: &Upload) -> Result<Bytes, Status> {
         let mut slots = self.slots.lock();
-        let slot = slots.get_mut(&(from, upload.key.clone())).ok_or_else(unknown)?;
+        let slot = slots
+            .get_mut(&(from, upload.key.clone()))
+            .ok_or_else(unknown)?;
         slot.used = Instant::now();
         match (&slot.content, usize::try_from(upload.bytes)) {
             (Content::Memory(data), Ok(bytes)) if upload.bytes <= slot.received => {
@@ -262,7 +296,10 @@ impl Inbox {
 
     /// The number of bytes that have arrived of one upload.
     pub(crate) fn received_of(&self, from: NodeId, key: &Bytes) -> u64 {
-        self.slots.lock().get(&(from, key.clone())).map_or(0, |slot| slot.received)
+        self.slots
+            .lock()
+            .get(&(from, key.clone()))
+            .map_or(0, |slot| slot.received)
     }
 
     /// The number of bytes of all changes and snapshots that this process has received in uploads.
@@ -274,12 +311,21 @@ impl Inbox {
     pub(crate) fn in_progress(&self) -> Option<TransferStatus> {
         let slots = self.slots.lock();
         let active = slots.values().filter(|slot| {
-            slot.kind != UploadKind::Question && !slot.is_complete() && slot.used.elapsed() < STALL_TIMEOUT
+            slot.kind != UploadKind::Question
+                && !slot.is_complete()
+                && slot.used.elapsed() < STALL_TIMEOUT
         });
         let slot = active.max_by_key(|slot| slot.total)?;
-        let kind =
-            if slot.kind == UploadKind::Snapshot { TransferKind::Snapshot } else { TransferKind::Changes };
-        Some(TransferStatus { kind, done_bytes: slot.received, total_bytes: slot.total })
+        let kind = if slot.kind == UploadKind::Snapshot {
+            TransferKind::Snapshot
+        } else {
+            TransferKind::Changes
+        };
+        Some(TransferStatus {
+            kind,
+            done_bytes: slot.received,
+            total_bytes: slot.total,
+        })
     }
 }
 
@@ -294,7 +340,9 @@ impl AsRef<[u8]> for SharedData {
 
 fn new_id(from: NodeId, upload: &Upload) -> Result<Id, Status> {
     if upload.key.len() > KEY_BYTES_MAX {
-        return Err(Status::invalid_argument("the key of an upload may have at most 32 bytes"));
+        return Err(Status::invalid_argument(
+            "the key of an upload may have at most 32 bytes",
+        ));
     }
     // A copy, because the key refers to the buffer of the whole request.
     Ok((from, Bytes::copy_from_slice(&upload.key)))
@@ -304,14 +352,20 @@ fn new_id(from: NodeId, upload: &Upload) -> Result<Id, Status> {
 /// complete uploads first, and of these the one that was used least recently.
 fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
     loop {
-        let own: Vec<_> =
-            slots.iter().filter(|(id, slot)| id.0 == from && slot.kind != UploadKind::Snapshot).collect();
+        let own: Vec<_> = slots
+            .iter()
+            .filter(|(id, slot)| id.0 == from && slot.kind != UploadKind::Snapshot)
+            .collect();
         let used: usize = own.iter().map(|(_, slot)| slot.memory_bytes()).sum();
         if own.len() < UPLOADS_MAX && used + bytes <= MEMORY_BYTES_MAX {
             return;
         }
-        let oldest = own.into_iter().min_by_key(|(_, slot)| (!slot.is_complete(), slot.used));
-        let Some(id) = oldest.map(|(id, _)| id.clone()) else { return };
+        let oldest = own
+            .into_iter()
+            .min_by_key(|(_, slot)| (!slot.is_complete(), slot.used));
+        let Some(id) = oldest.map(|(id, _)| id.clone()) else {
+            return;
+        };
         slots.remove(&id);
     }
 }
@@ -322,7 +376,12 @@ async fn expire(slots: Weak<Mutex<Slots>>, id: Id) {
         sleep(KEEP_COMPLETE / 2).await;
         let Some(slots) = slots.upgrade() else { return };
         let is_expired = |slot: &Slot| {
-            slot.used.elapsed() >= if slot.is_complete() { KEEP_COMPLETE } else { KEEP_INCOMPLETE }
+            slot.used.elapsed()
+                >= if slot.is_complete() {
+                    KEEP_COMPLETE
+                } else {
+                    KEEP_INCOMPLETE
+                }
         };
         // Dropping the slot aborts this task.
         discard(&slots, |other, slot| *other == id && is_expired(slot));
@@ -338,15 +397,28 @@ mod tests {
     const FROM: NodeId = NodeId(1);
 
     fn upload(key: usize, bytes: usize) -> Upload {
-        Upload { key: key.to_string().into(), bytes: bytes as u64 }
+        Upload {
+            key: key.to_string().into(),
+            bytes: bytes as u64,
+        }
     }
 
     fn begin(inbox: &Inbox, upload: &Upload) -> Result<u64, Code> {
-        inbox.begin(FROM, UploadKind::Changes, upload).map_err(|status| status.code())
+        inbox
+            .begin(FROM, UploadKind::Changes, upload)
+            .map_err(|status| status.code())
     }
 
-    async fn store(inbox: &Inbox, upload: &Upload, offset: u64, part: &'static str) -> Result<(), Code> {
-        inbox.store(FROM, upload.key.clone(), offset, part.into()).await.map_err(|status| status.code())
+    async fn store(
+        inbox: &Inbox,
+        upload: &Upload,
+        offset: u64,
+        part: &'static str,
+    ) -> Result<(), Code> {
+        inbox
+            .store(FROM, upload.key.clone(), offset, part.into())
+            .await
+            .map_err(|status| status.code())
     }
 
     #[tokio::test(start_paused = true)]
@@ -357,7 +429,10 @@ mod tests {
         store(&inbox, &short, 0, "ab").await.unwrap();
         assert!(inbox.read(FROM, &short).is_err());
         let progress = inbox.in_progress().unwrap();
-        assert_eq!((progress.kind, progress.done_bytes, progress.total_bytes), (TransferKind::Changes, 2, 6));
+        assert_eq!(
+            (progress.kind, progress.done_bytes, progress.total_bytes),
+            (TransferKind::Changes, 2, 6)
+        );
 
         sleep(KEEP_INCOMPLETE / 2).await;
         assert!(inbox.in_progress().is_none());
@@ -366,7 +441,10 @@ mod tests {
         store(&inbox, &long, 6, "gh").await.unwrap();
         assert_eq!(inbox.read(FROM, &long).unwrap(), "abcdefgh");
         assert_eq!(inbox.read(FROM, &short).unwrap(), "abcdef");
-        assert!(inbox.read(NodeId(2), &long).is_err(), "another member has read the upload");
+        assert!(
+            inbox.read(NodeId(2), &long).is_err(),
+            "another member has read the upload"
+        );
 
         sleep(2 * KEEP_COMPLETE).await;
         assert!(inbox.slots.lock().is_empty());
@@ -376,17 +454,27 @@ mod tests {
     async fn a_member_cannot_exceed_its_limits() {
         let (inbox, first) = (Inbox::default(), upload(0, 4));
         assert_eq!(store(&inbox, &first, 0, "a").await, Err(Code::NotFound));
-        assert_eq!(begin(&inbox, &upload(0, MESSAGE_BYTES_MAX + 1)), Err(Code::OutOfRange));
+        assert_eq!(
+            begin(&inbox, &upload(0, MESSAGE_BYTES_MAX + 1)),
+            Err(Code::OutOfRange)
+        );
         begin(&inbox, &first).unwrap();
         for offset in [3, u64::MAX] {
-            assert_eq!(store(&inbox, &first, offset, "ab").await, Err(Code::InvalidArgument));
+            assert_eq!(
+                store(&inbox, &first, offset, "ab").await,
+                Err(Code::InvalidArgument)
+            );
         }
         inbox.begin(NodeId(2), UploadKind::Changes, &first).unwrap();
         for (bytes, kept) in [(1, UPLOADS_MAX), (MESSAGE_BYTES_MAX, 2)] {
             for key in 1..=UPLOADS_MAX + 1 {
                 begin(&inbox, &upload(bytes + key, bytes)).unwrap();
             }
-            assert_eq!(inbox.slots.lock().len(), kept + 1, "uploads of {bytes} bytes");
+            assert_eq!(
+                inbox.slots.lock().len(),
+                kept + 1,
+                "uploads of {bytes} bytes"
+            );
         }
     }
 }

@@ -54,16 +54,24 @@ impl Source {
                 context.update(&source.read_blocking(at, end)?);
                 at = end;
             }
-            Ok(Upload { key: Bytes::copy_from_slice(context.finish().as_ref()), bytes })
+            Ok(Upload {
+                key: Bytes::copy_from_slice(context.finish().as_ref()),
+                bytes,
+            })
         };
-        blocking::run(hashing).await.map_err(unreadable)?.map_err(unreadable)
+        blocking::run(hashing)
+            .await
+            .map_err(unreadable)?
+            .map_err(unreadable)
     }
 
     async fn read(self, start: u64, end: u64) -> Result<Bytes, Status> {
         let data = if matches!(self, Self::Memory(_)) {
             self.read_blocking(start, end)
         } else {
-            blocking::run(move || self.read_blocking(start, end)).await.map_err(unreadable)?
+            blocking::run(move || self.read_blocking(start, end))
+                .await
+                .map_err(unreadable)?
         };
         data.map_err(unreadable)
     }
@@ -92,7 +100,9 @@ fn unreadable(error: impl std::fmt::Display) -> Status {
 }
 
 fn stalled() -> Status {
-    Status::deadline_exceeded(format!("the transfer has made no progress for {STALL_TIMEOUT:?}"))
+    Status::deadline_exceeded(format!(
+        "the transfer has made no progress for {STALL_TIMEOUT:?}"
+    ))
 }
 
 /// Uploads data to one member.
@@ -113,16 +123,32 @@ impl Uploader {
 
     /// Uploads data that the receiver keeps in memory. Uploads with the same `key` must have the
     /// same bytes at the same offsets.
-    pub(crate) async fn send(&self, kind: UploadKind, key: Bytes, data: Bytes) -> Result<Upload, Status> {
-        let upload = Upload { key, bytes: data.len() as u64 };
+    pub(crate) async fn send(
+        &self,
+        kind: UploadKind,
+        key: Bytes,
+        data: Bytes,
+    ) -> Result<Upload, Status> {
+        let upload = Upload {
+            key,
+            bytes: data.len() as u64,
+        };
         let request = BeginUploadRequest {
             header: Some(self.header.clone()),
             upload: Some(upload.clone()),
             kind: kind.into(),
         };
         let mut client = self.client();
-        let reply = timeout(STALL_TIMEOUT, client.begin_upload(request)).await.map_err(|_| stalled())??;
-        self.send_rest(kind, &upload, Source::Memory(data), reply.into_inner().received).await?;
+        let reply = timeout(STALL_TIMEOUT, client.begin_upload(request))
+            .await
+            .map_err(|_| stalled())??;
+        self.send_rest(
+            kind,
+            &upload,
+            Source::Memory(data),
+            reply.into_inner().received,
+        )
+        .await?;
         Ok(upload)
     }
 
@@ -142,7 +168,12 @@ impl Uploader {
                 && let Some(room) = window.next_part(in_flight)
             {
                 let bytes = usize::try_from(total_bytes - next).map_or(room, |left| left.min(room));
-                let sending = self.send_part(upload.key.clone(), source.clone(), next, next + bytes as u64);
+                let sending = self.send_part(
+                    upload.key.clone(),
+                    source.clone(),
+                    next,
+                    next + bytes as u64,
+                );
                 next += bytes as u64;
                 in_flight += bytes;
                 parts.push(async move { (bytes, in_flight, sending.await) });
@@ -175,7 +206,13 @@ impl Uploader {
         if log_at > SLOW_AFTER {
             let seconds = began.elapsed().as_secs();
             match &result {
-                Ok(()) => tracing::info!(node, ?kind, total_bytes, seconds, "a slow transfer is complete"),
+                Ok(()) => tracing::info!(
+                    node,
+                    ?kind,
+                    total_bytes,
+                    seconds,
+                    "a slow transfer is complete"
+                ),
                 Err(status) => {
                     let error = status.message();
                     tracing::warn!(
@@ -193,9 +230,21 @@ impl Uploader {
     }
 
     /// Sends one part, and returns its round trip.
-    async fn send_part(&self, key: Bytes, source: Source, offset: u64, end: u64) -> Result<Duration, Status> {
+    async fn send_part(
+        &self,
+        key: Bytes,
+        source: Source,
+        offset: u64,
+        end: u64,
+    ) -> Result<Duration, Status> {
         let data = source.read(offset, end).await?;
-        let request = PartRequest { header: Some(self.header.clone()), key, offset, data, term: self.term };
+        let request = PartRequest {
+            header: Some(self.header.clone()),
+            key,
+            offset,
+            data,
+            term: self.term,
+        };
         let (mut client, sent) = (self.client(), Instant::now());
         client.send_part(request).await?;
         Ok(sent.elapsed())

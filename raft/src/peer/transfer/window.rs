@@ -28,7 +28,11 @@ pub(super) struct Window {
 
 impl Window {
     pub(super) fn new() -> Self {
-        Self { bytes: 2 * BYTES_MIN, base: Duration::MAX, tolerance: TOLERANCE }
+        Self {
+            bytes: 2 * BYTES_MIN,
+            base: Duration::MAX,
+            tolerance: TOLERANCE,
+        }
     }
 
     /// Returns the size of the next part, or `None` if `in_flight` bytes leave no room for one.
@@ -84,9 +88,13 @@ mod tests {
 
     #[test]
     fn an_upload_uses_the_link_and_keeps_its_queue_short() {
-        for (bytes_per_s, round_trip_s) in [(60e3, 0.04), (500e3, 0.04), (500e3, 0.6), (12e6, 0.1)] {
+        for (bytes_per_s, round_trip_s) in [(60e3, 0.04), (500e3, 0.04), (500e3, 0.6), (12e6, 0.1)]
+        {
             let (used, queue_s) = send(&mut Window::new(), bytes_per_s, round_trip_s);
-            assert!(used > 0.75 && queue_s < 0.7, "{bytes_per_s} B/s, {round_trip_s} s: {used}, {queue_s} s");
+            assert!(
+                used > 0.75 && queue_s < 0.7,
+                "{bytes_per_s} B/s, {round_trip_s} s: {used}, {queue_s} s"
+            );
         }
     }
 
@@ -101,8 +109,15 @@ mod tests {
     #[test]
     fn a_busy_machine_does_not_starve_an_upload() {
         let mut window = Window::new();
-        for round_trip_ms in [1].into_iter().chain([250, 180, 300].into_iter().cycle().take(400)) {
-            window.acknowledge(BYTES_MIN / 2, window.bytes, Duration::from_millis(round_trip_ms));
+        for round_trip_ms in [1]
+            .into_iter()
+            .chain([250, 180, 300].into_iter().cycle().take(400))
+        {
+            window.acknowledge(
+                BYTES_MIN / 2,
+                window.bytes,
+                Duration::from_millis(round_trip_ms),
+            );
         }
         assert!(window.bytes > 10 * BYTES_MIN, "{}", window.bytes);
     }

@@ -35,7 +35,8 @@ impl Revisions {
 
     /// Removes and returns the oldest revision if a limit is exceeded. The newest always stays.
     fn pop_excess(&mut self) -> Option<Revision> {
-        let has_excess = self.count() > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && self.count() > 1);
+        let has_excess =
+            self.count() > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && self.count() > 1);
         let (revision, bytes) = self.sizes.get_min().copied().filter(|_| has_excess)?;
         self.sizes.remove(&revision);
         self.bytes -= bytes;
@@ -47,7 +48,10 @@ impl History {
     /// Returns the oldest revision from which only controllers have changed the config up to
     /// `current`. For all other authors, the revisions in this range are the same base.
     pub fn oldest_base(&self, current: Revision) -> Revision {
-        let series = self.head.controller_series.filter(|(base, last)| (*base..=*last).contains(&current));
+        let series = self
+            .head
+            .controller_series
+            .filter(|(base, last)| (*base..=*last).contains(&current));
         series.map_or(current, |(base, _)| base)
     }
 

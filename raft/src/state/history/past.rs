@@ -6,7 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use model::{Code, Config, Kind, Name, Op, Revision, config::StoredObject, event::Event, usage::NodeProcess};
+use model::{
+    Code, Config, Kind, Name, Op, Revision, config::StoredObject, event::Event, usage::NodeProcess,
+};
 
 use super::{CHANGES_MAX, History};
 use crate::Error;
@@ -44,7 +46,10 @@ fn put_back(config: &mut Config, kind: Kind, name: Name, old: Option<StoredObjec
 }
 
 fn unknown(reason: String) -> Error {
-    Error::Refused { code: Code::NotFound, reason }
+    Error::Refused {
+        code: Code::NotFound,
+        reason,
+    }
 }
 
 impl Past {
@@ -52,7 +57,9 @@ impl Past {
     fn check(&self, revision: Revision) -> Result<(), Error> {
         let (since, newest) = (self.history.since(), self.config.revision);
         if revision > newest {
-            return Err(unknown(format!("there is no revision {revision}: the config is at {newest}")));
+            return Err(unknown(format!(
+                "there is no revision {revision}: the config is at {newest}"
+            )));
         }
         if revision < since {
             return Err(unknown(format!(
@@ -84,7 +91,9 @@ impl Past {
         let mut versions = Versions::new();
         let first = (revision.next(), Kind::ALL[0], Name::min());
         for ((_, kind, name), old) in self.history.old.range(first..) {
-            versions.entry((*kind, name.clone())).or_insert_with(|| old.clone());
+            versions
+                .entry((*kind, name.clone()))
+                .or_insert_with(|| old.clone());
         }
         versions
     }
@@ -109,7 +118,9 @@ impl Past {
     /// the revision is the newest. `None` stands for a process that is not the first node.
     pub fn served_by(&self, process: Option<NodeProcess>) -> Config {
         if let Some(open) = self.history.unconfirmed()
-            && open.first_node().is_some_and(|first| Some(first) != process)
+            && open
+                .first_node()
+                .is_some_and(|first| Some(first) != process)
         {
             return self.without_open_change();
         }
@@ -144,15 +155,23 @@ impl Past {
 
     fn differences(&self, from: Revision, to: Revision) -> Vec<Difference> {
         let (mut befores, mut afters) = (self.versions_at(from), self.versions_at(to));
-        let objects: BTreeSet<(Kind, Name)> = befores.keys().chain(afters.keys()).cloned().collect();
+        let objects: BTreeSet<(Kind, Name)> =
+            befores.keys().chain(afters.keys()).cloned().collect();
         let differences = objects.into_iter().map(|object| {
             let now = || self.config.get(object.0, &object.1);
             let before = befores.remove(&object).unwrap_or_else(now);
             let after = afters.remove(&object).unwrap_or_else(now);
-            Difference { kind: object.0, name: object.1, before, after }
+            Difference {
+                kind: object.0,
+                name: object.1,
+                before,
+                after,
+            }
         });
         let doc = |stored: &Option<StoredObject>| stored.as_ref().map(|stored| stored.doc.clone());
-        differences.filter(|one| doc(&one.before) != doc(&one.after)).collect()
+        differences
+            .filter(|one| doc(&one.before) != doc(&one.after))
+            .collect()
     }
 
     /// Returns the objects that this revision has changed.
@@ -183,15 +202,25 @@ impl Past {
     /// change that is not undone. The revision of a controller is refused.
     pub fn revert(&self, revision: Revision) -> Result<Vec<Op>, Error> {
         self.check_change(revision)?;
-        if let Some(event) = self.history.event_of(revision).filter(|event| event.is_by_controller()) {
+        if let Some(event) = self
+            .history
+            .event_of(revision)
+            .filter(|event| event.is_by_controller())
+        {
             let reason = format!(
                 "revision {revision} is by the controller {}, which owns its objects: undo the change in \
                  Kubernetes",
                 event.author
             );
-            return Err(Error::Refused { code: Code::Invalid, reason });
+            return Err(Error::Refused {
+                code: Code::Invalid,
+                reason,
+            });
         }
-        let conflict = |reason: String| Error::Refused { code: Code::Conflict, reason };
+        let conflict = |reason: String| Error::Refused {
+            code: Code::Conflict,
+            reason,
+        };
         let first = (revision, Kind::ALL[0], Name::min());
         // The changes of each object from this revision on, with the version before each change.
         let mut changes = BTreeMap::<(Kind, Name), Vec<(Revision, Option<&StoredObject>)>>::new();
@@ -209,7 +238,11 @@ impl Past {
             };
             // Find the first change that gave the object its current content. Later ones cancel
             // out.
-            let at = changes.iter().skip(1).take_while(|(_, old)| !is_present(*old)).count();
+            let at = changes
+                .iter()
+                .skip(1)
+                .take_while(|(_, old)| !is_present(*old))
+                .count();
             let ((_, before), (source, _)) = (changes[0], changes[at]);
             if source != revision {
                 if !is_present(before) {
@@ -224,9 +257,9 @@ impl Past {
         }
         let ops = self.restore(versions);
         match undone_by.filter(|_| ops.is_empty()) {
-            Some(later) => {
-                Err(conflict(format!("revision {revision} is already undone, by revision {later}")))
-            }
+            Some(later) => Err(conflict(format!(
+                "revision {revision} is already undone, by revision {later}"
+            ))),
             None => Ok(ops),
         }
     }
@@ -241,10 +274,18 @@ impl Past {
                 (None, Some(_)) => ops.push(Op::Delete { kind, name }),
                 (Some(version), now) => {
                     if now.as_ref().is_none_or(|now| now.doc != version.doc) {
-                        ops.push(Op::Put { kind, name: name.clone(), doc: version.doc });
+                        ops.push(Op::Put {
+                            kind,
+                            name: name.clone(),
+                            doc: version.doc,
+                        });
                     }
                     if now.is_none_or(|now| now.created != version.created) {
-                        ops.push(Op::SetCreated { kind, name, created: version.created });
+                        ops.push(Op::SetCreated {
+                            kind,
+                            name,
+                            created: version.created,
+                        });
                     }
                 }
             }
@@ -255,9 +296,15 @@ impl Past {
     /// The newest changes of objects in documents after this revision, the oldest first, at most
     /// `max`.
     pub fn events_after(&self, revision: Revision, max: usize) -> Vec<Arc<Event>> {
-        let changes = self.history.changes.range(revision.next()..).rev().take(max);
-        let mut events: Vec<_> =
-            changes.filter_map(|(revision, _)| self.history.event_of(*revision).cloned()).collect();
+        let changes = self
+            .history
+            .changes
+            .range(revision.next()..)
+            .rev()
+            .take(max);
+        let mut events: Vec<_> = changes
+            .filter_map(|(revision, _)| self.history.event_of(*revision).cloned())
+            .collect();
         events.reverse();
         events
     }

@@ -7,7 +7,8 @@ use super::{Head, History};
 use crate::{
     error::BadRecord,
     state::{
-        encoding::read_name, json, kind_byte, kind_from_byte, object_record, read_json, record, stored_object,
+        encoding::read_name, json, kind_byte, kind_from_byte, object_record, read_json, record,
+        stored_object,
     },
 };
 
@@ -32,10 +33,13 @@ impl HistoryKey {
         match self {
             Self::Head => vec![HEAD],
             Self::Event(number) => [&[EVENT][..], &number.to_be_bytes()].concat(),
-            Self::Old(revision, kind, name) => {
-                [&[OLD][..], &revision.0.to_be_bytes(), &[kind_byte(*kind)], name.as_str().as_bytes()]
-                    .concat()
-            }
+            Self::Old(revision, kind, name) => [
+                &[OLD][..],
+                &revision.0.to_be_bytes(),
+                &[kind_byte(*kind)],
+                name.as_str().as_bytes(),
+            ]
+            .concat(),
         }
     }
 
@@ -44,14 +48,20 @@ impl HistoryKey {
         if (*sort, rest) == (HEAD, &[]) {
             return Ok(Self::Head);
         }
-        let (number, rest) = rest.split_first_chunk::<8>().ok_or(journal::BadRecord::Short)?;
+        let (number, rest) = rest
+            .split_first_chunk::<8>()
+            .ok_or(journal::BadRecord::Short)?;
         let number = u64::from_be_bytes(*number);
         match (*sort, rest) {
             (EVENT, []) => Ok(Self::Event(number)),
-            (OLD, [kind, name @ ..]) => {
-                Ok(Self::Old(Revision(number), kind_from_byte(*kind)?, read_name(name)?))
-            }
-            _ => Err(BadRecord::payload("a part of the history that this version does not know")),
+            (OLD, [kind, name @ ..]) => Ok(Self::Old(
+                Revision(number),
+                kind_from_byte(*kind)?,
+                read_name(name)?,
+            )),
+            _ => Err(BadRecord::payload(
+                "a part of the history that this version does not know",
+            )),
         }
     }
 }
@@ -70,7 +80,10 @@ impl History {
             HistoryKey::Old(revision, kind, name) => {
                 let old = self.old.get(&(*revision, *kind, name.clone()))?;
                 // An object that did not exist has an empty record.
-                Some(old.as_ref().map_or_else(Vec::new, |old| object_record(*kind, old).encode_to_vec()))
+                Some(
+                    old.as_ref()
+                        .map_or_else(Vec::new, |old| object_record(*kind, old).encode_to_vec()),
+                )
             }
         }
     }
@@ -79,8 +92,10 @@ impl History {
     pub(crate) fn keys(&self) -> impl Iterator<Item = HistoryKey> {
         let head = self.has_head().then_some(HistoryKey::Head).into_iter();
         let events = self.events.keys().map(|number| HistoryKey::Event(*number));
-        let old =
-            self.old.keys().map(|(revision, kind, name)| HistoryKey::Old(*revision, *kind, name.clone()));
+        let old = self
+            .old
+            .keys()
+            .map(|(revision, kind, name)| HistoryKey::Old(*revision, *kind, name.clone()));
         head.chain(events).chain(old)
     }
 
@@ -90,8 +105,11 @@ impl History {
             HistoryKey::Head => self.head = read_json(payload)?,
             HistoryKey::Event(_) => self.insert_event(read_json(payload)?),
             HistoryKey::Old(revision, kind, name) => {
-                let old =
-                    if payload.is_empty() { None } else { Some(stored_object(record::decode(payload)?)) };
+                let old = if payload.is_empty() {
+                    None
+                } else {
+                    Some(stored_object(record::decode(payload)?))
+                };
                 self.insert_old(revision, kind, name, old);
             }
         }

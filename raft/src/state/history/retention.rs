@@ -63,7 +63,9 @@ impl Pools {
 impl History {
     /// True if the next batches of requests could exceed the shared limits.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        let Some(all) = self.pools.0.get(&Pool::All) else { return false };
+        let Some(all) = self.pools.0.get(&Pool::All) else {
+            return false;
+        };
         all.numbers.len() as u64 > EVENTS_MAX / 4 * 3 || all.bytes > EVENT_BYTES_MAX / 4 * 3
     }
 

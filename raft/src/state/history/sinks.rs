@@ -19,8 +19,12 @@ impl History {
     pub(super) fn follow_sinks(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
         let start = self.newest_number().saturating_sub(FIRST_EVENTS);
         let sinks = config.sinks.iter().filter(|(_, sink)| sink.spec.audit);
-        let positions =
-            sinks.map(|(name, _)| (name.clone(), *self.head.delivered.get(name).unwrap_or(&start)));
+        let positions = sinks.map(|(name, _)| {
+            (
+                name.clone(),
+                *self.head.delivered.get(name).unwrap_or(&start),
+            )
+        });
         let positions: BTreeMap<Name, u64> = positions.collect();
         if positions != self.head.delivered {
             self.head.delivered = positions;
@@ -29,10 +33,17 @@ impl History {
     }
 
     /// Advances the positions of these sinks. A position never goes back or beyond the newest event.
-    pub(crate) fn set_delivered(&mut self, reported: &BTreeMap<Name, u64>, touched: &mut Vec<HistoryKey>) {
+    pub(crate) fn set_delivered(
+        &mut self,
+        reported: &BTreeMap<Name, u64>,
+        touched: &mut Vec<HistoryKey>,
+    ) {
         let newest = self.newest_number();
         for (name, position) in &mut self.head.delivered {
-            *position = reported.get(name).map_or(0, |number| newest.min(*number)).max(*position);
+            *position = reported
+                .get(name)
+                .map_or(0, |number| newest.min(*number))
+                .max(*position);
         }
         touched.push(HistoryKey::Head);
     }

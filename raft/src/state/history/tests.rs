@@ -25,16 +25,26 @@ fn put(kind: Kind, object: &str, value: u64) -> Op {
         }),
         _ => json!({"targets": [{"address": format!("10.0.0.1:{value}")}]}),
     };
-    Op::Put { kind, name: name(object), doc: document::canonical(&doc) }
+    Op::Put {
+        kind,
+        name: name(object),
+        doc: document::canonical(&doc),
+    }
 }
 
 fn delete(object: &str) -> Op {
-    Op::Delete { kind: Kind::Upstream, name: name(object) }
+    Op::Delete {
+        kind: Kind::Upstream,
+        name: name(object),
+    }
 }
 
 impl Log {
     fn past(&self) -> Past {
-        Past { config: self.config.clone(), history: self.history.clone() }
+        Past {
+            config: self.config.clone(),
+            history: self.history.clone(),
+        }
     }
 
     /// Makes a change, and returns the new revision.
@@ -43,16 +53,28 @@ impl Log {
     }
 
     fn generate(&mut self, value: u64) -> Revision {
-        self.change_by("kubernetes:prod", vec![put(Kind::Upstream, "k8s.prod.a", value)])
+        self.change_by(
+            "kubernetes:prod",
+            vec![put(Kind::Upstream, "k8s.prod.a", value)],
+        )
     }
 
     fn change_by(&mut self, author: &str, ops: Vec<Op>) -> Revision {
         let before = self.config.clone();
-        let outcome = self.config.apply(&Change { base: before.revision, ops: ops.clone() });
+        let outcome = self.config.apply(&Change {
+            base: before.revision,
+            ops: ops.clone(),
+        });
         if let Outcome::Applied(_) = outcome {
             let action = Action::of_cluster("PUT", String::new());
-            let applied = Applied { at_ms: 1, level: 1, author, action: Some(&action) };
-            self.history.add_change(&applied, &ops, (&before, &self.config), &mut self.touched);
+            let applied = Applied {
+                at_ms: 1,
+                level: 1,
+                author,
+                action: Some(&action),
+            };
+            self.history
+                .add_change(&applied, &ops, (&before, &self.config), &mut self.touched);
         }
         self.config.revision
     }
@@ -60,16 +82,26 @@ impl Log {
 
 /// The bytes and ages of all upstreams. The revisions of the last change differ after a rollback.
 fn contents(config: &Config) -> BTreeMap<Name, (Revision, Arc<[u8]>)> {
-    config.upstreams.iter().map(|(name, entry)| (name.clone(), (entry.created, entry.doc.clone()))).collect()
+    config
+        .upstreams
+        .iter()
+        .map(|(name, entry)| (name.clone(), (entry.created, entry.doc.clone())))
+        .collect()
 }
 
 /// The records of a history.
 fn records(history: &History) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    history.keys().map(|key| (key.to_bytes(), history.payload(&key).unwrap())).collect()
+    history
+        .keys()
+        .map(|key| (key.to_bytes(), history.payload(&key).unwrap()))
+        .collect()
 }
 
 fn reason<T>(result: Result<T, Error>) -> String {
-    result.err().map(|error| error.to_string()).unwrap_or_default()
+    result
+        .err()
+        .map(|error| error.to_string())
+        .unwrap_or_default()
 }
 
 #[test]
@@ -77,23 +109,36 @@ fn every_revision_can_be_restored_with_its_bytes_and_ages() {
     let (mut log, mut seen) = (Log::default(), BTreeMap::new());
     let mut random = 1_u64;
     let mut below = |end: u64| {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (random >> 33) % end
     };
     for value in 1..=400 {
         let ops = (0..=below(3)).map(|_| {
             let object = format!("u{}", below(8));
-            if below(3) == 0 { delete(&object) } else { put(Kind::Upstream, &object, value) }
+            if below(3) == 0 {
+                delete(&object)
+            } else {
+                put(Kind::Upstream, &object, value)
+            }
         });
         let revision = log.change(ops.collect());
         seen.insert(revision, contents(&log.config));
     }
     let past = log.past();
     for (revision, contents_then) in &seen {
-        assert_eq!(contents(&past.at(*revision).unwrap()), *contents_then, "revision {revision}");
+        assert_eq!(
+            contents(&past.at(*revision).unwrap()),
+            *contents_then,
+            "revision {revision}"
+        );
         let mut config = past.config.clone();
         let ops = past.rollback(*revision).unwrap();
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         assert_eq!(contents(&config), *contents_then, "rollback to {revision}");
     }
 }
@@ -101,16 +146,25 @@ fn every_revision_can_be_restored_with_its_bytes_and_ages() {
 #[test]
 fn a_revert_keeps_later_changes_and_is_made_only_once() {
     let mut log = Log::default();
-    log.change(vec![put(Kind::Upstream, "a", 1), put(Kind::Upstream, "b", 1)]);
+    log.change(vec![
+        put(Kind::Upstream, "a", 1),
+        put(Kind::Upstream, "b", 1),
+    ]);
     let second = log.change(vec![put(Kind::Upstream, "a", 2)]);
-    let third = log.change(vec![put(Kind::Upstream, "b", 3), put(Kind::Upstream, "c", 3)]);
+    let third = log.change(vec![
+        put(Kind::Upstream, "b", 3),
+        put(Kind::Upstream, "c", 3),
+    ]);
     let before = contents(&log.past().at(Revision(1)).unwrap());
     let ops = log.past().revert(second).unwrap();
     let fourth = log.change(ops);
     assert_eq!(contents(&log.config)[&name("a")], before[&name("a")]);
     assert_eq!(log.config.upstreams.len(), 3, "later changes stay");
     let refused = reason(log.past().revert(second));
-    assert!(refused.ends_with(&format!("is already undone, by revision {fourth}")), "{refused}");
+    assert!(
+        refused.ends_with(&format!("is already undone, by revision {fourth}")),
+        "{refused}"
+    );
     // A revert can be reverted, and a revert of a new object deletes it.
     let ops = log.past().revert(fourth).unwrap();
     log.change(ops);
@@ -126,11 +180,18 @@ fn the_advice_to_revert_a_later_change_first_leads_to_the_goal() {
     log.change(vec![put(Kind::Upstream, "a", 1)]);
     let before = contents(&log.config);
     let wrong = log.change(vec![put(Kind::Upstream, "a", 2)]);
-    let later = [put(Kind::Upstream, "a", 3), delete("a"), put(Kind::Upstream, "a", 4)];
+    let later = [
+        put(Kind::Upstream, "a", 3),
+        delete("a"),
+        put(Kind::Upstream, "a", 4),
+    ];
     let later = later.map(|op| log.change(vec![op]));
     for revision in later.into_iter().rev() {
         let refused = reason(log.past().revert(wrong));
-        assert!(refused.contains(&format!("Revert revision {revision} first")), "{refused}");
+        assert!(
+            refused.contains(&format!("Revert revision {revision} first")),
+            "{refused}"
+        );
         let ops = log.past().revert(revision).unwrap();
         log.change(ops);
     }
@@ -142,18 +203,28 @@ fn the_advice_to_revert_a_later_change_first_leads_to_the_goal() {
 #[test]
 fn a_diff_lists_only_objects_that_differ() {
     let mut log = Log::default();
-    log.change(vec![put(Kind::Upstream, "a", 1), put(Kind::Upstream, "b", 1)]);
+    log.change(vec![
+        put(Kind::Upstream, "a", 1),
+        put(Kind::Upstream, "b", 1),
+    ]);
     log.change(vec![put(Kind::Upstream, "a", 2)]);
     log.change(vec![put(Kind::Upstream, "a", 1), delete("b")]);
     let past = log.past();
     let changed = |from, to| {
         let found = past.between(Revision(from), Revision(to)).unwrap();
-        found.iter().map(|one| one.name.to_string()).collect::<Vec<_>>()
+        found
+            .iter()
+            .map(|one| one.name.to_string())
+            .collect::<Vec<_>>()
     };
     assert_eq!(changed(1, 3), ["b"]);
     assert_eq!(
         (changed(2, 3), changed(0, 1), changed(3, 3)),
-        (vec!["a".into(), "b".into()], vec!["a".into(), "b".into()], vec![])
+        (
+            vec!["a".into(), "b".into()],
+            vec!["a".into(), "b".into()],
+            vec![]
+        )
     );
     assert!(reason(past.between(Revision(1), Revision(4))).contains("there is no revision 4"));
 }
@@ -161,8 +232,15 @@ fn a_diff_lists_only_objects_that_differ() {
 #[test]
 fn an_event_says_what_happened_to_each_object() {
     let mut log = Log::default();
-    log.change(vec![put(Kind::Upstream, "a", 1), put(Kind::Upstream, "b", 1)]);
-    let revision = log.change(vec![delete("a"), put(Kind::Upstream, "b", 2), put(Kind::Upstream, "c", 1)]);
+    log.change(vec![
+        put(Kind::Upstream, "a", 1),
+        put(Kind::Upstream, "b", 1),
+    ]);
+    let revision = log.change(vec![
+        delete("a"),
+        put(Kind::Upstream, "b", 2),
+        put(Kind::Upstream, "c", 1),
+    ]);
     let objects = &log.history.event_of(revision).unwrap().objects;
     let verbs: Vec<Verb> = objects.iter().filter_map(|object| object.verb).collect();
     assert_eq!(verbs, [Verb::Delete, Verb::Update, Verb::Create]);
@@ -173,7 +251,10 @@ fn only_objects_in_documents_have_old_versions() {
     let mut log = Log::default();
     log.change(vec![put(Kind::Upstream, "a", 1)]);
     let issued = log.change(vec![put(Kind::Key, "k1", 1)]);
-    let key = Subject { verb: Some(Verb::Create), ..Subject::object(Kind::Key, &name("k1")) };
+    let key = Subject {
+        verb: Some(Verb::Create),
+        ..Subject::object(Kind::Key, &name("k1"))
+    };
     assert_eq!(log.history.event_of(issued).unwrap().objects, [key]);
     assert!(log.past().rollback(Revision(1)).unwrap().is_empty());
     assert!(reason(log.past().revert(issued)).contains("can't be undone"));
@@ -197,38 +278,74 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
     assert!(log.past().at(Revision(5)).is_ok());
     assert!(reason(log.past().at(Revision(4))).contains("begins with revision 5"));
     assert!(reason(log.past().revert(Revision(5))).contains("is not known"));
-    assert_eq!(store, records(&log.history), "the store has the same records as the memory");
+    assert_eq!(
+        store,
+        records(&log.history),
+        "the store has the same records as the memory"
+    );
     // Events without old versions push out the events of dropped changes, but no others.
     let action = Action::of_cluster("GET", String::new());
-    let applied = Applied { at_ms: 1, level: 1, author: "ana", action: Some(&action) };
+    let applied = Applied {
+        at_ms: 1,
+        level: 1,
+        author: "ana",
+        action: Some(&action),
+    };
     for _ in 0..EVENTS_MAX {
-        log.history.add_event(&applied, (Vec::new(), 0), None, &mut log.touched);
+        log.history
+            .add_event(&applied, (Vec::new(), 0), None, &mut log.touched);
     }
-    assert_eq!(log.history.events.len() as u64, EVENTS_MAX + CHANGES_MAX as u64);
+    assert_eq!(
+        log.history.events.len() as u64,
+        EVENTS_MAX + CHANGES_MAX as u64
+    );
     let mut loaded = History::default();
     for (key, payload) in records(&log.history) {
         loaded.load(&key, &payload).unwrap();
     }
     assert_eq!(records(&loaded), records(&log.history));
-    assert_eq!((loaded.bytes, &loaded.changes), (log.history.bytes, &log.history.changes));
+    assert_eq!(
+        (loaded.bytes, &loaded.changes),
+        (log.history.bytes, &log.history.changes)
+    );
     for log_of in [&mut log.history, &mut loaded] {
         log_of.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
     }
-    assert_eq!(records(&loaded), records(&log.history), "both drop the same records");
+    assert_eq!(
+        records(&loaded),
+        records(&log.history),
+        "both drop the same records"
+    );
 }
 
 #[test]
 fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
     let mut log = Log::default();
     let undoable = log.change(vec![put(Kind::Upstream, "a", 1)]);
-    let applied = Applied { at_ms: 1, level: 1, author: "ana", action: None };
+    let applied = Applied {
+        at_ms: 1,
+        level: 1,
+        author: "ana",
+        action: None,
+    };
     let objects = vec![Subject::object(Kind::Key, &name(&"k".repeat(100))); OBJECTS_MAX];
     for _ in 0..2_000 {
-        log.history.add_event(&applied, (objects.clone(), OBJECTS_MAX), None, &mut log.touched);
+        log.history.add_event(
+            &applied,
+            (objects.clone(), OBJECTS_MAX),
+            None,
+            &mut log.touched,
+        );
     }
     assert!((EVENT_BYTES_MAX / 2..=EVENT_BYTES_MAX).contains(&log.history.pools.bytes()));
     assert!(log.history.event_of(undoable).is_some() && !log.history.events.contains_key(&2));
-    assert_eq!(log.history.events().map(|event| event_size(event)).sum::<u64>(), log.history.pools.bytes());
+    assert_eq!(
+        log.history
+            .events()
+            .map(|event| event_size(event))
+            .sum::<u64>(),
+        log.history.pools.bytes()
+    );
 }
 
 #[test]
@@ -237,7 +354,9 @@ fn large_old_versions_are_dropped_early_but_never_the_newest() {
     let large = |value: u64| Op::Put {
         kind: Kind::Upstream,
         name: name("large"),
-        doc: document::canonical(&json!({"targets": [], "note": format!("{value}{}", "x".repeat(40 << 20))})),
+        doc: document::canonical(
+            &json!({"targets": [], "note": format!("{value}{}", "x".repeat(40 << 20))}),
+        ),
     };
     log.change(vec![large(1)]);
     log.change(vec![large(2)]);
@@ -245,17 +364,31 @@ fn large_old_versions_are_dropped_early_but_never_the_newest() {
     log.change(vec![large(3)]);
     assert_eq!(log.history.since(), Revision(2));
     assert!(log.past().revert(Revision(3)).is_ok());
-    assert!(log.history.event_of(Revision(1)).is_some(), "the event stays");
+    assert!(
+        log.history.event_of(Revision(1)).is_some(),
+        "the event stays"
+    );
 }
 
 #[test]
 fn changes_by_the_cluster_itself_are_recorded_only_if_they_can_be_undone() {
     let mut history = History::default();
-    let applied = Applied { at_ms: 1, level: 1, author: "expiry", action: None };
+    let applied = Applied {
+        at_ms: 1,
+        level: 1,
+        author: "expiry",
+        action: None,
+    };
     let mut after = Config::default();
-    for (op, events) in [(put(Kind::Key, "k1", 1), 0), (put(Kind::Upstream, "a", 1), 1)] {
+    for (op, events) in [
+        (put(Kind::Key, "k1", 1), 0),
+        (put(Kind::Upstream, "a", 1), 1),
+    ] {
         let before = after.clone();
-        after.apply(&Change { base: before.revision, ops: vec![op.clone()] });
+        after.apply(&Change {
+            base: before.revision,
+            ops: vec![op.clone()],
+        });
         history.add_change(&applied, &[op], (&before, &after), &mut Vec::new());
         assert_eq!(history.events().count(), events);
     }
@@ -267,7 +400,11 @@ fn a_sink_has_a_position_in_the_audit_log_that_only_advances() {
     let mut log = Log::default();
     let sink = |audit: bool| {
         let doc = document::canonical(&json!({"type": "syslog", "upstream": "u", "audit": audit}));
-        vec![Op::Put { kind: Kind::Sink, name: name("siem"), doc }]
+        vec![Op::Put {
+            kind: Kind::Sink,
+            name: name("siem"),
+            doc,
+        }]
     };
     for port in 1..=120 {
         log.change(vec![put(Kind::Upstream, "u", port)]);
@@ -275,8 +412,14 @@ fn a_sink_has_a_position_in_the_audit_log_that_only_advances() {
     log.change(sink(true));
     log.change(vec![put(Kind::Upstream, "u", 1)]);
     for (reported, expected) in [(0, 21), (50, 50), (40, 50), (u64::MAX, 122)] {
-        log.history.set_delivered(&[(name("siem"), reported), (name("other"), 7)].into(), &mut log.touched);
-        assert_eq!(*log.history.delivered(), BTreeMap::from([(name("siem"), expected)]));
+        log.history.set_delivered(
+            &[(name("siem"), reported), (name("other"), 7)].into(),
+            &mut log.touched,
+        );
+        assert_eq!(
+            *log.history.delivered(),
+            BTreeMap::from([(name("siem"), expected)])
+        );
     }
     let mut loaded = History::default();
     for (key, payload) in records(&log.history) {
@@ -297,7 +440,10 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
         log.generate(value);
     }
     let past = log.past();
-    assert_eq!((past.history.since(), past.history.events().count()), (Revision(0), CHANGES_MAX + 3));
+    assert_eq!(
+        (past.history.since(), past.history.events().count()),
+        (Revision(0), CHANGES_MAX + 3)
+    );
     assert_eq!(past.history.old.len(), CHANGES_MAX + 2);
     assert!(past.history.event_of(issued).is_some());
     assert_eq!(past.rollback(first).unwrap(), [put(Kind::Upstream, "a", 1)]);
@@ -312,7 +458,10 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
         (&loaded.by_controllers, &loaded.changes),
         (&log.history.by_controllers, &log.history.changes)
     );
-    assert_eq!((loaded.bytes(), loaded.oldest_base(past.config.revision)), (log.history.bytes(), second));
+    assert_eq!(
+        (loaded.bytes(), loaded.oldest_base(past.config.revision)),
+        (log.history.bytes(), second)
+    );
 }
 
 #[test]
@@ -322,8 +471,14 @@ fn the_revision_of_a_controller_outlasts_other_changes_and_cannot_be_reverted() 
     for value in 1..=CHANGES_MAX as u64 + 5 {
         log.change(vec![put(Kind::Upstream, "a", value)]);
     }
-    assert_eq!(log.past().changes_of(generated).unwrap()[0].name, name("k8s.prod.a"));
-    assert_eq!(log.past().revert(generated).unwrap_err().code(), model::Code::Invalid);
+    assert_eq!(
+        log.past().changes_of(generated).unwrap()[0].name,
+        name("k8s.prod.a")
+    );
+    assert_eq!(
+        log.past().revert(generated).unwrap_err().code(),
+        model::Code::Invalid
+    );
 }
 
 #[test]
@@ -342,16 +497,27 @@ fn only_the_revisions_of_controllers_keep_a_base_valid() {
 #[test]
 fn from_its_feature_level_on_a_role_displaces_only_its_own_events() {
     let add = |history: &mut History, role: Option<Role>, level: u32, message_bytes: usize| {
-        let action = Action { role, ..Action::of_cluster("PUT", "x".repeat(message_bytes)) };
-        let applied = Applied { at_ms: 1, level, author: "ana", action: Some(&action) };
+        let action = Action {
+            role,
+            ..Action::of_cluster("PUT", "x".repeat(message_bytes))
+        };
+        let applied = Applied {
+            at_ms: 1,
+            level,
+            author: "ana",
+            action: Some(&action),
+        };
         history.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
     };
 
     for level in [1, PER_ROLE_LEVEL] {
         // The events of the operator exceed the limit in bytes.
-        for (role, message_bytes) in
-            [(None, 0), (Some(Role::Registrar), 0), (Some(Role::Viewer), 0), (Some(Role::Operator), 4_000)]
-        {
+        for (role, message_bytes) in [
+            (None, 0),
+            (Some(Role::Registrar), 0),
+            (Some(Role::Viewer), 0),
+            (Some(Role::Operator), 4_000),
+        ] {
             let mut history = History::default();
             add(&mut history, Some(Role::Admin), level, 0);
             for _ in 0..=EVENTS_MAX {
@@ -359,7 +525,11 @@ fn from_its_feature_level_on_a_role_displaces_only_its_own_events() {
             }
             add(&mut history, Some(Role::Admin), level, 0);
 
-            assert_eq!(history.events.contains_key(&1), level == PER_ROLE_LEVEL, "{role:?}");
+            assert_eq!(
+                history.events.contains_key(&1),
+                level == PER_ROLE_LEVEL,
+                "{role:?}"
+            );
             assert!(!history.events.contains_key(&2), "{role:?}");
         }
     }

@@ -33,7 +33,13 @@ impl Unconfirmed {
     /// Returns the open change if the request that has made `revision` has a guard or needs a
     /// confirmation.
     pub(crate) fn new(revision: Revision, request: &Request) -> Option<Self> {
-        let Request { author, at_ms, confirm_within_ms: within_ms, guard, .. } = request;
+        let Request {
+            author,
+            at_ms,
+            confirm_within_ms: within_ms,
+            guard,
+            ..
+        } = request;
         (within_ms.is_some() || guard.is_some()).then(|| Self {
             revision,
             author: author.clone(),
@@ -74,8 +80,14 @@ impl History {
 
     /// If a change of this route is on one node first: its revision, and the route that other nodes serve.
     pub(crate) fn held_back_route(&self, name: &Name) -> Option<(Revision, Route)> {
-        let revision = self.unconfirmed().filter(|open| open.first_node().is_some())?.revision;
-        let old = self.old.get(&(revision, Kind::Route, name.clone()))?.as_ref()?;
+        let revision = self
+            .unconfirmed()
+            .filter(|open| open.first_node().is_some())?
+            .revision;
+        let old = self
+            .old
+            .get(&(revision, Kind::Route, name.clone()))?
+            .as_ref()?;
         Some((revision, serde_json::from_slice(&old.doc).ok()?))
     }
 
@@ -93,9 +105,21 @@ impl History {
 
     /// Ends the first phase of the open change.
     pub(crate) fn serve_on_all_nodes(&mut self, at_ms: u64, touched: &mut Vec<HistoryKey>) {
-        let Some(open) = self.unconfirmed().cloned() else { return };
-        let guard = open.guard.map(|guard| Guard { first_node: None, ..guard });
-        self.set_unconfirmed(Some(Unconfirmed { at_ms, guard, ..open }), touched);
+        let Some(open) = self.unconfirmed().cloned() else {
+            return;
+        };
+        let guard = open.guard.map(|guard| Guard {
+            first_node: None,
+            ..guard
+        });
+        self.set_unconfirmed(
+            Some(Unconfirmed {
+                at_ms,
+                guard,
+                ..open
+            }),
+            touched,
+        );
     }
 
     /// Applies the confirmation or the revert of the open change. If its guard has no verdict yet, it
@@ -106,7 +130,9 @@ impl History {
         by_person: fn(&str, Revision) -> GuardReport,
         touched: &mut Vec<HistoryKey>,
     ) {
-        let Some(open) = self.unconfirmed().cloned() else { return };
+        let Some(open) = self.unconfirmed().cloned() else {
+            return;
+        };
         if open.guard.is_some()
             && let Some(event) = self.event_of(open.revision)
         {
@@ -114,11 +140,16 @@ impl History {
             let mut event = Event::clone(event);
             self.pools.remove(&event);
             event.action.guard =
-                Some(Box::new(report.unwrap_or_else(|| by_person(&request.author, open.revision))));
+                Some(Box::new(report.unwrap_or_else(|| {
+                    by_person(&request.author, open.revision)
+                })));
             touched.push(HistoryKey::Event(event.number));
             self.insert_event(event);
         }
-        let rest = open.outlasts(request).then_some(Unconfirmed { guard: None, ..open });
+        let rest = open.outlasts(request).then_some(Unconfirmed {
+            guard: None,
+            ..open
+        });
         self.set_unconfirmed(rest, touched);
     }
 }

@@ -47,21 +47,29 @@ impl Replay for Index {
 
     fn record(&mut self, payload: &[u8], position: Position) -> Result<(), String> {
         let record = Record::decode(payload).map_err(|error| error.to_string())?;
-        self.play(&record, position).map_err(|error| error.to_string())
+        self.play(&record, position)
+            .map_err(|error| error.to_string())
     }
 }
 
 impl Index {
     /// Returns the state for the header of a segment, so that older segments can be removed.
     pub(super) fn state(&self) -> Vec<u8> {
-        State { vote: self.vote, purged: self.purged }.encode_to_vec()
+        State {
+            vote: self.vote,
+            purged: self.purged,
+        }
+        .encode_to_vec()
     }
 
     /// Updates the index for the next record, which is at this position.
     pub(super) fn play(&mut self, record: &Record, position: Position) -> Result<(), BadRecord> {
         match record {
             Record::Entry(entry) => {
-                let id = LogIdRecord { term: entry.term, index: entry.index };
+                let id = LogIdRecord {
+                    term: entry.term,
+                    index: entry.index,
+                };
                 if let Some(last) = self.entries.back()
                     && last.id.index.checked_add(1) != Some(id.index)
                 {
@@ -71,16 +79,27 @@ impl Index {
                 let highest = self.highest.entry(position.segment).or_default();
                 *highest = id.index.max(*highest);
                 let offset = self.entries.back().map_or(0, Entry::next_offset);
-                self.entries.push_back(Entry { id, position, offset });
+                self.entries.push_back(Entry {
+                    id,
+                    position,
+                    offset,
+                });
             }
             Record::Vote(vote) => self.vote = Some(*vote),
             Record::Truncated(last) => {
-                let kept = |entry: &Entry| last.as_ref().is_some_and(|last| entry.id.index <= last.index);
+                let kept = |entry: &Entry| {
+                    last.as_ref()
+                        .is_some_and(|last| entry.id.index <= last.index)
+                };
                 while self.entries.pop_back_if(|entry| !kept(entry)).is_some() {}
             }
             Record::Purged(upto) => {
                 self.purged = Some(*upto);
-                while self.entries.pop_front_if(|entry| entry.id.index <= upto.index).is_some() {}
+                while self
+                    .entries
+                    .pop_front_if(|entry| entry.id.index <= upto.index)
+                    .is_some()
+                {}
                 self.highest.retain(|_, highest| *highest > upto.index);
             }
         }
@@ -102,19 +121,29 @@ impl Index {
     pub(super) fn range(&self, from: u64, to: u64) -> impl Iterator<Item = &Entry> {
         let first = self.entries.front().map_or(0, |entry| entry.id.index);
         let skipped = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
-        self.entries.iter().skip(skipped).take_while(move |entry| entry.id.index < to)
+        self.entries
+            .iter()
+            .skip(skipped)
+            .take_while(move |entry| entry.id.index < to)
     }
 
     /// The size of the entries from index `from` up to, but not including, `to`.
     pub(super) fn bytes(&self, from: u64, to: u64) -> u64 {
         let end = self.entries.back().map_or(0, Entry::next_offset);
-        let offset = |index| self.range(index, u64::MAX).next().map_or(end, |entry| entry.offset);
+        let offset = |index| {
+            self.range(index, u64::MAX)
+                .next()
+                .map_or(end, |entry| entry.offset)
+        };
         offset(to).saturating_sub(offset(from))
     }
 
     /// The range of missing indexes between the last purged entry and the first stored one.
     pub(super) fn gap(&self) -> Option<(u64, u64)> {
-        let from = self.purged.as_ref().map_or(0, |purged| purged.index.saturating_add(1));
+        let from = self
+            .purged
+            .as_ref()
+            .map_or(0, |purged| purged.index.saturating_add(1));
         let first = self.entries.front()?.id.index;
         (first > from).then(|| (from, first - 1))
     }

@@ -98,12 +98,14 @@ mod tests {
             committed,
         });
         prop_oneof![
-            any::<(u64, u64, u8, Vec<u8>)>().prop_map(|(term, index, kind, body)| Record::Entry(EntryV1 {
-                term,
-                index,
-                kind,
-                body
-            })),
+            any::<(u64, u64, u8, Vec<u8>)>().prop_map(|(term, index, kind, body)| Record::Entry(
+                EntryV1 {
+                    term,
+                    index,
+                    kind,
+                    body
+                }
+            )),
             vote.prop_map(Record::Vote),
             prop::option::of(log_id()).prop_map(Record::Truncated),
             log_id().prop_map(Record::Purged),

@@ -19,7 +19,12 @@ fn begin_in(dir: &Path) -> Journal {
 }
 
 fn entry(term: u64, index: u64) -> EntryV1 {
-    EntryV1 { term, index, kind: 0, body: format!("entry {index} of term {term}").into_bytes() }
+    EntryV1 {
+        term,
+        index,
+        kind: 0,
+        body: format!("entry {index} of term {term}").into_bytes(),
+    }
 }
 
 fn id(term: u64, index: u64) -> LogIdRecord {
@@ -27,7 +32,9 @@ fn id(term: u64, index: u64) -> LogIdRecord {
 }
 
 fn append(journal: &Journal, term: u64, indexes: std::ops::RangeInclusive<u64>) {
-    let records: Vec<Record> = indexes.map(|index| Record::Entry(entry(term, index))).collect();
+    let records: Vec<Record> = indexes
+        .map(|index| Record::Entry(entry(term, index)))
+        .collect();
     journal.write(&records).unwrap();
     journal.barrier().unwrap();
 }
@@ -43,7 +50,10 @@ fn entries(journal: &Journal) -> Vec<EntryV1> {
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
-    let mut segments: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
+    let mut segments: Vec<PathBuf> = fs::read_dir(dir)
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
     segments.sort();
     segments
 }
@@ -51,7 +61,12 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
 /// The bytes of a segment without the zeros at its end.
 fn written(segment: &Path) -> Vec<u8> {
     let mut bytes = fs::read(segment).unwrap();
-    bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
+    bytes.truncate(
+        bytes
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map_or(0, |last| last + 1),
+    );
     bytes
 }
 
@@ -63,8 +78,14 @@ fn ranges_of_entries_are_limited_in_bytes() {
     journal.write(&[Record::Purged(id(1, 9))]).unwrap();
     (10..50).for_each(|index| append(&journal, 1, index..=index));
     let one = journal.entry_bytes(10, 11);
-    assert_eq!((journal.entry_bytes(0, 99), journal.entry_bytes(20, 23)), (40 * one, 3 * one));
-    assert_eq!([0, 3 * one, 99 * one].map(|bytes| journal.end_within(20, 30, bytes)), [21, 23, 30]);
+    assert_eq!(
+        (journal.entry_bytes(0, 99), journal.entry_bytes(20, 23)),
+        (40 * one, 3 * one)
+    );
+    assert_eq!(
+        [0, 3 * one, 99 * one].map(|bytes| journal.end_within(20, 30, bytes)),
+        [21, 23, 30]
+    );
     assert_eq!(
         [0, 3 * one, 20 * one].map(|bytes| journal.last_excess(30, bytes)),
         [Some(29), Some(26), None]
@@ -81,10 +102,19 @@ fn entries_in_many_segments_are_read_back() {
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());
     (0..40).for_each(|index| append(&journal, 1, index..=index));
-    journal.write(&[Record::Vote(VoteRecord { term: 3, node_id: 2, committed: true })]).unwrap();
+    journal
+        .write(&[Record::Vote(VoteRecord {
+            term: 3,
+            node_id: 2,
+            committed: true,
+        })])
+        .unwrap();
     assert!(segments(dir.path()).len() > 3);
     for journal in [journal, begin_in(dir.path())] {
-        assert_eq!(entries(&journal), (0..40).map(|index| entry(1, index)).collect::<Vec<_>>());
+        assert_eq!(
+            entries(&journal),
+            (0..40).map(|index| entry(1, index)).collect::<Vec<_>>()
+        );
         assert_eq!(journal.vote().unwrap().term, 3);
         assert_eq!(journal.last(), Some(id(1, 39)));
         let mut some = Vec::new();
@@ -102,7 +132,13 @@ fn entries_in_many_segments_are_read_back() {
 fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());
-    journal.write(&[Record::Vote(VoteRecord { term: 3, node_id: 2, committed: true })]).unwrap();
+    journal
+        .write(&[Record::Vote(VoteRecord {
+            term: 3,
+            node_id: 2,
+            committed: true,
+        })])
+        .unwrap();
     (0..40).for_each(|index| append(&journal, 1, index..=index));
     journal.write(&[Record::Purged(id(1, 39))]).unwrap();
     journal.barrier().unwrap();
@@ -110,7 +146,10 @@ fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
     assert_eq!(segments(dir.path()).len(), 1);
     for journal in [journal, begin_in(dir.path())] {
         assert!(entries(&journal).is_empty());
-        assert_eq!((journal.vote().unwrap().term, journal.last()), (3, Some(id(1, 39))));
+        assert_eq!(
+            (journal.vote().unwrap().term, journal.last()),
+            (3, Some(id(1, 39)))
+        );
     }
     // A snapshot may be newer than the whole log.
     let journal = begin_in(dir.path());
@@ -141,14 +180,36 @@ fn the_format_on_disk_does_not_change() {
         .collect();
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());
-    let vote = VoteRecord { term: 3, node_id: 2, committed: true };
-    journal.write(&[Record::Vote(vote), Record::Purged(id(2, 6))]).unwrap();
+    let vote = VoteRecord {
+        term: 3,
+        node_id: 2,
+        committed: true,
+    };
+    journal
+        .write(&[Record::Vote(vote), Record::Purged(id(2, 6))])
+        .unwrap();
     // The next segment begins with the vote and the purged entry.
-    journal.write(&[Record::Entry(EntryV1 { term: 3, index: 7, kind: 1, body: vec![9; 600] })]).unwrap();
-    journal.write(&[Record::Entry(EntryV1 { term: 3, index: 8, kind: 1, body: b"body".to_vec() })]).unwrap();
+    journal
+        .write(&[Record::Entry(EntryV1 {
+            term: 3,
+            index: 7,
+            kind: 1,
+            body: vec![9; 600],
+        })])
+        .unwrap();
+    journal
+        .write(&[Record::Entry(EntryV1 {
+            term: 3,
+            index: 8,
+            kind: 1,
+            body: b"body".to_vec(),
+        })])
+        .unwrap();
     journal.write(&[Record::Truncated(Some(id(3, 7)))]).unwrap();
     drop(journal);
-    let [first, second] = &segments(dir.path())[..] else { panic!("two segments") };
+    let [first, second] = &segments(dir.path())[..] else {
+        panic!("two segments")
+    };
     assert_eq!(written(second), bytes);
     fs::remove_file(first).unwrap();
     let journal = begin_in(dir.path());
@@ -200,12 +261,24 @@ struct Model {
 
 impl Model {
     fn from_journal(journal: &Journal) -> Self {
-        let entries = entries(journal).into_iter().map(|entry| (entry.index, entry)).collect();
-        Self { entries, purged: journal.purged(), vote: journal.vote() }
+        let entries = entries(journal)
+            .into_iter()
+            .map(|entry| (entry.index, entry))
+            .collect();
+        Self {
+            entries,
+            purged: journal.purged(),
+            vote: journal.vote(),
+        }
     }
 
     fn next(&self) -> u64 {
-        let last = self.entries.keys().next_back().copied().or(self.purged.as_ref().map(|id| id.index));
+        let last = self
+            .entries
+            .keys()
+            .next_back()
+            .copied()
+            .or(self.purged.as_ref().map(|id| id.index));
         last.map_or(0, |last| last + 1)
     }
 }

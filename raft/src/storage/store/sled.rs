@@ -40,10 +40,13 @@ impl Stores for SledStores {
 
     fn make(&self) -> Result<Arc<dyn Store>, Error> {
         let make = || match std::fs::remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(&self.dir, &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Error::io(&self.dir, &error))
+            }
             _ => self.open(),
         };
-        self.watch.run(Access::Write, self.dir.as_path(), MAKE_BYTES, make)
+        self.watch
+            .run(Access::Write, self.dir.as_path(), MAKE_BYTES, make)
     }
 }
 
@@ -101,34 +104,53 @@ impl SledStore {
     }
 
     fn decrypt(&self, key: &[u8], value: &[u8]) -> Result<Vec<u8>, Error> {
-        let Some(cipher) = &self.cipher else { return Ok(value.to_vec()) };
-        cipher.decrypt(key, value).ok_or_else(|| self.failed("decrypting", &"a value is damaged"))
+        let Some(cipher) = &self.cipher else {
+            return Ok(value.to_vec());
+        };
+        cipher
+            .decrypt(key, value)
+            .ok_or_else(|| self.failed("decrypting", &"a value is damaged"))
     }
 
     /// Runs a write of this many bytes, unless an earlier one has failed.
-    fn run_write(&self, bytes: usize, write: impl FnOnce() -> sled::Result<()>) -> Result<(), Error> {
+    fn run_write(
+        &self,
+        bytes: usize,
+        write: impl FnOnce() -> sled::Result<()>,
+    ) -> Result<(), Error> {
         // Usually the disk is full. This doesn't mean that existing data is damaged.
-        let failed = |reason| Error::Io { file: self.file.to_path_buf(), reason };
+        let failed = |reason| Error::Io {
+            file: self.file.to_path_buf(),
+            reason,
+        };
         if self.poisoned.load(Ordering::SeqCst) {
-            return Err(failed("an earlier write failed; nothing is written until a restart".to_owned()));
+            return Err(failed(
+                "an earlier write failed; nothing is written until a restart".to_owned(),
+            ));
         }
-        self.watch.run(Access::Write, self.file.clone(), bytes, write).map_err(|error| {
-            self.poisoned.store(true, Ordering::SeqCst);
-            failed(format!("writing: {error}"))
-        })
+        self.watch
+            .run(Access::Write, self.file.clone(), bytes, write)
+            .map_err(|error| {
+                self.poisoned.store(true, Ordering::SeqCst);
+                failed(format!("writing: {error}"))
+            })
     }
 }
 
 impl Store for SledStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let value = self.db.get(key).map_err(|error| self.failed("reading", &error))?;
+        let value = self
+            .db
+            .get(key)
+            .map_err(|error| self.failed("reading", &error))?;
         value.map(|value| self.decrypt(key, &value)).transpose()
     }
 
     fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
         Box::new(self.db.range(from..to).map(|pair| {
             let (key, value) = pair.map_err(|error| self.failed("scanning", &error))?;
-            self.decrypt(&key, &value).map(|value| (key.to_vec(), value))
+            self.decrypt(&key, &value)
+                .map(|value| (key.to_vec(), value))
         }))
     }
 
@@ -153,11 +175,15 @@ impl Store for SledStore {
     }
 
     fn flush(&self) -> Result<(), Error> {
-        self.run_write(self.unflushed.swap(0, Ordering::Relaxed), || self.db.flush().map(drop))
+        self.run_write(self.unflushed.swap(0, Ordering::Relaxed), || {
+            self.db.flush().map(drop)
+        })
     }
 
     fn bytes(&self) -> Option<u64> {
-        self.watch.run(Access::Read, self.file.clone(), 0, || self.db.size_on_disk().ok())
+        self.watch.run(Access::Read, self.file.clone(), 0, || {
+            self.db.size_on_disk().ok()
+        })
     }
 
     fn file(&self) -> &Path {

@@ -37,7 +37,10 @@ pub(crate) struct StoreLimits {
 
 impl Default for StoreLimits {
     fn default() -> Self {
-        Self { batch_steps: 256, slack_bytes: 16 << 20 }
+        Self {
+            batch_steps: 256,
+            slack_bytes: 16 << 20,
+        }
     }
 }
 
@@ -79,7 +82,15 @@ impl StoreWriter {
         limits: StoreLimits,
     ) -> Self {
         let (open, backlog, bytes) = Default::default();
-        Self { stores, boot, boot_id, limits, open, backlog, bytes }
+        Self {
+            stores,
+            boot,
+            boot_id,
+            limits,
+            open,
+            backlog,
+            bytes,
+        }
     }
 
     /// The size of the store on the disk. It may lack the last small changes.
@@ -93,15 +104,27 @@ impl StoreWriter {
         if !self.boot.is(self.boot_id.as_deref())? {
             return Ok(None);
         }
-        match self.stores.open().and_then(|store| Ok((load(&*store)?, store))) {
+        match self
+            .stores
+            .open()
+            .and_then(|store| Ok((load(&*store)?, store)))
+        {
             Ok((state, store)) if state.applied.is_some() && state.applied >= snapshot => {
                 self.measure(&*store);
-                *self.open.lock() = Some(OpenStore { store, state: state.clone(), unmeasured_bytes: 0 });
+                *self.open.lock() = Some(OpenStore {
+                    store,
+                    state: state.clone(),
+                    unmeasured_bytes: 0,
+                });
                 Ok(Some(state))
             }
             Ok(_) => Ok(None),
             // The store is only a copy of the log and the snapshot, which were checked.
-            Err(Error::Storage { file, location, reason }) => {
+            Err(Error::Storage {
+                file,
+                location,
+                reason,
+            }) => {
                 let store = file.display();
                 tracing::error!(%store, location, reason, "the store is damaged. It is rebuilt from the log");
                 Ok(None)
@@ -128,18 +151,27 @@ impl StoreWriter {
             return Ok(());
         }
         let mut open = self.open.lock();
-        let open = open.as_mut().ok_or_else(|| Error::Fatal("the store could not be rebuilt".into()))?;
+        let open = open
+            .as_mut()
+            .ok_or_else(|| Error::Fatal("the store could not be rebuilt".into()))?;
         self.write_to(open, steps, state)
     }
 
-    fn write_to(&self, open: &mut OpenStore, mut steps: Vec<Step>, state: &State) -> Result<(), Error> {
+    fn write_to(
+        &self,
+        open: &mut OpenStore,
+        mut steps: Vec<Step>,
+        state: &State,
+    ) -> Result<(), Error> {
         steps.push(state.applied_step());
         open.unmeasured_bytes += steps.iter().map(Step::bytes).sum::<usize>();
         if steps.len() <= self.limits.batch_steps {
             open.store.apply(steps)?;
         } else {
             open.store.write(Step::Delete(APPLIED.to_vec()))?;
-            steps.into_iter().try_for_each(|step| open.store.write(step))?;
+            steps
+                .into_iter()
+                .try_for_each(|step| open.store.write(step))?;
             open.store.flush()?;
         }
         open.state = state.clone();
@@ -165,8 +197,14 @@ impl StoreWriter {
         let bytes_max = self.limits.slack_bytes + AMPLIFICATION_MAX * snapshot_bytes;
         let mut open = self.open.lock();
         let is_too_large = |open: &mut OpenStore| self.measure(&*open.store) > bytes_max;
-        let Some(OpenStore { store, state, .. }) = open.take_if(is_too_large) else { return Ok(()) };
-        *self.backlog.lock() = Some(Backlog { steps: Vec::new(), bytes: 0, state: state.clone() });
+        let Some(OpenStore { store, state, .. }) = open.take_if(is_too_large) else {
+            return Ok(());
+        };
+        *self.backlog.lock() = Some(Backlog {
+            steps: Vec::new(),
+            bytes: 0,
+            state: state.clone(),
+        });
         drop(store);
         let built = self.build(state);
         let backlog = self.backlog.lock().take();
@@ -180,12 +218,18 @@ impl StoreWriter {
     fn build(&self, state: State) -> Result<OpenStore, Error> {
         self.boot.forget()?;
         let store = self.stores.make()?;
-        state.records(|space, rest, payload| store.write(Step::set(key(space, rest), Some(payload))))?;
+        state.records(|space, rest, payload| {
+            store.write(Step::set(key(space, rest), Some(payload)))
+        })?;
         store.write(state.applied_step())?;
         store.flush()?;
         self.boot.remember(self.boot_id.as_deref())?;
         self.measure(&*store);
-        Ok(OpenStore { store, state, unmeasured_bytes: 0 })
+        Ok(OpenStore {
+            store,
+            state,
+            unmeasured_bytes: 0,
+        })
     }
 
     /// Updates and returns [`StoreWriter::bytes`].

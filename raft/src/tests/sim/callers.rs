@@ -50,22 +50,47 @@ fn call(
     node_id: NodeId,
     parts: impl Stream<Item = Bytes> + Send + 'static,
 ) -> JoinHandle<Code> {
-    let public_key = services.authenticator().directory.public_key(node_id).unwrap();
-    let certificate = Some(PeerCertificate { node_id, public_key });
-    let connection = PeerConnection { address: ([127, 0, 0, 1], 1).into(), certificate };
+    let public_key = services
+        .authenticator()
+        .directory
+        .public_key(node_id)
+        .unwrap();
+    let certificate = Some(PeerCertificate {
+        node_id,
+        public_key,
+    });
+    let connection = PeerConnection {
+        address: ([127, 0, 0, 1], 1).into(),
+        certificate,
+    };
     let body = StreamBody::new(parts.map(|part| Ok::<_, Infallible>(Frame::data(part))));
-    let request = http::Request::post("/phalanx.raft.Raft/Append").extension(connection).body(body);
+    let request = http::Request::post("/phalanx.raft.Raft/Append")
+        .extension(connection)
+        .body(body);
     let answer = services.clone().oneshot(request.unwrap());
-    tokio::spawn(answer.map(|answer| Status::from_header_map(answer.unwrap().headers()).unwrap().code()))
+    tokio::spawn(answer.map(|answer| {
+        Status::from_header_map(answer.unwrap().headers())
+            .unwrap()
+            .code()
+    }))
 }
 
 /// The interval until the next probe only starts when a probe has finished.
 #[tokio::test(start_paused = true)]
 async fn a_member_probe_finishes_although_the_unknown_caller_cancels_its_call() {
     let (group, leader, _) = form_pair().await;
-    let unknown = PeerCertificate { node_id: NodeId(1 << 40), public_key: "unknown".to_owned() };
+    let unknown = PeerCertificate {
+        node_id: NodeId(1 << 40),
+        public_key: "unknown".to_owned(),
+    };
     let services = leader.services(Routes::default(), Arc::new(|_, _| {}));
-    assert!(services.authenticator().authenticate(&unknown).now_or_never().is_none());
+    assert!(
+        services
+            .authenticator()
+            .authenticate(&unknown)
+            .now_or_never()
+            .is_none()
+    );
     assert!(services.authenticator().probed_at.lock().await.is_some());
     group.net.close();
 }
@@ -75,7 +100,11 @@ async fn a_member_that_announces_large_messages_only_delays_its_own_calls() {
     let (group, leader, second) = form_pair().await;
     let services = leader.services(Routes::default(), Arc::new(|_, _| {}));
     let call = |node_id, length| {
-        call(&services, node_id, stream::iter([invalid_message(length)]).chain(stream::pending()))
+        call(
+            &services,
+            node_id,
+            stream::iter([invalid_message(length)]).chain(stream::pending()),
+        )
     };
     let is_answered = async |node_id| timeout(LONG, call(node_id, 2)).await.is_ok();
     assert!(is_answered(second).await);
@@ -93,12 +122,22 @@ async fn a_call_that_began_before_the_removal_of_its_caller_is_refused() {
     let services = leader.services(Routes::default(), Arc::new(|_, _| {}));
     let empty_message = Bytes::from_static(&[0; 5]);
     // The caller holds back the message, or only the end of the body.
-    let calls = [(Bytes::new(), Some(empty_message.clone())), (empty_message, None)].map(|(start, rest)| {
+    let calls = [
+        (Bytes::new(), Some(empty_message.clone())),
+        (empty_message, None),
+    ]
+    .map(|(start, rest)| {
         let (finish, finished) = oneshot::channel::<()>();
         let rest = finished.map(|_| stream::iter(rest)).flatten_stream();
-        (finish, call(&services, second, stream::iter([start]).chain(rest)))
+        (
+            finish,
+            call(&services, second, stream::iter([start]).chain(rest)),
+        )
     });
-    leader.remove(second, "test", None, None, LONG).await.unwrap();
+    leader
+        .remove(second, "test", None, None, LONG)
+        .await
+        .unwrap();
     for (finish, call) in calls {
         assert!(!call.is_finished());
         drop(finish);
@@ -111,22 +150,51 @@ async fn a_call_that_began_before_the_removal_of_its_caller_is_refused() {
 async fn a_call_for_another_cluster_node_or_sender_is_refused() {
     let (group, leader, second) = form_pair().await;
     let peer = PeerId(second);
-    let valid = || Header { from: second.0, ..leader.header(leader.identity().node_id) };
+    let valid = || Header {
+        from: second.0,
+        ..leader.header(leader.identity().node_id)
+    };
     assert!(crate::consensus::service::check(&leader, Some(&peer), Some(valid())).is_ok());
     for (peer, header, code) in [
         (Some(peer), None, Code::InvalidArgument),
-        (Some(peer), Some(Header { cluster_id: "another".into(), ..valid() }), Code::FailedPrecondition),
-        (Some(peer), Some(Header { to: 99, ..valid() }), Code::FailedPrecondition),
-        (Some(peer), Some(Header { from: 99, ..valid() }), Code::PermissionDenied),
+        (
+            Some(peer),
+            Some(Header {
+                cluster_id: "another".into(),
+                ..valid()
+            }),
+            Code::FailedPrecondition,
+        ),
+        (
+            Some(peer),
+            Some(Header { to: 99, ..valid() }),
+            Code::FailedPrecondition,
+        ),
+        (
+            Some(peer),
+            Some(Header {
+                from: 99,
+                ..valid()
+            }),
+            Code::PermissionDenied,
+        ),
         (None, Some(valid()), Code::Unauthenticated),
     ] {
         assert_eq!(
-            crate::consensus::service::check(&leader, peer.as_ref(), header).unwrap_err().code(),
+            crate::consensus::service::check(&leader, peer.as_ref(), header)
+                .unwrap_err()
+                .code(),
             code
         );
     }
     let unknown = leader.channel(NodeId(99));
-    assert!(matches!(unknown, Err(Error::Refused { code: model::Code::NotFound, .. })));
+    assert!(matches!(
+        unknown,
+        Err(Error::Refused {
+            code: model::Code::NotFound,
+            ..
+        })
+    ));
     group.net.close();
 }
 
@@ -152,14 +220,39 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
         expires_at_ms: None,
     };
     leader
-        .cluster_change(ClusterChange::PutAdminToken { id: "t".into(), token }, "test", None, LONG)
+        .cluster_change(
+            ClusterChange::PutAdminToken {
+                id: "t".into(),
+                token,
+            },
+            "test",
+            None,
+            LONG,
+        )
         .await
         .unwrap();
-    let action = Some(Action { token_id: "t".into(), ..Action::of_cluster("", String::new()) });
-    let propose = |request| leader.proposer().request(request, Conditions::default(), LONG);
-    let change = || propose(Request { action: action.clone(), ..cluster_request(ClusterChange::Unfreeze) });
-    let edit = Edit { action: action.clone(), ..Edit::default() };
-    let deletion = propose(cluster_request(ClusterChange::DeleteAdminToken { id: "t".into() }));
+    let action = Some(Action {
+        token_id: "t".into(),
+        ..Action::of_cluster("", String::new())
+    });
+    let propose = |request| {
+        leader
+            .proposer()
+            .request(request, Conditions::default(), LONG)
+    };
+    let change = || {
+        propose(Request {
+            action: action.clone(),
+            ..cluster_request(ClusterChange::Unfreeze)
+        })
+    };
+    let edit = Edit {
+        action: action.clone(),
+        ..Edit::default()
+    };
+    let deletion = propose(cluster_request(ClusterChange::DeleteAdminToken {
+        id: "t".into(),
+    }));
     // The first four are in one batch.
     let (before, _, behind, edited) = tokio::join!(biased; change(), deletion, change(), leader.proposer().change(edit, Conditions::default(), LONG));
     before.unwrap();
@@ -172,8 +265,13 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
 #[tokio::test(start_paused = true)]
 async fn changes_are_refused_behind_the_removal_of_the_node_that_forwards_them() {
     let (group, leader, second) = form_pair().await;
-    let forward =
-        |change| leader.proposer().request(cluster_request(change), Conditions::forwarded_by(second), LONG);
+    let forward = |change| {
+        leader.proposer().request(
+            cluster_request(change),
+            Conditions::forwarded_by(second),
+            LONG,
+        )
+    };
     let remove = || forward(ClusterChange::Remove { node_id: second });
     let (removed, behind) = tokio::join!(biased; remove(), forward(ClusterChange::Unfreeze));
     removed.unwrap();
@@ -199,8 +297,12 @@ async fn waiting_removals_of_a_member_do_not_delay_its_own_removal() {
     };
     timeout(LONG, promoted).await.expect("all nodes vote");
     // While the stolen node is silent, each removal of the honest node waits for its heartbeat.
-    group.net.cut(&[leader.identity().node_id, honest], &[stolen]);
-    group.net.cut(&[stolen], &[leader.identity().node_id, honest]);
+    group
+        .net
+        .cut(&[leader.identity().node_id, honest], &[stolen]);
+    group
+        .net
+        .cut(&[stolen], &[leader.identity().node_id, honest]);
     let request = || cluster_request(ClusterChange::Remove { node_id: honest });
     let attacks = (0..30).map(|_| leader.commit_cluster_change(Some(stolen), request(), LONG));
     let removal = leader.remove(stolen, "test", None, None, Duration::from_secs(10));
@@ -215,13 +317,21 @@ async fn a_removal_is_checked_against_an_earlier_one_whose_caller_gave_up() {
     let (group, leader, second) = form_pair().await;
     let remove = |node_id, timeout| {
         let request = cluster_request(ClusterChange::Remove { node_id });
-        leader.proposer().request(request, Conditions::default(), timeout)
+        leader
+            .proposer()
+            .request(request, Conditions::default(), timeout)
     };
     let first = leader.identity().node_id;
     group.members.borrow()[&first].disk.set_sync_ms(20_000);
-    assert!(matches!(remove(second, Duration::from_secs(1)).await, Err(ForwardError::Lost)));
+    assert!(matches!(
+        remove(second, Duration::from_secs(1)).await,
+        Err(ForwardError::Lost)
+    ));
     let last = remove(first, 2 * LONG).await;
-    assert!(matches!(last, Err(ForwardError::NotReady | ForwardError::Failed(_))), "{last:?}");
+    assert!(
+        matches!(last, Err(ForwardError::NotReady | ForwardError::Failed(_))),
+        "{last:?}"
+    );
     group.net.close();
 }
 
@@ -232,9 +342,17 @@ async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_aud
     group.form().await;
     let leader = group.running().remove(0).1.consensus;
     let record = |role| {
-        let action = Some(Action { role: Some(role), ..Action::of_cluster("", String::new()) });
-        let request = Request { action, ..cluster_request(ClusterChange::Record) };
-        leader.proposer().request(request, Conditions::default(), LONG)
+        let action = Some(Action {
+            role: Some(role),
+            ..Action::of_cluster("", String::new())
+        });
+        let request = Request {
+            action,
+            ..cluster_request(ClusterChange::Record)
+        };
+        leader
+            .proposer()
+            .request(request, Conditions::default(), LONG)
     };
 
     record(Role::Admin).await.unwrap();
@@ -242,9 +360,17 @@ async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_aud
     assert_eq!(leader.cluster().borrow().feature_level.level, 1);
 
     for _ in 0..=crate::EVENTS_MAX / 200 {
-        futures::future::try_join_all((0..200).map(|_| record(Role::Registrar))).await.unwrap();
+        futures::future::try_join_all((0..200).map(|_| record(Role::Registrar)))
+            .await
+            .unwrap();
     }
     assert_eq!(leader.cluster().borrow().feature_level.level, 2);
-    assert!(leader.past().history.events().any(|event| event.action.role == Some(Role::Admin)));
+    assert!(
+        leader
+            .past()
+            .history
+            .events()
+            .any(|event| event.action.role == Some(Role::Admin))
+    );
     group.net.close();
 }

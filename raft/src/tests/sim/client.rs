@@ -30,16 +30,27 @@ fn name(name: &str) -> Name {
 }
 
 fn op((to, value): &(String, Option<String>)) -> Op {
-    let kind = if to.starts_with(REVOCATION) { Kind::Revocation } else { Kind::Upstream };
+    let kind = if to.starts_with(REVOCATION) {
+        Kind::Revocation
+    } else {
+        Kind::Upstream
+    };
     let name = name(to);
     match value {
-        Some(doc) => Op::Put { kind, name, doc: Arc::from(doc.as_bytes()) },
+        Some(doc) => Op::Put {
+            kind,
+            name,
+            doc: Arc::from(doc.as_bytes()),
+        },
         None => Op::Delete { kind, name },
     }
 }
 
 fn action(request: &str, message: &str) -> Action {
-    Action { tool: Tool::Api, ..Action::of_cluster(request, message.to_owned()) }
+    Action {
+        tool: Tool::Api,
+        ..Action::of_cluster(request, message.to_owned())
+    }
 }
 
 impl Simulation {
@@ -47,7 +58,9 @@ impl Simulation {
     pub(super) async fn client(&self) {
         while !self.over.get() {
             tokio::time::sleep(ms(1, 400)).await;
-            let Some(consensus) = self.random_node() else { continue };
+            let Some(consensus) = self.random_node() else {
+                continue;
+            };
             let timeout = ms(500, 8_000);
             let request = if percent(65) {
                 self.write(&consensus, timeout).await
@@ -67,8 +80,12 @@ impl Simulation {
     /// Returns a write that adds a revocation. No other write changes it.
     fn revocation(&self) -> Write {
         let value = self.next_value();
-        let doc = format!(r#"{{"ends_at_s":{value},"issued_before_s":0,"issuer":"sim","tokens":"all"}}"#);
-        Write { ops: vec![(format!("{REVOCATION}{value}"), Some(doc))], ..Write::default() }
+        let doc =
+            format!(r#"{{"ends_at_s":{value},"issued_before_s":0,"issuer":"sim","tokens":"all"}}"#);
+        Write {
+            ops: vec![(format!("{REVOCATION}{value}"), Some(doc))],
+            ..Write::default()
+        }
     }
 
     fn some_op(&self) -> (String, Option<String>) {
@@ -84,14 +101,28 @@ impl Simulation {
         match below(10) {
             0 | 1 => {
                 let ops = (0..=below(3)).map(|_| self.some_op()).collect();
-                Write { ops, base: Some(contents(consensus).0), expect: None }
+                Write {
+                    ops,
+                    base: Some(contents(consensus).0),
+                    expect: None,
+                }
             }
             2 | 3 => {
                 let op = self.some_op();
-                let changed = contents(consensus).1.get(&op.0).map(|(changed, _)| *changed);
-                Write { expect: Some((op.0.clone(), changed)), ops: vec![op], base: None }
+                let changed = contents(consensus)
+                    .1
+                    .get(&op.0)
+                    .map(|(changed, _)| *changed);
+                Write {
+                    expect: Some((op.0.clone(), changed)),
+                    ops: vec![op],
+                    base: None,
+                }
             }
-            _ => Write { ops: vec![self.some_op()], ..Write::default() },
+            _ => Write {
+                ops: vec![self.some_op()],
+                ..Write::default()
+            },
         }
     }
 
@@ -127,14 +158,19 @@ impl Simulation {
 
     async fn write(&self, consensus: &Consensus, timeout: Duration) -> ClientRequest {
         let revokes = percent(6);
-        let write = if revokes { self.revocation() } else { self.some_write(consensus) };
+        let write = if revokes {
+            self.revocation()
+        } else {
+            self.some_write(consensus)
+        };
         let edit = self.some_edit(&write, revokes);
         let (from_ms, opens) = (self.group.now(), edit.is_tentative());
         // A person must be quick to come before the verdict of a guard.
         let delay_ms_max = if edit.guard.is_some() { 2_000 } else { 5_000 };
         let mut answer = consensus.change(edit.clone(), timeout).await;
         if revokes && matches!(answer, Err(Error::Unconfirmed(_))) {
-            self.group.violate(format!("an open change has blocked {write:?}"));
+            self.group
+                .violate(format!("an open change has blocked {write:?}"));
         }
         // With an idempotency key, a client may retry at another node if the outcome is unknown.
         if edit.idempotency_key.is_some()
@@ -151,16 +187,21 @@ impl Simulation {
             };
         }
         if self.plant == Plant::LostAcknowledgement && answer.is_err() {
-            answer = Ok(Outcome::Applied(Revision(self.history.borrow().seen.len() as u64 + 1)));
+            answer = Ok(Outcome::Applied(Revision(
+                self.history.borrow().seen.len() as u64 + 1,
+            )));
         }
         let result = match &answer {
             Ok(Outcome::Applied(revision)) => Answer::Done(*revision),
             Ok(Outcome::Unchanged(revision)) => Answer::Unchanged(*revision),
             Ok(Outcome::Conflict(_))
-            | Err(Error::NoQuorum | Error::Conflict { .. } | Error::Unconfirmed(_)) => Answer::Refused,
+            | Err(Error::NoQuorum | Error::Conflict { .. } | Error::Unconfirmed(_)) => {
+                Answer::Refused
+            }
             Err(Error::TimedOut(_) | Error::Fatal(_) | Error::Refused { .. }) => Answer::Unknown,
             Err(_) => {
-                self.group.violate(format!("{write:?} was answered {answer:?}"));
+                self.group
+                    .violate(format!("{write:?} was answered {answer:?}"));
                 Answer::Unknown
             }
         };
@@ -170,19 +211,30 @@ impl Simulation {
             tokio::time::sleep(ms(100, delay_ms_max)).await;
             self.confirm_or_revert(*revision).await;
         }
-        ClientRequest { from_ms, to_ms, write: Some(write), answer: result }
+        ClientRequest {
+            from_ms,
+            to_ms,
+            write: Some(write),
+            answer: result,
+        }
     }
 
     /// May confirm or revert the change that made this revision. The cluster may have ended it already.
     async fn confirm_or_revert(&self, revision: Revision) {
-        let Some(consensus) = self.random_node().filter(|_| percent(70)) else { return };
+        let Some(consensus) = self.random_node().filter(|_| percent(70)) else {
+            return;
+        };
         if percent(65) {
             let confirm = ClusterChange::Confirm { revision };
-            let confirmed = consensus.cluster_change(confirm, "sim", None, ms(500, 8_000)).await;
+            let confirmed = consensus
+                .cluster_change(confirm, "sim", None, ms(500, 8_000))
+                .await;
             self.group.log(format!("confirm {revision}: {confirmed:?}"));
             return;
         }
-        let Ok(ops) = consensus.past().revert(revision) else { return };
+        let Ok(ops) = consensus.past().revert(revision) else {
+            return;
+        };
         let edit = Edit {
             ops,
             author: "sim".into(),
@@ -212,6 +264,11 @@ impl Simulation {
             Err(_) => Answer::Refused,
         };
         self.group.log(format!("read: {result:?}"));
-        ClientRequest { from_ms, to_ms: self.group.now(), write: None, answer: result }
+        ClientRequest {
+            from_ms,
+            to_ms: self.group.now(),
+            write: None,
+            answer: result,
+        }
     }
 }

@@ -137,7 +137,12 @@ impl Disk {
     pub(crate) async fn wait_for_sync(self: Arc<Self>, watch: DiskWatch) {
         let _pending = watch.begin(Access::Sync, Path::new("simulated").into(), 0);
         let longest = self.lock().sync_ms;
-        tokio::time::sleep(if longest == 0 { ms(0, 8) } else { ms(longest / 2, longest) }).await;
+        tokio::time::sleep(if longest == 0 {
+            ms(0, 8)
+        } else {
+            ms(longest / 2, longest)
+        })
+        .await;
         while self.lock().hangs {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -169,7 +174,11 @@ pub(crate) struct Mount {
 
 impl Mount {
     pub(crate) fn new(disk: Arc<Disk>, alive: Arc<AtomicBool>) -> Self {
-        Self { disk, alive, refused: Arc::default() }
+        Self {
+            disk,
+            alive,
+            refused: Arc::default(),
+        }
     }
 
     /// True if a write of this process failed because the disk was full.
@@ -183,7 +192,11 @@ impl Mount {
     }
 
     pub(super) fn contents(&self) -> io::Result<MutexGuard<'_, Contents>> {
-        if self.alive.load(Ordering::SeqCst) { Ok(self.disk.lock()) } else { Err(process_ended()) }
+        if self.alive.load(Ordering::SeqCst) {
+            Ok(self.disk.lock())
+        } else {
+            Err(process_ended())
+        }
     }
 
     /// Fails with a probability of 70 percent if the disk is full. The other writes are taken to be

@@ -60,12 +60,18 @@ impl Simulation {
                 self.group.net.heal();
             }
             11 if percent(40) => {
-                let uplink = Uplink { bytes_per_s: 20_000 << below(8), round_trip_ms: below(601) };
+                let uplink = Uplink {
+                    bytes_per_s: 20_000 << below(8),
+                    round_trip_ms: below(601),
+                };
                 self.group.log(format!("node {one} has {uplink:?}"));
                 self.group.net.set_uplink(one, uplink);
             }
             11 => {
-                let quality = Quality { loss: below(15), delay_ms: 1 + below(200) };
+                let quality = Quality {
+                    loss: below(15),
+                    delay_ms: 1 + below(200),
+                };
                 self.group.log(format!("{quality:?}"));
                 self.group.net.set_quality(quality);
             }
@@ -79,7 +85,8 @@ impl Simulation {
             }
             16 => {
                 let sync_ms = below(2_000);
-                self.group.log(format!("a sync takes up to {sync_ms} ms on every disk"));
+                self.group
+                    .log(format!("a sync takes up to {sync_ms} ms on every disk"));
                 self.set_sync_ms(sync_ms);
             }
             17 => {
@@ -116,18 +123,23 @@ impl Simulation {
         let members = self.group.members.borrow();
         let full = !members[&id].disk.is_full();
         members[&id].disk.set_full(full);
-        self.group.log(format!("the disk of node {id} is {}", if full { "full" } else { "no longer full" }));
+        self.group.log(format!(
+            "the disk of node {id} is {}",
+            if full { "full" } else { "no longer full" }
+        ));
     }
 
     fn partition(&self, ids: &[NodeId]) {
         let (some, others): (Vec<NodeId>, Vec<NodeId>) = ids.iter().partition(|_| percent(50));
         match below(5) {
             0 => {
-                self.group.log(format!("messages from {some:?} to {others:?} are lost"));
+                self.group
+                    .log(format!("messages from {some:?} to {others:?} are lost"));
                 self.group.net.cut(&some, &others);
             }
             1 => {
-                self.group.log(format!("{some:?} and {others:?} are separated"));
+                self.group
+                    .log(format!("{some:?} and {others:?} are separated"));
                 self.group.net.cut(&some, &others);
                 self.group.net.cut(&others, &some);
             }
@@ -136,12 +148,16 @@ impl Simulation {
                 some.iter().for_each(|id| self.group.net.block_port(*id));
             }
             3 => {
-                self.group.log(format!("large messages from {some:?} are lost"));
-                some.iter().for_each(|id| self.group.net.drop_large_messages(*id));
+                self.group
+                    .log(format!("large messages from {some:?} are lost"));
+                some.iter()
+                    .for_each(|id| self.group.net.drop_large_messages(*id));
             }
             // Two nodes can't reach each other, but all others reach both.
             _ => {
-                let (Some(a), Some(b)) = (some.first(), others.first()) else { return };
+                let (Some(a), Some(b)) = (some.first(), others.first()) else {
+                    return;
+                };
                 self.group.log(format!("{a} and {b} are separated"));
                 self.group.net.cut(&[*a], &[*b]);
                 self.group.net.cut(&[*b], &[*a]);

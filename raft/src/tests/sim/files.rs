@@ -58,8 +58,17 @@ static NEW_MARK: Steps = Steps {
     remove: "new mark remove",
     folder_sync: "folder sync",
 };
-static MARK: Steps = Steps { write: "mark write", sync: "mark sync", ..NEW_MARK };
-static BOOT: Steps = Steps { create: "boot create", write: "boot write", remove: "boot remove", ..NEW_MARK };
+static MARK: Steps = Steps {
+    write: "mark write",
+    sync: "mark sync",
+    ..NEW_MARK
+};
+static BOOT: Steps = Steps {
+    create: "boot create",
+    write: "boot write",
+    remove: "boot remove",
+    ..NEW_MARK
+};
 
 /// Returns the names for a path. They follow the paths in storage.rs.
 fn steps(path: &Path) -> &'static Steps {
@@ -96,7 +105,11 @@ impl SimFiles {
     }
 
     fn file(&self, file: u64, path: &Path) -> Arc<dyn OpenFile> {
-        Arc::new(SimFile { mount: self.mount.clone(), file, steps: steps(path) })
+        Arc::new(SimFile {
+            mount: self.mount.clone(),
+            file,
+            steps: steps(path),
+        })
     }
 }
 
@@ -109,22 +122,33 @@ impl fmt::Debug for SimFiles {
 impl Files for SimFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
         self.mount.find_space()?;
-        let file = self.mount.operate(steps(path).create, |contents| Ok(contents.folder.create(path)))?;
+        let file = self.mount.operate(steps(path).create, |contents| {
+            Ok(contents.folder.create(path))
+        })?;
         Ok(self.file(file, path))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let file = self.mount.contents()?.folder.find(path).ok_or_else(missing)?;
+        let file = self
+            .mount
+            .contents()?
+            .folder
+            .find(path)
+            .ok_or_else(missing)?;
         Ok(self.file(file, path))
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.mount.contents().is_ok_and(|contents| contents.folder.find(path).is_some())
+        self.mount
+            .contents()
+            .is_ok_and(|contents| contents.folder.find(path).is_some())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let rename = steps(from).rename;
-        self.mount.operate(rename, |contents| contents.folder.rename(from, to).ok_or_else(missing))
+        self.mount.operate(rename, |contents| {
+            contents.folder.rename(from, to).ok_or_else(missing)
+        })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -132,7 +156,9 @@ impl Files for SimFiles {
             return Err(missing());
         }
         let remove = steps(path).remove;
-        self.mount.operate(remove, |contents| contents.folder.remove(path).ok_or_else(missing))
+        self.mount.operate(remove, |contents| {
+            contents.folder.remove(path).ok_or_else(missing)
+        })
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -159,7 +185,11 @@ impl OpenFile for SimFile {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
         let contents = self.mount.contents()?;
         let at = usize::try_from(at).map_err(io::Error::other)?;
-        let rest = contents.folder.bytes(self.file).get(at..).unwrap_or_default();
+        let rest = contents
+            .folder
+            .bytes(self.file)
+            .get(at..)
+            .unwrap_or_default();
         let read = rest.len().min(bytes.len());
         bytes[..read].copy_from_slice(&rest[..read]);
         Ok(read)
@@ -170,13 +200,17 @@ impl OpenFile for SimFile {
         if let Err(full) = self.mount.find_space() {
             // A part of the bytes is written, as when a real disk runs out of space.
             let some = usize::try_from(below(bytes.len() as u64 + 1)).unwrap_or_default();
-            self.mount.contents()?.folder.write(self.file, at, &bytes[..some]);
+            self.mount
+                .contents()?
+                .folder
+                .write(self.file, at, &bytes[..some]);
             return Err(full);
         }
-        self.mount.operate(write_step(self.steps, bytes), |contents| {
-            contents.folder.write(self.file, at, bytes);
-            Ok(())
-        })
+        self.mount
+            .operate(write_step(self.steps, bytes), |contents| {
+                contents.folder.write(self.file, at, bytes);
+                Ok(())
+            })
     }
 
     fn sync(&self) -> io::Result<()> {

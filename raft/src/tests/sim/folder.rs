@@ -61,7 +61,8 @@ impl Edit {
         match self {
             Self::Empty => Self::Empty,
             Self::Write(at, mut written) => {
-                written.truncate(usize::try_from(below(written.len() as u64 + 1)).unwrap_or_default());
+                written
+                    .truncate(usize::try_from(below(written.len() as u64 + 1)).unwrap_or_default());
                 Self::Write(at, written)
             }
         }
@@ -88,7 +89,9 @@ impl Naming {
 
     fn folder(&self) -> Option<&Path> {
         match self {
-            Self::Made(path, _) | Self::Renamed(_, path, _) | Self::Removed(path, _) => path.parent(),
+            Self::Made(path, _) | Self::Renamed(_, path, _) | Self::Removed(path, _) => {
+                path.parent()
+            }
         }
     }
 }
@@ -100,7 +103,9 @@ fn survivors<T>(done: Vec<T>) -> Vec<T> {
         0 => Vec::new(),
         1 => {
             let kept = below(done.len() as u64 + 1);
-            done.into_iter().take(usize::try_from(kept).unwrap_or_default()).collect()
+            done.into_iter()
+                .take(usize::try_from(kept).unwrap_or_default())
+                .collect()
         }
         _ => done.into_iter().filter(|_| percent(50)).collect(),
     }
@@ -148,7 +153,10 @@ impl Folder {
 
     /// Lists the files in a folder in the order of their creation.
     pub(super) fn list(&self, folder: &Path) -> Vec<PathBuf> {
-        let here = self.current.iter().filter(|(path, _)| path.parent() == Some(folder));
+        let here = self
+            .current
+            .iter()
+            .filter(|(path, _)| path.parent() == Some(folder));
         let mut files: Vec<_> = here.map(|(path, file)| (*file, path.clone())).collect();
         files.sort_unstable_by_key(|(file, _)| *file);
         files.into_iter().map(|(_, path)| path).collect()
@@ -160,11 +168,15 @@ impl Folder {
             .partition(|naming| naming.folder() == Some(folder));
         self.unsynced = elsewhere;
         let here: Vec<Naming> = here;
-        here.iter().for_each(|naming| naming.play(&mut self.durable));
+        here.iter()
+            .for_each(|naming| naming.play(&mut self.durable));
     }
 
     pub(super) fn bytes(&self, file: u64) -> &[u8] {
-        self.files.get(&file).map(|file| &file.current[..]).unwrap_or_default()
+        self.files
+            .get(&file)
+            .map(|file| &file.current[..])
+            .unwrap_or_default()
     }
 
     pub(super) fn write(&mut self, file: u64, at: usize, bytes: &[u8]) {

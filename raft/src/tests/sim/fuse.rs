@@ -54,7 +54,10 @@ const RARE_STEPS: [(&str, u64); 6] = [
 
 /// The probability in percent that a process crashes at this step without a fuse.
 pub(super) fn crash_chance(step: &str) -> u64 {
-    RARE_STEPS.iter().find(|(rare, _)| *rare == step).map_or(0, |(_, percent)| *percent)
+    RARE_STEPS
+        .iter()
+        .find(|(rare, _)| *rare == step)
+        .map_or(0, |(_, percent)| *percent)
 }
 
 /// When a fuse blows.

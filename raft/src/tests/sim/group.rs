@@ -97,7 +97,9 @@ impl Group {
 
     /// Adds an event to the trace.
     pub(crate) fn log(&self, what: impl Into<String>) {
-        self.trace.borrow_mut().push(format!("{:>7} {}", self.now(), what.into()));
+        self.trace
+            .borrow_mut()
+            .push(format!("{:>7} {}", self.now(), what.into()));
     }
 
     /// Records a broken guarantee.
@@ -117,14 +119,22 @@ impl Group {
     /// The nodes with a running process.
     pub(crate) fn running(&self) -> Vec<(NodeId, Process)> {
         let members = self.members.borrow();
-        let running = members.iter().filter_map(|(id, member)| Some((*id, member.process.clone()?)));
-        running.filter(|(_, process)| process.alive.load(Ordering::SeqCst)).collect()
+        let running = members
+            .iter()
+            .filter_map(|(id, member)| Some((*id, member.process.clone()?)));
+        running
+            .filter(|(_, process)| process.alive.load(Ordering::SeqCst))
+            .collect()
     }
 
     /// The ids of the current members.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         let members = self.members.borrow();
-        members.iter().filter(|(_, member)| !member.removed).map(|(id, _)| *id).collect()
+        members
+            .iter()
+            .filter(|(_, member)| !member.removed)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     pub(super) fn next_address(&self) -> String {
@@ -139,9 +149,17 @@ impl Group {
             let members = self.members.borrow();
             let known = members.iter().filter(|(_, member)| !member.removed);
             // A simulated node uses its address as its public key.
-            known.map(|(id, member)| (*id, member.address.clone())).collect()
+            known
+                .map(|(id, member)| (*id, member.address.clone()))
+                .collect()
         };
-        let member = Member { disk, address, announced, process: None, removed: false };
+        let member = Member {
+            disk,
+            address,
+            announced,
+            process: None,
+            removed: false,
+        };
         if self.members.borrow_mut().insert(id, member).is_some() {
             self.violate(format!("node id {id} was given twice"));
         }
@@ -157,13 +175,22 @@ impl Group {
         let mount = Mount::new(disk.clone(), alive.clone());
         match self.begin(id, mount.clone(), alive.clone()).await {
             Ok(consensus) => {
-                let services = consensus.services(tonic::service::Routes::default(), Arc::new(|_, _| {}));
+                let services =
+                    consensus.services(tonic::service::Routes::default(), Arc::new(|_, _| {}));
                 self.net.listen(&address, id, alive.clone(), services);
                 self.log(format!("node {id} starts"));
                 if let Some(member) = self.members.borrow_mut().get_mut(&id) {
                     self.starts.set(self.starts.get() + 1);
-                    let id = NodeProcess { node: id, at_ms: self.starts.get() };
-                    member.process = Some(Process { id, consensus, alive, mount });
+                    let id = NodeProcess {
+                        node: id,
+                        at_ms: self.starts.get(),
+                    };
+                    member.process = Some(Process {
+                        id,
+                        consensus,
+                        alive,
+                        mount,
+                    });
                 }
             }
             // The fuse ended the process during the start.
@@ -181,7 +208,12 @@ impl Group {
         }
     }
 
-    async fn begin(&self, id: NodeId, mount: Mount, alive: Arc<AtomicBool>) -> Result<Consensus, Error> {
+    async fn begin(
+        &self,
+        id: NodeId,
+        mount: Mount,
+        alive: Arc<AtomicBool>,
+    ) -> Result<Consensus, Error> {
         let disk = self.members.borrow()[&id].disk.clone();
         let backend = Backend {
             files: Arc::new(SimFiles::new(mount.clone())),
@@ -192,25 +224,48 @@ impl Group {
             // Small segments, so that there are many.
             segment_bytes: 1_024 << below(5),
             // Some changes don't fit into a batch, and the store is rebuilt now and then.
-            store_limits: StoreLimits { batch_steps: 4 << below(4), slack_bytes: below(4_096) },
+            store_limits: StoreLimits {
+                batch_steps: 4 << below(4),
+                slack_bytes: below(4_096),
+            },
         };
         let (storage, worker) = Storage::open_over(backend, Path::new("simulated"))?;
         let watch = storage.disk.clone();
-        tokio::spawn(worker.simulate(alive.clone(), move || disk.clone().wait_for_sync(watch.clone())));
+        tokio::spawn(worker.simulate(alive.clone(), move || {
+            disk.clone().wait_for_sync(watch.clone())
+        }));
         let identity = {
             let address = self.members.borrow()[&id].address.clone();
-            Identity { node_id: id, cluster_id: CLUSTER.into(), epoch: 1, address }
+            Identity {
+                node_id: id,
+                cluster_id: CLUSTER.into(),
+                epoch: 1,
+                address,
+            }
         };
         let (public_key, announced) = {
             let members = self.members.borrow();
             (members[&id].address.clone(), members[&id].announced.clone())
         };
-        let dial = Arc::new(SimDial { net: self.net.clone(), node: id, public_key, alive });
-        let known = (Directory::following(&storage, announced), Addresses::default());
+        let dial = Arc::new(SimDial {
+            net: self.net.clone(),
+            node: id,
+            public_key,
+            alive,
+        });
+        let known = (
+            Directory::following(&storage, announced),
+            Addresses::default(),
+        );
         let settings = self.settings.clone();
         let consensus =
-            Consensus::start_over(storage, identity, dial, known, Arc::new(AdmitAll), settings).await?;
-        tokio::spawn(consensus.clone().end_expired_changes(|| std::future::ready(None)));
+            Consensus::start_over(storage, identity, dial, known, Arc::new(AdmitAll), settings)
+                .await?;
+        tokio::spawn(
+            consensus
+                .clone()
+                .end_expired_changes(|| std::future::ready(None)),
+        );
         Ok(consensus)
     }
 
@@ -223,7 +278,9 @@ impl Group {
     /// is not durable.
     pub(crate) fn end(&self, id: NodeId, end: End) {
         let mut members = self.members.borrow_mut();
-        let Some(member) = members.get_mut(&id) else { return };
+        let Some(member) = members.get_mut(&id) else {
+            return;
+        };
         if let Some(process) = member.process.take() {
             process.alive.store(false, Ordering::SeqCst);
             // The tasks of the dead process can't reach disk or network any more. This ends them.
@@ -251,7 +308,10 @@ impl Group {
     /// True if the fuse of the node's disk has ended its process.
     fn has_blown(&self, id: NodeId) -> bool {
         let members = self.members.borrow();
-        members[&id].process.as_ref().is_some_and(|process| !process.alive.load(Ordering::SeqCst))
+        members[&id]
+            .process
+            .as_ref()
+            .is_some_and(|process| !process.alive.load(Ordering::SeqCst))
     }
 
     /// True if consensus has ended on this node because its disk was full. Then the process ends

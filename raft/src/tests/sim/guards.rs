@@ -55,7 +55,9 @@ pub(super) fn is_revert(event: &Event) -> bool {
 
 /// Returns the events of the clients' changes of upstreams, with their revisions.
 fn changes(history: &History) -> impl Iterator<Item = (Revision, &Event)> {
-    let all = history.events().filter_map(|event| Some((event.revision?, &**event)));
+    let all = history
+        .events()
+        .filter_map(|event| Some((event.revision?, &**event)));
     all.filter(move |(revision, event)| history.can_undo(*revision) && !is_revert(event))
 }
 
@@ -63,7 +65,11 @@ impl Simulation {
     /// Returns a guard, with or without a first node.
     pub(super) fn some_guard(&self) -> Guard {
         let first = choose(self.group.running()).filter(|_| percent(60));
-        Guard { duration_ms: 10_000, first_node: first.map(|(_, process)| process.id), moves: Vec::new() }
+        Guard {
+            duration_ms: 10_000,
+            first_node: first.map(|(_, process)| process.id),
+            moves: Vec::new(),
+        }
     }
 
     fn some_report(&self) -> GuardReport {
@@ -72,7 +78,12 @@ impl Simulation {
             1 => (Verdict::Passed, None),
             _ => (Verdict::Undecided, None),
         };
-        GuardReport { verdict, reason, message: format!("verdict {}", self.next_value()), rows: Vec::new() }
+        GuardReport {
+            verdict,
+            reason,
+            message: format!("verdict {}", self.next_value()),
+            rows: Vec::new(),
+        }
     }
 
     /// Ends phases at random, on any process that believes that it leads.
@@ -81,8 +92,12 @@ impl Simulation {
             tokio::time::sleep(ms(100, 2_000)).await;
             let mut leaders = self.group.running();
             leaders.retain(|(_, process)| process.consensus.status().role == Role::Leader);
-            let Some((id, process)) = choose(leaders) else { continue };
-            let Some((open, _)) = process.consensus.unconfirmed() else { continue };
+            let Some((id, process)) = choose(leaders) else {
+                continue;
+            };
+            let Some((open, _)) = process.consensus.unconfirmed() else {
+                continue;
+            };
             if open.guard.is_none() {
                 continue;
             }
@@ -91,14 +106,20 @@ impl Simulation {
             let revision = open.revision;
             if open.first_node().is_some() && percent(65) {
                 let action = Action::of_cluster("", String::new());
-                let ended =
-                    process.consensus.decide(ClusterChange::ServeOnAllNodes { revision }, action).await;
-                self.group.log(format!("node {id} ends the first phase of {revision}: {ended:?}"));
+                let ended = process
+                    .consensus
+                    .decide(ClusterChange::ServeOnAllNodes { revision }, action)
+                    .await;
+                self.group.log(format!(
+                    "node {id} ends the first phase of {revision}: {ended:?}"
+                ));
             } else {
                 let report = self.some_report();
                 let verdict = report.verdict;
                 let ended = process.consensus.end_guard(revision, report).await;
-                self.group.log(format!("node {id} judges {revision} as {verdict:?}: {ended:?}"));
+                self.group.log(format!(
+                    "node {id} judges {revision} as {verdict:?}: {ended:?}"
+                ));
             }
         }
     }
@@ -110,57 +131,97 @@ impl Simulation {
             return;
         }
         let past = state.past();
-        let checked = self.check_served(process, &past).and_then(|()| self.check_verdicts(&past.history));
+        let checked = self
+            .check_served(process, &past)
+            .and_then(|()| self.check_verdicts(&past.history));
         if let Err(wrong) = checked {
-            self.group.violate(format!("{process:?} at revision {}: {wrong}", past.config.revision));
+            self.group.violate(format!(
+                "{process:?} at revision {}: {wrong}",
+                past.config.revision
+            ));
         }
     }
 
     fn check_served(&self, process: NodeProcess, past: &Past) -> Result<(), String> {
         let config = past.served_by(Some(process));
         let (served, applied) = (objects(&config), objects(&past.config));
-        let on_one_node = past.history.unconfirmed().filter(|open| open.first_node().is_some());
+        let on_one_node = past
+            .history
+            .unconfirmed()
+            .filter(|open| open.first_node().is_some());
         if let Some(Unconfirmed { revision, .. }) = on_one_node
             && served == applied
         {
-            let first = *self.guards.borrow_mut().first.entry(*revision).or_insert(process);
+            let first = *self
+                .guards
+                .borrow_mut()
+                .first
+                .entry(*revision)
+                .or_insert(process);
             if first != process {
-                return Err(format!("{first:?} has also served {revision} in its first phase"));
+                return Err(format!(
+                    "{first:?} has also served {revision} in its first phase"
+                ));
             }
         }
-        let held_back =
-            on_one_node.filter(|open| open.first_node() != Some(process)).map(|open| open.revision);
+        let held_back = on_one_node
+            .filter(|open| open.first_node() != Some(process))
+            .map(|open| open.revision);
         if (config.revision, config.held_back) != (past.config.revision, held_back) {
-            return Err(format!("serves revision {} without {:?}", config.revision, config.held_back));
+            return Err(format!(
+                "serves revision {} without {:?}",
+                config.revision, config.held_back
+            ));
         }
         let Some(held_back) = held_back else {
-            return if served == applied { Ok(()) } else { Err(format!("serves {served:?}")) };
+            return if served == applied {
+                Ok(())
+            } else {
+                Err(format!("serves {served:?}"))
+            };
         };
         let is_later_revocation = |(name, (changed, _)): &(String, (Revision, String))| {
             name.starts_with(REVOCATION) && *changed > held_back
         };
         let (later, old): (Contents, Contents) = served.into_iter().partition(is_later_revocation);
-        if later != applied.into_iter().filter(is_later_revocation).collect::<Contents>() {
+        if later
+            != applied
+                .into_iter()
+                .filter(is_later_revocation)
+                .collect::<Contents>()
+        {
             return Err(format!("of the later revocations, serves {later:?}"));
         }
         // The replay of all requests checks that this was the config before the change.
-        self.history.borrow_mut().record(Revision(held_back.0 - 1), &old)
+        self.history
+            .borrow_mut()
+            .record(Revision(held_back.0 - 1), &old)
     }
 
     /// Checks that exactly the ended guards have a verdict, and that it is the same everywhere.
     fn check_verdicts(&self, history: &History) -> Result<(), String> {
-        let watched = history.unconfirmed().filter(|open| open.guard.is_some()).map(|open| open.revision);
+        let watched = history
+            .unconfirmed()
+            .filter(|open| open.guard.is_some())
+            .map(|open| open.revision);
         let mut observed = self.guards.borrow_mut();
         for (revision, event) in changes(history) {
             let report = event.action.guard.as_deref();
             let has_ended = event.action.message.starts_with(GUARDED) && watched != Some(revision);
             if report.is_some() != has_ended {
-                return Err(format!("{watched:?} is watched, and the history has {event:?}"));
+                return Err(format!(
+                    "{watched:?} is watched, and the history has {event:?}"
+                ));
             }
             let Some(report) = report else { continue };
-            let known = observed.verdicts.entry(revision).or_insert_with(|| report.clone());
+            let known = observed
+                .verdicts
+                .entry(revision)
+                .or_insert_with(|| report.clone());
             if *known != *report {
-                return Err(format!("revision {revision} has two verdicts: {known:?} and {report:?}"));
+                return Err(format!(
+                    "revision {revision} has two verdicts: {known:?} and {report:?}"
+                ));
             }
         }
         Ok(())
@@ -168,14 +229,23 @@ impl Simulation {
 
     /// At the end of a run, checks that each verdict fits what has happened to the config.
     pub(super) fn check_effects_of_verdicts(&self) {
-        let Some((_, process)) = self.group.running().pop() else { return };
+        let Some((_, process)) = self.group.running().pop() else {
+            return;
+        };
         let past = process.consensus.past();
         for (revision, event) in changes(&past.history) {
-            let Some(report) = &event.action.guard else { continue };
+            let Some(report) = &event.action.guard else {
+                continue;
+            };
             // Only revocations can come between a change and its revert.
             let next = past.events_after(revision, usize::MAX).into_iter().next();
-            let revert = next.filter(|next| is_revert(next)).and_then(|next| next.revision);
-            let is_undone = |at| past.between(Revision(revision.0 - 1), at).is_ok_and(|rest| rest.is_empty());
+            let revert = next
+                .filter(|next| is_revert(next))
+                .and_then(|next| next.revision);
+            let is_undone = |at| {
+                past.between(Revision(revision.0 - 1), at)
+                    .is_ok_and(|rest| rest.is_empty())
+            };
             let fits = match report.verdict {
                 Verdict::Reverted => revert.is_some_and(is_undone),
                 Verdict::Undecided if event.action.message == GUARDED_AND_WAITS => {
@@ -184,17 +254,31 @@ impl Simulation {
                 Verdict::Undecided | Verdict::Passed | Verdict::Confirmed => revert.is_none(),
             };
             if !fits {
-                self.group
-                    .violate(format!("revision {revision} has {report:?}, but its revert is {revert:?}"));
+                self.group.violate(format!(
+                    "revision {revision} has {report:?}, but its revert is {revert:?}"
+                ));
             }
         }
-        let verdicts: Vec<_> =
-            changes(&past.history).filter_map(|(_, event)| event.action.guard.as_ref()).collect();
+        let verdicts: Vec<_> = changes(&past.history)
+            .filter_map(|(_, event)| event.action.guard.as_ref())
+            .collect();
         // Older decisions may belong to changes that the history has dropped.
-        let oldest = changes(&past.history).last().map_or(0, |(_, event)| event.number);
-        for event in past.history.events().take_while(|event| event.number > oldest) {
-            if event.action.guard.as_ref().is_some_and(|report| !verdicts.contains(&report)) {
-                self.group.violate(format!("a second verdict was applied: {event:?}"));
+        let oldest = changes(&past.history)
+            .last()
+            .map_or(0, |(_, event)| event.number);
+        for event in past
+            .history
+            .events()
+            .take_while(|event| event.number > oldest)
+        {
+            if event
+                .action
+                .guard
+                .as_ref()
+                .is_some_and(|report| !verdicts.contains(&report))
+            {
+                self.group
+                    .violate(format!("a second verdict was applied: {event:?}"));
             }
         }
     }

@@ -16,7 +16,12 @@ use crate::{Consensus, Edit, Error, Fault, Outdated};
 const SEEDS: u64 = 2;
 
 fn node(group: &Group, id: NodeId) -> Consensus {
-    group.members.borrow()[&id].process.as_ref().expect("the node runs").consensus.clone()
+    group.members.borrow()[&id]
+        .process
+        .as_ref()
+        .expect("the node runs")
+        .consensus
+        .clone()
 }
 
 fn disk(group: &Group, id: NodeId) -> Arc<Disk> {
@@ -31,21 +36,37 @@ fn revision(group: &Group, id: NodeId) -> Revision {
 async fn change(group: &Group, through: NodeId) {
     let name = Name::new(format!("u{}", group.now()).as_str()).unwrap();
     let doc = br#"{"targets":[{"address":"10.0.0.1:80"}]}"#.as_slice().into();
-    let edit = Edit { ops: vec![Op::Put { kind: Kind::Upstream, name, doc }], ..Edit::default() };
-    node(group, through).change(edit, Duration::from_secs(60)).await.unwrap();
+    let edit = Edit {
+        ops: vec![Op::Put {
+            kind: Kind::Upstream,
+            name,
+            doc,
+        }],
+        ..Edit::default()
+    };
+    node(group, through)
+        .change(edit, Duration::from_secs(60))
+        .await
+        .unwrap();
 }
 
 /// Waits for a condition, at most this many seconds.
 async fn within(seconds: u64, what: &str, condition: impl Fn() -> bool) {
     let began = Instant::now();
     while !condition() {
-        assert!(began.elapsed().as_secs() < seconds, "not within {seconds} s: {what}");
+        assert!(
+            began.elapsed().as_secs() < seconds,
+            "not within {seconds} s: {what}"
+        );
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 fn is_stalled(group: &Group, id: NodeId) -> bool {
-    group.ids().into_iter().all(|at| matches!(node(group, at).fault(id), Some(Fault::Stalled(_))))
+    group
+        .ids()
+        .into_iter()
+        .all(|at| matches!(node(group, at).fault(id), Some(Fault::Stalled(_))))
 }
 
 /// True if all nodes have the same config, and none knows of a problem.
@@ -63,11 +84,17 @@ fn is_well(group: &Group) -> bool {
 fn a_leader_whose_disk_hangs_steps_down_and_is_outdated() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         disk(group, leader).set_hanging(true);
-        let (_, took) = tokio::join!(change(group, followers[0]), time_to_leader(group, followers));
+        let (_, took) = tokio::join!(
+            change(group, followers[0]),
+            time_to_leader(group, followers)
+        );
         assert!(took < Duration::from_secs(4), "{took:?}");
         within(5, "all know of the disk", || is_stalled(group, leader)).await;
         let stalled = node(group, leader);
-        within(2, "it is outdated", || matches!(stalled.outdated(), Some(Outdated::Faulty(..)))).await;
+        within(2, "it is outdated", || {
+            matches!(stalled.outdated(), Some(Outdated::Faulty(..)))
+        })
+        .await;
         assert_ne!(stalled.status().leader, Some(leader));
         disk(group, leader).set_hanging(false);
         within(5, "it recovers", || is_well(group)).await;
@@ -79,7 +106,10 @@ fn a_leader_whose_disk_is_much_slower_than_the_others_steps_down() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         disk(group, leader).set_sync_ms(4_000);
         change(group, leader).await;
-        within(20, "another node leads", || leader_among(group, followers).is_some()).await;
+        within(20, "another node leads", || {
+            leader_among(group, followers).is_some()
+        })
+        .await;
     });
 }
 
@@ -87,18 +117,30 @@ fn a_leader_whose_disk_is_much_slower_than_the_others_steps_down() {
 fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         disk(group, followers[0]).set_hanging(true);
-        within(18, "all know of the disk", || is_stalled(group, followers[0])).await;
+        within(18, "all know of the disk", || {
+            is_stalled(group, followers[0])
+        })
+        .await;
         assert_eq!(node(group, followers[0]).outdated(), None);
         let (consensus, timeout) = (node(group, leader), Duration::from_secs(10));
         assert!(!consensus.lacks_majority(None));
         // The node answers heartbeats, but the cluster must not come to depend on it.
-        let removed = consensus.remove(followers[1], "sim", None, None, timeout).await.map(drop);
-        let transferred = consensus.transfer(Some(followers[0]), timeout).await.map(drop);
+        let removed = consensus
+            .remove(followers[1], "sim", None, None, timeout)
+            .await
+            .map(drop);
+        let transferred = consensus
+            .transfer(Some(followers[0]), timeout)
+            .await
+            .map(drop);
         for result in [removed, transferred] {
             assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
         }
         change(group, leader).await;
-        within(3, "it is outdated", || node(group, followers[0]).outdated().is_some()).await;
+        within(3, "it is outdated", || {
+            node(group, followers[0]).outdated().is_some()
+        })
+        .await;
     });
 }
 
@@ -108,7 +150,10 @@ fn a_voter_whose_disk_hangs_is_not_the_candidate_after_the_leader_is_killed() {
         // Among equal logs, the lowest id would be chosen.
         disk(group, followers[0]).set_hanging(true);
         let stalled = node(group, followers[0]);
-        within(18, "it knows of its disk", || stalled.fault(followers[0]).is_some()).await;
+        within(18, "it knows of its disk", || {
+            stalled.fault(followers[0]).is_some()
+        })
+        .await;
         group.end(leader, End::Kill);
         let took = time_to_leader(group, followers).await;
         assert!(took < Duration::from_secs(1), "{took:?}");
@@ -120,7 +165,8 @@ fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() 
     worst_of(SEEDS, 3, async |group, leader, _| {
         let (before, ids) = (term(group), group.ids());
         let faults = async {
-            ids.iter().for_each(|id| disk(group, *id).set_sync_ms(2_000));
+            ids.iter()
+                .for_each(|id| disk(group, *id).set_sync_ms(2_000));
             sleep(Duration::from_secs(25)).await;
             for _ in 0..5 {
                 change(group, leader).await;
@@ -155,7 +201,9 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
         within(12, "it serves alone", || lagging.outdated().is_none()).await;
         let gossip = || {
             let (newest, now) = (revision(group, leader), Instant::now().into_std());
-            others.iter().for_each(|id| lagging.record_gossip(*id, newest, now));
+            others
+                .iter()
+                .for_each(|id| lagging.record_gossip(*id, newest, now));
             lagging.outdated() == expected
         };
         within(12, "gossip alone shows that it is outdated", gossip).await;
@@ -171,7 +219,10 @@ fn a_voter_that_cannot_reach_the_leader_learns_from_another_member_that_it_is_ou
         separate(group, &followers[..1], &[leader]);
         change(group, leader).await;
         let expected = Some(Outdated::Behind(revision(group, leader)));
-        within(20, "it is outdated", || node(group, followers[0]).outdated() == expected).await;
+        within(20, "it is outdated", || {
+            node(group, followers[0]).outdated() == expected
+        })
+        .await;
     });
 }
 
@@ -180,7 +231,9 @@ fn the_leadership_is_not_offered_to_a_dead_voter() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         let before = term(group);
         group.end(followers[0], End::Kill);
-        let refused = node(group, leader).transfer(Some(followers[0]), Duration::from_secs(10)).await;
+        let refused = node(group, leader)
+            .transfer(Some(followers[0]), Duration::from_secs(10))
+            .await;
         assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
         assert_eq!(term(group), before);
     });
@@ -194,7 +247,10 @@ fn a_restarted_node_that_hears_a_leader_is_outdated_until_it_has_caught_up() {
         disk(group, followers[0]).set_sync_ms(3_000);
         group.start(followers[0]).await;
         let restarted = node(group, followers[0]);
-        within(10, "it catches up", || restarted.outdated() == Some(Outdated::CatchingUp)).await;
+        within(10, "it catches up", || {
+            restarted.outdated() == Some(Outdated::CatchingUp)
+        })
+        .await;
         within(20, "it has caught up", || restarted.outdated().is_none()).await;
         assert_eq!(revision(group, followers[0]), revision(group, leader));
     });
@@ -212,7 +268,10 @@ fn a_new_node_is_outdated_until_it_has_the_config_however_long_that_takes() {
         sleep(Duration::from_secs(30)).await;
         assert_eq!(node(group, new).outdated(), Some(Outdated::New));
         group.net.heal();
-        within(60, "it is up to date", || node(group, new).outdated().is_none()).await;
+        within(60, "it is up to date", || {
+            node(group, new).outdated().is_none()
+        })
+        .await;
         assert_eq!(revision(group, new), revision(group, leader));
     });
 }
@@ -230,7 +289,10 @@ fn a_member_whose_disk_is_rolled_back_is_faulty_until_it_has_its_entries_again()
         disk(group, member).roll_back(copy);
         disk(group, member).set_sync_ms(1_000);
         group.start(member).await;
-        within(10, "the leader knows", || node(group, leader).fault(member) == Some(Fault::RolledBack)).await;
+        within(10, "the leader knows", || {
+            node(group, leader).fault(member) == Some(Fault::RolledBack)
+        })
+        .await;
         within(20, "it recovers", || is_well(group)).await;
         assert_eq!(term(group), before);
     });
@@ -241,10 +303,19 @@ fn a_rolled_back_member_helps_elect_no_leader_that_lacks_its_lost_entries() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         let (consensus, member) = (node(group, leader), followers[0]);
         let status = consensus.status();
-        let lost = Some(LogId { term: status.term, index: status.last_log_index.unwrap() + 1 });
-        let request =
-            ProbeRequest { header: Some(consensus.header(member)), lost, ..ProbeRequest::default() };
-        RaftClient::new(consensus.channel(member).unwrap()).probe(request).await.unwrap();
+        let lost = Some(LogId {
+            term: status.term,
+            index: status.last_log_index.unwrap() + 1,
+        });
+        let request = ProbeRequest {
+            header: Some(consensus.header(member)),
+            lost,
+            ..ProbeRequest::default()
+        };
+        RaftClient::new(consensus.channel(member).unwrap())
+            .probe(request)
+            .await
+            .unwrap();
         group.end(leader, End::Kill);
         sleep(Duration::from_secs(30)).await;
         assert_eq!(leader_among(group, followers), None);
@@ -262,10 +333,16 @@ fn a_request_for_the_members_cannot_report_lost_entries() {
         let request = ProbeRequest {
             header: Some(consensus.header(member)),
             detail: ProbeDetail::Members.into(),
-            lost: Some(LogId { term: status.term, index: status.last_log_index.unwrap() + 1 }),
+            lost: Some(LogId {
+                term: status.term,
+                index: status.last_log_index.unwrap() + 1,
+            }),
             ..ProbeRequest::default()
         };
-        let reply = RaftClient::new(consensus.channel(member).unwrap()).probe(request).await.unwrap();
+        let reply = RaftClient::new(consensus.channel(member).unwrap())
+            .probe(request)
+            .await
+            .unwrap();
         assert_eq!(reply.into_inner().members.unwrap().members.len(), 3);
         assert_eq!(node(group, member).fault(member), None);
     });

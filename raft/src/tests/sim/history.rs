@@ -75,9 +75,9 @@ impl History {
     /// same revision.
     pub(crate) fn record(&mut self, revision: Revision, contents: &Contents) -> Result<(), String> {
         match self.seen.get(&revision) {
-            Some(other) if other != contents => {
-                Err(format!("two configs at revision {revision}: {other:?} and {contents:?}"))
-            }
+            Some(other) if other != contents => Err(format!(
+                "two configs at revision {revision}: {other:?} and {contents:?}"
+            )),
             Some(_) => Ok(()),
             None => {
                 self.seen.insert(revision, contents.clone());
@@ -99,18 +99,28 @@ impl History {
 
     /// The newest revision that some client knew before `request` was sent.
     pub(super) fn known_before(&self, request: &ClientRequest) -> Revision {
-        let before = self.requests.iter().filter(|earlier| earlier.to_ms < request.from_ms);
-        before.filter_map(ClientRequest::at).max().unwrap_or_default()
+        let before = self
+            .requests
+            .iter()
+            .filter(|earlier| earlier.to_ms < request.from_ms);
+        before
+            .filter_map(ClientRequest::at)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Checks that a request sent after the answer to another one sees its effect.
     fn check_order(&self, wrong: &mut Vec<String>) {
         for request in &self.requests {
-            let Some(revision) = request.at() else { continue };
+            let Some(revision) = request.at() else {
+                continue;
+            };
             let newest = self.known_before(request);
             let made = request.write.is_some() && matches!(request.answer, Answer::Done(_));
             if revision < newest || (revision == newest && made) {
-                wrong.push(format!("{request:?} was sent after revision {newest} was known"));
+                wrong.push(format!(
+                    "{request:?} was sent after revision {newest} was known"
+                ));
             }
         }
     }
@@ -121,14 +131,18 @@ impl History {
         let newest = self.seen.keys().next_back().copied().unwrap_or_default();
         let mut made = BTreeMap::new();
         for request in &self.requests {
-            let Some(write) = &request.write else { continue };
+            let Some(write) = &request.write else {
+                continue;
+            };
             match request.answer {
                 Answer::Done(revision) => {
                     if let Some(other) = made.insert(revision, request) {
                         wrong.push(format!("{request:?} and {other:?} made the same revision"));
                     }
                     if revision > newest {
-                        wrong.push(format!("{request:?} is lost: the newest revision is {newest}"));
+                        wrong.push(format!(
+                            "{request:?} is lost: the newest revision is {newest}"
+                        ));
                     }
                 }
                 Answer::Refused => {
@@ -138,7 +152,9 @@ impl History {
                         value.is_some() && seen.any(|(_, seen)| Some(seen) == value)
                     };
                     if write.ops.iter().any(is_present) {
-                        wrong.push(format!("{request:?} was rejected, but its value is in a config"));
+                        wrong.push(format!(
+                            "{request:?} was rejected, but its value is in a config"
+                        ));
                     }
                 }
                 Answer::Unchanged(_) | Answer::Unknown => {}

@@ -7,8 +7,8 @@ use futures::future::join_all;
 use model::{
     NodeId,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Presence, Role,
-        Secret, Voting,
+        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Presence,
+        Role, Secret, Voting,
     },
     feature::FEATURE_LEVEL,
 };
@@ -32,8 +32,13 @@ const LARGE_FROM: usize = 8;
 /// How long a cluster may take to grow, in simulated milliseconds.
 const GROW_MS: u64 = 600_000;
 /// The disk operations that happen only when a node is started for the first time.
-const FIRST_STEPS: [&str; 5] =
-    ["new mark create", "new mark write", "new mark sync", "new mark rename", "folder sync"];
+const FIRST_STEPS: [&str; 5] = [
+    "new mark create",
+    "new mark write",
+    "new mark sync",
+    "new mark rename",
+    "folder sync",
+];
 
 impl Group {
     fn new_entry(&self, address: &str) -> Node {
@@ -43,7 +48,11 @@ impl Group {
             address: address.to_owned(),
             public_key: address.to_owned(),
             version: "0".into(),
-            voting: Voting { zone, never_votes: false, voters_max: self.voters_max.get() },
+            voting: Voting {
+                zone,
+                never_votes: false,
+                voters_max: self.voters_max.get(),
+            },
             ..Node::default()
         }
     }
@@ -72,7 +81,10 @@ impl Group {
                 label: "first".into(),
                 expires_at_ms: None,
             },
-            gossip_key: GossipKey { id: 1, secret: Secret("cd".repeat(32)) },
+            gossip_key: GossipKey {
+                id: 1,
+                secret: Secret("cd".repeat(32)),
+            },
         };
         while let Err(why) = self.form_once(id, &address, change.clone()).await {
             self.log(format!("the cluster is not formed yet: {why}"));
@@ -81,9 +93,16 @@ impl Group {
     }
 
     /// Tries to form the cluster, or continues where an earlier process of the first node stopped.
-    async fn form_once(&self, id: NodeId, address: &str, change: ClusterChange) -> Result<(), Error> {
+    async fn form_once(
+        &self,
+        id: NodeId,
+        address: &str,
+        change: ClusterChange,
+    ) -> Result<(), Error> {
         self.restart(id, true).await;
-        let Some((_, process)) = self.running().pop() else { return Err(Error::NoQuorum) };
+        let Some((_, process)) = self.running().pop() else {
+            return Err(Error::NoQuorum);
+        };
         process.consensus.form(address, change).await?;
         let token = JoinToken {
             digest: "d".into(),
@@ -91,16 +110,26 @@ impl Group {
             uses_left: 1_000,
             used_by: BTreeSet::new(),
         };
-        let change = ClusterChange::PutJoinToken { id: "j".into(), token };
-        process.consensus.cluster_change(change, "sim", None, CHANGE_TIMEOUT).await.map(drop)
+        let change = ClusterChange::PutJoinToken {
+            id: "j".into(),
+            token,
+        };
+        process
+            .consensus
+            .cluster_change(change, "sim", None, CHANGE_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Adds a node that has never been started. Some of these nodes crash during their first start.
     fn add_new(&self, id: NodeId, address: String) {
         self.add(id, address);
         if percent(30) {
-            let step = FIRST_STEPS[usize::try_from(below(FIRST_STEPS.len() as u64)).unwrap_or_default()];
-            self.members.borrow()[&id].disk.set_fuse(Fuse::Step(step, 1));
+            let step =
+                FIRST_STEPS[usize::try_from(below(FIRST_STEPS.len() as u64)).unwrap_or_default()];
+            self.members.borrow()[&id]
+                .disk
+                .set_fuse(Fuse::Step(step, 1));
         }
     }
 
@@ -110,15 +139,24 @@ impl Group {
         while self.ids().len() < count {
             let size = self.ids().len();
             if self.now() > until {
-                return self.violate(format!("the cluster has grown to only {size} of {count} nodes"));
+                return self.violate(format!(
+                    "the cluster has grown to only {size} of {count} nodes"
+                ));
             }
             if size >= LARGE_FROM {
-                self.members.borrow().values().for_each(|member| member.disk.stop_failures());
+                self.members
+                    .borrow()
+                    .values()
+                    .for_each(|member| member.disk.stop_failures());
             }
-            let through = self.running().into_iter().map(|(_, process)| process.consensus).find(|node| {
-                let status = node.status();
-                size < status.voters.len() + status.learners.len() + WAITING_MAX
-            });
+            let through = self
+                .running()
+                .into_iter()
+                .map(|(_, process)| process.consensus)
+                .find(|node| {
+                    let status = node.status();
+                    size < status.voters.len() + status.learners.len() + WAITING_MAX
+                });
             if let Some(through) = through
                 && self.join(&through).await.is_some()
             {
@@ -131,7 +169,10 @@ impl Group {
             self.update_members().await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        self.members.borrow().values().for_each(|member| member.disk.resume_failures());
+        self.members
+            .borrow()
+            .values()
+            .for_each(|member| member.disk.resume_failures());
     }
 
     /// Lets a new node join. Returns its id if it was admitted in time.
@@ -143,7 +184,10 @@ impl Group {
             node: self.new_entry(&address),
             feature_level: FEATURE_LEVEL,
         };
-        match through.cluster_change(admit, "sim", None, CHANGE_TIMEOUT).await {
+        match through
+            .cluster_change(admit, "sim", None, CHANGE_TIMEOUT)
+            .await
+        {
             Ok(ClusterOutcome::Admitted(id)) => {
                 self.log(format!("node {id} is admitted at {address}"));
                 self.add_new(id, address);
@@ -160,8 +204,10 @@ impl Group {
     /// Updates the list of members from the replicated state, because a join or removal may have
     /// happened although its answer was lost.
     pub(crate) async fn update_members(&self) {
-        let newest =
-            self.running().into_iter().max_by_key(|(_, process)| process.consensus.status().applied_index);
+        let newest = self
+            .running()
+            .into_iter()
+            .max_by_key(|(_, process)| process.consensus.status().applied_index);
         let Some((_, newest)) = newest else { return };
         let nodes = newest.consensus.cluster().borrow().nodes.clone();
         let applied = newest.consensus.status().applied_index;
@@ -200,7 +246,10 @@ impl Group {
     /// do this.
     pub(crate) async fn remove_lost(&self) {
         let running = self.running();
-        let Some((_, through)) = running.iter().find(|(_, process)| process.consensus.status().quorum) else {
+        let Some((_, through)) = running
+            .iter()
+            .find(|(_, process)| process.consensus.status().quorum)
+        else {
             return;
         };
         let lost = running.iter().filter(|(id, process)| {
@@ -216,7 +265,10 @@ impl Group {
 
     /// Shuts these nodes down gracefully at about the same time, as `node/src/run.rs` does.
     pub(super) async fn shut_down(&self, ids: &[NodeId]) {
-        let running = self.running().into_iter().filter(|(id, _)| ids.contains(id));
+        let running = self
+            .running()
+            .into_iter()
+            .filter(|(id, _)| ids.contains(id));
         join_all(running.map(|(id, process)| async move {
             let _ = process.consensus.announce(Presence::Draining).await;
             tokio::time::sleep(ms(1, 300)).await;
@@ -233,13 +285,34 @@ impl Group {
     /// Lets restarted nodes announce that they run, as `node/src/tasks/listing.rs` does. They do
     /// so at the same time, because each waits a second if there is no quorum.
     pub(super) async fn announce_starts(&self) {
-        join_all(self.running().into_iter().map(|(node_id, process)| async move {
-            let listed = process.consensus.cluster().borrow().nodes.get(&node_id).cloned();
-            let Some(listed) = listed.filter(|node| node.presence != Presence::Running) else { return };
-            let change =
-                ClusterChange::Update { node_id, node: Node { presence: Presence::Running, ..listed } };
-            let _ = process.consensus.cluster_change(change, "sim", None, Duration::from_secs(1)).await;
-        }))
+        join_all(
+            self.running()
+                .into_iter()
+                .map(|(node_id, process)| async move {
+                    let listed = process
+                        .consensus
+                        .cluster()
+                        .borrow()
+                        .nodes
+                        .get(&node_id)
+                        .cloned();
+                    let Some(listed) = listed.filter(|node| node.presence != Presence::Running)
+                    else {
+                        return;
+                    };
+                    let change = ClusterChange::Update {
+                        node_id,
+                        node: Node {
+                            presence: Presence::Running,
+                            ..listed
+                        },
+                    };
+                    let _ = process
+                        .consensus
+                        .cluster_change(change, "sim", None, Duration::from_secs(1))
+                        .await;
+                }),
+        )
         .await;
     }
 
@@ -249,11 +322,16 @@ impl Group {
         let is_running = |id: &NodeId| running.iter().any(|(running, _)| running == id);
         ids.iter().all(is_running)
             && running.iter().all(|(_, process)| {
-                let (status, cluster) =
-                    (process.consensus.status(), process.consensus.cluster().borrow().clone());
+                let (status, cluster) = (
+                    process.consensus.status(),
+                    process.consensus.cluster().borrow().clone(),
+                );
                 status.leader.is_some()
                     && cluster.nodes.keys().eq(&ids)
-                    && cluster.nodes.values().all(|node| node.presence == Presence::Running)
+                    && cluster
+                        .nodes
+                        .values()
+                        .all(|node| node.presence == Presence::Running)
                     && status.voters.len() + status.learners.len() == ids.len()
                     && status.voter_sets == [process.consensus.planned_voters(|_| true)]
             })

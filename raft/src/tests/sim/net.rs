@@ -58,8 +58,8 @@ impl Queue {
     /// Adds a message that reaches the queue at the time `at`. Returns when it leaves the link.
     fn pass(&mut self, at: Instant, bytes: u64) -> Instant {
         self.bytes += bytes;
-        self.busy_until =
-            self.busy_until.max(at) + Duration::from_micros(bytes * 1_000_000 / self.uplink.bytes_per_s);
+        self.busy_until = self.busy_until.max(at)
+            + Duration::from_micros(bytes * 1_000_000 / self.uplink.bytes_per_s);
         self.busy_until + Duration::from_millis(self.uplink.round_trip_ms / 2)
     }
 }
@@ -98,8 +98,21 @@ fn failed(what: &str) -> CallError {
 
 impl Net {
     /// Lets a process answer calls to `address` while it is alive.
-    pub(crate) fn listen(&self, address: &str, node: NodeId, alive: Arc<AtomicBool>, services: Authorized) {
-        self.state.lock().listeners.insert(address.to_owned(), Listener { node, alive, services });
+    pub(crate) fn listen(
+        &self,
+        address: &str,
+        node: NodeId,
+        alive: Arc<AtomicBool>,
+        services: Authorized,
+    ) {
+        self.state.lock().listeners.insert(
+            address.to_owned(),
+            Listener {
+                node,
+                alive,
+                services,
+            },
+        );
     }
 
     /// Removes all listeners. Nodes and network refer to each other, so without this they would
@@ -110,7 +123,9 @@ impl Net {
 
     /// Drops all messages from the nodes in `from` to the nodes in `to`.
     pub(crate) fn cut(&self, from: &[NodeId], to: &[NodeId]) {
-        let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+        let pairs = from
+            .iter()
+            .flat_map(|from| to.iter().map(move |to| (*from, *to)));
         self.state.lock().cut.extend(pairs);
     }
 
@@ -139,8 +154,11 @@ impl Net {
 
     /// Limits the bandwidth of a node, and adds to its round trips.
     pub(crate) fn set_uplink(&self, node: NodeId, uplink: Uplink) {
-        let (mut state, queue) =
-            (self.state.lock(), || Queue { uplink, busy_until: Instant::now(), bytes: 0 });
+        let (mut state, queue) = (self.state.lock(), || Queue {
+            uplink,
+            busy_until: Instant::now(),
+            bytes: 0,
+        });
         state.outgoing.insert(node, queue());
         state.incoming.insert(node, queue());
     }
@@ -160,8 +178,14 @@ impl Net {
     /// Returns when a message that is sent now has passed the uplinks of both nodes.
     fn pass_uplinks(&self, from: NodeId, to: NodeId, bytes: u64) -> Instant {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let sent = state.outgoing.get_mut(&from).map_or(now, |queue| queue.pass(now, bytes));
-        state.incoming.get_mut(&to).map_or(sent, |queue| queue.pass(sent, bytes))
+        let sent = state
+            .outgoing
+            .get_mut(&from)
+            .map_or(now, |queue| queue.pass(now, bytes));
+        state
+            .incoming
+            .get_mut(&to)
+            .map_or(sent, |queue| queue.pass(sent, bytes))
     }
 
     /// Delays a message. Returns an error if its connection broke.
@@ -169,12 +193,17 @@ impl Net {
         let passed = self.pass_uplinks(from, to, body_bytes as u64 + OVERHEAD_BYTES);
         let quality = self.state.lock().quality;
         tokio::time::sleep_until(passed + ms(0, quality.delay_ms.max(1))).await;
-        let is_too_large = body_bytes > SMALL_BYTES_MAX && self.state.lock().small_only.contains(&from);
+        let is_too_large =
+            body_bytes > SMALL_BYTES_MAX && self.state.lock().small_only.contains(&from);
         if is_too_large || self.state.lock().cut.contains(&(from, to)) {
             tokio::time::sleep(KEEPALIVE_FAILS_AFTER).await;
             return Err(failed("the keepalive got no answer"));
         }
-        if percent(quality.loss) { Err(failed("the connection broke")) } else { Ok(()) }
+        if percent(quality.loss) {
+            Err(failed("the connection broke"))
+        } else {
+            Ok(())
+        }
     }
 
     async fn call(
@@ -183,16 +212,24 @@ impl Net {
         address: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
-        let SimDial { node: from, public_key, alive, .. } = dial;
+        let SimDial {
+            node: from,
+            public_key,
+            alive,
+            ..
+        } = dial;
         let from = *from;
         let listener = self.state.lock().listeners.get(address).cloned();
         // A refused connection is traffic too.
-        if let Some(dead) = listener.as_ref().filter(|listener| !listener.alive.load(Ordering::SeqCst))
+        if let Some(dead) = listener
+            .as_ref()
+            .filter(|listener| !listener.alive.load(Ordering::SeqCst))
             && let Some(queue) = self.state.lock().incoming.get_mut(&dead.node)
         {
             queue.bytes += OVERHEAD_BYTES;
         }
-        let Some(listener) = listener.filter(|listener| listener.alive.load(Ordering::SeqCst)) else {
+        let Some(listener) = listener.filter(|listener| listener.alive.load(Ordering::SeqCst))
+        else {
             let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
             return Err(CallError(Box::new(tonic::ConnectError(Box::new(refused)))));
         };
@@ -201,16 +238,26 @@ impl Net {
             return Err(failed("the keepalive got no answer"));
         }
         let (head, body) = request.into_parts();
-        let body = body.collect().await.map_err(|status| CallError(Box::new(status)))?.to_bytes();
+        let body = body
+            .collect()
+            .await
+            .map_err(|status| CallError(Box::new(status)))?
+            .to_bytes();
         self.travel(from, listener.node, body.len()).await?;
         let mut request = Request::from_parts(head, Body::new(Full::new(body)));
         let dead = |alive: &AtomicBool| !alive.load(Ordering::SeqCst);
         if dead(alive) || dead(&listener.alive) {
             return Err(failed("the process ended"));
         }
-        let certificate = Some(PeerCertificate { node_id: from, public_key: public_key.to_owned() });
+        let certificate = Some(PeerCertificate {
+            node_id: from,
+            public_key: public_key.to_owned(),
+        });
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        request.extensions_mut().insert(PeerConnection { address, certificate });
+        request.extensions_mut().insert(PeerConnection {
+            address,
+            certificate,
+        });
         let services = listener.services;
         // In a task of its own, because a server handles a request even if the client stops
         // waiting.

@@ -19,7 +19,11 @@ async fn assert_replaced(group: &Group, others: &[NodeId]) {
     let replacing = tokio::time::timeout(Duration::from_secs(60), time_to_leader(group, others));
     replacing.await.expect("another node leads");
     add(&node(group, others[0]), "small", 1).await;
-    assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(9),
+        "{:?}",
+        began.elapsed()
+    );
     assert_eq!(count_elections(group).await, 0);
     assert!(leader_among(group, others).is_some());
 }

@@ -51,7 +51,11 @@ impl Records {
     pub(super) fn lose(&mut self, end: End) {
         let kept = below(self.pending.len() as u64 + 1);
         for (batch, number) in self.pending.drain(..).zip(0..) {
-            if if end == End::Power { percent(50) } else { number < kept } {
+            if if end == End::Power {
+                percent(50)
+            } else {
+                number < kept
+            } {
                 play(&mut self.written, &batch);
             }
         }
@@ -94,7 +98,10 @@ struct SimStore {
 
 impl SimStore {
     fn new(mount: Mount) -> Self {
-        Self { mount, poisoned: AtomicBool::new(false) }
+        Self {
+            mount,
+            poisoned: AtomicBool::new(false),
+        }
     }
 
     fn failed(error: &io::Error) -> Error {
@@ -120,7 +127,10 @@ impl SimStore {
 
 impl Store for SimStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let contents = self.mount.contents().map_err(|error| Self::failed(&error))?;
+        let contents = self
+            .mount
+            .contents()
+            .map_err(|error| Self::failed(&error))?;
         Ok(contents.records.current.get(key).cloned())
     }
 
@@ -131,7 +141,9 @@ impl Store for SimStore {
         match self.mount.contents() {
             Ok(contents) => {
                 let found = contents.records.current.range(from.to_vec()..to.to_vec());
-                let found: Vec<Pair> = found.map(|(key, value)| Ok((key.clone(), value.clone()))).collect();
+                let found: Vec<Pair> = found
+                    .map(|(key, value)| Ok((key.clone(), value.clone())))
+                    .collect();
                 Box::new(found.into_iter())
             }
             Err(error) => Box::new(std::iter::once(Err(Self::failed(&error)))),

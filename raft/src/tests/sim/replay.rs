@@ -33,10 +33,9 @@ impl Write {
     /// Applies the write to a config. Returns the new config, and true if it differs. Returns
     /// `None` if the conditions of the write are not met.
     fn apply(&self, base: Revision, contents: &Contents) -> Option<(Contents, bool)> {
-        let fits = self
-            .expect
-            .as_ref()
-            .is_none_or(|(name, changed)| contents.get(name).map(|(changed, _)| changed) == changed.as_ref());
+        let fits = self.expect.as_ref().is_none_or(|(name, changed)| {
+            contents.get(name).map(|(changed, _)| changed) == changed.as_ref()
+        });
         if !fits || self.base.is_some_and(|wanted| wanted != base) {
             return None;
         }
@@ -56,7 +55,9 @@ impl Write {
 
     /// Applies the write to a config. Returns `None` if that is not possible or changes nothing.
     fn make(&self, base: Revision, contents: &Contents) -> Option<Contents> {
-        self.apply(base, contents).filter(|(_, changed)| *changed).map(|(after, _)| after)
+        self.apply(base, contents)
+            .filter(|(_, changed)| *changed)
+            .map(|(after, _)| after)
     }
 }
 
@@ -73,7 +74,9 @@ impl History {
             tries: 0,
         };
         for request in &self.requests {
-            let Some(write) = &request.write else { continue };
+            let Some(write) = &request.write else {
+                continue;
+            };
             match request.answer {
                 Answer::Done(revision) => drop(replay.made.insert(revision, write)),
                 Answer::Unchanged(revision) => replay.unchanged.push((revision, write)),
@@ -103,13 +106,29 @@ impl Replay<'_> {
     /// True if a config with these contents at revision `at` contradicts nothing that nodes or
     /// clients saw.
     fn fits(&self, at: Revision, contents: &Contents) -> bool {
-        let seen = self.history.seen.get(&at).is_none_or(|seen| seen == contents);
-        let mut unchanged = self.unchanged.iter().filter(|(revision, _)| *revision == at);
-        seen && unchanged.all(|(_, write)| write.apply(at, contents).is_some_and(|(_, changed)| !changed))
+        let seen = self
+            .history
+            .seen
+            .get(&at)
+            .is_none_or(|seen| seen == contents);
+        let mut unchanged = self
+            .unchanged
+            .iter()
+            .filter(|(revision, _)| *revision == at);
+        seen && unchanged.all(|(_, write)| {
+            write
+                .apply(at, contents)
+                .is_some_and(|(_, changed)| !changed)
+        })
     }
 
     /// True if the writes lead from this config to the newest revision.
-    fn reaches_newest(&mut self, mut at: Revision, mut contents: Contents, used: &mut [bool]) -> bool {
+    fn reaches_newest(
+        &mut self,
+        mut at: Revision,
+        mut contents: Contents,
+        used: &mut [bool],
+    ) -> bool {
         loop {
             if !self.fits(at, &contents) {
                 return false;
@@ -118,8 +137,12 @@ impl Replay<'_> {
             if at == self.newest {
                 return true;
             }
-            let Some(write) = self.made.get(&at.next()) else { break };
-            let Some(after) = write.make(at, &contents) else { return false };
+            let Some(write) = self.made.get(&at.next()) else {
+                break;
+            };
+            let Some(after) = write.make(at, &contents) else {
+                return false;
+            };
             (at, contents) = (at.next(), after);
         }
         for one in 0..self.unknown.len() {
@@ -128,7 +151,9 @@ impl Replay<'_> {
                 continue;
             }
             self.tries += 1;
-            let Some(after) = write.make(at, &contents) else { continue };
+            let Some(after) = write.make(at, &contents) else {
+                continue;
+            };
             used[one] = true;
             if self.reaches_newest(at.next(), after, used) {
                 return true;
@@ -146,8 +171,16 @@ mod tests {
 
     fn write(from_ms: u64, to_ms: u64, value: &str, answer: Answer) -> ClientRequest {
         let value = Some(value.to_owned()).filter(|value| value != "-");
-        let write = Write { ops: vec![("a".into(), value)], ..Write::default() };
-        ClientRequest { from_ms, to_ms, write: Some(write), answer }
+        let write = Write {
+            ops: vec![("a".into(), value)],
+            ..Write::default()
+        };
+        ClientRequest {
+            from_ms,
+            to_ms,
+            write: Some(write),
+            answer,
+        }
     }
 
     fn done(revision: u64) -> Answer {
@@ -155,7 +188,12 @@ mod tests {
     }
 
     fn read(from_ms: u64, to_ms: u64, revision: u64) -> ClientRequest {
-        ClientRequest { from_ms, to_ms, write: None, answer: done(revision) }
+        ClientRequest {
+            from_ms,
+            to_ms,
+            write: None,
+            answer: done(revision),
+        }
     }
 
     fn on(base: u64, mut request: ClientRequest) -> ClientRequest {
@@ -169,7 +207,10 @@ mod tests {
     }
 
     fn history(requests: Vec<ClientRequest>, seen: &[(u64, &str)]) -> History {
-        let mut history = History { requests, ..History::default() };
+        let mut history = History {
+            requests,
+            ..History::default()
+        };
         for (revision, value) in seen {
             let revision = Revision(*revision);
             let object = ("a".to_owned(), (revision, (*value).to_owned()));
@@ -195,7 +236,10 @@ mod tests {
             expects(Some(5), write(91, 99, "u", done(6))),
         ];
         let seen = [(1, "x"), (2, "y"), (3, "z"), (4, "-"), (6, "u")];
-        assert_eq!(history(requests.clone(), &seen).check(), Vec::<String>::new());
+        assert_eq!(
+            history(requests.clone(), &seen).check(),
+            Vec::<String>::new()
+        );
         // The same with only one config seen.
         assert_eq!(history(requests, &[(6, "u")]).check(), Vec::<String>::new());
     }
@@ -206,28 +250,59 @@ mod tests {
         type Seen<'a> = &'a [(u64, &'a str)];
         let cases: Vec<(&str, Vec<ClientRequest>, Seen<'_>)> = vec![
             ("a stale read", vec![x(), read(20, 30, 0)], &[(1, "x")]),
-            ("a lost write", vec![write(0, 10, "x", done(2))], &[(1, "y")]),
+            (
+                "a lost write",
+                vec![write(0, 10, "x", done(2))],
+                &[(1, "y")],
+            ),
             ("another's revision", vec![x()], &[(1, "y")]),
-            ("a refused write", vec![write(0, 10, "x", Answer::Refused)], &[(1, "x")]),
-            ("a refused delete", vec![x(), write(20, 30, "-", Answer::Refused)], &[(1, "x"), (2, "-")]),
-            ("one revision for two", vec![x(), write(0, 10, "y", done(1))], &[(1, "y")]),
+            (
+                "a refused write",
+                vec![write(0, 10, "x", Answer::Refused)],
+                &[(1, "x")],
+            ),
+            (
+                "a refused delete",
+                vec![x(), write(20, 30, "-", Answer::Refused)],
+                &[(1, "x"), (2, "-")],
+            ),
+            (
+                "one revision for two",
+                vec![x(), write(0, 10, "y", done(1))],
+                &[(1, "y")],
+            ),
             ("a write nobody made", vec![x()], &[(1, "x"), (2, "y")]),
             (
                 "a write made twice",
                 vec![x(), write(1, 9, "y", Answer::Unknown)],
                 &[(1, "x"), (2, "y"), (3, "y")],
             ),
-            ("a wrong base", vec![x(), on(0, write(11, 12, "y", done(2)))], &[(2, "y")]),
-            ("a wrong expectation", vec![x(), expects(None, write(11, 12, "y", done(2)))], &[(2, "y")]),
+            (
+                "a wrong base",
+                vec![x(), on(0, write(11, 12, "y", done(2)))],
+                &[(2, "y")],
+            ),
+            (
+                "a wrong expectation",
+                vec![x(), expects(None, write(11, 12, "y", done(2)))],
+                &[(2, "y")],
+            ),
             (
                 "no change that was one",
                 vec![x(), write(11, 12, "-", Answer::Unchanged(Revision(1)))],
                 &[(1, "x")],
             ),
-            ("a change before it was asked", vec![x(), write(11, 12, "y", Answer::Unknown)], &[(1, "y")]),
+            (
+                "a change before it was asked",
+                vec![x(), write(11, 12, "y", Answer::Unknown)],
+                &[(1, "y")],
+            ),
         ];
         for (what, requests, seen) in cases {
-            assert!(!history(requests, seen).check().is_empty(), "{what} was not found");
+            assert!(
+                !history(requests, seen).check().is_empty(),
+                "{what} was not found"
+            );
         }
         let mut two = history(Vec::new(), &[(1, "x")]);
         assert!(two.record(Revision(1), &Contents::new()).is_err());

@@ -67,11 +67,22 @@ pub(super) fn contents(consensus: &Consensus) -> (Revision, Contents) {
 
 /// Returns the upstreams and the revocations of a config.
 pub(super) fn objects(config: &Config) -> Contents {
-    let upstreams = config.upstreams.iter().map(|(name, entry)| (name, entry.changed, &entry.doc));
-    let revocations = config.revocations.iter().map(|(name, entry)| (name, entry.changed, &entry.doc));
+    let upstreams = config
+        .upstreams
+        .iter()
+        .map(|(name, entry)| (name, entry.changed, &entry.doc));
+    let revocations = config
+        .revocations
+        .iter()
+        .map(|(name, entry)| (name, entry.changed, &entry.doc));
     let objects = upstreams.chain(revocations);
     objects
-        .map(|(name, changed, doc)| (name.to_string(), (changed, String::from_utf8_lossy(doc).into_owned())))
+        .map(|(name, changed, doc)| {
+            (
+                name.to_string(),
+                (changed, String::from_utf8_lossy(doc).into_owned()),
+            )
+        })
         .collect()
 }
 
@@ -111,12 +122,22 @@ impl Simulation {
     }
 
     async fn run(&self, nodes: u64) {
-        self.group.voters_max.set(Some(if below(3) == 0 { 5 } else { 3 }));
+        self.group
+            .voters_max
+            .set(Some(if below(3) == 0 { 5 } else { 3 }));
         self.group.zones.set(1 + below(3));
         self.group.form().await;
-        Box::pin(self.group.grow(usize::try_from(nodes).expect("a number of nodes"))).await;
+        Box::pin(
+            self.group
+                .grow(usize::try_from(nodes).expect("a number of nodes")),
+        )
+        .await;
         if let Plant::Disk(liar) = self.plant {
-            self.group.members.borrow().values().for_each(|member| member.disk.lie(liar));
+            self.group
+                .members
+                .borrow()
+                .values()
+                .for_each(|member| member.disk.lie(liar));
         }
         let clients = futures::future::join_all((0..CLIENTS).map(|_| self.client()));
         let judges = futures::future::join_all((0..JUDGES).map(|_| self.judge()));
@@ -167,8 +188,16 @@ pub(super) fn simulate(number: u64, plant: Plant) -> RunResult {
         }
         let trace = group.trace();
         let history = simulation.history.borrow();
-        let acknowledged =
-            history.requests.iter().filter(|request| matches!(request.answer, Answer::Done(_))).count();
-        RunResult { violations: group.violations(), trace, blown, acknowledged }
+        let acknowledged = history
+            .requests
+            .iter()
+            .filter(|request| matches!(request.answer, Answer::Done(_)))
+            .count();
+        RunResult {
+            violations: group.violations(),
+            trace,
+            blown,
+            acknowledged,
+        }
     })
 }

@@ -13,13 +13,19 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 fn simulate(number: u64, test: impl Future<Output = ()>) {
     seed(number);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     runtime.unwrap().block_on(Box::pin(test));
 }
 
 /// Forms a cluster in one zone, and waits until its voters are final.
 async fn form(nodes: usize, voters_max: u32) -> Group {
-    let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..Settings::default() });
+    let group = Group::new(Settings {
+        promote_after: Duration::from_secs(1),
+        ..Settings::default()
+    });
     group.voters_max.set(Some(voters_max));
     group.form().await;
     while group.ids().len() < nodes {
@@ -27,7 +33,11 @@ async fn form(nodes: usize, voters_max: u32) -> Group {
         group.join(&founder).await;
         settle(&group).await;
     }
-    group.members.borrow().values().for_each(|member| member.disk.stop_failures());
+    group
+        .members
+        .borrow()
+        .values()
+        .for_each(|member| member.disk.stop_failures());
     group
 }
 
@@ -42,7 +52,11 @@ async fn settle(group: &Group) {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    assert!(timeout(PATIENCE, settling).await.is_ok(), "{:#?}", group.trace());
+    assert!(
+        timeout(PATIENCE, settling).await.is_ok(),
+        "{:#?}",
+        group.trace()
+    );
 }
 
 fn voters(group: &Group) -> Vec<NodeId> {
@@ -51,23 +65,41 @@ fn voters(group: &Group) -> Vec<NodeId> {
 
 async fn assert_changes_work(group: &Group) {
     for (id, process) in group.running() {
-        let changed = process.consensus.cluster_change(ClusterChange::Record, "sim", None, PATIENCE).await;
-        assert!(changed.is_ok(), "node {id}: {changed:?}\n{:#?}", group.trace());
+        let changed = process
+            .consensus
+            .cluster_change(ClusterChange::Record, "sim", None, PATIENCE)
+            .await;
+        assert!(
+            changed.is_ok(),
+            "node {id}: {changed:?}\n{:#?}",
+            group.trace()
+        );
     }
 }
 
 #[test]
 fn any_three_of_six_nodes_can_shut_down_at_once() {
     // A bit for each node that stops. The lowest one is the leader, and the next ones vote.
-    for (mask, voters_max) in [(0b00_0111_u64, 3), (0b00_1110, 3), (0b01_1001, 3), (0b00_0111, 5)] {
+    for (mask, voters_max) in [
+        (0b00_0111_u64, 3),
+        (0b00_1110, 3),
+        (0b01_1001, 3),
+        (0b00_0111, 5),
+    ] {
         simulate(mask, async {
             let group = form(6, voters_max).await;
             let ids = group.ids();
-            let stopping: Vec<NodeId> =
-                (0..6_usize).filter(|at| (mask >> *at) & 1 == 1).map(|at| ids[at]).collect();
+            let stopping: Vec<NodeId> = (0..6_usize)
+                .filter(|at| (mask >> *at) & 1 == 1)
+                .map(|at| ids[at])
+                .collect();
             group.shut_down(&stopping).await;
             assert_changes_work(&group).await;
-            assert!(voters(&group).iter().all(|id| !stopping.contains(id)), "{:#?}", group.trace());
+            assert!(
+                voters(&group).iter().all(|id| !stopping.contains(id)),
+                "{:#?}",
+                group.trace()
+            );
             group.net.close();
         });
     }
@@ -95,7 +127,10 @@ fn a_voter_whose_disk_hangs_is_replaced() {
         let faulty = voters(&group)[2];
         group.members.borrow()[&faulty].disk.set_hanging(true);
         let founder = group.running()[0].1.consensus.clone();
-        founder.cluster_change(ClusterChange::Record, "sim", None, PATIENCE).await.unwrap();
+        founder
+            .cluster_change(ClusterChange::Record, "sim", None, PATIENCE)
+            .await
+            .unwrap();
         sleep(Duration::from_secs(30)).await;
         assert!(!voters(&group).contains(&faulty), "{:#?}", group.trace());
         group.net.close();
@@ -128,7 +163,11 @@ fn a_rolling_restart_moves_only_the_vote_of_the_node_that_stops() {
                 assert_changes_work(&group).await;
                 let during = voters(&group);
                 assert_eq!(during.len(), before.len());
-                assert!(before.iter().all(|voter| *voter == id || during.contains(voter)));
+                assert!(
+                    before
+                        .iter()
+                        .all(|voter| *voter == id || during.contains(voter))
+                );
                 settle(&group).await;
                 assert_eq!(voters(&group), during);
             }
@@ -143,7 +182,11 @@ async fn set_zones(group: &Group, zones: &[&str]) {
         let mut node = process.consensus.cluster().borrow().nodes[&node_id].clone();
         node.voting.zone = (*zone).to_owned();
         let change = ClusterChange::Update { node_id, node };
-        process.consensus.cluster_change(change, "sim", None, PATIENCE).await.unwrap();
+        process
+            .consensus
+            .cluster_change(change, "sim", None, PATIENCE)
+            .await
+            .unwrap();
     }
     sleep(Duration::from_secs(5)).await;
     settle(group).await;
@@ -162,7 +205,10 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
             founder.transfer(leader, PATIENCE).await.unwrap();
             let (status, cluster) = (founder.status(), founder.cluster().borrow().clone());
             assert_eq!(status.tolerates_zone(&cluster, |_| true), Some(true));
-            assert_eq!(status.tolerates_zone(&cluster, |id| !west.contains(&id)), Some(false));
+            assert_eq!(
+                status.tolerates_zone(&cluster, |id| !west.contains(&id)),
+                Some(false)
+            );
             group.net.cut(east, west);
             group.net.cut(west, east);
             sleep(Duration::from_secs(15)).await;
@@ -177,7 +223,13 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
 
 /// Returns the bytes that a node receives in a minute.
 async fn bytes_per_minute(group: &Group, id: NodeId) -> u64 {
-    group.net.set_uplink(id, Uplink { bytes_per_s: 1 << 30, round_trip_ms: 0 });
+    group.net.set_uplink(
+        id,
+        Uplink {
+            bytes_per_s: 1 << 30,
+            round_trip_ms: 0,
+        },
+    );
     sleep(Duration::from_secs(60)).await;
     group.net.bytes_to(id)
 }
@@ -187,7 +239,11 @@ fn the_traffic_of_a_follower_does_not_grow_with_the_cluster() {
     let measure = async |nodes: usize| {
         let group = form(nodes, 3).await;
         let voters = voters(&group);
-        let follower = group.ids().into_iter().find(|id| !voters.contains(id)).unwrap();
+        let follower = group
+            .ids()
+            .into_iter()
+            .find(|id| !voters.contains(id))
+            .unwrap();
         sleep(Duration::from_secs(20)).await;
         let idle = bytes_per_minute(&group, follower).await;
         group.end(voters[0], End::Kill);
@@ -198,7 +254,10 @@ fn the_traffic_of_a_follower_does_not_grow_with_the_cluster() {
     };
     simulate(5, async {
         let (small, large) = (Box::pin(measure(6)).await, Box::pin(measure(15)).await);
-        assert!(2 * large.0 < 3 * small.0 && 2 * large.1 < 3 * small.1, "{small:?} {large:?}");
+        assert!(
+            2 * large.0 < 3 * small.0 && 2 * large.1 < 3 * small.1,
+            "{small:?} {large:?}"
+        );
     });
 }
 
@@ -207,7 +266,11 @@ fn a_stopped_member_is_hardly_called_and_is_served_as_soon_as_it_starts() {
     simulate(6, async {
         let group = form(5, 3).await;
         let voters = voters(&group);
-        let follower = group.ids().into_iter().find(|id| !voters.contains(id)).unwrap();
+        let follower = group
+            .ids()
+            .into_iter()
+            .find(|id| !voters.contains(id))
+            .unwrap();
         let running = bytes_per_minute(&group, follower).await;
         group.shut_down(&[follower]).await;
         sleep(Duration::from_secs(30)).await;
@@ -215,7 +278,12 @@ fn a_stopped_member_is_hardly_called_and_is_served_as_soon_as_it_starts() {
         assert!(10 * stopped < running, "{stopped} of {running} bytes");
         group.start(follower).await;
         sleep(Duration::from_secs(2)).await;
-        assert!(group.running().iter().all(|(_, process)| process.consensus.status().quorum));
+        assert!(
+            group
+                .running()
+                .iter()
+                .all(|(_, process)| process.consensus.status().quorum)
+        );
         group.net.close();
     });
 }

@@ -23,21 +23,36 @@ fn run_without_violations(number: u64) -> RunResult {
         result.violations.join("\n"),
         result.trace.join("\n"),
     );
-    assert!(result.acknowledged > 0, "seed {number}: nothing was acknowledged");
+    assert!(
+        result.acknowledged > 0,
+        "seed {number}: nothing was acknowledged"
+    );
     result
 }
 
 pub(super) fn read_number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, but is {text:?}")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable} must be a number, but is {text:?}")),
+    )
 }
 
 /// Runs one seed, and prints its whole trace. `RUST_LOG` adds the logs of openraft.
 fn trace_seed(number: u64) {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
-    tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).init();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .without_time()
+        .with_ansi(false)
+        .init();
     let result = run_without_violations(number);
-    println!("{}\n{} acknowledged; crashes {:?}", result.trace.join("\n"), result.acknowledged, result.blown);
+    println!(
+        "{}\n{} acknowledged; crashes {:?}",
+        result.trace.join("\n"),
+        result.acknowledged,
+        result.blown
+    );
 }
 
 /// Runs `count` seeds on all cores, and prints a summary.
@@ -86,15 +101,26 @@ fn seeds_run_without_violations() {
 #[cfg(tokio_unstable)]
 fn a_seed_gives_the_same_run_twice() {
     let (first, second) = (simulate(3, Plant::Nothing), simulate(3, Plant::Nothing));
-    let differs = first.trace.iter().zip(&second.trace).find(|(first, second)| first != second);
+    let differs = first
+        .trace
+        .iter()
+        .zip(&second.trace)
+        .find(|(first, second)| first != second);
     assert!(first.trace == second.trace, "{differs:?}");
 }
 
 #[test]
 fn planted_faults_are_found() {
-    let disks =
-        [Liar::Sync, Liar::Step("log sync"), Liar::Step("log folder sync"), Liar::Step("snapshot sync")];
-    let plants = disks.map(Plant::Disk).into_iter().chain([Plant::StaleRead, Plant::LostAcknowledgement]);
+    let disks = [
+        Liar::Sync,
+        Liar::Step("log sync"),
+        Liar::Step("log folder sync"),
+        Liar::Step("snapshot sync"),
+    ];
+    let plants = disks
+        .map(Plant::Disk)
+        .into_iter()
+        .chain([Plant::StaleRead, Plant::LostAcknowledgement]);
     for plant in plants {
         let found = (0..40).any(|number| !simulate(number, plant).violations.is_empty());
         assert!(found, "{plant:?} was not found");

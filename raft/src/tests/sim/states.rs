@@ -51,7 +51,11 @@ fn partial_digest(state: &State) -> u64 {
     (rest.cluster, rest.history) = (Arc::default(), History::default());
     let mut hasher = DefaultHasher::new();
     digest(&rest).hash(&mut hasher);
-    for key in state.history.keys().filter(|key| !matches!(key, HistoryKey::Event(_))) {
+    for key in state
+        .history
+        .keys()
+        .filter(|key| !matches!(key, HistoryKey::Event(_)))
+    {
         (key.to_bytes(), state.history.payload(&key)).hash(&mut hasher);
     }
     hasher.finish()
@@ -60,7 +64,9 @@ fn partial_digest(state: &State) -> u64 {
 #[test]
 fn a_state_with_other_members_is_found() {
     let (mut states, first, mut other) = (States::default(), State::default(), State::default());
-    Arc::make_mut(&mut other.cluster).nodes.insert(model::NodeId(1), model::cluster::Node::default());
+    Arc::make_mut(&mut other.cluster)
+        .nodes
+        .insert(model::NodeId(1), model::cluster::Node::default());
     assert!(states.record(1, &first) && states.record(1, &first) && states.record(2, &other));
     assert!(!states.record(1, &other));
 }

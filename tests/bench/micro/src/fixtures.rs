@@ -8,13 +8,22 @@ use serde_json::{Value, json};
 /// The header lines of a browser's request.
 pub(crate) const BROWSER_HEADERS: [(&str, &str); 14] = [
     ("host", "api.shop.example"),
-    ("user-agent", "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"),
-    ("accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),
+    (
+        "user-agent",
+        "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+    ),
+    (
+        "accept",
+        "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+    ),
     ("accept-language", "en-GB,en;q=0.7,de;q=0.3"),
     ("accept-encoding", "gzip, deflate, br, zstd"),
     ("referer", "https://api.shop.example/orders/"),
     ("connection", "keep-alive"),
-    ("cookie", "session=8f14e45fceea167a5a36dedd4bea2543; theme=dark; consent=1"),
+    (
+        "cookie",
+        "session=8f14e45fceea167a5a36dedd4bea2543; theme=dark; consent=1",
+    ),
     ("upgrade-insecure-requests", "1"),
     ("sec-fetch-dest", "document"),
     ("sec-fetch-mode", "navigate"),
@@ -27,7 +36,12 @@ pub(crate) const BROWSER_HEADERS: [(&str, &str); 14] = [
 pub(crate) fn header_map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
     lines
         .iter()
-        .map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+        .map(|&(name, value)| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        })
         .collect()
 }
 
@@ -35,20 +49,31 @@ pub(crate) fn header_map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
 pub(crate) fn put(config: &mut Config, kind: Kind, name: &str, spec: &Value) {
     config.revision = config.revision.next();
     let doc = model::document::canonical(spec);
-    let stored = StoredObject { created: config.revision, changed: config.revision, doc };
+    let stored = StoredObject {
+        created: config.revision,
+        changed: config.revision,
+        doc,
+    };
     config.insert(kind, name.parse::<Name>().expect("a name"), stored);
 }
 
 /// Compiles a config.
 pub(crate) fn compile(config: &Config) -> Plan {
-    Plan::new(policies_standard::standard()).install(config).expect("the config compiles")
+    Plan::new(policies_standard::standard())
+        .install(config)
+        .expect("the config compiles")
 }
 
 /// Returns a config with this many routes from [`route`].
 pub(crate) fn config_with_routes(count: usize) -> Config {
     let mut config = Config::default();
     for number in 0..count {
-        put(&mut config, Kind::Route, &format!("r{number}"), &route(number));
+        put(
+            &mut config,
+            Kind::Route,
+            &format!("r{number}"),
+            &route(number),
+        );
     }
     config
 }
@@ -77,7 +102,13 @@ pub(crate) fn host(route: usize) -> String {
 /// Returns a JSON order with `items` items of 63 bytes each.
 pub(crate) fn json_order(items: usize) -> String {
     let item = |id: usize| {
-        format!(r#"{{"id":{},"name":"pen","price":19.90,"stock":true,"tag":"blue"}}"#, 100 + id % 900)
+        format!(
+            r#"{{"id":{},"name":"pen","price":19.90,"stock":true,"tag":"blue"}}"#,
+            100 + id % 900
+        )
     };
-    format!(r#"{{"items":[{}],"debug":1}}"#, (0..items).map(item).collect::<Vec<_>>().join(","))
+    format!(
+        r#"{{"items":[{}],"debug":1}}"#,
+        (0..items).map(item).collect::<Vec<_>>().join(",")
+    )
 }

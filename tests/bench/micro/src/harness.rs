@@ -29,7 +29,10 @@ impl Bench {
 
     /// Returns the numeric arguments.
     pub(crate) fn numbers(&self) -> Vec<usize> {
-        self.arguments.iter().filter_map(|argument| argument.parse().ok()).collect()
+        self.arguments
+            .iter()
+            .filter_map(|argument| argument.parse().ok())
+            .collect()
     }
 
     /// Returns the first argument that is neither an option nor a number.
@@ -40,7 +43,11 @@ impl Bench {
 
     /// Returns `full`, or `smoke` with `--smoke`. A smoke run only checks that the benchmark works.
     pub(crate) fn size<T>(&self, full: T, smoke: T) -> T {
-        if self.has_option("--smoke") { smoke } else { full }
+        if self.has_option("--smoke") {
+            smoke
+        } else {
+            full
+        }
     }
 
     /// Measures a call of `step`, and prints its time.
@@ -96,8 +103,15 @@ pub(crate) fn time_fastest<T>(calls: usize, mut step: impl FnMut() -> T) -> (Dur
 /// Returns the resident memory of this process in bytes.
 pub(crate) fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("/proc is mounted");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line for VmRSS");
-    line.trim().trim_end_matches(" kB").parse::<usize>().expect("a number of KiB") * 1_024
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .expect("a line for VmRSS");
+    line.trim()
+        .trim_end_matches(" kB")
+        .parse::<usize>()
+        .expect("a number of KiB")
+        * 1_024
 }
 
 /// Prints a row with a time.
@@ -107,6 +121,10 @@ pub(crate) fn print_time(name: &str, time: Duration) {
 
 /// Prints a row with a size.
 pub(crate) fn print_bytes(name: &str, bytes: usize) {
-    let (size, unit) = if bytes < 10_000_000 { (bytes / 1_000, "KB") } else { (bytes / 1_000_000, "MB") };
+    let (size, unit) = if bytes < 10_000_000 {
+        (bytes / 1_000, "KB")
+    } else {
+        (bytes / 1_000_000, "MB")
+    };
     println!("{size:>10}{unit}  {name}");
 }

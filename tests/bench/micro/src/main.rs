@@ -14,7 +14,9 @@ use harness::Bench;
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let Some(run) = arguments.next().as_deref().and_then(cases::find) else {
-        eprintln!("usage: microbench NAME [--smoke] [ARGUMENTS]\n`cargo xtask bench` lists the names.");
+        eprintln!(
+            "usage: microbench NAME [--smoke] [ARGUMENTS]\n`cargo xtask bench` lists the names."
+        );
         return ExitCode::from(2);
     };
     run(&Bench::new(arguments.collect()));

@@ -14,7 +14,9 @@ pub(crate) fn read_rules(archive: Option<&str>) -> RuleSet {
         let bytes = std::fs::read(path).expect("the archive can be read");
         Files::from_archive(&bytes).expect("the file is an archive of rules")
     } else {
-        println!("Using a few sample rules. For real results, name an archive of the Core Rule Set.");
+        println!(
+            "Using a few sample rules. For real results, name an archive of the Core Rule Set."
+        );
         let mut files = Files::default();
         files.insert("rules/sample.conf", include_str!("rules.conf"));
         files
@@ -30,14 +32,19 @@ pub(crate) fn compile(rules: &RuleSet, level: usize) -> Arc<Program> {
 
 /// Returns a header, cookie or argument.
 pub(crate) fn field(name: &str, value: &str) -> Field {
-    Field { name: name.into(), value: value.into() }
+    Field {
+        name: name.into(),
+        value: value.into(),
+    }
 }
 
 /// Returns a typical browser request.
 pub(crate) fn request(method: &str, target: &str) -> Request {
     let query = target.split_once('?').map_or("", |(_, query)| query);
-    let query =
-        query.split('&').filter_map(|part| part.split_once('=')).map(|(name, value)| field(name, value));
+    let query = query
+        .split('&')
+        .filter_map(|part| part.split_once('='))
+        .map(|(name, value)| field(name, value));
     Request {
         id: "9c1e04b7d25fa630-18".to_owned(),
         method: method.into(),
@@ -46,8 +53,14 @@ pub(crate) fn request(method: &str, target: &str) -> Request {
         client_address: "203.0.113.7".to_owned(),
         headers: vec![
             field("host", "shop.example"),
-            field("user-agent", "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0"),
-            field("accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),
+            field(
+                "user-agent",
+                "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0",
+            ),
+            field(
+                "accept",
+                "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+            ),
             field("accept-language", "en-US,en;q=0.5"),
             field("accept-encoding", "gzip, deflate, br"),
             field("referer", "https://shop.example/products"),
@@ -60,12 +73,23 @@ pub(crate) fn request(method: &str, target: &str) -> Request {
 }
 
 /// Returns a POST request with this body and the arguments that were parsed from it.
-pub(crate) fn post(syntax: Syntax, media_type: &str, raw: String, arguments: Vec<Field>) -> Request {
+pub(crate) fn post(
+    syntax: Syntax,
+    media_type: &str,
+    raw: String,
+    arguments: Vec<Field>,
+) -> Request {
     let mut request = request("POST", "/api/orders");
     request.headers.push(field("content-type", media_type));
-    request.headers.push(field("content-length", &raw.len().to_string()));
-    request.body =
-        Body { syntax, raw: raw.into(), arguments: arguments.into_iter().collect(), ..Body::default() };
+    request
+        .headers
+        .push(field("content-length", &raw.len().to_string()));
+    request.body = Body {
+        syntax,
+        raw: raw.into(),
+        arguments: arguments.into_iter().collect(),
+        ..Body::default()
+    };
     request
 }
 
@@ -90,5 +114,9 @@ pub(crate) fn inspect(program: &Arc<Program>, request: &Request, scratch: &mut S
         progress == Progress::TooMuch
     });
     let estimate = Duration::from_nanos(inspection.work() as u64);
-    Outcome { findings: inspection.findings().len(), exceeded_work_limit, estimate }
+    Outcome {
+        findings: inspection.findings().len(),
+        exceeded_work_limit,
+        estimate,
+    }
 }

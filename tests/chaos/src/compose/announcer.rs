@@ -16,11 +16,18 @@ impl Compose {
     /// Returns as many floating IPs as there are nodes. All announcers allow them.
     pub fn floating_ips(&self) -> Vec<IpAddr> {
         let [a, b, c] = self.project.clients_net();
-        (200..u8::MAX).take(self.count()).map(|last| Ipv4Addr::new(a, b, c, last).into()).collect()
+        (200..u8::MAX)
+            .take(self.count())
+            .map(|last| Ipv4Addr::new(a, b, c, last).into())
+            .collect()
     }
 
     fn announcer(&self, index: usize) -> String {
-        format!("{}_{}", self.project.name, self.project.announcer_volume(index))
+        format!(
+            "{}_{}",
+            self.project.name,
+            self.project.announcer_volume(index)
+        )
     }
 
     /// Creates the announcer for the current container of a node, without starting it.
@@ -29,13 +36,44 @@ impl Compose {
         let (name, project) = (self.announcer(index), &self.project);
         let [a, b, c] = project.clients_net();
         let mut command = Command::new("docker");
-        command.args(["create", "--name", &name, "--volume", &format!("{name}:/announcer")]);
-        command.args(["--label", &format!("com.docker.compose.project={}", project.name)]);
+        command.args([
+            "create",
+            "--name",
+            &name,
+            "--volume",
+            &format!("{name}:/announcer"),
+        ]);
+        command.args([
+            "--label",
+            &format!("com.docker.compose.project={}", project.name),
+        ]);
         command.args(["--network", &format!("container:{}", self.nodes[index].id)]);
-        command.args(["--user", &format!("0:{}", project.owner().1), "--restart", "unless-stopped"]);
-        command.args(["--cap-drop", "ALL", "--cap-add", "NET_ADMIN", "--cap-add", "NET_RAW"]);
-        command.args(["--read-only", "--security-opt", "no-new-privileges:true", "--no-healthcheck"]);
-        command.args([project.image.as_str(), "announcer", "--socket", "/announcer/socket"]);
+        command.args([
+            "--user",
+            &format!("0:{}", project.owner().1),
+            "--restart",
+            "unless-stopped",
+        ]);
+        command.args([
+            "--cap-drop",
+            "ALL",
+            "--cap-add",
+            "NET_ADMIN",
+            "--cap-add",
+            "NET_RAW",
+        ]);
+        command.args([
+            "--read-only",
+            "--security-opt",
+            "no-new-privileges:true",
+            "--no-healthcheck",
+        ]);
+        command.args([
+            project.image.as_str(),
+            "announcer",
+            "--socket",
+            "/announcer/socket",
+        ]);
         must(command.args(["--allow", &format!("{a}.{b}.{c}.192/26")]));
     }
 

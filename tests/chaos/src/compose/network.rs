@@ -100,13 +100,20 @@ impl Compose {
     /// Drops the packets of a link at one of its two nodes, if that node is running.
     fn filter(&self, index: usize, protocol: Protocol, [from, to]: Link) {
         let Some(pid) = self.pid(index) else { return };
-        let (chain, side, other) = if index == from { ("OUTPUT", "-d", to) } else { ("INPUT", "-s", from) };
+        let (chain, side, other) = if index == from {
+            ("OUTPUT", "-d", to)
+        } else {
+            ("INPUT", "-s", from)
+        };
         let address = self.project.address(other).ip().to_string();
         let protocol = match protocol {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
         };
-        iptables(pid, &["-A", chain, side, &address, "-p", protocol, "-j", "DROP"]);
+        iptables(
+            pid,
+            &["-A", chain, side, &address, "-p", protocol, "-j", "DROP"],
+        );
     }
 }
 
@@ -116,5 +123,9 @@ fn iptables(pid: u32, words: &[&str]) {
     let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
     let mut nsenter = Command::new(if is_root { "nsenter" } else { "sudo" });
     nsenter.args(if is_root { &[][..] } else { &["-n", "nsenter"] });
-    must(nsenter.args(["-t", &pid, "-n", "iptables", "-w"]).args(words));
+    must(
+        nsenter
+            .args(["-t", &pid, "-n", "iptables", "-w"])
+            .args(words),
+    );
 }

@@ -68,7 +68,9 @@ impl Compose {
     /// Returns the exit code of a stopped node, or `None` if it is running.
     pub fn exit_code(&self, index: usize) -> Option<i32> {
         let state = self.inspect(index, "{{.State.Status}} {{.State.ExitCode}}");
-        state.strip_prefix("exited ").and_then(|code| code.parse().ok())
+        state
+            .strip_prefix("exited ")
+            .and_then(|code| code.parse().ok())
     }
 
     /// Starts a stopped node. Links that were cut stay cut.
@@ -105,7 +107,16 @@ impl Compose {
     pub fn connect(&self, index: usize) {
         let alias = format!("{}.peers", self.project.plans[index].name);
         let address = self.project.address(index).ip().to_string();
-        docker(&["network", "connect", "--alias", &alias, "--ip", &address, &self.peers(), self.id(index)]);
+        docker(&[
+            "network",
+            "connect",
+            "--alias",
+            &alias,
+            "--ip",
+            &address,
+            &self.peers(),
+            self.id(index),
+        ]);
     }
 
     fn peers(&self) -> String {
@@ -126,7 +137,9 @@ impl Compose {
     /// Returns the log of a node, including the logs of its earlier containers.
     pub fn logs(&self, index: usize) -> String {
         let before = fs::read_to_string(self.saved_log(index)).unwrap_or_default();
-        let logged = Command::new("docker").args(["logs", self.id(index)]).output();
+        let logged = Command::new("docker")
+            .args(["logs", self.id(index)])
+            .output();
         let logged = logged.unwrap_or_else(|error| panic!("run docker logs: {error}"));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         before + &text(&logged.stdout) + &text(&logged.stderr)
@@ -142,7 +155,9 @@ impl Compose {
     }
 
     fn saved_log(&self, index: usize) -> std::path::PathBuf {
-        self.project.dir.join(format!("{}.log", self.project.plans[index].name))
+        self.project
+            .dir
+            .join(format!("{}.log", self.project.plans[index].name))
     }
 
     /// Changes the options of a stopped node, except for its data directory. They take effect at
@@ -151,7 +166,8 @@ impl Compose {
         self.wait_for_exit(index);
         change(&mut self.project.plans[index].options);
         let log = self.saved_log(index);
-        fs::write(&log, self.logs(index)).unwrap_or_else(|error| panic!("{}: {error}", log.display()));
+        fs::write(&log, self.logs(index))
+            .unwrap_or_else(|error| panic!("{}: {error}", log.display()));
         self.remove_announcer(index);
         docker(&["rm", self.id(index)]);
         self.nodes[index].id = self.project.create_node(index);
@@ -162,7 +178,10 @@ impl Compose {
     /// Connects a new container to the network between the nodes. docker-compose 1 would do so only
     /// when it starts the container.
     pub(super) fn connect_container(&self, index: usize) {
-        if !self.inspect(index, "{{json .NetworkSettings.Networks}}").contains(&self.peers()) {
+        if !self
+            .inspect(index, "{{json .NetworkSettings.Networks}}")
+            .contains(&self.peers())
+        {
             self.connect(index);
         }
     }

@@ -58,7 +58,10 @@ impl Project {
         let made = fs::DirBuilder::new().mode(0o700).create(&dir);
         made.and_then(|()| fs::create_dir(dir.join("shared")))
             .unwrap_or_else(|error| panic!("make {}: {error}", dir.display()));
-        let environment = options.environment.iter().map(|(key, value)| (key.clone(), json!(value)));
+        let environment = options
+            .environment
+            .iter()
+            .map(|(key, value)| (key.clone(), json!(value)));
         // Processes start with different networks, to avoid conflicts.
         let net = std::process::id().to_le_bytes()[0];
         Self {
@@ -102,13 +105,22 @@ impl Project {
 
     /// Plans a new node. It joins through the member `join`, or forms the cluster if that is
     /// `None`.
-    pub(super) fn plan(&mut self, network: NetworkMode, options: NodeOptions, join: Option<String>) {
+    pub(super) fn plan(
+        &mut self,
+        network: NetworkMode,
+        options: NodeOptions,
+        join: Option<String>,
+    ) {
         let index = self.plans.len();
         let name = format!("node{}", index + 1);
         let data = options.data.clone().unwrap_or_else(|| self.dir.join(&name));
         let socket = data.join("admin.sock");
         let length = socket.as_os_str().len();
-        assert!(length <= SOCKET_PATH_MAX, "{}: the path is too long for a socket", socket.display());
+        assert!(
+            length <= SOCKET_PATH_MAX,
+            "{}: the path is too long for a socket",
+            socket.display()
+        );
         fs::create_dir_all(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
         let advertise = match network {
             // Only the relay listens at this address.
@@ -116,7 +128,15 @@ impl Project {
             NetworkMode::Direct => format!("{name}.peers:{PEER_PORT}"),
         };
         let (proxy, admin) = (free_port(), free_port());
-        self.plans.push(Plan { name, options, data, proxy, admin, advertise, join });
+        self.plans.push(Plan {
+            name,
+            options,
+            data,
+            proxy,
+            admin,
+            advertise,
+            join,
+        });
     }
 
     /// Creates the networks and the containers without starting them. Tries other networks if one
@@ -124,7 +144,11 @@ impl Project {
     pub(super) fn create(&mut self) {
         for _ in 0..=u8::MAX {
             self.write();
-            match try_run(self.compose().args(["up", "--no-start"]).args(self.services())) {
+            match try_run(
+                self.compose()
+                    .args(["up", "--no-start"])
+                    .args(self.services()),
+            ) {
                 Ok(_) => return,
                 Err(why) if why.contains("overlaps") => self.renumber(),
                 Err(why) => panic!("{why}"),
@@ -135,8 +159,15 @@ impl Project {
 
     /// The names of the services to start.
     pub(super) fn services(&self) -> impl Iterator<Item = &str> {
-        let origins = if self.origins { &["origin1", "origin2"][..] } else { &[] };
-        self.plans.iter().map(|plan| plan.name.as_str()).chain(origins.iter().copied())
+        let origins = if self.origins {
+            &["origin1", "origin2"][..]
+        } else {
+            &[]
+        };
+        self.plans
+            .iter()
+            .map(|plan| plan.name.as_str())
+            .chain(origins.iter().copied())
     }
 
     fn renumber(&mut self) {
@@ -164,7 +195,15 @@ impl Project {
         // docker-compose 1 does not list containers that have not been started.
         let filter = |label: &str, value: &str| format!("label=com.docker.compose.{label}={value}");
         let (project, service) = (filter("project", &self.name), filter("service", service));
-        docker(&["ps", "-aq", "--no-trunc", "--filter", &project, "--filter", &service])
+        docker(&[
+            "ps",
+            "-aq",
+            "--no-trunc",
+            "--filter",
+            &project,
+            "--filter",
+            &service,
+        ])
     }
 
     /// Returns a docker-compose command for this project.
@@ -172,25 +211,36 @@ impl Project {
         let overrides = self.dir.join("overrides.json");
         let mut command = compose(&self.name, &[&overrides.to_string_lossy()]);
         let [a, b, c] = self.clients_net();
-        command.env("PHALANX_IMAGE", &self.image).env("CLIENTS_NET", format!("{a}.{b}.{c}"));
+        command
+            .env("PHALANX_IMAGE", &self.image)
+            .env("CLIENTS_NET", format!("{a}.{b}.{c}"));
         for (number, plan) in (1..).zip(&self.plans) {
-            command.env(format!("NODE{number}_PROXY_PORT"), plan.proxy.port().to_string());
-            command.env(format!("NODE{number}_ADMIN_PORT"), plan.admin.port().to_string());
+            command.env(
+                format!("NODE{number}_PROXY_PORT"),
+                plan.proxy.port().to_string(),
+            );
+            command.env(
+                format!("NODE{number}_ADMIN_PORT"),
+                plan.admin.port().to_string(),
+            );
         }
         command
     }
 
     /// The image of a node.
     pub(super) fn image(&self, index: usize) -> &str {
-        self.plans[index].options.image.as_ref().unwrap_or(&self.image)
+        self.plans[index]
+            .options
+            .image
+            .as_ref()
+            .unwrap_or(&self.image)
     }
 
     /// Writes the compose file with the overrides. It is JSON, which is valid YAML.
     fn write(&self) {
-        let services =
-            (0..self.plans.len()).map(|index| (self.plans[index].name.clone(), self.service(index)));
-        let peers =
-            json!({"internal": true, "ipam": {"config": [{"subnet": format!("10.213.{}.0/24", self.net)}]}});
+        let services = (0..self.plans.len())
+            .map(|index| (self.plans[index].name.clone(), self.service(index)));
+        let peers = json!({"internal": true, "ipam": {"config": [{"subnet": format!("10.213.{}.0/24", self.net)}]}});
         let volumes = (0..self.plans.len()).map(|index| (self.announcer_volume(index), json!({})));
         let file = json!({
             "version": "3.8",
@@ -199,13 +249,20 @@ impl Project {
             "volumes": volumes.collect::<Map<String, Value>>(),
         });
         let path = self.dir.join("overrides.json");
-        fs::write(&path, file.to_string()).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        fs::write(&path, file.to_string())
+            .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 
     /// Returns the overrides for the service of a node.
     fn service(&self, index: usize) -> Value {
         let plan = &self.plans[index];
-        let Plan { name, options, data, advertise, .. } = plan;
+        let Plan {
+            name,
+            options,
+            data,
+            advertise,
+            ..
+        } = plan;
         let mut environment = json!({
             "PHALANX_DATA": "/data",
             "PHALANX_PROXY": "0.0.0.0:8080",
@@ -226,9 +283,16 @@ impl Project {
             // once they are wiped, because they join again then.
             "PHALANX_JOIN": plan.join.as_ref().filter(|_| !options.joins_manually),
         });
-        let environment = environment.as_object_mut().expect("the environment is an object");
+        let environment = environment
+            .as_object_mut()
+            .expect("the environment is an object");
         environment.extend(self.environment.clone());
-        environment.extend(options.environment.iter().map(|(key, value)| (key.clone(), json!(value))));
+        environment.extend(
+            options
+                .environment
+                .iter()
+                .map(|(key, value)| (key.clone(), json!(value))),
+        );
         let (user, group) = self.owner();
         let mut service = json!({
             "image": self.image(index),

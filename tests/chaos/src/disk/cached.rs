@@ -30,7 +30,11 @@ pub(super) struct Cached<T: Content> {
 
 impl<T: Content> Default for Cached<T> {
     fn default() -> Self {
-        Self { now: T::default(), durable: T::default(), pending: VecDeque::new() }
+        Self {
+            now: T::default(),
+            durable: T::default(),
+            pending: VecDeque::new(),
+        }
     }
 }
 
@@ -66,7 +70,11 @@ impl<T: Content> Cached<T> {
     /// Discards changes up to this time after a failed sync: processes still see them, but no later
     /// sync makes them durable.
     pub(super) fn discard(&mut self, until: u64) {
-        while self.pending.pop_front_if(|(time, _)| *time <= until).is_some() {}
+        while self
+            .pending
+            .pop_front_if(|(time, _)| *time <= until)
+            .is_some()
+        {}
     }
 
     /// Simulates a power loss: only durable data remains, and the changes that `loss` keeps.

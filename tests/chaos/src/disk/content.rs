@@ -38,7 +38,8 @@ impl Content for Bytes {
     fn torn(change: &Write, rng: &mut Rng) -> Option<Write> {
         match change {
             Write::At(at, bytes) => {
-                let there = usize::try_from(rng.below(bytes.len().max(1) as u64)).unwrap_or_default();
+                let there =
+                    usize::try_from(rng.below(bytes.len().max(1) as u64)).unwrap_or_default();
                 (there > 0).then(|| Write::At(*at, bytes[..there].to_vec()))
             }
             Write::Length(_) => None,

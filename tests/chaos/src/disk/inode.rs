@@ -31,7 +31,14 @@ pub(super) struct Inode {
 impl Inode {
     pub(super) fn new(kind: Kind, mode: u32, uid: u32, gid: u32) -> Self {
         let perm = perm(mode);
-        Self { kind, perm, uid, gid, modified: SystemTime::now(), lookups: 0 }
+        Self {
+            kind,
+            perm,
+            uid,
+            gid,
+            modified: SystemTime::now(),
+            lookups: 0,
+        }
     }
 
     /// The length in bytes.

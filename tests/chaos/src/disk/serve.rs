@@ -8,9 +8,9 @@ use std::{
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 
 use super::{
@@ -38,7 +38,10 @@ impl Server {
         mode: u32,
         by: &Request,
     ) -> Result<FileAttr, Errno> {
-        self.0.lock().tree.make(folder.0, name, Inode::new(kind, mode, by.uid(), by.gid()))
+        self.0
+            .lock()
+            .tree
+            .make(folder.0, name, Inode::new(kind, mode, by.uid(), by.gid()))
     }
 
     /// Runs on a separate thread, so that a slow sync does not block other requests.
@@ -46,9 +49,11 @@ impl Server {
         let shared = self.0.clone();
         let until = shared.begin_sync();
         // If the thread can't be started, the reply is dropped, which responds with EIO.
-        let _ = thread::Builder::new().name("disk-sync".into()).spawn(move || {
-            answer(reply, shared.sync(number.0, until));
-        });
+        let _ = thread::Builder::new()
+            .name("disk-sync".into())
+            .spawn(move || {
+                answer(reply, shared.sync(number.0, until));
+            });
     }
 }
 
@@ -138,8 +143,19 @@ impl Filesystem for Server {
         entry(reply, self.make(parent, name, kind, mode, by));
     }
 
-    fn mkdir(&self, by: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
-        entry(reply, self.make(parent, name, Kind::Folder(Default::default()), mode, by));
+    fn mkdir(
+        &self,
+        by: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        reply: ReplyEntry,
+    ) {
+        entry(
+            reply,
+            self.make(parent, name, Kind::Folder(Default::default()), mode, by),
+        );
     }
 
     fn create(
@@ -203,7 +219,12 @@ impl Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.0.lock().tree.read(number.0, to_usize(offset), to_usize(size.into())) {
+        match self
+            .0
+            .lock()
+            .tree
+            .read(number.0, to_usize(offset), to_usize(size.into()))
+        {
             Ok(bytes) => reply.data(bytes),
             Err(error) => reply.error(error),
         }
@@ -239,12 +260,22 @@ impl Filesystem for Server {
         self.sync(number, reply);
     }
 
-    fn readdir(&self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        number: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         let disk = self.0.lock();
         let mut entries: Vec<_> = match disk.tree.names(number.0) {
             // Each inode has one name, so the last number tells where to continue, even if files
             // were removed meanwhile.
-            Ok(names) => names.iter().filter(|(_, number)| **number > offset).collect(),
+            Ok(names) => names
+                .iter()
+                .filter(|(_, number)| **number > offset)
+                .collect(),
             Err(error) => return reply.error(error),
         };
         entries.sort_by_key(|(_, number)| **number);
@@ -260,6 +291,15 @@ impl Filesystem for Server {
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let free = (self.0.lock().tree.room() / BLOCK_BYTES) as u64;
         let block = u32::try_from(BLOCK_BYTES).unwrap_or_default();
-        reply.statfs((CAPACITY / BLOCK_BYTES) as u64, free, free, 0, 0, block, 255, block);
+        reply.statfs(
+            (CAPACITY / BLOCK_BYTES) as u64,
+            free,
+            free,
+            0,
+            0,
+            block,
+            255,
+            block,
+        );
     }
 }

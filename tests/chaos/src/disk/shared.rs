@@ -33,8 +33,15 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(tree: Tree) -> Self {
-        let state = State { tree, faults: Faults::default(), counters: Counters::default() };
-        Self { state: Mutex::new(state), changed: Condvar::new() }
+        let state = State {
+            tree,
+            faults: Faults::default(),
+            counters: Counters::default(),
+        };
+        Self {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -70,7 +77,11 @@ impl Shared {
         let mut state = self.lock();
         while slow(&mut state) {
             let left = state.faults.fsync_delay.saturating_sub(begun.elapsed());
-            state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self
+                .changed
+                .wait_timeout(state, left)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         match state.faults.fsync_error {
             Some(error) => {

@@ -34,7 +34,11 @@ impl Mounted {
 
     /// Creates a file with this content. Its name is durable, but the content is not yet.
     fn file(&self, name: &str, content: &[u8]) -> File {
-        let mut file = File::options().create(true).append(true).open(self.at(name)).unwrap();
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(self.at(name))
+            .unwrap();
         file.write_all(content).unwrap();
         self.sync_names();
         file
@@ -63,8 +67,10 @@ fn a_power_loss_drops_changes_without_fsync() {
     it.disk.lose_power(Loss::All);
     assert_eq!(it.content("file"), b"synced");
     assert!(!it.at("name").exists());
-    let left: Vec<_> =
-        fs::read_dir(it.disk.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let left: Vec<_> = fs::read_dir(it.disk.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
     assert_eq!(left, ["file"]);
 }
 
@@ -79,7 +85,10 @@ fn a_power_loss_restores_the_names_of_the_last_folder_sync() {
     fs::remove_file(it.at("removed")).unwrap();
     assert_eq!(it.content("kept"), b"new");
     it.disk.lose_power(Loss::All);
-    assert_eq!((it.content("kept"), it.content("new")), (b"old".to_vec(), b"new".to_vec()));
+    assert_eq!(
+        (it.content("kept"), it.content("new")),
+        (b"old".to_vec(), b"new".to_vec())
+    );
     assert_eq!(it.content("removed"), b"here");
     fs::rename(it.at("new"), it.at("kept")).unwrap();
     fs::remove_file(it.at("removed")).unwrap();
@@ -108,7 +117,12 @@ fn the_last_writes_may_be_lost_or_torn() {
     }
     assert!(left.iter().any(|content| content == b"synced"));
     assert!(left.iter().any(|content| content == b"synced one"));
-    let whole = ["synced", "synced one", "synced one two", "synced one two three"];
+    let whole = [
+        "synced",
+        "synced one",
+        "synced one two",
+        "synced one two three",
+    ];
     let torn = |content: &Vec<u8>| !whole.iter().any(|whole| content == whole.as_bytes());
     assert!(left.iter().any(torn), "a write is never torn: {left:?}");
 }
@@ -137,7 +151,10 @@ fn a_full_disk_accepts_writes_again_when_there_is_space() {
     let mut file = it.file("file", b"1234");
     it.disk.set_room(Some(3));
     assert_eq!(file.write(b"56789").unwrap(), 3);
-    assert_eq!(file.write(b"89").unwrap_err().raw_os_error(), Some(libc::ENOSPC));
+    assert_eq!(
+        file.write(b"89").unwrap_err().raw_os_error(),
+        Some(libc::ENOSPC)
+    );
     // Overwriting needs no space.
     let over = File::options().write(true).open(it.at("file")).unwrap();
     over.write_all_at(b"abcd", 0).unwrap();
@@ -164,7 +181,9 @@ fn an_fsync_takes_as_long_as_configured() {
     it.disk.set_fsync_delay(Duration::from_secs(3600));
     let before = it.disk.counters().fsyncs;
     let waiting = thread::spawn(move || file.sync_all());
-    phalanx_tests::until("the fsync is waiting", || (it.disk.counters().fsyncs > before).then_some(()));
+    phalanx_tests::until("the fsync is waiting", || {
+        (it.disk.counters().fsyncs > before).then_some(())
+    });
     // Other requests are not blocked.
     fs::write(it.at("other"), "x").unwrap();
     assert_eq!(it.content("other"), b"x");
@@ -207,7 +226,10 @@ fn folders_sockets_locks_and_removed_files_work() {
     let folder = it.at("folder");
     fs::create_dir(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).unwrap();
-    assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o700);
+    assert_eq!(
+        fs::metadata(&folder).unwrap().permissions().mode() & 0o7777,
+        0o700
+    );
     let socket = it.at("socket");
     let listener = UnixListener::bind(&socket).unwrap();
     let _client = UnixStream::connect(&socket).unwrap();
@@ -219,14 +241,21 @@ fn folders_sockets_locks_and_removed_files_work() {
     other.try_lock().unwrap();
     // A file can be truncated when it is opened, and used after its name was removed.
     drop(File::create(it.at("lock")).unwrap());
-    let emptied = File::options().read(true).write(true).open(it.at("lock")).unwrap();
+    let emptied = File::options()
+        .read(true)
+        .write(true)
+        .open(it.at("lock"))
+        .unwrap();
     fs::remove_file(it.at("lock")).unwrap();
     emptied.write_all_at(b"still there", 0).unwrap();
     let mut read = [0; 11];
     assert_eq!(emptied.read_at(&mut read, 0).unwrap(), read.len());
     assert_eq!(&read, b"still there");
     fs::write(folder.join("inside"), "x").unwrap();
-    assert_eq!(fs::remove_dir(&folder).unwrap_err().kind(), io::ErrorKind::DirectoryNotEmpty);
+    assert_eq!(
+        fs::remove_dir(&folder).unwrap_err().kind(),
+        io::ErrorKind::DirectoryNotEmpty
+    );
     fs::remove_dir_all(&folder).unwrap();
     assert!(!folder.exists());
 }

@@ -36,7 +36,12 @@ impl Tree {
     /// Creates an empty disk, whose root folder has these permissions and this owner.
     pub(super) fn new(mode: u32, uid: u32, gid: u32) -> Self {
         let root = Inode::new(Kind::Folder(Default::default()), mode, uid, gid);
-        Self { inodes: BTreeMap::from([(ROOT, root)]), next: ROOT + 1, time: 0, limit: CAPACITY }
+        Self {
+            inodes: BTreeMap::from([(ROOT, root)]),
+            next: ROOT + 1,
+            time: 0,
+            limit: CAPACITY,
+        }
     }
 
     /// The time of the last change.
@@ -57,8 +62,13 @@ impl Tree {
 
     fn used(&self) -> usize {
         let named = self.named();
-        let uses_space = |(number, inode): &(&u64, &Inode)| named.contains(number) || inode.lookups > 0;
-        self.inodes.iter().filter(uses_space).map(|(_, inode)| inode.length()).sum()
+        let uses_space =
+            |(number, inode): &(&u64, &Inode)| named.contains(number) || inode.lookups > 0;
+        self.inodes
+            .iter()
+            .filter(uses_space)
+            .map(|(_, inode)| inode.length())
+            .sum()
     }
 
     fn folders(&self) -> impl Iterator<Item = &Cached<Names>> {
@@ -69,7 +79,9 @@ impl Tree {
     }
 
     fn named(&self) -> BTreeSet<u64> {
-        self.folders().flat_map(|names| names.now().0.values().copied()).collect()
+        self.folders()
+            .flat_map(|names| names.now().0.values().copied())
+            .collect()
     }
 
     fn inode(&mut self, number: u64) -> Result<&mut Inode, Errno> {
@@ -85,11 +97,17 @@ impl Tree {
         }
     }
 
-    fn change_names(&mut self, folder: u64, names: Vec<(OsString, Option<u64>)>) -> Result<(), Errno> {
+    fn change_names(
+        &mut self,
+        folder: u64,
+        names: Vec<(OsString, Option<u64>)>,
+    ) -> Result<(), Errno> {
         self.time += 1;
         let time = self.time;
         let inode = self.inode(folder)?;
-        let Kind::Folder(cached) = &mut inode.kind else { return Err(Errno::ENOTDIR) };
+        let Kind::Folder(cached) = &mut inode.kind else {
+            return Err(Errno::ENOTDIR);
+        };
         cached.change(time, NameChange(names));
         inode.modified = SystemTime::now();
         Ok(())
@@ -126,13 +144,24 @@ impl Tree {
         let mut named = self.named();
         for names in self.folders() {
             named.extend(names.durable().0.values());
-            named.extend(names.pending().flat_map(|change| &change.0).filter_map(|(_, number)| *number));
+            named.extend(
+                names
+                    .pending()
+                    .flat_map(|change| &change.0)
+                    .filter_map(|(_, number)| *number),
+            );
         }
-        self.inodes.retain(|number, inode| *number == ROOT || inode.lookups > 0 || named.contains(number));
+        self.inodes
+            .retain(|number, inode| *number == ROOT || inode.lookups > 0 || named.contains(number));
     }
 
     /// Creates an inode with this name.
-    pub(super) fn make(&mut self, folder: u64, name: &OsStr, inode: Inode) -> Result<FileAttr, Errno> {
+    pub(super) fn make(
+        &mut self,
+        folder: u64,
+        name: &OsStr,
+        inode: Inode,
+    ) -> Result<FileAttr, Errno> {
         if self.names(folder)?.contains_key(name) {
             return Err(Errno::EEXIST);
         }
@@ -145,10 +174,17 @@ impl Tree {
 
     /// Removes a name. With `is_folder`, it must name an empty folder. Otherwise it must not name a
     /// folder.
-    pub(super) fn remove(&mut self, folder: u64, name: &OsStr, is_folder: bool) -> Result<(), Errno> {
+    pub(super) fn remove(
+        &mut self,
+        folder: u64,
+        name: &OsStr,
+        is_folder: bool,
+    ) -> Result<(), Errno> {
         let number = *self.names(folder)?.get(name).ok_or(Errno::ENOENT)?;
         match (&self.inode(number)?.kind, is_folder) {
-            (Kind::Folder(names), true) if !names.now().0.is_empty() => return Err(Errno::ENOTEMPTY),
+            (Kind::Folder(names), true) if !names.now().0.is_empty() => {
+                return Err(Errno::ENOTEMPTY);
+            }
             (Kind::Folder(_), false) => return Err(Errno::EISDIR),
             (Kind::File(_) | Kind::Socket, true) => return Err(Errno::ENOTDIR),
             (Kind::Folder(_), true) | (Kind::File(_) | Kind::Socket, false) => {}
@@ -175,7 +211,10 @@ impl Tree {
             }
             None => {}
         }
-        self.change_names(folder, vec![(from.to_owned(), None), (to.to_owned(), Some(number))])
+        self.change_names(
+            folder,
+            vec![(from.to_owned(), None), (to.to_owned(), Some(number))],
+        )
     }
 
     /// Changes permissions, owner and modification time, unless they are `None`.
@@ -197,7 +236,9 @@ impl Tree {
 
     /// Reads up to `length` bytes from this offset.
     pub(super) fn read(&mut self, number: u64, at: usize, length: usize) -> Result<&[u8], Errno> {
-        let Kind::File(cached) = &self.inode(number)?.kind else { return Err(Errno::EISDIR) };
+        let Kind::File(cached) = &self.inode(number)?.kind else {
+            return Err(Errno::EISDIR);
+        };
         let bytes = &cached.now().0;
         let from = at.min(bytes.len());
         Ok(&bytes[from..from.saturating_add(length).min(bytes.len())])
@@ -209,7 +250,9 @@ impl Tree {
         let grows = end.saturating_sub(self.inode(number)?.length());
         let fits = match grows {
             0 => bytes.len(),
-            _ => bytes.len().saturating_sub(grows.saturating_sub(self.room())),
+            _ => bytes
+                .len()
+                .saturating_sub(grows.saturating_sub(self.room())),
         };
         if fits == 0 && !bytes.is_empty() {
             return Err(Errno::ENOSPC);
@@ -231,7 +274,9 @@ impl Tree {
         self.time += 1;
         let time = self.time;
         let inode = self.inode(number)?;
-        let Kind::File(cached) = &mut inode.kind else { return Err(Errno::EISDIR) };
+        let Kind::File(cached) = &mut inode.kind else {
+            return Err(Errno::EISDIR);
+        };
         cached.change(time, change);
         inode.modified = SystemTime::now();
         Ok(())

@@ -28,8 +28,13 @@ impl Experiment {
         // A node can be down permanently, so its impairment must outlast the traffic.
         let served = self.traffic.stop();
         let now_us = self.recording.now_us();
-        self.impaired_periods.iter_mut().for_each(|period| period.to_us = period.to_us.min(now_us));
-        let extra = self.nodes.term().saturating_sub(self.first_term + self.expected_elections);
+        self.impaired_periods
+            .iter_mut()
+            .for_each(|period| period.to_us = period.to_us.min(now_us));
+        let extra = self
+            .nodes
+            .term()
+            .saturating_sub(self.first_term + self.expected_elections);
         let elapsed = self.recording.elapsed();
         let began = std::time::Instant::now() - elapsed;
         let mut history = self.recording.stop();
@@ -42,9 +47,16 @@ impl Experiment {
         let members: Vec<Member> = self.nodes.members().into_iter().filter(is_member).collect();
         let keys = self.keys.stop(&members);
         history.operations.extend(keys.operations);
-        history.operations.sort_by_key(|operation| (operation.called_us, operation.returned_us));
-        let final_reads = members.iter().map(|member| watch::last_read(member, began, PREFIX)).collect();
-        let restored = members.first().map(|member| back_up_and_restore(&member.admin));
+        history
+            .operations
+            .sort_by_key(|operation| (operation.called_us, operation.returned_us));
+        let final_reads = members
+            .iter()
+            .map(|member| watch::last_read(member, began, PREFIX))
+            .collect();
+        let restored = members
+            .first()
+            .map(|member| back_up_and_restore(&member.admin));
         let log = |index| (self.nodes.member(index).name, self.nodes.log(index));
         let logs = self.nodes.indexes().into_iter().map(log).collect();
         let observed = Observed {
@@ -62,17 +74,34 @@ impl Experiment {
         let mut writes: Vec<u64> = write_latencies(&observed.history.operations).collect();
         writes.sort_unstable();
         let mut metrics = self.metrics;
-        metrics.add(Metric::Failed, count(observed.unexpected_failures().count()));
+        metrics.add(
+            Metric::Failed,
+            count(observed.unexpected_failures().count()),
+        );
         metrics.add(Metric::Lost, count(observed.lost()));
-        metrics.add(Metric::Elections, count(usize::try_from(extra).unwrap_or(usize::MAX)));
+        metrics.add(
+            Metric::Elections,
+            count(usize::try_from(extra).unwrap_or(usize::MAX)),
+        );
         if let Some(us) = quantile(&writes, 99, 100) {
-            metrics.add(Metric::WriteP99, std::time::Duration::from_micros(us).as_secs_f64() * 1_000.0);
+            metrics.add(
+                Metric::WriteP99,
+                std::time::Duration::from_micros(us).as_secs_f64() * 1_000.0,
+            );
         }
         if let Some(us) = observed.slowest_revocation_us() {
-            metrics.add(Metric::Revoked, std::time::Duration::from_micros(us).as_secs_f64() * 1_000.0);
+            metrics.add(
+                Metric::Revoked,
+                std::time::Duration::from_micros(us).as_secs_f64() * 1_000.0,
+            );
         }
         let violations = observed.violations();
-        RunResult { metrics, observed, violations, logs }
+        RunResult {
+            metrics,
+            observed,
+            violations,
+            logs,
+        }
     }
 }
 

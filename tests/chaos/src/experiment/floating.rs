@@ -14,13 +14,19 @@ impl Experiment {
             return;
         }
         let objects = self.floating_ips.iter().enumerate();
-        let objects: Map<String, Value> =
-            objects.map(|(number, ip)| (format!("ip{number}"), json!({"ip": ip.to_string()}))).collect();
+        let objects: Map<String, Value> = objects
+            .map(|(number, ip)| (format!("ip{number}"), json!({"ip": ip.to_string()})))
+            .collect();
         let document = json!({"version": 1, "floating_ips": objects});
         let body = json!({"document": document.to_string()});
         self.recording.record_write(|| {
-            let result = self.nodes.admin(0).must("POST", "/v1/apply?wait=all", &body);
-            result["revision"].as_u64().expect("the revision of the change")
+            let result = self
+                .nodes
+                .admin(0)
+                .must("POST", "/v1/apply?wait=all", &body);
+            result["revision"]
+                .as_u64()
+                .expect("the revision of the change")
         });
         self.observe_floating_ips();
     }
@@ -31,16 +37,29 @@ impl Experiment {
         if self.floating_ips.is_empty() {
             return;
         }
-        let pids: Vec<_> = self.nodes.indexes().into_iter().map(|index| self.nodes.pid(index)).collect();
+        let pids: Vec<_> = self
+            .nodes
+            .indexes()
+            .into_iter()
+            .map(|index| self.nodes.pid(index))
+            .collect();
         let observe = || -> Vec<FloatingIpState> {
-            self.floating_ips.iter().map(|ip| FloatingIpState::observe(*ip, &pids)).collect()
+            self.floating_ips
+                .iter()
+                .map(|ip| FloatingIpState::observe(*ip, &pids))
+                .collect()
         };
         let mut states = Vec::new();
         try_until(|| {
             states = observe();
-            states.iter().all(|state| state.serving_holder().is_some()).then_some(())
+            states
+                .iter()
+                .all(|state| state.serving_holder().is_some())
+                .then_some(())
         });
         let at_us = self.recording.now_us();
-        self.floating_ip_states.borrow_mut().extend(states.into_iter().map(|state| (at_us, state)));
+        self.floating_ip_states
+            .borrow_mut()
+            .extend(states.into_iter().map(|state| (at_us, state)));
     }
 }

@@ -23,7 +23,12 @@ const DURATION: Duration = Duration::from_secs(5);
 /// Interval between two jumps of a clock.
 const JUMP_INTERVAL: Duration = Duration::from_millis(100);
 
-const LIMITS: &[Limit] = &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 0.0)];
+const LIMITS: &[Limit] = &[
+    (Failed, 0.0),
+    (Lost, 0.0),
+    (CaughtUp, 5.0),
+    (Elections, 0.0),
+];
 
 pub(super) const FAULTS: &[Fault] = &[
     Fault {
@@ -48,7 +53,11 @@ pub(super) const FAULTS: &[Fault] = &[
             let since = Instant::now();
             while since.elapsed() < DURATION {
                 for index in indexes {
-                    let shift = if experiment.rng.percent(50) { "+3600" } else { "-3600" };
+                    let shift = if experiment.rng.percent(50) {
+                        "+3600"
+                    } else {
+                        "-3600"
+                    };
                     set(experiment, index, shift);
                 }
                 experiment.wait(JUMP_INTERVAL);
@@ -60,9 +69,15 @@ pub(super) const FAULTS: &[Fault] = &[
 
 /// The path of libfaketime, or `None` if it is not installed.
 pub(super) fn library() -> Option<PathBuf> {
-    let paths =
-        ["/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/faketime", "/usr/lib/faketime"];
-    paths.into_iter().map(|path| Path::new(path).join("libfaketimeMT.so.1")).find(|path| path.exists())
+    let paths = [
+        "/usr/lib/x86_64-linux-gnu/faketime",
+        "/usr/lib/aarch64-linux-gnu/faketime",
+        "/usr/lib/faketime",
+    ];
+    paths
+        .into_iter()
+        .map(|path| Path::new(path).join("libfaketimeMT.so.1"))
+        .find(|path| path.exists())
 }
 
 fn clock_file(experiment: &Experiment, index: usize) -> PathBuf {
@@ -71,8 +86,13 @@ fn clock_file(experiment: &Experiment, index: usize) -> PathBuf {
 
 /// Sets how many seconds the clock of this node is ahead or behind, such as `+3600`.
 fn set(experiment: &Experiment, index: usize, shift: &str) {
-    let (new, file) = (clock_file(experiment, index).with_extension("new"), clock_file(experiment, index));
-    fs::write(&new, shift).and_then(|()| fs::rename(new, file)).expect("write the clock file");
+    let (new, file) = (
+        clock_file(experiment, index).with_extension("new"),
+        clock_file(experiment, index),
+    );
+    fs::write(&new, shift)
+        .and_then(|()| fs::rename(new, file))
+        .expect("write the clock file");
 }
 
 /// Restarts the leader and a follower with adjustable clocks. The restarts do not count as part of
@@ -90,7 +110,11 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
         experiment.begin_impairment(index, Impairment::Down);
-        assert_eq!(experiment.nodes.stop(index), 0, "the node shuts down gracefully");
+        assert_eq!(
+            experiment.nodes.stop(index),
+            0,
+            "the node shuts down gracefully"
+        );
         for (name, value) in environment {
             experiment.nodes.set_variable(index, name, &value);
         }
@@ -101,7 +125,10 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
         let leader = experiment.nodes.leader();
         if leader != indexes[0] {
             // The leader refuses this until the node has caught up.
-            let _ = experiment.nodes.admin(leader).ask("POST", "/v1/cluster/transfer", &to);
+            let _ = experiment
+                .nodes
+                .admin(leader)
+                .ask("POST", "/v1/cluster/transfer", &to);
         }
         (leader == indexes[0]).then_some(())
     });
@@ -111,6 +138,8 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
 }
 
 fn correct(experiment: &mut Experiment, indexes: [usize; 2]) {
-    indexes.into_iter().for_each(|index| set(experiment, index, "+0"));
+    indexes
+        .into_iter()
+        .for_each(|index| set(experiment, index, "+0"));
     experiment.measure_convergence(Instant::now());
 }

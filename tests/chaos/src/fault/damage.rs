@@ -20,7 +20,12 @@ use crate::{
     },
 };
 
-const LIMITS: &[Limit] = &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 0.0)];
+const LIMITS: &[Limit] = &[
+    (Failed, 0.0),
+    (Lost, 0.0),
+    (CaughtUp, 5.0),
+    (Elections, 0.0),
+];
 
 pub(super) const FAULTS: &[Fault] = &[
     Fault {
@@ -52,7 +57,9 @@ pub(super) const FAULTS: &[Fault] = &[
         limits: LIMITS,
         inject: |experiment| {
             damage(experiment, "cut short", |bytes, rng| {
-                bytes.truncate(usize::try_from(rng.below(used_length(bytes) as u64)).unwrap_or_default());
+                bytes.truncate(
+                    usize::try_from(rng.below(used_length(bytes) as u64)).unwrap_or_default(),
+                );
             });
         },
     },
@@ -60,20 +67,27 @@ pub(super) const FAULTS: &[Fault] = &[
 
 /// Returns the length of a file without trailing zeros, which may never have been used.
 fn used_length(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+    bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |last| last + 1)
 }
 
 /// Damages the files of a follower, and starts it with each of them. If it does not start, the
 /// original file is restored. That is safe, because the node has not run since.
 fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut Rng)) {
     let follower = experiment.nodes.follower();
-    let (data, folder) =
-        (experiment.nodes.data(follower).to_owned(), experiment.nodes.folder(follower).to_owned());
+    let (data, folder) = (
+        experiment.nodes.data(follower).to_owned(),
+        experiment.nodes.folder(follower).to_owned(),
+    );
     experiment.begin_impairment(follower, Impairment::Down);
     experiment.nodes.kill(&[follower]);
     for path in files(&data).expect("read the data directory") {
         // An earlier start may have removed the file.
-        let Ok(original) = fs::read(&path) else { continue };
+        let Ok(original) = fs::read(&path) else {
+            continue;
+        };
         if used_length(&original) == 0 {
             continue;
         }
@@ -90,7 +104,9 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
             Err(code) => Some(code),
         };
         let after = contents(&data);
-        let changed = before.into_iter().filter(|(path, bytes)| after.get(path) != Some(bytes));
+        let changed = before
+            .into_iter()
+            .filter(|(path, bytes)| after.get(path) != Some(bytes));
         let relative = path.strip_prefix(&data).unwrap_or(&path);
         experiment.damaged_starts.push(DamagedStart {
             what: format!("{}: {what}", relative.display()),
@@ -98,7 +114,9 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
             exit,
             log: experiment.nodes.log(follower).split_off(log),
             changed: match exit {
-                Some(_) => changed.map(|(path, _)| path.display().to_string()).collect(),
+                Some(_) => changed
+                    .map(|(path, _)| path.display().to_string())
+                    .collect(),
                 None => Vec::new(),
             },
         });
@@ -126,5 +144,8 @@ fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = files(folder).expect("read the data directory");
-    files.into_iter().filter_map(|path| Some((path.clone(), fs::read(path).ok()?))).collect()
+    files
+        .into_iter()
+        .filter_map(|path| Some((path.clone(), fs::read(path).ok()?)))
+        .collect()
 }

@@ -15,13 +15,23 @@ use crate::{
 
 /// How long latencies are measured, before and during slow syncs.
 const MEASURED: Duration = Duration::from_secs(5);
-const SLOW: &[Limit] = &[(Failed, 0.0), (Lost, 0.0), (Elections, 0.0), (Slowdown, 2.0)];
+const SLOW: &[Limit] = &[
+    (Failed, 0.0),
+    (Lost, 0.0),
+    (Elections, 0.0),
+    (Slowdown, 2.0),
+];
 
 pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "disk full, of a follower",
         requires: &[Requirement::Disks],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 0.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (CaughtUp, 5.0),
+            (Elections, 0.0),
+        ],
         inject: |experiment| {
             let follower = experiment.nodes.follower();
             fill(experiment, follower);
@@ -31,7 +41,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "disk full, of the leader",
         requires: &[Requirement::Disks],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (NewLeader, 10.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (CaughtUp, 5.0),
+            (NewLeader, 10.0),
+        ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
             let (others, full) = (experiment.nodes.others(leader), Instant::now());
@@ -44,7 +59,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "syncs hang, on a follower",
         requires: &[Requirement::Disks],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 0.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (CaughtUp, 5.0),
+            (Elections, 0.0),
+        ],
         inject: |experiment| {
             let follower = experiment.nodes.follower();
             hang(experiment, follower);
@@ -54,7 +74,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "syncs hang, on the leader",
         requires: &[Requirement::Disks],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (NewLeader, 5.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (CaughtUp, 5.0),
+            (NewLeader, 5.0),
+        ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
             let (others, hung) = (experiment.nodes.others(leader), Instant::now());
@@ -87,7 +112,9 @@ pub(super) const FAULTS: &[Fault] = &[
 fn fill(experiment: &mut Experiment, index: usize) {
     experiment.begin_impairment(index, Impairment::DiskFull);
     experiment.disks().get(index).set_room(Some(0));
-    until("a write has failed", || (experiment.disks().get(index).counters().full > 0).then_some(()));
+    until("a write has failed", || {
+        (experiment.disks().get(index).counters().full > 0).then_some(())
+    });
 }
 
 /// Frees space. The node then exits, and must be restarted, as a supervisor would do.
@@ -97,34 +124,54 @@ fn free(experiment: &mut Experiment, index: usize) {
     experiment.begin_impairment(index, Impairment::Down);
     experiment.disks().get(index).set_room(None);
     let exit_code = experiment.nodes.wait_for_exit(index);
-    assert_ne!(exit_code, 0, "a node whose disk was full exits with an error");
+    assert_ne!(
+        exit_code, 0,
+        "a node whose disk was full exits with an error"
+    );
     experiment.restart_node(index);
 }
 
 fn hang(experiment: &mut Experiment, index: usize) {
     experiment.begin_impairment(index, Impairment::DiskHangs);
-    experiment.disks().get(index).set_fsync_delay(Duration::from_secs(3_600));
+    experiment
+        .disks()
+        .get(index)
+        .set_fsync_delay(Duration::from_secs(3_600));
 }
 
 /// Waits until the others have gone on and the node is known to be faulty. Then ends the hang.
 fn release(experiment: &mut Experiment, index: usize) {
     experiment.wait_for_writes();
-    let (id, other) = (experiment.nodes.admin(index).id(), experiment.nodes.others(index)[0]);
+    let (id, other) = (
+        experiment.nodes.admin(index).id(),
+        experiment.nodes.others(index)[0],
+    );
     until("the node is faulty and not ready", || {
         let status = experiment.nodes.admin(other).status();
-        let member = status["members"].as_array()?.iter().find(|member| member["id"] == id)?;
+        let member = status["members"]
+            .as_array()?
+            .iter()
+            .find(|member| member["id"] == id)?;
         (member["health"] == "faulty" && !experiment.nodes.admin(index).is_ready()).then_some(())
     });
     let released = Instant::now();
-    experiment.disks().get(index).set_fsync_delay(Duration::ZERO);
+    experiment
+        .disks()
+        .get(index)
+        .set_fsync_delay(Duration::ZERO);
     experiment.measure_catch_up(index, released);
-    until("the node is ready", || experiment.nodes.admin(index).is_ready().then_some(()));
+    until("the node is ready", || {
+        experiment.nodes.admin(index).is_ready().then_some(())
+    });
     experiment.end_impairments(index);
 }
 
 fn slow(experiment: &mut Experiment, ms: u64) {
     let delay = |experiment: &Experiment, ms| {
-        experiment.disks().iter().for_each(|disk| disk.set_fsync_delay(Duration::from_millis(ms)));
+        experiment
+            .disks()
+            .iter()
+            .for_each(|disk| disk.set_fsync_delay(Duration::from_millis(ms)));
     };
     let median = |experiment: &Experiment| {
         let from_us = experiment.recording.now_us();

@@ -13,7 +13,12 @@ const DURATION: Duration = Duration::from_secs(8);
 pub(super) const FAULTS: &[Fault] = &[Fault {
     name: "gossip cut while Raft works",
     requires: &[],
-    limits: &[(Failed, 0.0), (Lost, 0.0), (Elections, 0.0), (CaughtUp, 5.0)],
+    limits: &[
+        (Failed, 0.0),
+        (Lost, 0.0),
+        (Elections, 0.0),
+        (CaughtUp, 5.0),
+    ],
     inject: |experiment| {
         for from in experiment.nodes.indexes() {
             for to in experiment.nodes.others(from) {

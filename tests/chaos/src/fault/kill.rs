@@ -14,7 +14,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "kill -9 of a follower",
         requires: &[],
-        limits: &[(Failed, 0.0), (CaughtUp, 5.0), (Lost, 0.0), (Elections, 0.0)],
+        limits: &[
+            (Failed, 0.0),
+            (CaughtUp, 5.0),
+            (Lost, 0.0),
+            (Elections, 0.0),
+        ],
         inject: |experiment| {
             let follower = experiment.nodes.follower();
             kill(experiment, follower);
@@ -25,7 +30,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "kill -9 of the leader",
         requires: &[],
-        limits: &[(Failed, 0.0), (NewLeader, 5.0), (CaughtUp, 5.0), (Lost, 0.0)],
+        limits: &[
+            (Failed, 0.0),
+            (NewLeader, 5.0),
+            (CaughtUp, 5.0),
+            (Lost, 0.0),
+        ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
             let others = experiment.nodes.others(leader);

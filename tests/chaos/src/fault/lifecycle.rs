@@ -59,7 +59,10 @@ fn replace_machines(experiment: &mut Experiment) {
         let status = until("the new node is in a cluster", || {
             Some(experiment.nodes.admin(index).status()).filter(|status| status["node_id"].is_u64())
         });
-        assert_eq!(status["cluster_id"], cluster_id, "the new nodes have formed a second cluster");
+        assert_eq!(
+            status["cluster_id"], cluster_id,
+            "the new nodes have formed a second cluster"
+        );
         wait_for_rejoin(experiment, index, old_id);
     }
     experiment.measure(Settled, since);
@@ -71,14 +74,22 @@ fn evict(experiment: &mut Experiment) {
     let size = experiment.nodes.count();
     grow(experiment, 1);
     let surplus = size;
-    experiment.nodes.set_variable(surplus, "PHALANX_MAY_VOTE", "off");
+    experiment
+        .nodes
+        .set_variable(surplus, "PHALANX_MAY_VOTE", "off");
     for index in experiment.nodes.indexes() {
-        experiment.nodes.set_variable(index, "PHALANX_CLUSTER_SIZE", &size.to_string());
-        experiment.nodes.set_variable(index, "PHALANX_REMOVE_AFTER", "5s");
+        experiment
+            .nodes
+            .set_variable(index, "PHALANX_CLUSTER_SIZE", &size.to_string());
+        experiment
+            .nodes
+            .set_variable(index, "PHALANX_REMOVE_AFTER", "5s");
     }
     restart_with_join_secret(experiment, &[0, 1, 2]);
     let leader = experiment.nodes.leader();
-    let voter = until("a follower has a vote", || other_voters(experiment, leader).pop());
+    let voter = until("a follower has a vote", || {
+        other_voters(experiment, leader).pop()
+    });
     let [voter_id, surplus_id] = [voter, surplus].map(|index| experiment.nodes.admin(index).id());
     // The voter is silent for longer, so it would be evicted first if its vote did not count.
     for index in [voter, surplus] {
@@ -90,8 +101,14 @@ fn evict(experiment: &mut Experiment) {
         let status = experiment.nodes.admin(leader).status();
         (status["members"].as_array()?.len() == size).then_some(status)
     });
-    assert!(role(&status, voter_id).is_some(), "the voter was evicted: {status}");
-    assert!(role(&status, surplus_id).is_none(), "the surplus member was not evicted: {status}");
+    assert!(
+        role(&status, voter_id).is_some(),
+        "the voter was evicted: {status}"
+    );
+    assert!(
+        role(&status, surplus_id).is_none(),
+        "the surplus member was not evicted: {status}"
+    );
     experiment.end_impairments(voter);
     experiment.end_impairments(surplus);
     // The evicted node restarts itself.
@@ -151,13 +168,23 @@ fn restore(experiment: &mut Experiment, index: usize) {
 /// Runs `gwctl cluster join` on a member of the old cluster, which restarts itself.
 fn move_node(experiment: &mut Experiment, index: usize, restored: usize) {
     let old_id = experiment.nodes.admin(index).id();
-    let made = experiment.nodes.admin(restored).must("POST", "/v1/cluster/tokens", &json!({}));
-    let (token, address) = (made["token"].as_str().expect("a token"), experiment.nodes.peer(restored));
+    let made = experiment
+        .nodes
+        .admin(restored)
+        .must("POST", "/v1/cluster/tokens", &json!({}));
+    let (token, address) = (
+        made["token"].as_str().expect("a token"),
+        experiment.nodes.peer(restored),
+    );
     experiment.end_impairments(index);
     experiment.begin_impairment(index, Impairment::Down);
     let mut command = experiment.processes().gwctl_command();
     command.args(["cluster", "join", &address, "--token", token]);
-    let joined = command.arg("--data").arg(experiment.nodes.data(index)).output().expect("gwctl runs");
+    let joined = command
+        .arg("--data")
+        .arg(experiment.nodes.data(index))
+        .output()
+        .expect("gwctl runs");
     assert!(joined.status.success(), "{joined:?}");
     wait_for_rejoin(experiment, index, old_id);
 }
@@ -166,14 +193,29 @@ fn move_node(experiment: &mut Experiment, index: usize, restored: usize) {
 fn restart_with_join_secret(experiment: &mut Experiment, join: &[usize]) {
     let file = experiment.nodes.data(0).with_extension("secret");
     fs::write(&file, "0123456789abcdef0123456789abcdef\n").expect("write the join secret");
-    let addresses: Vec<String> = join.iter().map(|index| experiment.nodes.peer(*index)).collect();
+    let addresses: Vec<String> = join
+        .iter()
+        .map(|index| experiment.nodes.peer(*index))
+        .collect();
     // The newest node is first, so that its settings apply before any other node stops.
     for index in experiment.nodes.indexes().into_iter().rev() {
         experiment.begin_impairment(index, Impairment::Down);
-        assert_eq!(experiment.nodes.stop(index), 0, "the node shuts down gracefully");
-        experiment.nodes.set_variable(index, "PHALANX_BOOTSTRAP", "auto");
-        experiment.nodes.set_variable(index, "PHALANX_JOIN", &addresses.join(","));
-        experiment.nodes.set_variable(index, "PHALANX_JOIN_SECRET_FILE", &file.display().to_string());
+        assert_eq!(
+            experiment.nodes.stop(index),
+            0,
+            "the node shuts down gracefully"
+        );
+        experiment
+            .nodes
+            .set_variable(index, "PHALANX_BOOTSTRAP", "auto");
+        experiment
+            .nodes
+            .set_variable(index, "PHALANX_JOIN", &addresses.join(","));
+        experiment.nodes.set_variable(
+            index,
+            "PHALANX_JOIN_SECRET_FILE",
+            &file.display().to_string(),
+        );
         experiment.restart_node(index);
     }
     experiment.wait_for_writes();
@@ -185,7 +227,8 @@ fn wait_for_rejoin(experiment: &mut Experiment, index: usize, old_id: u64) {
     let admin = experiment.nodes.admin(index);
     until("the node has a new id and a quorum, and is ready", || {
         let status = admin.status();
-        (status["node_id"].as_u64()? > old_id && status["quorum"] == true && admin.is_ready()).then_some(())
+        (status["node_id"].as_u64()? > old_id && status["quorum"] == true && admin.is_ready())
+            .then_some(())
     });
     experiment.wait_until_serving(index);
     experiment.end_impairments(index);
@@ -201,5 +244,9 @@ fn other_voters(experiment: &Experiment, leader: usize) -> Vec<usize> {
 
 /// Returns the role of a member, or `None` if the status does not list it.
 fn role(status: &Value, id: u64) -> Option<&str> {
-    status["members"].as_array()?.iter().find(|member| member["id"] == id)?["role"].as_str()
+    status["members"]
+        .as_array()?
+        .iter()
+        .find(|member| member["id"] == id)?["role"]
+        .as_str()
 }

@@ -18,7 +18,13 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "a node joins during a partition",
         requires: &[],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (Settled, 10.0), (CaughtUp, 5.0), (Elections, 1.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (Settled, 10.0),
+            (CaughtUp, 5.0),
+            (Elections, 1.0),
+        ],
         inject: |experiment| {
             let follower = experiment.nodes.follower();
             experiment.nodes.isolate(follower);
@@ -40,7 +46,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "the leader is killed while a vote is given",
         requires: &[],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (Settled, 10.0), (NewLeader, 5.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (Settled, 10.0),
+            (NewLeader, 5.0),
+        ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
             let others = experiment.nodes.others(leader);
@@ -80,7 +91,12 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "wiped disk, same address",
         requires: &[],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 0.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (CaughtUp, 5.0),
+            (Elections, 0.0),
+        ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
             let wiped = experiment.nodes.others(leader)[0];
@@ -90,7 +106,10 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.nodes.wipe(wiped);
             experiment.nodes.start(wiped);
             let body = join_request(experiment, leader);
-            let refused = experiment.nodes.admin(wiped).ask("POST", "/v1/cluster/join", &body);
+            let refused = experiment
+                .nodes
+                .admin(wiped)
+                .ask("POST", "/v1/cluster/join", &body);
             assert_eq!(
                 refused.expect("the node responds").status,
                 409,
@@ -99,7 +118,8 @@ pub(super) const FAULTS: &[Fault] = &[
             let target = format!("/v1/cluster/members/{old}");
             request_twice(experiment, leader, "DELETE", &target, &Value::Null);
             let since = Instant::now();
-            let id = request_twice(experiment, wiped, "POST", "/v1/cluster/join", &body).expect("an id");
+            let id =
+                request_twice(experiment, wiped, "POST", "/v1/cluster/join", &body).expect("an id");
             assert!(id > old, "the id {id} is not higher than {old}");
             wait_until_settled(experiment, &[leader], id, since);
             experiment.wait_until_serving(wiped);
@@ -116,7 +136,10 @@ pub(super) fn add(experiment: &mut Experiment) -> usize {
 
 /// Returns the body of a request to join through this node.
 fn join_request(experiment: &Experiment, via: usize) -> Value {
-    let made = experiment.nodes.admin(via).must("POST", "/v1/cluster/tokens", &json!({}));
+    let made = experiment
+        .nodes
+        .admin(via)
+        .must("POST", "/v1/cluster/tokens", &json!({}));
     json!({"address": experiment.nodes.peer(via), "token": made["token"]})
 }
 
@@ -126,8 +149,12 @@ pub(super) fn join(experiment: &mut Experiment, index: usize, via: usize) -> u64
     let id = request_twice(experiment, index, "POST", "/v1/cluster/join", &body).expect("an id");
     until("the new node serves clients", || {
         let was_ready = experiment.nodes.admin(index).is_ready();
-        let answer = phalanx_tests::http::get(experiment.nodes.member(index).proxy, "/load", &[]).ok()?;
-        assert!(!was_ready || answer.status != 404, "the new node is ready before it has the config");
+        let answer =
+            phalanx_tests::http::get(experiment.nodes.member(index).proxy, "/load", &[]).ok()?;
+        assert!(
+            !was_ready || answer.status != 404,
+            "the new node is ready before it has the config"
+        );
         (answer.status == 200).then_some(())
     });
     experiment.add_member(index);
@@ -142,26 +169,47 @@ fn request_twice(
     target: &str,
     body: &Value,
 ) -> Option<u64> {
-    let admin = experiment.nodes.admin(index).within(Duration::from_secs(30));
+    let admin = experiment
+        .nodes
+        .admin(index)
+        .within(Duration::from_secs(30));
     let send = || {
         let answer = until("the node responds", || admin.ask(method, target, body).ok());
         (answer.status, answer.json()["node_id"].as_u64())
     };
     let (first, second) = (send(), send());
-    experiment.repeated_requests.push(RepeatedRequest { what: format!("{method} {target}"), first, second });
+    experiment.repeated_requests.push(RepeatedRequest {
+        what: format!("{method} {target}"),
+        first,
+        second,
+    });
     first.1
 }
 
 /// Waits until these nodes no longer see the member with this id as a learner, and measures the
 /// time since `since`.
-pub(super) fn wait_until_settled(experiment: &mut Experiment, indexes: &[usize], id: u64, since: Instant) {
+pub(super) fn wait_until_settled(
+    experiment: &mut Experiment,
+    indexes: &[usize],
+    id: u64,
+    since: Instant,
+) {
     until("the new member has its role", || {
         let settled = |index: &usize| {
             let status = experiment.nodes.admin(*index).status();
-            let member = status["members"].as_array()?.iter().find(|member| member["id"] == id).cloned();
-            member.is_none_or(|member| member["role"] != "learner").then_some(())
+            let member = status["members"]
+                .as_array()?
+                .iter()
+                .find(|member| member["id"] == id)
+                .cloned();
+            member
+                .is_none_or(|member| member["role"] != "learner")
+                .then_some(())
         };
-        indexes.iter().all(|index| settled(index).is_some()).then_some(())
+        indexes
+            .iter()
+            .all(|index| settled(index).is_some())
+            .then_some(())
     });
     experiment.measure(Settled, since);
 }
@@ -174,11 +222,23 @@ fn remove(experiment: &mut Experiment, index: usize) {
         let status = experiment.nodes.admin(*other).status();
         status["removed"] != true && status["quorum"] == true
     };
-    let remaining = indexes.into_iter().find(is_member).expect("another node is in the cluster");
-    request_twice(experiment, remaining, "DELETE", &format!("/v1/cluster/members/{id}"), &Value::Null);
+    let remaining = indexes
+        .into_iter()
+        .find(is_member)
+        .expect("another node is in the cluster");
+    request_twice(
+        experiment,
+        remaining,
+        "DELETE",
+        &format!("/v1/cluster/members/{id}"),
+        &Value::Null,
+    );
     until("the node is removed, and another one is the leader", || {
         let status = experiment.nodes.admin(remaining).status();
-        let is_removed = status["members"].as_array()?.iter().all(|member| member["id"] != id);
+        let is_removed = status["members"]
+            .as_array()?
+            .iter()
+            .all(|member| member["id"] != id);
         (is_removed && status["leader"].is_u64() && status["leader"] != id).then_some(())
     });
     let removed = experiment.nodes.admin(index).clone();

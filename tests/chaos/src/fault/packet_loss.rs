@@ -15,7 +15,10 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
     requires: &[Requirement::Relays],
     limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0)],
     inject: |experiment| {
-        experiment.links().set_quality(&NetworkQuality { loss_percent: 30, delay_ms: 50..150 });
+        experiment.links().set_quality(&NetworkQuality {
+            loss_percent: 30,
+            delay_ms: 50..150,
+        });
         experiment.wait(DURATION);
         experiment.observe_floating_ips();
         experiment.nodes.heal();

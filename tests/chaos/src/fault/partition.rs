@@ -13,7 +13,12 @@ use crate::{
     },
 };
 
-const LIMITS: &[Limit] = &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 1.0)];
+const LIMITS: &[Limit] = &[
+    (Failed, 0.0),
+    (Lost, 0.0),
+    (CaughtUp, 5.0),
+    (Elections, 1.0),
+];
 
 /// How long the partition lasts after it was detected.
 const DURATION: Duration = Duration::from_secs(5);
@@ -46,7 +51,9 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.expect_elections(1);
             let leader = experiment.nodes.leader();
             let others = experiment.nodes.others(leader);
-            others.iter().for_each(|other| experiment.nodes.cut(*other, leader));
+            others
+                .iter()
+                .for_each(|other| experiment.nodes.cut(*other, leader));
             experiment.nodes.leader_among(&others);
             heal(experiment);
         },
@@ -72,7 +79,9 @@ fn isolate(experiment: &mut Experiment, index: usize) {
     experiment.begin_impairment(index, Impairment::Isolated);
     experiment.nodes.leader_among(&others);
     let admin = experiment.nodes.admin(index).clone();
-    until("the node notices that it has no quorum", || (admin.status()["quorum"] == false).then_some(()));
+    until("the node notices that it has no quorum", || {
+        (admin.status()["quorum"] == false).then_some(())
+    });
     let refused = admin.put_route("apart", "1s");
     assert_eq!(refused.status, 503, "{}", refused.json());
     heal(experiment);
@@ -83,7 +92,11 @@ fn heal(experiment: &mut Experiment) {
     experiment.wait_for_writes();
     experiment.wait(DURATION);
     // The impairments end before the first message can pass.
-    experiment.nodes.indexes().into_iter().for_each(|index| experiment.end_impairments(index));
+    experiment
+        .nodes
+        .indexes()
+        .into_iter()
+        .for_each(|index| experiment.end_impairments(index));
     let healed = Instant::now();
     experiment.nodes.heal();
     experiment.measure_convergence(healed);

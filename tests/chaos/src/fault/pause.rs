@@ -13,7 +13,12 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(super) const FAULTS: &[Fault] = &[Fault {
     name: "SIGSTOP of the leader for 10 s",
     requires: &[],
-    limits: &[(Failed, 0.0), (SteppedDown, 1.0), (NewLeader, 5.0), (Lost, 0.0)],
+    limits: &[
+        (Failed, 0.0),
+        (SteppedDown, 1.0),
+        (NewLeader, 5.0),
+        (Lost, 0.0),
+    ],
     inject: |experiment| {
         let leader = experiment.nodes.leader();
         let others = experiment.nodes.others(leader);

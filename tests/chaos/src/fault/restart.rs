@@ -41,14 +41,20 @@ fn roll(experiment: &mut Experiment, builds: &[Option<String>]) {
         for index in experiment.nodes.indexes() {
             experiment.expect_elections(u64::from(experiment.nodes.leader() == index));
             experiment.begin_impairment(index, Impairment::Down);
-            assert_eq!(experiment.nodes.stop(index), 0, "the node shuts down gracefully");
+            assert_eq!(
+                experiment.nodes.stop(index),
+                0,
+                "the node shuts down gracefully"
+            );
             load.wait_for_requests(100);
             experiment.observe_floating_ips();
             if let Some(build) = build {
                 experiment.nodes.set_build(index, build);
             }
             experiment.restart_node(index);
-            until("the node is ready", || experiment.nodes.admin(index).is_ready().then_some(()));
+            until("the node is ready", || {
+                experiment.nodes.admin(index).is_ready().then_some(())
+            });
             load.wait_for_requests(100);
         }
     }

@@ -23,13 +23,24 @@ pub(super) const FAULTS: &[Fault] = &[
             // Clients write through the first nodes, so one of them stays.
             let staying = experiment.nodes.follower();
             grow(experiment, count);
-            let stopping: Vec<usize> = experiment.nodes.others(staying).into_iter().take(count).collect();
+            let stopping: Vec<usize> = experiment
+                .nodes
+                .others(staying)
+                .into_iter()
+                .take(count)
+                .collect();
             // The leadership may first move to a node that has not announced its shutdown yet.
             experiment.expect_elections(2);
             for index in &stopping {
                 experiment.begin_impairment(*index, Impairment::Down);
             }
-            assert!(experiment.nodes.stop_all(&stopping).iter().all(|code| *code == 0));
+            assert!(
+                experiment
+                    .nodes
+                    .stop_all(&stopping)
+                    .iter()
+                    .all(|code| *code == 0)
+            );
             experiment.wait_for_writes();
             for index in stopping {
                 experiment.restart_node(index);
@@ -39,7 +50,13 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "a killed voter is replaced, then a second one is killed",
         requires: &[],
-        limits: &[(Failed, 0.0), (Lost, 0.0), (Settled, 10.0), (CaughtUp, 5.0), (Elections, 0.0)],
+        limits: &[
+            (Failed, 0.0),
+            (Lost, 0.0),
+            (Settled, 10.0),
+            (CaughtUp, 5.0),
+            (Elections, 0.0),
+        ],
         inject: |experiment| {
             let leader = experiment.nodes.leader();
             let killed = experiment.nodes.others(leader)[..2].to_vec();
@@ -50,7 +67,10 @@ pub(super) const FAULTS: &[Fault] = &[
             let since = Instant::now();
             until("the killed node has lost its vote", || {
                 let status = experiment.nodes.admin(leader).status();
-                let member = status["members"].as_array()?.iter().find(|member| member["id"] == first)?;
+                let member = status["members"]
+                    .as_array()?
+                    .iter()
+                    .find(|member| member["id"] == first)?;
                 (member["role"] == "non-voter").then_some(())
             });
             experiment.measure(Settled, since);

@@ -24,19 +24,29 @@ use crate::metrics::Metric::{Elections, Failed, Lost, Settled};
 const ENTRIES: usize = 10_500;
 const CLIENTS: usize = 32;
 /// The delay of each segment to and from the new node.
-const SLOW: NetworkQuality = NetworkQuality { loss_percent: 0, delay_ms: 200..300 };
+const SLOW: NetworkQuality = NetworkQuality {
+    loss_percent: 0,
+    delay_ms: 200..300,
+};
 
 pub(super) const FAULTS: &[Fault] = &[Fault {
     name: "a snapshot for a new node, over a slow way",
     requires: &[Requirement::Relays],
-    limits: &[(Failed, 0.0), (Lost, 0.0), (Elections, 0.0), (Settled, 60.0)],
+    limits: &[
+        (Failed, 0.0),
+        (Lost, 0.0),
+        (Elections, 0.0),
+        (Settled, 60.0),
+    ],
     inject: |experiment| {
         let leader = experiment.nodes.leader();
         fill_log(experiment.nodes.admin(leader));
         let index = membership::add(experiment);
         for other in 0..index {
             for (from, to) in [(other, index), (index, other)] {
-                experiment.links().set_link_quality(Protocol::Tcp, from, to, &SLOW);
+                experiment
+                    .links()
+                    .set_link_quality(Protocol::Tcp, from, to, &SLOW);
             }
         }
         let since = Instant::now();
@@ -54,7 +64,10 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
 
 /// Returns the names of the snapshots in a data directory. They identify the content.
 fn snapshots(data: &Path) -> BTreeSet<OsString> {
-    let files = fs::read_dir(data.join("snapshots")).into_iter().flatten().flatten();
+    let files = fs::read_dir(data.join("snapshots"))
+        .into_iter()
+        .flatten()
+        .flatten();
     files.map(|file| file.file_name()).collect()
 }
 

@@ -14,7 +14,13 @@ use crate::{
     target::TargetMode,
 };
 
-const LIMITS: &[Limit] = &[(Failed, 0.0), (Lost, 0.0), (Elections, 0.0), (Ejected, 2.0), (Repeated, 0.0)];
+const LIMITS: &[Limit] = &[
+    (Failed, 0.0),
+    (Lost, 0.0),
+    (Elections, 0.0),
+    (Ejected, 2.0),
+    (Repeated, 0.0),
+];
 /// The target counts as ejected if it receives no requests for this long. Ejections last 10 s.
 const QUIET: Duration = Duration::from_secs(2);
 /// Number of requests that must not be retried.
@@ -49,21 +55,39 @@ fn break_target(experiment: &mut Experiment, mode: TargetMode) {
     // While the target is being detected as broken, every node receives requests that must not be
     // retried.
     for number in 0..POSTS {
-        let proxy = experiment.nodes.member(number % experiment.nodes.count()).proxy;
+        let proxy = experiment
+            .nodes
+            .member(number % experiment.nodes.count())
+            .proxy;
         // These requests may fail, and the client then gets an error.
         let _ = http::connect(proxy).and_then(|mut stream| {
-            http::exchange(&mut stream, "POST", &format!("{BREAKABLE}/{number}"), &[], b"once")
+            http::exchange(
+                &mut stream,
+                "POST",
+                &format!("{BREAKABLE}/{number}"),
+                &[],
+                b"once",
+            )
         });
     }
     let last = until("the target is ejected", || {
         let last = experiment.targets.last_broken_request();
-        last.is_none_or(|last| last.elapsed() > QUIET).then_some(last)
+        last.is_none_or(|last| last.elapsed() > QUIET)
+            .then_some(last)
     });
-    let last = last.map_or(Duration::ZERO, |last| last.saturating_duration_since(broken));
+    let last = last.map_or(Duration::ZERO, |last| {
+        last.saturating_duration_since(broken)
+    });
     experiment.metrics.add(Ejected, last.as_secs_f64());
-    experiment.metrics.add(Repeated, experiment.targets.repeated().into());
+    experiment
+        .metrics
+        .add(Repeated, experiment.targets.repeated().into());
     experiment.targets.set_mode(1, TargetMode::Serves);
     let (_, failures) = load.stop();
     // Requests to a hanging target fail with 504, and are not retried.
-    experiment.add_failures(failures.iter().filter(|why| mode != TargetMode::Hangs || *why != "status 504"));
+    experiment.add_failures(
+        failures
+            .iter()
+            .filter(|why| mode != TargetMode::Hangs || *why != "status 504"),
+    );
 }

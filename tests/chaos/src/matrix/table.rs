@@ -9,13 +9,29 @@ pub type SkippedFault = (&'static Fault, &'static str);
 /// Returns a table with a row for each fault: the number of passed runs, median and worst value of
 /// each metric, limits, and the verdict. Faults that were not run follow at the end.
 pub fn table(rows: &[Row], not_run: &[SkippedFault]) -> String {
-    let mut table = "| fault | passed | median (worst) | limits | |\n|---|---|---|---|---|\n".to_owned();
+    let mut table =
+        "| fault | passed | median (worst) | limits | |\n|---|---|---|---|---|\n".to_owned();
     for row in rows {
-        let passed = row.runs.iter().filter(|run| run.problems.is_empty()).count();
-        let metrics: Vec<String> = Metric::ALL.iter().filter_map(|metric| cell(row, *metric)).collect();
-        let limits = row.fault.limits.iter().map(|(metric, limit)| format!("{} ≤ {limit}", metric.name()));
+        let passed = row
+            .runs
+            .iter()
+            .filter(|run| run.problems.is_empty())
+            .count();
+        let metrics: Vec<String> = Metric::ALL
+            .iter()
+            .filter_map(|metric| cell(row, *metric))
+            .collect();
+        let limits = row
+            .fault
+            .limits
+            .iter()
+            .map(|(metric, limit)| format!("{} ≤ {limit}", metric.name()));
         let limits: Vec<String> = limits.collect();
-        let verdict = if passed == row.runs.len() { "ok" } else { "**FAILED**" };
+        let verdict = if passed == row.runs.len() {
+            "ok"
+        } else {
+            "**FAILED**"
+        };
         table.push_str(&format!(
             "| {} | {passed} of {} | {} | {} | {verdict} |\n",
             row.fault.name,
@@ -32,8 +48,11 @@ pub fn table(rows: &[Row], not_run: &[SkippedFault]) -> String {
 
 /// Returns the median and the worst value of a metric, or `None` if it was never measured.
 fn cell(row: &Row, metric: Metric) -> Option<String> {
-    let mut values: Vec<f64> =
-        row.runs.iter().filter_map(|run| run.metrics.0.get(&metric).copied()).collect();
+    let mut values: Vec<f64> = row
+        .runs
+        .iter()
+        .filter_map(|run| run.metrics.0.get(&metric).copied())
+        .collect();
     values.sort_by(f64::total_cmp);
     let (median, worst) = (values.get(values.len() / 2)?, values.last()?);
     let text = |value: &f64| match metric {
@@ -47,7 +66,12 @@ fn cell(row: &Row, metric: Metric) -> Option<String> {
         }
         _ => format!("{value:.2}"),
     };
-    Some(format!("{} {} ({})", metric.name(), text(median), text(worst)))
+    Some(format!(
+        "{} {} ({})",
+        metric.name(),
+        text(median),
+        text(worst)
+    ))
 }
 
 #[cfg(test)]
@@ -63,10 +87,19 @@ mod tests {
         for (run, value) in runs.iter_mut().zip([1.0, 3.0, 2.0]) {
             run.metrics.add(Metric::CaughtUp, value);
         }
-        let rows = [Row { fault, runs: runs.clone() }];
+        let rows = [Row {
+            fault,
+            runs: runs.clone(),
+        }];
         let text = table(&rows, &[(other, "a reason")]);
-        assert!(text.contains("| 3 of 3 | caught up, s 2.00 (3.00) |"), "{text}");
-        assert!(text.contains("| ok |") && text.ends_with(" | not run: a reason | | | |\n"), "{text}");
+        assert!(
+            text.contains("| 3 of 3 | caught up, s 2.00 (3.00) |"),
+            "{text}"
+        );
+        assert!(
+            text.contains("| ok |") && text.ends_with(" | not run: a reason | | | |\n"),
+            "{text}"
+        );
         runs[0].problems.push("all".into());
         assert!(table(&[Row { fault, runs }], &[]).contains("| 2 of 3 |"));
     }

@@ -57,8 +57,13 @@ impl Nodes for Compose {
     }
 
     fn add(&mut self) -> usize {
-        let index = self.add_node(NodeOptions { joins_manually: true, ..NodeOptions::default() });
-        until("the admin socket responds", || self.responds(index).then_some(()));
+        let index = self.add_node(NodeOptions {
+            joins_manually: true,
+            ..NodeOptions::default()
+        });
+        until("the admin socket responds", || {
+            self.responds(index).then_some(())
+        });
         index
     }
 
@@ -71,13 +76,20 @@ impl Nodes for Compose {
         Self::start_all(self, indexes);
         for index in indexes {
             let started = self.wait_until_started(*index);
-            assert!(started.is_ok(), "the node ended: {started:?}\n{}", self.logs(*index));
+            assert!(
+                started.is_ok(),
+                "the node ended: {started:?}\n{}",
+                self.logs(*index)
+            );
         }
     }
 
     fn kill(&mut self, indexes: &[usize]) {
-        let running: Vec<usize> =
-            indexes.iter().copied().filter(|index| self.pid(*index).is_some()).collect();
+        let running: Vec<usize> = indexes
+            .iter()
+            .copied()
+            .filter(|index| self.pid(*index).is_some())
+            .collect();
         if !running.is_empty() {
             self.kill_all(&running);
         }
@@ -114,7 +126,9 @@ impl Nodes for Compose {
 
     fn set_variable(&mut self, index: usize, name: &str, value: &str) {
         self.change(index, |options| {
-            options.environment.insert(name.to_owned(), value.to_owned());
+            options
+                .environment
+                .insert(name.to_owned(), value.to_owned());
         });
     }
 
@@ -134,14 +148,20 @@ impl Nodes for Compose {
 impl Compose {
     /// Waits until the admin socket responds or the node exits. Returns the exit code as an error.
     fn wait_until_started(&self, index: usize) -> Result<(), i32> {
-        until("the admin socket responds or the node exits", || match self.exit_code(index) {
-            Some(code) => Some(Err(code)),
-            None => self.responds(index).then_some(Ok(())),
-        })
+        until(
+            "the admin socket responds or the node exits",
+            || match self.exit_code(index) {
+                Some(code) => Some(Err(code)),
+                None => self.responds(index).then_some(Ok(())),
+            },
+        )
     }
 
     /// Returns true if the admin socket of a node responds.
     fn responds(&self, index: usize) -> bool {
-        self.member(index).admin.ask("GET", "/healthz", &Value::Null).is_ok()
+        self.member(index)
+            .admin
+            .ask("GET", "/healthz", &Value::Null)
+            .is_ok()
     }
 }

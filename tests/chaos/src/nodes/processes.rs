@@ -80,8 +80,13 @@ impl Nodes for Cluster {
     }
 
     fn stop_all(&mut self, indexes: &[usize]) -> Vec<i32> {
-        indexes.iter().for_each(|index| self.nodes[*index].terminate());
-        indexes.iter().map(|index| exit_code(self.nodes[*index].wait_for_exit())).collect()
+        indexes
+            .iter()
+            .for_each(|index| self.nodes[*index].terminate());
+        indexes
+            .iter()
+            .map(|index| exit_code(self.nodes[*index].wait_for_exit()))
+            .collect()
     }
 
     fn wait_for_exit(&mut self, index: usize) -> i32 {
@@ -109,7 +114,9 @@ impl Nodes for Cluster {
     }
 
     fn set_variable(&mut self, index: usize, name: &str, value: &str) {
-        self.nodes[index].environment.insert(name.to_owned(), value.to_owned());
+        self.nodes[index]
+            .environment
+            .insert(name.to_owned(), value.to_owned());
     }
 
     fn cut_protocol(&self, protocol: Protocol, from: usize, to: usize) {

@@ -32,8 +32,15 @@ pub fn trend(values: &[u64]) -> Option<Trend> {
         sorted.sort_unstable();
         sorted[sorted.len() / 4]
     };
-    let (first, last) = (lower_quartile(&values[..third]), lower_quartile(&values[values.len() - third..]));
-    Some(Trend { first, last, grows: last * 100 > first * (100 + FLAT_PERCENT) })
+    let (first, last) = (
+        lower_quartile(&values[..third]),
+        lower_quartile(&values[values.len() - third..]),
+    );
+    Some(Trend {
+        first,
+        last,
+        grows: last * 100 > first * (100 + FLAT_PERCENT),
+    })
 }
 
 #[cfg(test)]
@@ -44,15 +51,27 @@ mod tests {
     fn steady_growth_is_detected_and_fluctuation_is_not() {
         let rising: Vec<u64> = (0..20).map(|minute| 1_000 + minute * 20).collect();
         assert!(trend(&rising).unwrap().grows);
-        let saw: Vec<u64> =
-            (0..60).map(|minute| if minute < 15 { minute * 2 } else { 30 + minute % 7 * 5 }).collect();
+        let saw: Vec<u64> = (0..60)
+            .map(|minute| {
+                if minute < 15 {
+                    minute * 2
+                } else {
+                    30 + minute % 7 * 5
+                }
+            })
+            .collect();
         assert!(!trend(&saw).unwrap().grows);
         // A leak of half a percent per minute, with the same fluctuation.
-        let leaks: Vec<u64> = saw.iter().zip(0..).map(|(value, minute)| value * 200 + minute * 50).collect();
+        let leaks: Vec<u64> = saw
+            .iter()
+            .zip(0..)
+            .map(|(value, minute)| value * 200 + minute * 50)
+            .collect();
         assert!(trend(&leaks).unwrap().grows);
         // Other load on the machine for a quarter of the time.
-        let busy: Vec<u64> =
-            (0..60).map(|minute| if (40..55).contains(&minute) { 600 } else { 440 }).collect();
+        let busy: Vec<u64> = (0..60)
+            .map(|minute| if (40..55).contains(&minute) { 600 } else { 440 })
+            .collect();
         assert!(!trend(&busy).unwrap().grows);
         assert_eq!(trend(&[1; 10]), None);
     }

@@ -49,7 +49,11 @@ fn size(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let sizes = entries.filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
-        Some(if metadata.is_dir() { size(&entry.path()) } else { metadata.len() })
+        Some(if metadata.is_dir() {
+            size(&entry.path())
+        } else {
+            metadata.len()
+        })
     });
     sizes.sum()
 }

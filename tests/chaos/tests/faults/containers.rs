@@ -9,7 +9,10 @@ fn health(compose: &Compose, at: usize, of: usize) -> String {
     let (name, status) = (&compose.member(of).name, compose.member(at).admin.status());
     let members = status["members"].as_array().cloned().unwrap_or_default();
     let member = members.iter().find(|member| member["name"] == **name);
-    member.and_then(|member| member["health"].as_str()).unwrap_or_default().to_owned()
+    member
+        .and_then(|member| member["health"].as_str())
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn is_serving(compose: &Compose, index: usize) -> bool {
@@ -35,17 +38,25 @@ fn test_partitions(compose: &Compose) {
     let (one, other, leader) = roles(compose);
     compose.cut_datagrams(one, other);
     compose.cut_datagrams(one, leader);
-    until("the others miss its gossip, while it receives theirs", || {
-        let missed = health(compose, other, one) != "healthy" && health(compose, leader, one) != "healthy";
-        (missed && health(compose, one, leader) == "healthy").then_some(())
-    });
+    until(
+        "the others miss its gossip, while it receives theirs",
+        || {
+            let missed = health(compose, other, one) != "healthy"
+                && health(compose, leader, one) != "healthy";
+            (missed && health(compose, one, leader) == "healthy").then_some(())
+        },
+    );
     assert_eq!(write(compose, one, "gossip-cut"), 200);
     compose.heal();
     compose.wait_until_whole();
 
     compose.partition(&[compose.leader()]);
-    until("the others elect a leader", || compose.find_leader(&[one, other]));
-    until("the isolated node rejects writes", || (write(compose, leader, "alone") == 503).then_some(()));
+    until("the others elect a leader", || {
+        compose.find_leader(&[one, other])
+    });
+    until("the isolated node rejects writes", || {
+        (write(compose, leader, "alone") == 503).then_some(())
+    });
     assert!(is_serving(compose, leader));
     compose.heal();
     compose.wait_until_whole();
@@ -54,22 +65,38 @@ fn test_partitions(compose: &Compose) {
 #[test]
 #[ignore = "needs Docker: run `cargo xtask test`"]
 fn nodes_in_containers_can_be_controlled() {
-    let mut compose = Compose::up(3, Options { seed: 1, ..Options::default() });
+    let mut compose = Compose::up(
+        3,
+        Options {
+            seed: 1,
+            ..Options::default()
+        },
+    );
     compose.route_to_origins();
     assert!((0..3).all(|index| is_serving(&compose, index)));
     test_partitions(&compose);
 
     let links = compose.links().expect("the cluster has relays");
-    links.set_quality(&NetworkQuality { loss_percent: 10, delay_ms: 10..50 });
-    until("a write succeeds over bad links", || (write(&compose, 0, "weather") < 300).then_some(()));
+    links.set_quality(&NetworkQuality {
+        loss_percent: 10,
+        delay_ms: 10..50,
+    });
+    until("a write succeeds over bad links", || {
+        (write(&compose, 0, "weather") < 300).then_some(())
+    });
     compose.heal();
     compose.wait_until_whole();
 
     let (follower, _, leader) = roles(&compose);
     let (id, pid) = (compose.member(leader).admin.id(), compose.pid(leader));
     compose.kill(leader);
-    assert_eq!((compose.exit_code(leader), compose.pid(leader)), (Some(137), None));
-    until("the others elect a leader", || compose.find_leader(&compose.others(&[leader])));
+    assert_eq!(
+        (compose.exit_code(leader), compose.pid(leader)),
+        (Some(137), None)
+    );
+    until("the others elect a leader", || {
+        compose.find_leader(&compose.others(&[leader]))
+    });
     compose.start(leader);
     compose.wait_until_whole();
     assert_eq!(compose.member(leader).admin.id(), id);
@@ -78,18 +105,25 @@ fn nodes_in_containers_can_be_controlled() {
 
     let leader = compose.leader();
     compose.pause(leader);
-    until("the others elect a leader", || compose.find_leader(&compose.others(&[leader])));
+    until("the others elect a leader", || {
+        compose.find_leader(&compose.others(&[leader]))
+    });
     compose.resume(leader);
     compose.wait_until_whole();
 
     assert_eq!(compose.stop(follower), 0);
     compose.change(follower, |options| {
-        options.environment.insert("PHALANX_LOG_FORMAT".to_owned(), "json".to_owned());
+        options
+            .environment
+            .insert("PHALANX_LOG_FORMAT".to_owned(), "json".to_owned());
     });
     compose.start(follower);
     compose.wait_until_whole();
     let log = compose.logs(follower);
-    assert!(log.contains("in the cluster") && log.lines().last().is_some_and(|line| line.starts_with('{')));
+    assert!(
+        log.contains("in the cluster")
+            && log.lines().last().is_some_and(|line| line.starts_with('{'))
+    );
 
     // This also works for the first node, which formed the cluster. Now it joins.
     let old = compose.member(0).admin.id();
@@ -99,7 +133,9 @@ fn nodes_in_containers_can_be_controlled() {
     compose.start(0);
     compose.wait_until_whole();
     assert!(compose.member(0).admin.id() > old);
-    until("the node has caught up", || is_serving(&compose, 0).then_some(()));
+    until("the node has caught up", || {
+        is_serving(&compose, 0).then_some(())
+    });
 
     let added = compose.add_node(NodeOptions::default());
     compose.wait_until_whole();
@@ -118,13 +154,23 @@ fn nodes_in_containers_can_be_controlled() {
     compose.start_all(&all);
     compose.wait_until_whole();
     let output = compose.gwctl(1, &["-o", "json", "cluster", "status"]);
-    assert_eq!(serde_json::from_str::<Value>(&output.out).unwrap()["quorum"], true, "{output:?}");
+    assert_eq!(
+        serde_json::from_str::<Value>(&output.out).unwrap()["quorum"],
+        true,
+        "{output:?}"
+    );
 }
 
 #[test]
 #[ignore = "needs Docker: run `cargo xtask test`"]
 fn links_without_relays_can_be_cut() {
-    let compose = Compose::up(3, Options { network: NetworkMode::Direct, ..Options::default() });
+    let compose = Compose::up(
+        3,
+        Options {
+            network: NetworkMode::Direct,
+            ..Options::default()
+        },
+    );
     compose.route_to_origins();
     test_partitions(&compose);
 
@@ -135,14 +181,20 @@ fn links_without_relays_can_be_cut() {
         compose.kill(index);
         compose.start(index);
     }
-    until("the others have a leader", || compose.find_leader(&compose.others(&[follower])));
-    until("the isolated node rejects writes", || (write(&compose, follower, "refused") == 503).then_some(()));
+    until("the others have a leader", || {
+        compose.find_leader(&compose.others(&[follower]))
+    });
+    until("the isolated node rejects writes", || {
+        (write(&compose, follower, "refused") == 503).then_some(())
+    });
     compose.heal();
     compose.wait_until_whole();
 
     let leader = compose.leader();
     compose.disconnect(leader);
-    until("the others elect a leader", || compose.find_leader(&compose.others(&[leader])));
+    until("the others elect a leader", || {
+        compose.find_leader(&compose.others(&[leader]))
+    });
     compose.connect(leader);
     compose.wait_until_whole();
 }

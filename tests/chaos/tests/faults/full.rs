@@ -21,10 +21,17 @@ fn test_broken_disks(
     let _origin = nodes.route_to_origin();
     let recording = Recording::start(&nodes.members(), "r", 1, &Pace::STEADY);
     for role in ["follower", "leader"] {
-        let affected = if role == "leader" { nodes.leader() } else { nodes.follower() };
+        let affected = if role == "leader" {
+            nodes.leader()
+        } else {
+            nodes.follower()
+        };
         let others = nodes.others(affected);
         let load = Load::start(
-            &others.iter().map(|index| nodes.member(*index).proxy).collect::<Vec<_>>(),
+            &others
+                .iter()
+                .map(|index| nodes.member(*index).proxy)
+                .collect::<Vec<_>>(),
             2,
             300,
             "/load",
@@ -32,7 +39,9 @@ fn test_broken_disks(
         let affected_load = Load::start(&[nodes.member(affected).proxy], 2, 100, "/load");
         recording.wait_for_writes(20);
         break_disk(disks.get(affected));
-        until("the node has noticed", || is_broken(disks.get(affected)).then_some(()));
+        until("the node has noticed", || {
+            is_broken(disks.get(affected)).then_some(())
+        });
         let new = nodes.leader_among(&others);
         recording.wait_for_writes(40);
         affected_load.wait_for_requests(100);
@@ -45,7 +54,10 @@ fn test_broken_disks(
         nodes.start(affected);
         let (newest, _) = nodes.admin(new).routes();
         until("the node has caught up", || {
-            let seen = nodes.admin(affected).ask("GET", "/v1/routes?limit=1", &Value::Null).ok()?;
+            let seen = nodes
+                .admin(affected)
+                .ask("GET", "/v1/routes?limit=1", &Value::Null)
+                .ok()?;
             (seen.json()["revision"].as_u64() >= Some(newest)).then_some(())
         });
         load.stop_without_failure();

@@ -6,16 +6,25 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use chaos::{compose::NetworkMode, experiment::Experiment, fault, nodes::Platform};
 
 fn assert_promises_hold(platform: Platform, name: &str) {
-    let fault = fault::all().find(|fault| fault.name == name).expect("a fault with this name");
-    let mut experiment = Experiment::start(platform, 3, fault.requires_disks(), 1).expect("a cluster");
+    let fault = fault::all()
+        .find(|fault| fault.name == name)
+        .expect("a fault with this name");
+    let mut experiment =
+        Experiment::start(platform, 3, fault.requires_disks(), 1).expect("a cluster");
     let injected = catch_unwind(AssertUnwindSafe(|| fault.run(&mut experiment)));
     let ended = experiment.end();
     assert!(injected.is_ok(), "{:#?}", ended.logs);
     assert_eq!(ended.violations, []);
-    assert_eq!(ended.observed.unexpected_failures().collect::<Vec<_>>(), Vec::<&_>::new());
+    assert_eq!(
+        ended.observed.unexpected_failures().collect::<Vec<_>>(),
+        Vec::<&_>::new()
+    );
     assert!(!ended.observed.reports.samples.is_empty() && !ended.observed.reports.views.is_empty());
     assert!(!ended.observed.revoked.is_empty() && ended.observed.restored.is_some());
-    assert_eq!(ended.observed.floating_ips.is_empty(), platform == Platform::Processes);
+    assert_eq!(
+        ended.observed.floating_ips.is_empty(),
+        platform == Platform::Processes
+    );
 }
 
 #[test]
@@ -39,12 +48,18 @@ mod containers {
     #[test]
     #[ignore = "needs Docker: run `cargo xtask test`"]
     fn a_rolling_restart_of_containers_keeps_all_promises() {
-        assert_promises_hold(Platform::Containers(NetworkMode::Relayed), "rolling restart");
+        assert_promises_hold(
+            Platform::Containers(NetworkMode::Relayed),
+            "rolling restart",
+        );
     }
 
     #[test]
     #[ignore = "needs Docker: run `cargo xtask test`"]
     fn isolating_the_container_of_the_leader_keeps_all_promises() {
-        assert_promises_hold(Platform::Containers(NetworkMode::Direct), "partition: the leader alone");
+        assert_promises_hold(
+            Platform::Containers(NetworkMode::Direct),
+            "partition: the leader alone",
+        );
     }
 }

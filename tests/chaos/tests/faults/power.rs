@@ -10,7 +10,8 @@ use phalanx_tests::history;
 #[ignore = "needs FUSE: run `cargo xtask test`"]
 fn acknowledged_writes_survive_a_power_failure_of_all_nodes() {
     for disks in [DiskMode::LosesUnsynced, DiskMode::KeepsSomeUnsynced] {
-        let outages = power::lose_all(Platform::Processes, 3, 2, 1, disks).expect("disks are mounted");
+        let outages =
+            power::lose_all(Platform::Processes, 3, 2, 1, disks).expect("disks are mounted");
         assert_eq!(history::judge(&outages.history), [], "{disks:?}");
     }
 }
@@ -18,7 +19,7 @@ fn acknowledged_writes_survive_a_power_failure_of_all_nodes() {
 #[test]
 #[ignore = "needs FUSE: run `cargo xtask test`"]
 fn writes_lost_by_ignored_syncs_are_found() {
-    let outages =
-        power::lose_all(Platform::Processes, 3, 1, 1, DiskMode::IgnoresSyncs).expect("disks are mounted");
+    let outages = power::lose_all(Platform::Processes, 3, 1, 1, DiskMode::IgnoresSyncs)
+        .expect("disks are mounted");
     assert_ne!(history::judge(&outages.history), []);
 }

@@ -18,7 +18,11 @@ fn slow_syncs_cause_no_elections_and_no_failed_requests() {
     let recording = Recording::start(&nodes.members(), "r", 1, &Pace::BUSY);
     recording.wait_for_writes(20);
     let term = nodes.term();
-    let set_sync_time = |ms| disks.iter().for_each(|disk| disk.set_fsync_delay(Duration::from_millis(ms)));
+    let set_sync_time = |ms| {
+        disks
+            .iter()
+            .for_each(|disk| disk.set_fsync_delay(Duration::from_millis(ms)))
+    };
     for ms in [100, 500] {
         set_sync_time(ms);
         recording.wait_for_writes(5);

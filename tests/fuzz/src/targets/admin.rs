@@ -18,13 +18,23 @@ pub(super) fn fuzz(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data)
         && let Ok(length) = duration::parse(text)
     {
-        assert_eq!(duration::parse(&duration::format(length)), Ok(length), "{text:?}");
+        assert_eq!(
+            duration::parse(&duration::format(length)),
+            Ok(length),
+            "{text:?}"
+        );
     }
-    let Ok(value) = serde_json::from_slice(data) else { return };
+    let Ok(value) = serde_json::from_slice(data) else {
+        return;
+    };
     for kind in Kind::ALL {
         if let Ok(doc) = document::read_object(kind, "", &value) {
             let read = serde_json::from_slice(&doc).expect("stored objects are JSON");
-            assert_eq!(document::read_object(kind, "", &read), Ok(doc), "a {kind} is not stored in one form");
+            assert_eq!(
+                document::read_object(kind, "", &read),
+                Ok(doc),
+                "a {kind} is not stored in one form"
+            );
         }
     }
     check_bodies(data);
@@ -50,9 +60,12 @@ fn check_bodies(data: &[u8]) {
 }
 
 fn check_round_trip<T: DeserializeOwned + Serialize + PartialEq + Debug>(data: &[u8]) {
-    let Ok(body) = serde_json::from_slice::<T>(data) else { return };
+    let Ok(body) = serde_json::from_slice::<T>(data) else {
+        return;
+    };
     let written = serde_json::to_string(&body).expect("a parsed body can be written");
-    let read: T = serde_json::from_str(&written).unwrap_or_else(|error| panic!("{error}: {written}"));
+    let read: T =
+        serde_json::from_str(&written).unwrap_or_else(|error| panic!("{error}: {written}"));
     assert_eq!(read, body, "{written}");
 }
 
@@ -62,7 +75,9 @@ fn explain(request: &api::ExplainRequest) {
         let document = Document::read(CONFIG).expect("the config can be read");
         let mut config = Config::default();
         config.apply(&document.change(&config, false));
-        Plan::new(policies_standard::standard()).install(&config).expect("the config compiles")
+        Plan::new(policies_standard::standard())
+            .install(&config)
+            .expect("the config compiles")
     });
     let explanation = plan.explain(request);
     assert_eq!(explanation.revision, plan.revision());
@@ -72,8 +87,20 @@ fn explain(request: &api::ExplainRequest) {
             "refused and routed: {explanation:?}"
         );
     }
-    assert_eq!(normalise(&explanation.path).as_deref(), Ok(&*explanation.path), "the path is not normalised");
+    assert_eq!(
+        normalise(&explanation.path).as_deref(),
+        Ok(&*explanation.path),
+        "the path is not normalised"
+    );
     let is_match = |candidate: &&api::Candidate| candidate.failed.is_none();
-    let winner = explanation.candidates.iter().find(is_match).map(|candidate| &candidate.route);
-    assert_eq!(winner, explanation.route.as_ref(), "the router and the explanation differ: {explanation:?}");
+    let winner = explanation
+        .candidates
+        .iter()
+        .find(is_match)
+        .map(|candidate| &candidate.route);
+    assert_eq!(
+        winner,
+        explanation.route.as_ref(),
+        "the router and the explanation differ: {explanation:?}"
+    );
 }

@@ -40,14 +40,20 @@ pub(super) fn fuzz(data: &[u8]) {
             messages.push_back((virtual_address(sender.0), message));
         }
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .expect("a runtime");
     runtime.block_on(run(messages, is_any));
 }
 
 /// Passes all messages to chitchat, which must keep running and must not learn of any node beyond
 /// the three.
 async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
-    let line = ReplayTransport { messages: Arc::new(Mutex::new(messages)), is_empty: Arc::default() };
+    let line = ReplayTransport {
+        messages: Arc::new(Mutex::new(messages)),
+        is_empty: Arc::default(),
+    };
     let config = ChitchatConfig {
         chitchat_id: id(ME),
         cluster_id: CLUSTER.to_owned(),
@@ -60,15 +66,23 @@ async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
         extra_liveness_predicate: None,
     };
     let facts = vec![("phase".to_owned(), "1".to_owned())];
-    let handle = spawn_chitchat(config, facts, &line).await.expect("chitchat starts");
+    let handle = spawn_chitchat(config, facts, &line)
+        .await
+        .expect("chitchat starts");
     line.is_empty.notified().await;
     {
         let chitchat = handle.chitchat();
         let mut chitchat = chitchat.lock().await;
-        assert!(chitchat.node_states().len() <= 3, "chitchat knows nodes that are not members");
+        assert!(
+            chitchat.node_states().len() <= 3,
+            "chitchat knows nodes that are not members"
+        );
         for (known, state) in chitchat.node_states() {
             for (name, value) in state.key_values() {
-                assert!(FACTS.contains(&name), "chitchat stores the unknown key {name}");
+                assert!(
+                    FACTS.contains(&name),
+                    "chitchat stores the unknown key {name}"
+                );
                 assert!(
                     is_any || value == &*known.node_id,
                     "{known:?} has the value {value} of another node"
@@ -97,7 +111,11 @@ fn message(input: &mut Input<'_>, sender: NodeId) -> (Vec<u8>, bool) {
 
 fn digest(input: &mut Input<'_>) -> Vec<Known> {
     let count = input.byte() % 8;
-    let mut one = || Known { start: start(input), heartbeat: number(input), version: number(input) };
+    let mut one = || Known {
+        start: start(input),
+        heartbeat: number(input),
+        version: number(input),
+    };
     (0..count).map(|_| one()).collect()
 }
 
@@ -108,7 +126,10 @@ fn delta(input: &mut Input<'_>, sender: NodeId) -> Delta {
             0 => delta.node(start(input), number(input)),
             1 => delta.max_version(number(input)),
             _ => {
-                let name = FACTS.get(usize::from(input.byte() % 16)).copied().unwrap_or("other");
+                let name = FACTS
+                    .get(usize::from(input.byte() % 16))
+                    .copied()
+                    .unwrap_or("other");
                 delta.fact(name, &sender.to_string(), number(input), input.byte() % 4)
             }
         };
@@ -147,7 +168,10 @@ impl Transport for ReplayTransport {
 #[async_trait]
 impl Socket for ReplayTransport {
     async fn send(&mut self, _: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        assert!(message.serialize_to_vec().len() <= BODY_BYTES_MAX, "the reply is too large for a datagram");
+        assert!(
+            message.serialize_to_vec().len() <= BODY_BYTES_MAX,
+            "the reply is too large for a datagram"
+        );
         Ok(())
     }
 

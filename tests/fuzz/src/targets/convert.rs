@@ -16,7 +16,10 @@ pub(super) fn fuzz(data: &[u8]) {
         if let Ok(written) = xml.write_named(&root, &value, BYTES_MAX) {
             let again = xml.read(&written).expect("a written document can be read");
             // Whitespace next to elements is dropped, so the documents can differ.
-            assert!(Value::from_json(again).is_ok(), "a written document becomes JSON");
+            assert!(
+                Value::from_json(again).is_ok(),
+                "a written document becomes JSON"
+            );
         }
     }
     if let Ok(Envelope::Body(json)) = xml.read_envelope(data) {
@@ -24,14 +27,28 @@ pub(super) fn fuzz(data: &[u8]) {
     }
     let form = Form::default();
     let fields = Value::from_json(form.read(data)).expect("a form becomes JSON");
-    let written = form.write(&fields, BYTES_MAX).expect("fields become a form");
-    assert_eq!(form.read(&written), fields.to_json(), "a form stays the same");
+    let written = form
+        .write(&fields, BYTES_MAX)
+        .expect("fields become a form");
+    assert_eq!(
+        form.read(&written),
+        fields.to_json(),
+        "a form stays the same"
+    );
     if let Ok(value) = Value::from_json(data.to_vec()) {
         if let Ok(written) = xml.write(&value, BYTES_MAX) {
             // Arrays add levels of XML nesting, so deeply nested values may become unreadable.
-            let is_readable = xml.read(&written).is_ok_and(|json| Value::from_json(json).is_ok());
+            let is_readable = xml
+                .read(&written)
+                .is_ok_and(|json| Value::from_json(json).is_ok());
             assert!(
-                is_readable || value.to_json().iter().filter(|byte| b"[{".contains(byte)).count() > 60,
+                is_readable
+                    || value
+                        .to_json()
+                        .iter()
+                        .filter(|byte| b"[{".contains(byte))
+                        .count()
+                        > 60,
                 "JSON becomes XML"
             );
         }

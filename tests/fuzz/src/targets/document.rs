@@ -8,16 +8,25 @@ use model::{
 };
 
 pub(super) fn fuzz(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else { return };
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     let document = match Document::read(text) {
         Ok(document) => document,
         Err(violations) => {
-            return assert!(!violations.is_empty(), "the document was rejected without a violation");
+            return assert!(
+                !violations.is_empty(),
+                "the document was rejected without a violation"
+            );
         }
     };
     for ((kind, name), doc) in &document.objects {
         let value = serde_json::from_slice(doc).expect("stored objects are JSON");
-        assert_eq!(document::canonical(&value), *doc, "{kind} {name} is not canonical");
+        assert_eq!(
+            document::canonical(&value),
+            *doc,
+            "{kind} {name} is not canonical"
+        );
         assert_eq!(
             document::read_object(*kind, "", &value).as_ref(),
             Ok(doc),
@@ -28,7 +37,11 @@ pub(super) fn fuzz(data: &[u8]) {
     let mut config = Config::default();
     let change = document.change(&config, false);
     let mut violations = model::check::check(&config, &change, &policies_standard::standard());
-    violations.extend(gateway_proxy::check(&policies_standard::standard(), &config, &change));
+    violations.extend(gateway_proxy::check(
+        &policies_standard::standard(),
+        &config,
+        &change,
+    ));
     config.apply(&change);
     assert!(
         config.unreadable.is_empty(),
@@ -41,14 +54,26 @@ pub(super) fn fuzz(data: &[u8]) {
     );
 
     let exported = Document::export(&config);
-    assert_eq!(Document::read(&exported.to_string()).as_ref(), Ok(&document), "as JSON");
+    assert_eq!(
+        Document::read(&exported.to_string()).as_ref(),
+        Ok(&document),
+        "as JSON"
+    );
     let yaml = yaml::to_string(&exported).expect("a document can be written as YAML");
-    assert_eq!(Document::read(&yaml).as_ref(), Ok(&document), "as YAML:\n{yaml}");
+    assert_eq!(
+        Document::read(&yaml).as_ref(),
+        Ok(&document),
+        "as YAML:\n{yaml}"
+    );
 
     if violations.is_empty() {
         let plan = Plan::new(policies_standard::standard()).install(&config);
-        let plan = plan
-            .unwrap_or_else(|error| panic!("the config passed the checks, but does not compile: {error}"));
-        assert!(plan.install(&Config::default()).is_ok(), "the empty config can't be installed");
+        let plan = plan.unwrap_or_else(|error| {
+            panic!("the config passed the checks, but does not compile: {error}")
+        });
+        assert!(
+            plan.install(&Config::default()).is_ok(),
+            "the empty config can't be installed"
+        );
     }
 }

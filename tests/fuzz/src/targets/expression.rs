@@ -22,7 +22,9 @@ impl Facts for Message {
 }
 
 pub(super) fn fuzz(data: &[u8]) {
-    let Ok(input) = std::str::from_utf8(data) else { return };
+    let Ok(input) = std::str::from_utf8(data) else {
+        return;
+    };
     let (json, text) = input.rsplit_once('\n').unwrap_or(("null", input));
     let valid = serde_json::from_str::<&serde_json::value::RawValue>(json).is_ok();
     let Ok(body) = Value::from_json(json.to_owned()) else {
@@ -33,29 +35,45 @@ pub(super) fn fuzz(data: &[u8]) {
     assert!(valid, "invalid JSON was accepted");
     let message = Message(body);
     let scope = Scope::new().request().value("body").value("now");
-    let _ = Template::compile(text, &scope).map(|template| template.render_all(&message, COST_ON_WORKER));
-    let Ok(program) = Program::compile(text, &scope) else { return };
+    let _ = Template::compile(text, &scope)
+        .map(|template| template.render_all(&message, COST_ON_WORKER));
+    let Ok(program) = Program::compile(text, &scope) else {
+        return;
+    };
     // The space keeps the brace apart from a leading brace in the expression. A comment in the
     // expression can hide the closing brace.
     if let Ok(template) = Template::compile(&format!("/a/{{ {text}}}/b"), &scope)
         && let Ok(path) = template.render_path(&message, COST_ON_WORKER)
     {
         let segments: Vec<&str> = path.split('/').collect();
-        assert!(segments.len() == 4 && !["", ".", ".."].contains(&segments[2]), "{path:?} is another path");
+        assert!(
+            segments.len() == 4 && !["", ".", ".."].contains(&segments[2]),
+            "{path:?} is another path"
+        );
     }
     // Writing JSON directly has a different cost than building the value first.
     let json = program.run_json(&message, COST_ON_HELPER);
     if let Ok(json) = &json {
-        assert!(serde_json::from_slice::<serde::de::IgnoredAny>(json).is_ok(), "the result is not JSON");
+        assert!(
+            serde_json::from_slice::<serde::de::IgnoredAny>(json).is_ok(),
+            "the result is not JSON"
+        );
     }
     if let Ok(value) = program.run(&message, COST_ON_WORKER) {
-        assert_eq!(json.ok(), Some(value.to_json()), "both ways to run it must agree");
+        assert_eq!(
+            json.ok(),
+            Some(value.to_json()),
+            "both ways to run it must agree"
+        );
     }
     let mut edit = Edit::default();
     edit.remove("a").expect("the path is valid");
     edit.rename("items[].a", "b").expect("the path is valid");
     edit.set("items[].c", program).expect("the path is valid");
     if let Ok(edited) = edit.apply(&message.0, &message, COST_ON_WORKER) {
-        assert!(serde_json::from_slice::<serde::de::IgnoredAny>(&edited).is_ok(), "the edit broke the JSON");
+        assert!(
+            serde_json::from_slice::<serde::de::IgnoredAny>(&edited).is_ok(),
+            "the edit broke the JSON"
+        );
     }
 }

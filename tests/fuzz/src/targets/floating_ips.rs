@@ -7,19 +7,40 @@ use floating::{Inputs, Machine, Report, TICK_MS};
 
 pub(super) fn fuzz(data: &[u8]) {
     if let Some((IpAddr::V4(ip), mac)) = read_arp(data) {
-        assert_eq!(data[22..32], arp_request(mac, ip, ip)[22..32], "the sender is at its position");
+        assert_eq!(
+            data[22..32],
+            arp_request(mac, ip, ip)[22..32],
+            "the sender is at its position"
+        );
     }
     if let Some((IpAddr::V6(ip), mac)) = read_advertisement(data) {
-        assert_eq!(data[8..24], advertisement(mac, ip)[8..24], "the target is at its position");
+        assert_eq!(
+            data[8..24],
+            advertisement(mac, ip)[8..24],
+            "the target is at its position"
+        );
     }
-    let Ok(report) = Report::decode(data) else { return };
+    let Ok(report) = Report::decode(data) else {
+        return;
+    };
     let mut encoded = Vec::new();
     report.encode(&mut encoded);
     assert_eq!(Report::decode(&encoded).as_ref(), Ok(&report));
 
     // Whatever a member has reported, the last node holds all addresses in the end.
-    let addresses = report.entries.keys().take(4).map(|ip| (*ip, None)).collect();
-    let (inputs, mut machine) = (Inputs { voters: vec![1, 2], addresses }, Machine::new(1, 0));
+    let addresses = report
+        .entries
+        .keys()
+        .take(4)
+        .map(|ip| (*ip, None))
+        .collect();
+    let (inputs, mut machine) = (
+        Inputs {
+            voters: vec![1, 2],
+            addresses,
+        },
+        Machine::new(1, 0),
+    );
     for now in (0..120).map(|tick| tick * TICK_MS) {
         if now < 3_000 {
             machine.receive(2, report.clone(), now);

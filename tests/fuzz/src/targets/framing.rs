@@ -20,8 +20,16 @@ pub(super) fn fuzz(data: &[u8]) {
     let cut = usize::from(input.byte());
     let stream = input.0;
     let whole = read(stream, stream.len().max(1));
-    assert_eq!(read(stream, 1), whole, "the result differs if the stream arrives byte by byte");
-    assert_eq!(read(stream, cut + 1), whole, "the result differs if the stream arrives in pieces");
+    assert_eq!(
+        read(stream, 1),
+        whole,
+        "the result differs if the stream arrives byte by byte"
+    );
+    assert_eq!(
+        read(stream, cut + 1),
+        whole,
+        "the result differs if the stream arrives in pieces"
+    );
     compare(stream, &whole);
 }
 
@@ -61,7 +69,11 @@ impl Stream {
         self.buf.extend_from_slice(bytes);
         let mut items = Vec::new();
         loop {
-            let item = if self.decoder.is_done() { self.head() } else { self.body() };
+            let item = if self.decoder.is_done() {
+                self.head()
+            } else {
+                self.body()
+            };
             match item {
                 Ok(Some(item)) => items.push(item),
                 Ok(None) => return items,
@@ -74,11 +86,19 @@ impl Stream {
     }
 
     fn head(&mut self) -> Result<Option<Item>, h1::ParseError> {
-        let Some(head) = self.reader.read(&mut self.buf, &self.limits)? else { return Ok(None) };
+        let Some(head) = self.reader.read(&mut self.buf, &self.limits)? else {
+            return Ok(None);
+        };
         self.decoder = head.decoder;
-        let line = |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), value.as_bytes().to_vec());
+        let line = |(name, value): (&HeaderName, &HeaderValue)| {
+            (name.to_string(), value.as_bytes().to_vec())
+        };
         let lines = head.parts.headers.iter().map(line).collect();
-        Ok(Some(Item::Head(head.parts.method.to_string(), head.parts.uri.to_string(), lines)))
+        Ok(Some(Item::Head(
+            head.parts.method.to_string(),
+            head.parts.uri.to_string(),
+            lines,
+        )))
     }
 
     fn body(&mut self) -> Result<Option<Item>, h1::ParseError> {
@@ -114,7 +134,13 @@ fn compare(stream: &[u8], items: &[Item]) {
     let mut items = items.iter().peekable();
     while let Some(Item::Head(..)) = items.next() {
         let data = items.next_if(|item| matches!(item, Item::Data(_)));
-        let data = data.map_or(&[][..], |item| if let Item::Data(data) = item { data } else { &[] });
+        let data = data.map_or(&[][..], |item| {
+            if let Item::Data(data) = item {
+                data
+            } else {
+                &[]
+            }
+        });
         let Some((length, body)) = head(&stream[begin..]) else {
             panic!("httparse finds no head at byte {begin}")
         };
@@ -122,7 +148,9 @@ fn compare(stream: &[u8], items: &[Item]) {
         let rest = &stream[begin..];
         let (want, length) = match body {
             Body::Length(length) => {
-                let length = usize::try_from(length).unwrap_or(usize::MAX).min(rest.len());
+                let length = usize::try_from(length)
+                    .unwrap_or(usize::MAX)
+                    .min(rest.len());
                 (rest[..length].to_vec(), Some(length))
             }
             Body::Chunked => match chunks(rest) {
@@ -156,28 +184,45 @@ enum Body {
 fn head(stream: &[u8]) -> Option<(usize, Body)> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
-    let httparse::Status::Complete(length) = request.parse(stream).ok()? else { return None };
+    let httparse::Status::Complete(length) = request.parse(stream).ok()? else {
+        return None;
+    };
     let values = |name: &str| {
-        let of = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
+        let of = request
+            .headers
+            .iter()
+            .filter(|header| header.name.eq_ignore_ascii_case(name));
         of.map(|header| header.value).collect::<Vec<_>>()
     };
-    let body = match (&values("content-length")[..], &values("transfer-encoding")[..]) {
-        ([], []) => Body::Length(0),
-        ([length], []) => {
-            let digits =
-                std::str::from_utf8(length).ok().filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
-            let length = digits.and_then(|digits| digits.parse().ok());
-            Body::Length(
-                length.unwrap_or_else(|| panic!("an invalid Content-Length was accepted: {digits:?}")),
-            )
-        }
-        ([], [encoding]) => {
-            assert!(encoding.eq_ignore_ascii_case(b"chunked"), "an invalid Transfer-Encoding was accepted");
-            assert_eq!(request.version, Some(1), "Transfer-Encoding was accepted in HTTP/1.0");
-            Body::Chunked
-        }
-        both => panic!("ambiguous framing was accepted: {both:?}"),
-    };
+    let body =
+        match (
+            &values("content-length")[..],
+            &values("transfer-encoding")[..],
+        ) {
+            ([], []) => Body::Length(0),
+            ([length], []) => {
+                let digits = std::str::from_utf8(length)
+                    .ok()
+                    .filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
+                let length = digits.and_then(|digits| digits.parse().ok());
+                Body::Length(length.unwrap_or_else(|| {
+                    panic!("an invalid Content-Length was accepted: {digits:?}")
+                }))
+            }
+            ([], [encoding]) => {
+                assert!(
+                    encoding.eq_ignore_ascii_case(b"chunked"),
+                    "an invalid Transfer-Encoding was accepted"
+                );
+                assert_eq!(
+                    request.version,
+                    Some(1),
+                    "Transfer-Encoding was accepted in HTTP/1.0"
+                );
+                Body::Chunked
+            }
+            both => panic!("ambiguous framing was accepted: {both:?}"),
+        };
     Some((length, body))
 }
 

@@ -39,10 +39,20 @@ pub(super) fn fuzz(data: &[u8]) {
 /// No datagram and no snapshot of the limiter may cause a panic.
 fn counters(bytes: &[u8]) {
     let now = Timestamp::from_micros(1 << 50);
-    let peer = limits::Process { node: limits::Node::from_id(2), started_at: now };
+    let peer = limits::Process {
+        node: limits::Node::from_id(2),
+        started_at: now,
+    };
     let limiter = Limiter::new(limits::Settings { keys: 4, seed: 1 }, || ());
     let mut pusher = Pusher::new(limiter.clone());
-    pusher.set_peers(limits::Peers { reachable: vec![peer], has_members: true, ..Default::default() }, now);
+    pusher.set_peers(
+        limits::Peers {
+            reachable: vec![peer],
+            has_members: true,
+            ..Default::default()
+        },
+        now,
+    );
 
     let _ = pusher.receive(peer, bytes, now);
     let _ = limiter.restore_saved(bytes, now);
@@ -73,7 +83,13 @@ impl Node {
     fn start(node: usize, started_ms: u64) -> Self {
         let boot = LocalBoot::new(started_ms);
         let sealer = Sealer::new(Kind::Gossip, id(node), boot.clone());
-        Self { sealer, boot, counter: 0, is_member: true, confirmed: None }
+        Self {
+            sealer,
+            boot,
+            counter: 0,
+            is_member: true,
+            confirmed: None,
+        }
     }
 }
 
@@ -96,7 +112,14 @@ impl World {
         let keyring = Keyring::new(CLUSTER, &keys);
         let nodes = [0, 1].map(|node| Node::start(node, 1_000));
         let (opener, now) = (Opener::default(), Instant::now());
-        let mut world = Self { keys, keyring, nodes, opener, sent: Vec::new(), now };
+        let mut world = Self {
+            keys,
+            keyring,
+            nodes,
+            opener,
+            sent: Vec::new(),
+            now,
+        };
         world.confirm(0);
         world
     }
@@ -133,11 +156,26 @@ impl World {
 
     fn seal(&mut self, node: usize, body: &[u8]) {
         let from = &mut self.nodes[node];
-        let datagram = from.sealer.seal(&self.keyring, RECEIVER, body).expect("there is a key");
+        let datagram = from
+            .sealer
+            .seal(&self.keyring, RECEIVER, body)
+            .expect("there is a key");
         from.counter += 1;
         assert_eq!(datagram.len(), body.len() + seal::ADDED_BYTES);
-        let (boot, counter, key) = (from.boot.session(RECEIVER).boot, from.counter, self.keys[0].id);
-        self.sent.push(Sent { datagram, body: body.to_vec(), node, boot, counter, key, is_accepted: false });
+        let (boot, counter, key) = (
+            from.boot.session(RECEIVER).boot,
+            from.counter,
+            self.keys[0].id,
+        );
+        self.sent.push(Sent {
+            datagram,
+            body: body.to_vec(),
+            node,
+            boot,
+            counter,
+            key,
+            is_accepted: false,
+        });
     }
 
     fn open(&mut self, datagram: &[u8]) -> Result<(NodeId, Vec<u8>), Drop> {
@@ -146,7 +184,9 @@ impl World {
         let is_member = |node| (0..nodes.len()).any(|at| id(at) == node && nodes[at].is_member);
         // Stays below the rate limit for each sender.
         self.now += Duration::from_millis(10);
-        let opened = self.opener.open(&self.keyring, &mut datagram, is_member, self.now);
+        let opened = self
+            .opener
+            .open(&self.keyring, &mut datagram, is_member, self.now);
         opened.map(|opened| (opened.from, opened.body.to_vec()))
     }
 
@@ -163,18 +203,28 @@ impl World {
             Some(_) if sent.is_accepted => return Err(Drop::Replay),
             Some(_) => {}
         }
-        if self.keys.iter().any(|key| key.id == sent.key) { Ok(()) } else { Err(Drop::Key) }
+        if self.keys.iter().any(|key| key.id == sent.key) {
+            Ok(())
+        } else {
+            Err(Drop::Key)
+        }
     }
 
     fn deliver(&mut self, at: usize) {
-        let Some(mut sent) = at.checked_rem(self.sent.len()).map(|at| self.sent.swap_remove(at)) else {
+        let Some(mut sent) = at
+            .checked_rem(self.sent.len())
+            .map(|at| self.sent.swap_remove(at))
+        else {
             return;
         };
         let expected = self.expected(&sent);
         let opened = self.open(&sent.datagram);
         match (&opened, &expected) {
             (Ok((node, body)), Ok(())) => {
-                assert!(*node == id(sent.node) && *body == sent.body, "the opened body differs");
+                assert!(
+                    *node == id(sent.node) && *body == sent.body,
+                    "the opened body differs"
+                );
                 sent.is_accepted = true;
                 let confirmed = &mut self.nodes[sent.node].confirmed;
                 *confirmed = confirmed.map(|(boot, newest)| (boot, newest.max(sent.counter)));
@@ -188,18 +238,31 @@ impl World {
     /// Delivers a changed copy of a datagram. It must be rejected, and must not affect other
     /// datagrams.
     fn refuse(&mut self, input: &mut Input<'_>, change: impl Fn(&mut Vec<u8>, &mut Input<'_>)) {
-        let Some(at) = usize::from(input.byte()).checked_rem(self.sent.len()) else { return };
+        let Some(at) = usize::from(input.byte()).checked_rem(self.sent.len()) else {
+            return;
+        };
         let mut datagram = self.sent[at].datagram.clone();
         change(&mut datagram, input);
         if datagram != self.sent[at].datagram {
-            assert!(self.open(&datagram).is_err(), "a forged datagram was opened");
+            assert!(
+                self.open(&datagram).is_err(),
+                "a forged datagram was opened"
+            );
         }
     }
 
     fn restart(&mut self, node: usize, started: u8) {
-        let Node { is_member, confirmed, .. } = self.nodes[node];
+        let Node {
+            is_member,
+            confirmed,
+            ..
+        } = self.nodes[node];
         let restarted = Node::start(node, 1_000 + u64::from(started));
-        self.nodes[node] = Node { is_member, confirmed, ..restarted };
+        self.nodes[node] = Node {
+            is_member,
+            confirmed,
+            ..restarted
+        };
     }
 
     /// Confirms a node's current boot to the receiver, as normally happens over TLS.
@@ -221,7 +284,9 @@ impl World {
 
     fn rotate(&mut self) {
         // Stops before key ids repeat, which happens after 256 rotations.
-        let Some(next) = self.keys[0].id.checked_add(1) else { return };
+        let Some(next) = self.keys[0].id.checked_add(1) else {
+            return;
+        };
         self.keys.insert(0, tokens::gossip_key(next));
         self.keys.truncate(2);
         self.rekey();
@@ -231,6 +296,7 @@ impl World {
         self.keyring = Keyring::new(CLUSTER, &self.keys);
         self.nodes.iter_mut().for_each(|node| node.sealer.rekey());
         let nodes = &self.nodes;
-        self.opener.rekey(|node| (0..nodes.len()).any(|at| id(at) == node && nodes[at].is_member));
+        self.opener
+            .rekey(|node| (0..nodes.len()).any(|at| id(at) == node && nodes[at].is_member));
     }
 }

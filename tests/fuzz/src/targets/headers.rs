@@ -97,8 +97,14 @@ const CLIENT_CONNECTION_HEADERS: [&str; 26] = [
     "x-vercel-forwarded-for",
 ];
 /// Headers that are dangerous in other spellings, such as `content_length`.
-const ALIASED: [&str; 6] =
-    ["content-encoding", "content-type", "content-length", "transfer-encoding", "host", "connection"];
+const ALIASED: [&str; 6] = [
+    "content-encoding",
+    "content-type",
+    "content-length",
+    "transfer-encoding",
+    "host",
+    "connection",
+];
 /// Headers that control the framing of a message.
 const FRAMING: [&str; 2] = ["content-length", "transfer-encoding"];
 /// Headers that are not allowed in any trailers (RFC 9110, section 6.5.1).
@@ -125,7 +131,10 @@ const NEVER_IN_REQUEST_TRAILERS: [&str; 15] = [
 pub(super) fn fuzz(data: &[u8]) {
     let mut input = Input(data);
     let flags = input.byte();
-    let trust = Trust { addresses: flags & 1 != 0, identity: flags & 4 != 0 };
+    let trust = Trust {
+        addresses: flags & 1 != 0,
+        identity: flags & 4 != 0,
+    };
     let upgrade = flags & 2 != 0;
     let headers = read(input.0);
     request(&headers, trust);
@@ -137,10 +146,17 @@ pub(super) fn fuzz(data: &[u8]) {
 fn read(lines: &[u8]) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for line in lines.split(|byte| *byte == b'\n').take(64) {
-        let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
-        let (name, value) = (HeaderName::from_bytes(&line[..colon]), line[colon + 1..].trim_ascii());
+        let Some(colon) = line.iter().position(|byte| *byte == b':') else {
+            continue;
+        };
+        let (name, value) = (
+            HeaderName::from_bytes(&line[..colon]),
+            line[colon + 1..].trim_ascii(),
+        );
         if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
-            headers.try_append(name, value).expect("the input has few headers");
+            headers
+                .try_append(name, value)
+                .expect("the input has few headers");
         }
     }
     headers
@@ -169,7 +185,9 @@ fn is_forbidden(name: &str, trust: Trust) -> bool {
 fn tokens(headers: &HeaderMap) -> Vec<String> {
     let values = headers.get_all(header::CONNECTION).iter();
     let tokens = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    tokens.map(|token| String::from_utf8_lossy(token.trim_ascii()).to_ascii_lowercase()).collect()
+    tokens
+        .map(|token| String::from_utf8_lossy(token.trim_ascii()).to_ascii_lowercase())
+        .collect()
 }
 
 /// True if this option in `Connection` removes the header with the same name.
@@ -182,22 +200,34 @@ fn removes_header(token: &str) -> bool {
 /// Checks that each header in `left` is also in `all`, with the same values.
 fn assert_is_subset(left: &HeaderMap, all: &HeaderMap) {
     for name in left.keys() {
-        assert!(left.get_all(name).iter().eq(all.get_all(name).iter()), "{name} was changed");
+        assert!(
+            left.get_all(name).iter().eq(all.get_all(name).iter()),
+            "{name} was changed"
+        );
     }
 }
 
 fn request(before: &HeaderMap, trust: Trust) {
     let mut after = before.clone();
-    let HopInfo { upgrade, trailers, .. } = headers::clean_request(&mut after, trust);
+    let HopInfo {
+        upgrade, trailers, ..
+    } = headers::clean_request(&mut after, trust);
     assert_is_subset(&after, before);
     let tokens = tokens(before);
-    assert_eq!(upgrade, tokens.iter().any(|token| token == "upgrade") && before.contains_key("upgrade"));
+    assert_eq!(
+        upgrade,
+        tokens.iter().any(|token| token == "upgrade") && before.contains_key("upgrade")
+    );
     assert!(!trailers || before.contains_key("te"));
     for name in before.keys().map(HeaderName::as_str) {
         let hop = HOP_BY_HOP.contains(&name) && !(upgrade && name == "upgrade");
         let named = removes_header(name) && tokens.iter().any(|token| token == name);
         let is_removed = hop || named || is_forbidden(name, trust) || name == "expect";
-        assert_eq!(after.contains_key(name), !is_removed, "{name}, {trust:?}, of {before:?}");
+        assert_eq!(
+            after.contains_key(name),
+            !is_removed,
+            "{name}, {trust:?}, of {before:?}"
+        );
     }
     // A second call must not change anything. `Upgrade` is removed first, because its `Connection`
     // header is already gone.
@@ -212,12 +242,24 @@ fn request(before: &HeaderMap, trust: Trust) {
 
 fn forwarded(mut headers: HeaderMap, trusted: bool) {
     let peer = HeaderValue::from_static("192.0.2.9");
-    let mut before =
-        headers.get_all("x-forwarded-for").iter().map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
+    let mut before = headers
+        .get_all("x-forwarded-for")
+        .iter()
+        .map(|value| value.as_bytes().to_vec())
+        .collect::<Vec<_>>();
     let entries = headers.get_all(header::VIA).iter().count();
-    let _ =
-        forwarded::add(&mut headers, &peer, forwarded::Overrides::default(), None, Version::HTTP_11, false);
-    assert!(trusted || before.is_empty(), "the X-Forwarded-For header of an untrusted client was forwarded");
+    let _ = forwarded::add(
+        &mut headers,
+        &peer,
+        forwarded::Overrides::default(),
+        None,
+        Version::HTTP_11,
+        false,
+    );
+    assert!(
+        trusted || before.is_empty(),
+        "the X-Forwarded-For header of an untrusted client was forwarded"
+    );
     before.push(peer.as_bytes().to_vec());
     let chain: Vec<_> = headers.get_all("x-forwarded-for").iter().collect();
     assert_eq!(chain.len(), 1);
@@ -231,9 +273,12 @@ fn trailers(before: &HeaderMap) {
     headers::clean_trailers(&mut after);
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
-        let of_head = NEVER_IN_TRAILERS.contains(&name) || NEVER_IN_REQUEST_TRAILERS.contains(&name);
-        let is_removed =
-            HOP_BY_HOP.contains(&name) || of_head || is_identity_header(name) || alias(name).is_some();
+        let of_head =
+            NEVER_IN_TRAILERS.contains(&name) || NEVER_IN_REQUEST_TRAILERS.contains(&name);
+        let is_removed = HOP_BY_HOP.contains(&name)
+            || of_head
+            || is_identity_header(name)
+            || alias(name).is_some();
         assert_eq!(after.contains_key(name), !is_removed, "{name} in trailers");
     }
 }
@@ -244,7 +289,11 @@ fn response_trailers(before: &HeaderMap) {
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
         let is_removed = HOP_BY_HOP.contains(&name) || NEVER_IN_TRAILERS.contains(&name);
-        assert_eq!(after.contains_key(name), !is_removed, "{name} in a response's trailers");
+        assert_eq!(
+            after.contains_key(name),
+            !is_removed,
+            "{name} in a response's trailers"
+        );
     }
 }
 
@@ -258,16 +307,23 @@ fn response(before: &HeaderMap, upgrade: bool) {
         let named = removes_header(name) && tokens.iter().any(|token| token == name);
         let alias = alias(name).is_some_and(|plain| FRAMING.contains(&&*plain));
         let is_removed = !stays && (HOP_BY_HOP.contains(&name) || named || alias);
-        assert_eq!(after.contains_key(name), !is_removed, "{name} in a response");
+        assert_eq!(
+            after.contains_key(name),
+            !is_removed,
+            "{name} in a response"
+        );
     }
     let lengths: Vec<_> = before.get_all(header::CONTENT_LENGTH).iter().collect();
     let encodings: Vec<_> = before.get_all(header::TRANSFER_ENCODING).iter().collect();
     let plain = match (&lengths[..], &encodings[..]) {
         ([], []) => true,
-        ([length], []) => {
-            length.to_str().is_ok_and(|text| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()))
-        }
-        ([], [encoding]) => encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked"),
+        ([length], []) => length
+            .to_str()
+            .is_ok_and(|text| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())),
+        ([], [encoding]) => encoding
+            .as_bytes()
+            .trim_ascii()
+            .eq_ignore_ascii_case(b"chunked"),
         _ => false,
     };
     assert_eq!(headers::has_ambiguous_framing(before), !plain, "{before:?}");

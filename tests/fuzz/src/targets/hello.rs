@@ -25,7 +25,10 @@ pub(super) fn fuzz(data: &[u8]) {
     let (found, read) = client_hello([stream]);
     for piece in [1, cut + 1] {
         let (again, read_again) = client_hello(stream.chunks(piece));
-        assert_eq!(again, found, "the result differs for pieces of {piece} bytes");
+        assert_eq!(
+            again, found,
+            "the result differs for pieces of {piece} bytes"
+        );
         // For an invalid ClientHello, the number of bytes consumed depends on the read size.
         assert!(
             found.is_err() || read_again == read,
@@ -34,25 +37,45 @@ pub(super) fn fuzz(data: &[u8]) {
     }
     let Ok(host) = found else { return };
     let (message, end) = message(stream).expect("the stream contains a complete message");
-    assert_eq!(read, end, "bytes after the ClientHello were read, or too few");
+    assert_eq!(
+        read, end,
+        "bytes after the ClientHello were read, or too few"
+    );
     if let Some(host) = host {
         let named = find_server_name(&message).expect("the ClientHello contains a host name");
         // rustls removes the dot at the end of an absolute name.
         let named = named.strip_suffix(b".").unwrap_or(&named);
-        assert!(named.eq_ignore_ascii_case(host.as_bytes()), "the host name is {named:?} and not {host}");
+        assert!(
+            named.eq_ignore_ascii_case(host.as_bytes()),
+            "the host name is {named:?} and not {host}"
+        );
     }
 }
 
 /// Fuzzer input must never be a valid ticket, nor may a modified or truncated real ticket.
 fn check_ticket(bytes: &[u8]) {
-    assert_eq!(TICKETER.decrypt(bytes), None, "a forged ticket was accepted");
-    let [at, bits, session @ ..] = &bytes[..bytes.len().min(64)] else { return };
+    assert_eq!(
+        TICKETER.decrypt(bytes),
+        None,
+        "a forged ticket was accepted"
+    );
+    let [at, bits, session @ ..] = &bytes[..bytes.len().min(64)] else {
+        return;
+    };
     let mut ticket = TICKETER.encrypt(session).expect("the secret is set");
     assert_eq!(TICKETER.decrypt(&ticket).as_deref(), Some(session));
     let at = usize::from(*at) % ticket.len();
-    assert_eq!(TICKETER.decrypt(&ticket[..at]), None, "a part of a ticket was accepted");
+    assert_eq!(
+        TICKETER.decrypt(&ticket[..at]),
+        None,
+        "a part of a ticket was accepted"
+    );
     ticket[at] ^= (*bits).max(1);
-    assert_eq!(TICKETER.decrypt(&ticket), None, "a changed ticket was accepted");
+    assert_eq!(
+        TICKETER.decrypt(&ticket),
+        None,
+        "a changed ticket was accepted"
+    );
 }
 
 /// Returns the first handshake message, and the end of its last record.
@@ -64,7 +87,8 @@ fn message(stream: &[u8]) -> Option<(Vec<u8>, usize)> {
         message.extend_from_slice(stream.get(at + 5..at + 5 + length)?);
         at += 5 + length;
         if let [_, high, middle, low, ..] = message[..] {
-            let wanted = 4 + (usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low));
+            let wanted =
+                4 + (usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low));
             if message.len() >= wanted {
                 message.truncate(wanted);
                 return Some((message, at));
@@ -80,7 +104,9 @@ fn find_server_name(message: &[u8]) -> Option<Vec<u8>> {
     let mut rest = message.get(4 + 2 + 32..)?;
     let mut part = |of_length: usize| {
         let (length, after) = rest.split_at_checked(of_length)?;
-        let length = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+        let length = length
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
         let (part, after) = after.split_at_checked(length)?;
         rest = after;
         Some(part)
@@ -93,8 +119,12 @@ fn find_server_name(message: &[u8]) -> Option<Vec<u8>> {
         let body = extensions.get(4..4 + length)?;
         if kind == 0 {
             // The list begins with a name of type 0. Entries of unknown types may follow.
-            let [_, _, 0, high, low, names @ ..] = body else { return None };
-            return names.get(..usize::from(*high) << 8 | usize::from(*low)).map(<[u8]>::to_vec);
+            let [_, _, 0, high, low, names @ ..] = body else {
+                return None;
+            };
+            return names
+                .get(..usize::from(*high) << 8 | usize::from(*low))
+                .map(<[u8]>::to_vec);
         }
         extensions = &extensions[4 + length..];
     }

@@ -26,7 +26,11 @@ fn check_continuation(segments: &Segments) {
         assert!(error.contains("no number is left"), "{error}");
         return;
     }
-    assert_eq!(segments.read().as_ref(), Ok(&before), "opening the journal for writing changed its content");
+    assert_eq!(
+        segments.read().as_ref(),
+        Ok(&before),
+        "opening the journal for writing changed its content"
+    );
     let last = before.entries.last().map(|(id, _)| *id).or(before.purged);
     let next = match last {
         None => (1, 0),
@@ -38,7 +42,11 @@ fn check_continuation(segments: &Segments) {
         .expect("the journal accepts the next entry");
     let mut after = before;
     after.entries.push((next, b"next".to_vec()));
-    assert_eq!(segments.read().as_ref(), Ok(&after), "the journal does not contain the new entry");
+    assert_eq!(
+        segments.read().as_ref(),
+        Ok(&after),
+        "the journal does not contain the new entry"
+    );
 }
 
 /// Returns a segment number: either a small one or the maximum.
@@ -63,7 +71,9 @@ fn check_frames(input: &mut Input<'_>) {
     while !input.is_empty() {
         let (number, mut bytes) = (number(input), Vec::new());
         for _ in 0..input.byte() % 8 {
-            let Ok(frame) = any_frame(input, number, bytes.len() as u64) else { return };
+            let Ok(frame) = any_frame(input, number, bytes.len() as u64) else {
+                return;
+            };
             bytes.extend(frame);
         }
         segments.put(number, &bytes);
@@ -76,7 +86,13 @@ fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, Str
     let id = |input: &mut Input<'_>| (u64::from(input.byte()), u64::from(input.byte()));
     let step = match input.byte() % 6 {
         0 => return journal::head(number, at, None),
-        1 => return journal::head(number, at, Some((input.byte().into(), input.short().into()))),
+        1 => {
+            return journal::head(
+                number,
+                at,
+                Some((input.byte().into(), input.short().into())),
+            );
+        }
         2 => Step::Entry(id(input), input.part().to_vec()),
         3 => Step::Vote(input.byte().into(), input.byte().into()),
         4 => Step::Truncated((input.byte() & 1 == 0).then(|| id(input))),
@@ -91,7 +107,9 @@ fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, Str
 fn check_damage(input: &mut Input<'_>) {
     let (place, at, flip) = (input.byte(), usize::from(input.short()), input.byte());
     let segments = Segments::default();
-    segments.write(SEGMENT_BYTES, &[]).expect("an empty journal can be created");
+    segments
+        .write(SEGMENT_BYTES, &[])
+        .expect("an empty journal can be created");
     // The content after each step, with the number of the newest segment.
     let mut states = vec![(0, Contents::default())];
     let mut model = Contents::default();
@@ -99,14 +117,25 @@ fn check_damage(input: &mut Input<'_>) {
         if input.is_empty() {
             break;
         }
-        let Some(step) = next_step(input, &model) else { continue };
-        segments.write(SEGMENT_BYTES, std::slice::from_ref(&step)).expect("a valid step is accepted");
+        let Some(step) = next_step(input, &model) else {
+            continue;
+        };
+        segments
+            .write(SEGMENT_BYTES, std::slice::from_ref(&step))
+            .expect("a valid step is accepted");
         apply_step(&mut model, &step);
         let read = segments.read().expect("the written journal can be read");
         // The vote is stored as a message, so its value is taken from the journal.
-        assert_eq!((&read.purged, &read.entries), (&model.purged, &model.entries));
+        assert_eq!(
+            (&read.purged, &read.entries),
+            (&model.purged, &model.entries)
+        );
         model.vote = read.vote;
-        let newest = segments.all().last().map(|(number, _)| *number).unwrap_or_default();
+        let newest = segments
+            .all()
+            .last()
+            .map(|(number, _)| *number)
+            .unwrap_or_default();
         states.push((newest, model.clone()));
     }
     let all = segments.all();
@@ -124,7 +153,10 @@ fn check_damage(input: &mut Input<'_>) {
     // The last state before the newest segment began is also acceptable.
     let mut before = states.iter().rev().skip_while(|(of, _)| *of == newest);
     let last_before = before.next().map(|(_, state)| state);
-    let of_newest = states.iter().filter(|(of, _)| *of == newest).map(|(_, state)| state);
+    let of_newest = states
+        .iter()
+        .filter(|(of, _)| *of == newest)
+        .map(|(_, state)| state);
     // If the head of the only segment is damaged, the journal seems empty. The high-water mark
     // detects this.
     let nothing = (all.len() == 1).then(Contents::default);
@@ -135,8 +167,14 @@ fn check_damage(input: &mut Input<'_>) {
         (&state.vote, &state.purged) == (&read.vote, &read.purged)
             && (no_entries || state.entries == read.entries)
     };
-    let possible = of_newest.chain(last_before).chain(&nothing).any(matches_read);
-    assert!(possible, "after damage in segment {number}, the content is {read:?}, which it never was before");
+    let possible = of_newest
+        .chain(last_before)
+        .chain(&nothing)
+        .any(matches_read);
+    assert!(
+        possible,
+        "after damage in segment {number}, the content is {read:?}, which it never was before"
+    );
     assert!(
         *number == newest || read == model,
         "after damage in segment {number}, later entries are missing"
@@ -148,7 +186,10 @@ fn next_step(input: &mut Input<'_>, model: &Contents) -> Option<Step> {
     let last = model.entries.last().map(|(id, _)| *id).or(model.purged);
     let some = |input: &mut Input<'_>| {
         let at = usize::from(input.byte());
-        model.entries.get(at % model.entries.len().max(1)).map(|(id, _)| *id)
+        model
+            .entries
+            .get(at % model.entries.len().max(1))
+            .map(|(id, _)| *id)
     };
     Some(match input.byte() % 8 {
         0 => Step::Vote(input.byte().into(), input.byte().into()),
@@ -156,7 +197,10 @@ fn next_step(input: &mut Input<'_>, model: &Contents) -> Option<Step> {
         2 => Step::Purged(some(input)?),
         _ => {
             let (term, index) = last.map_or((1, 0), |(term, index)| (term, index + 1));
-            Step::Entry((term + u64::from(input.byte() & 1), index), input.part().to_vec())
+            Step::Entry(
+                (term + u64::from(input.byte() & 1), index),
+                input.part().to_vec(),
+            )
         }
     })
 }

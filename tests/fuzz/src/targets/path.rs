@@ -6,20 +6,50 @@ use std::borrow::Cow;
 use gateway_proxy::path::normalise;
 
 pub(super) fn fuzz(data: &[u8]) {
-    let Ok(path) = std::str::from_utf8(data) else { return };
+    let Ok(path) = std::str::from_utf8(data) else {
+        return;
+    };
     let Ok(normal) = normalise(path) else { return };
-    assert!(normal.starts_with('/') && normal.is_ascii() && !normal.contains("//"), "{normal:?}");
-    assert!(normal.split('/').all(|segment| segment != "." && segment != ".."), "{normal:?}");
-    assert!(normal.bytes().all(|byte| byte.is_ascii_graphic() && !b"\\#?".contains(&byte)), "{normal:?}");
+    assert!(
+        normal.starts_with('/') && normal.is_ascii() && !normal.contains("//"),
+        "{normal:?}"
+    );
+    assert!(
+        normal
+            .split('/')
+            .all(|segment| segment != "." && segment != ".."),
+        "{normal:?}"
+    );
+    assert!(
+        normal
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"\\#?".contains(&byte)),
+        "{normal:?}"
+    );
     let is_hidden_dot = |segment: &str| {
-        let name = segment.replace("%3B", ";").split(';').next().map(str::to_owned);
+        let name = segment
+            .replace("%3B", ";")
+            .split(';')
+            .next()
+            .map(str::to_owned);
         segment.contains([';', '%']) && matches!(name.as_deref(), Some("." | ".."))
     };
-    assert!(!normal.split('/').any(is_hidden_dot), "{normal:?} has a dot segment with a parameter");
+    assert!(
+        !normal.split('/').any(is_hidden_dot),
+        "{normal:?} has a dot segment with a parameter"
+    );
     check_escapes(&normal);
-    assert_eq!(normalise(&normal).as_deref(), Ok(&*normal), "normalising twice changes the path");
+    assert_eq!(
+        normalise(&normal).as_deref(),
+        Ok(&*normal),
+        "normalising twice changes the path"
+    );
     assert!(matches!(normal, Cow::Owned(_)) || normal == path);
-    assert_eq!(decode(&normal), remove_dots(&decode(path)), "{path:?} became {normal:?}");
+    assert_eq!(
+        decode(&normal),
+        remove_dots(&decode(path)),
+        "{path:?} became {normal:?}"
+    );
 }
 
 /// Checks that every percent-escape is upper case, necessary, and not double-encoded.
@@ -28,10 +58,17 @@ fn check_escapes(normal: &str) {
         let digits = &normal[at + 1..at + 3];
         assert_eq!(digits.to_ascii_uppercase(), digits, "{normal:?}");
         let byte = u8::from_str_radix(digits, 16).unwrap_or_else(|_| panic!("{normal:?}"));
-        assert!(!byte.is_ascii_control() && !b"/\\".contains(&byte), "{normal:?}");
-        assert!(!byte.is_ascii_alphanumeric() && !b"-._~".contains(&byte), "{normal:?}");
+        assert!(
+            !byte.is_ascii_control() && !b"/\\".contains(&byte),
+            "{normal:?}"
+        );
+        assert!(
+            !byte.is_ascii_alphanumeric() && !b"-._~".contains(&byte),
+            "{normal:?}"
+        );
         let after = normal.get(at + 3..at + 5).unwrap_or_default();
-        let twice = byte == b'%' && after.len() == 2 && after.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let twice =
+            byte == b'%' && after.len() == 2 && after.bytes().all(|byte| byte.is_ascii_hexdigit());
         assert!(!twice, "{normal:?} is encoded twice");
     }
 }
@@ -41,7 +78,8 @@ fn decode(path: &str) -> Vec<u8> {
     let mut parts = path.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let byte = u8::from_str_radix(&part[..2], 16).unwrap_or_else(|_| panic!("{path:?} was accepted"));
+        let byte =
+            u8::from_str_radix(&part[..2], 16).unwrap_or_else(|_| panic!("{path:?} was accepted"));
         bytes.push(byte);
         bytes.extend(&part.as_bytes()[2..]);
     }

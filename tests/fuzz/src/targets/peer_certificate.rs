@@ -6,7 +6,9 @@ const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 
 pub(super) fn fuzz(data: &[u8]) {
     if let Some((_, public_key)) = peer_certificate(data, CLUSTER) {
-        assert!(public_key.len() == 64 && public_key.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        assert!(
+            public_key.len() == 64 && public_key.bytes().all(|digit| digit.is_ascii_hexdigit())
+        );
         assert_eq!(peer_certificate(data, "another"), None);
     }
 }

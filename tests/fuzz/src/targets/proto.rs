@@ -40,7 +40,11 @@ pub(super) fn fuzz(data: &[u8]) {
 /// Decodes a message, and checks that it round-trips.
 fn round_trip<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) -> Option<M> {
     let message = codec::decode::<M>(bytes);
-    assert_eq!(message, M::decode(bytes), "a message this short can't have too many fields");
+    assert_eq!(
+        message,
+        M::decode(bytes),
+        "a message this short can't have too many fields"
+    );
     let message = message.ok()?;
     let written = message.encode_to_vec();
     assert_eq!(written.len(), message.encoded_len());
@@ -54,34 +58,55 @@ fn check_round_trip<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) {
 }
 
 fn change(bytes: &[u8]) {
-    let Some(message) = round_trip::<command::Change>(bytes) else { return };
-    let Ok(change) = Change::try_from(message.clone()) else { return };
+    let Some(message) = round_trip::<command::Change>(bytes) else {
+        return;
+    };
+    let Ok(change) = Change::try_from(message.clone()) else {
+        return;
+    };
     let written = command::Change::from(&change);
     assert_eq!(written, message, "the model changes the message");
     assert_eq!(Change::try_from(written), Ok(change));
 }
 
 fn response(bytes: &[u8]) {
-    let Some(message) = round_trip::<command::Response>(bytes) else { return };
-    let Ok(response) = Response::try_from(message) else { return };
-    assert_eq!(Response::try_from(command::Response::from(&response)), Ok(response));
+    let Some(message) = round_trip::<command::Response>(bytes) else {
+        return;
+    };
+    let Ok(response) = Response::try_from(message) else {
+        return;
+    };
+    assert_eq!(
+        Response::try_from(command::Response::from(&response)),
+        Ok(response)
+    );
 }
 
 fn request(bytes: &[u8]) {
-    let Some(message) = round_trip::<command::Request>(bytes) else { return };
+    let Some(message) = round_trip::<command::Request>(bytes) else {
+        return;
+    };
     if let Ok(request) = raft::Request::try_from(message) {
-        assert_eq!(raft::Request::try_from(command::Request::from(&request)), Ok(request));
+        assert_eq!(
+            raft::Request::try_from(command::Request::from(&request)),
+            Ok(request)
+        );
     }
 }
 
 fn cluster_change(json: &[u8]) {
     if let Ok(change) = convert::cluster_change(json) {
-        assert_eq!(convert::cluster_change(&convert::cluster_change_bytes(&change)), Ok(change));
+        assert_eq!(
+            convert::cluster_change(&convert::cluster_change_bytes(&change)),
+            Ok(change)
+        );
     }
 }
 
 fn entry(bytes: &[u8]) {
-    round_trip::<wire::Entry>(bytes).into_iter().for_each(one_entry);
+    round_trip::<wire::Entry>(bytes)
+        .into_iter()
+        .for_each(one_entry);
 }
 
 fn one_entry(message: wire::Entry) {
@@ -92,16 +117,23 @@ fn one_entry(message: wire::Entry) {
 
 fn append(bytes: &[u8]) {
     let message = round_trip::<wire::AppendRequest>(bytes);
-    message.into_iter().flat_map(|message| message.entries).for_each(one_entry);
+    message
+        .into_iter()
+        .flat_map(|message| message.entries)
+        .for_each(one_entry);
 }
 
 fn cluster_change_request(bytes: &[u8]) {
     let message = round_trip::<forward::ClusterChangeRequest>(bytes);
-    message.into_iter().for_each(|message| cluster_change(&message.change));
+    message
+        .into_iter()
+        .for_each(|message| cluster_change(&message.change));
 }
 
 fn membership(bytes: &[u8]) {
-    let Some(message) = round_trip::<wire::StoredMembership>(bytes) else { return };
+    let Some(message) = round_trip::<wire::StoredMembership>(bytes) else {
+        return;
+    };
     if let Ok(written) = fuzzing::wire_membership_again(message) {
         assert_eq!(fuzzing::wire_membership_again(written.clone()), Ok(written));
     }

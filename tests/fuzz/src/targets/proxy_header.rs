@@ -16,15 +16,19 @@ pub(super) fn fuzz(data: &[u8]) {
         }
         if let Some(Parsed::Header(length, source)) = whole {
             let header = &data[..length];
-            assert_eq!(parse(header, accepted).ok(), whole, "data after the header changes the result");
+            assert_eq!(
+                parse(header, accepted).ok(),
+                whole,
+                "data after the header changes the result"
+            );
             assert!(
                 source.is_none_or(|source| contains(header, source)),
                 "{header:?} does not contain {source:?}"
             );
         }
     }
-    let [v1, v2, any] =
-        [ProxyProtocol::V1, ProxyProtocol::V2, ProxyProtocol::Any].map(|accepted| parse(data, accepted).ok());
+    let [v1, v2, any] = [ProxyProtocol::V1, ProxyProtocol::V2, ProxyProtocol::Any]
+        .map(|accepted| parse(data, accepted).ok());
     if matches!(any, Some(Parsed::Header(..))) {
         assert!((v1 == any) != (v2 == any), "exactly one version matches");
     }
@@ -36,7 +40,9 @@ fn contains(header: &[u8], source: SocketAddr) -> bool {
         && let Some(words) = line.strip_prefix("PROXY ")
     {
         let words: Vec<&str> = words.trim_end().split(' ').collect();
-        let [_, address, _, port, _] = words[..] else { return false };
+        let [_, address, _, port, _] = words[..] else {
+            return false;
+        };
         return address.parse() == Ok(source.ip()) && port == source.port().to_string();
     }
     let octets = match source {

@@ -23,7 +23,12 @@ pub(super) fn fuzz(data: &[u8]) {
 
 /// A record must open only with its own key, and must yield the original payload.
 fn record(input: &mut Input<'_>) {
-    let (key, other, at, flip) = (input.part(), input.part(), usize::from(input.short()), input.byte());
+    let (key, other, at, flip) = (
+        input.part(),
+        input.part(),
+        usize::from(input.short()),
+        input.byte(),
+    );
     let payload = input.0;
     if let Ok(opened) = fuzzing::open_record(key, payload) {
         assert_eq!(
@@ -35,20 +40,39 @@ fn record(input: &mut Input<'_>) {
     let sealed = fuzzing::seal_record(key, payload);
     assert_eq!(fuzzing::open_record(key, &sealed), Ok(payload));
     // The checksum covers key and payload concatenated, so only keys of equal length are compared.
-    if key.len() == other.len() && key.iter().zip(other).filter(|(one, other)| one != other).count() == 1 {
-        assert!(fuzzing::open_record(other, &sealed).is_err(), "the record opens with another key");
+    if key.len() == other.len()
+        && key
+            .iter()
+            .zip(other)
+            .filter(|(one, other)| one != other)
+            .count()
+            == 1
+    {
+        assert!(
+            fuzzing::open_record(other, &sealed).is_err(),
+            "the record opens with another key"
+        );
     }
     let mut damaged = sealed.clone();
     let at = at % damaged.len();
     damaged[at] ^= flip.max(1);
-    assert!(fuzzing::open_record(key, &damaged).is_err(), "damage at byte {at} was not detected");
-    assert!(fuzzing::open_record(key, &sealed[..at]).is_err(), "truncation at byte {at} was not detected");
+    assert!(
+        fuzzing::open_record(key, &damaged).is_err(),
+        "damage at byte {at} was not detected"
+    );
+    assert!(
+        fuzzing::open_record(key, &sealed[..at]).is_err(),
+        "truncation at byte {at} was not detected"
+    );
 }
 
 fn message(input: &mut Input<'_>) {
     let sort = input.byte();
     if let Ok(written) = fuzzing::message_again(sort, input.0) {
-        assert_eq!(fuzzing::message_again(sort, &written).as_ref(), Ok(&written));
+        assert_eq!(
+            fuzzing::message_again(sort, &written).as_ref(),
+            Ok(&written)
+        );
     }
 }
 
@@ -66,7 +90,9 @@ fn log(input: &mut Input<'_>) {
             break;
         }
         let (kind, body) = (input.byte() % 3, input.long_part());
-        let Ok(bytes) = fuzzing::log_entry(1, index, kind, body) else { continue };
+        let Ok(bytes) = fuzzing::log_entry(1, index, kind, body) else {
+            continue;
+        };
         if let Ok(written) = fuzzing::log_entry_again(&bytes) {
             assert_eq!(fuzzing::log_entry_again(&written).as_ref(), Ok(&written));
         }
@@ -75,7 +101,11 @@ fn log(input: &mut Input<'_>) {
     let records = machine.records();
     survives_a_snapshot(&machine);
     let restarted = machine.restarted().expect("the store can be loaded");
-    assert_eq!(restarted.records(), records, "the store differs from the memory");
+    assert_eq!(
+        restarted.records(),
+        records,
+        "the store differs from the memory"
+    );
 }
 
 /// Records that can be loaded must round-trip.
@@ -88,7 +118,9 @@ fn state(input: &mut Input<'_>) {
     let (_, records) = machine.records();
     let mut again = Machine::default();
     for (space, rest, payload) in &records {
-        again.load(*space, rest, payload).expect("written records can be loaded");
+        again
+            .load(*space, rest, payload)
+            .expect("written records can be loaded");
     }
     assert_eq!(again.records().1, records);
     survives_a_snapshot(&machine);
@@ -97,8 +129,16 @@ fn state(input: &mut Input<'_>) {
 fn survives_a_snapshot(machine: &Machine) {
     let bytes = machine.snapshot().expect("any state has a snapshot");
     let read = Machine::of_snapshot(&bytes).expect("a written snapshot can be read");
-    assert_eq!(read.records(), machine.records(), "the snapshot differs from the state");
-    assert_eq!(read.snapshot().as_ref(), Ok(&bytes), "a second snapshot differs");
+    assert_eq!(
+        read.records(),
+        machine.records(),
+        "the snapshot differs from the state"
+    );
+    assert_eq!(
+        read.snapshot().as_ref(),
+        Ok(&bytes),
+        "a second snapshot differs"
+    );
 }
 
 fn snapshot(bytes: &[u8]) {
@@ -127,9 +167,15 @@ fn frames(input: &mut Input<'_>) {
     if let Ok(machine) = Machine::of_snapshot(&bytes) {
         survives_a_snapshot(&machine);
         let at = at % bytes.len();
-        assert!(Machine::of_snapshot(&bytes[..at]).is_err(), "truncation at byte {at} was not detected");
+        assert!(
+            Machine::of_snapshot(&bytes[..at]).is_err(),
+            "truncation at byte {at} was not detected"
+        );
         bytes[at] ^= flip.max(1);
-        assert!(Machine::of_snapshot(&bytes).is_err(), "damage at byte {at} was not detected");
+        assert!(
+            Machine::of_snapshot(&bytes).is_err(),
+            "damage at byte {at} was not detected"
+        );
     }
 }
 
@@ -147,7 +193,10 @@ fn high_water(input: &mut Input<'_>) {
 
 fn slot(payload: &[u8]) -> Vec<u8> {
     let record = fuzzing::seal_record(b"high-water", payload);
-    let mut slot = u16::try_from(record.len()).expect("an input's part is small").to_le_bytes().to_vec();
+    let mut slot = u16::try_from(record.len())
+        .expect("an input's part is small")
+        .to_le_bytes()
+        .to_vec();
     slot.extend(record);
     slot.resize(SLOT_BYTES, 0);
     slot

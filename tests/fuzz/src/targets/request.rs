@@ -35,17 +35,27 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
     let config = Arc::new(config::create(*BACKEND, backend::start_syslog()));
     [false, true].map(|trusts_clients| {
         let mut settings = Settings::new(([127, 0, 0, 1], 0).into());
-        (settings.options.workers, settings.options.http2_plain, settings.limits.cache_memory) =
-            (1, true, 16 << 20);
+        (
+            settings.options.workers,
+            settings.options.http2_plain,
+            settings.limits.cache_memory,
+        ) = (1, true, 16 << 20);
         // One gateway writes its log as text, and the other one as JSON.
-        settings.access_log =
-            Some(AccessLog { to: Destination::File("/dev/null".into()), json: trusts_clients });
+        settings.access_log = Some(AccessLog {
+            to: Destination::File("/dev/null".into()),
+            json: trusts_clients,
+        });
         if trusts_clients {
-            settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().expect("a valid network")];
+            settings.options.trusted_proxies =
+                vec!["127.0.0.0/8".parse().expect("a valid network")];
         }
         let (_, configs) = watch::channel(config.clone());
-        let gateway =
-            Gateway::start(settings, policies_standard::standard(), configs, &gateway_proxy::Registry::new());
+        let gateway = Gateway::start(
+            settings,
+            policies_standard::standard(),
+            configs,
+            &gateway_proxy::Registry::new(),
+        );
         let gateway = gateway.expect("the gateway can listen");
         assert_eq!(gateway.installed().borrow().error, None);
         gateway
@@ -75,15 +85,27 @@ pub(super) fn fuzz(data: &[u8]) {
 fn check_response(response: &[u8]) {
     let mut headers = [httparse::EMPTY_HEADER; 200];
     let parsed = httparse::Response::new(&mut headers).parse(response);
-    assert!(parsed.is_ok(), "invalid response: {}", String::from_utf8_lossy(response));
+    assert!(
+        parsed.is_ok(),
+        "invalid response: {}",
+        String::from_utf8_lossy(response)
+    );
 }
 
 fn replace_placeholders(gateway: SocketAddr, request: &str) -> String {
-    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
-    let mut request = request.replace("@issuer", &format!("http://{}/idp", *BACKEND)).replace("@now", &now_s);
+    let now_s = UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs()
+        .to_string();
+    let mut request = request
+        .replace("@issuer", &format!("http://{}/idp", *BACKEND))
+        .replace("@now", &now_s);
     if request.contains("@state") {
         let (state, cookie) = begin_login(gateway);
-        request = request.replacen("@state", &state, 1).replacen("@cookie", &cookie, 1);
+        request = request
+            .replacen("@state", &state, 1)
+            .replacen("@cookie", &cookie, 1);
     }
     while let Some((before, rest)) = request.split_once("<<")
         && let Some((text, after)) = rest.split_once(">>")
@@ -98,8 +120,13 @@ fn begin_login(gateway: SocketAddr) -> (String, String) {
     let page = b"GET /private/login HTTP/1.1\r\nHost: a.test\r\nSec-Fetch-Mode: navigate\r\n\r\n";
     let response = String::from_utf8(client::send(gateway, page)).expect("a redirect is text");
     let after = |start: &str| {
-        let (_, rest) = response.split_once(start).unwrap_or_else(|| panic!("no {start} in {response}"));
-        rest.split(['&', ';', '\r']).next().unwrap_or_default().to_owned()
+        let (_, rest) = response
+            .split_once(start)
+            .unwrap_or_else(|| panic!("no {start} in {response}"));
+        rest.split(['&', ';', '\r'])
+            .next()
+            .unwrap_or_default()
+            .to_owned()
     };
     (after("state="), after("set-cookie: "))
 }

@@ -30,9 +30,16 @@ pub(super) fn fuzz(data: &[u8]) {
         let is_interim = (100..200).contains(&status) && status != 101;
         match response_heads([&stream[..begin]]) {
             None => return,
-            Some(ended) => assert_eq!(ended, !is_interim, "a head of status {status} ends at byte {begin}"),
+            Some(ended) => assert_eq!(
+                ended, !is_interim,
+                "a head of status {status} ends at byte {begin}"
+            ),
         }
-        assert_ne!(response_heads([&stream[..begin - 1]]), Some(true), "the head ends before byte {begin}");
+        assert_ne!(
+            response_heads([&stream[..begin - 1]]),
+            Some(true),
+            "the head ends before byte {begin}"
+        );
         if !is_interim {
             return;
         }
@@ -45,7 +52,9 @@ fn response_heads<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Option<bool
     let (mut buf, mut lines) = (BytesMut::new(), h1::lines::Lines::default());
     for piece in pieces {
         buf.extend_from_slice(piece);
-        while let Some(head) = h1::response::read(&mut lines, &mut buf, &Method::GET, usize::MAX).ok()? {
+        while let Some(head) =
+            h1::response::read(&mut lines, &mut buf, &Method::GET, usize::MAX).ok()?
+        {
             if !head.is_interim() {
                 return Some(true);
             }

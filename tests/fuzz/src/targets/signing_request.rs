@@ -14,7 +14,9 @@ use node::fuzzing::csr;
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 /// `AlgorithmIdentifier` of ecdsa-with-SHA256 (RFC 5758, section 3.2).
-const ECDSA_SHA256: [u8; 12] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
+const ECDSA_SHA256: [u8; 12] = [
+    0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02,
+];
 /// The length of a P-256 key as an uncompressed point, in bytes.
 const POINT_BYTES: usize = 65;
 
@@ -29,7 +31,9 @@ pub(super) fn fuzz(data: &[u8]) {
 
 /// An accepted request must contain the returned key, and the CA must be able to sign this key.
 fn check(request: &[u8]) {
-    let Ok(key) = csr::public_key(request) else { return };
+    let Ok(key) = csr::public_key(request) else {
+        return;
+    };
     assert!(request.len() <= csr::BYTES_MAX);
     assert!(request.windows(key.len()).any(|part| part == key));
     let read = rcgen::SubjectPublicKeyInfo::from_der(key).expect("the CA can read the key");
@@ -41,19 +45,25 @@ fn check(request: &[u8]) {
 fn signed(info: &[u8]) -> Vec<u8> {
     let mut info = info.to_vec();
     let curve_end = [0x03, 0x01, 0x07, 0x03, 0x42, 0x00];
-    let point =
-        info.windows(curve_end.len()).rposition(|part| part == curve_end).map(|at| at + curve_end.len());
+    let point = info
+        .windows(curve_end.len())
+        .rposition(|part| part == curve_end)
+        .map(|at| at + curve_end.len());
     if let Some(place) = point.and_then(|at| info.get_mut(at..at + POINT_BYTES)) {
         place.copy_from_slice(KEY.public_key().as_ref());
     }
-    let signature = KEY.sign(&SystemRandom::new(), &info).expect("anything can be signed");
+    let signature = KEY
+        .sign(&SystemRandom::new(), &info)
+        .expect("anything can be signed");
     let signature = element(BIT_STRING, &[&[0], signature.as_ref()].concat());
     element(SEQUENCE, &[&info[..], &ECDSA_SHA256, &signature].concat())
 }
 
 /// Encodes a DER element.
 fn element(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(content.len()).unwrap_or(u16::MAX).to_be_bytes();
+    let length = u16::try_from(content.len())
+        .unwrap_or(u16::MAX)
+        .to_be_bytes();
     let mut element = match content.len() {
         0..0x80 => vec![tag, length[1]],
         0x80..0x100 => vec![tag, 0x81, length[1]],

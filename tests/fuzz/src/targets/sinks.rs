@@ -30,9 +30,14 @@ fn check_spool(input: &mut Input<'_>) {
         files.put(&fuzzing::path(folder, number), &bytes);
     }
     // Opening fails if the confirmed position has exhausted the segment numbers.
-    let Ok(mut spool) = Spool::open(files, folder) else { return };
+    let Ok(mut spool) = Spool::open(files, folder) else {
+        return;
+    };
     spool.read(usize::MAX).expect("files in memory");
     spool.confirm().expect("files in memory");
     assert_eq!(spool.append([b"new".to_vec()].into_iter(), u64::MAX), Ok(1));
-    assert_eq!(spool.read(usize::MAX).expect("files in memory").records, [b"new"]);
+    assert_eq!(
+        spool.read(usize::MAX).expect("files in memory").records,
+        [b"new"]
+    );
 }

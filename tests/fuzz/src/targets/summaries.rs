@@ -12,7 +12,11 @@ use traffic::{Counts, Parts, Query, Sum, Summary};
 use crate::Input;
 
 const FOLDER: &str = "/traffic";
-const SERIES: Series = Series { name: "minutes", keep_s: u64::MAX, late_s: 0 };
+const SERIES: Series = Series {
+    name: "minutes",
+    keep_s: u64::MAX,
+    late_s: 0,
+};
 const BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn fuzz(data: &[u8]) {
@@ -25,24 +29,46 @@ pub(super) fn fuzz(data: &[u8]) {
 
 /// A readable summary must be mergeable, and the merged result must be storable.
 fn check_summary(bytes: &[u8]) {
-    let Ok(summary) = Summary::decode(bytes, Parts::ALL) else { return };
+    let Ok(summary) = Summary::decode(bytes, Parts::ALL) else {
+        return;
+    };
     let mut sum = Sum::default();
     sum.add("one", &summary);
-    for by in ["route", "route,consumer", "upstream", "target", "node", "status", "reason", "address", "path"]
-    {
+    for by in [
+        "route",
+        "route,consumer",
+        "upstream",
+        "target",
+        "node",
+        "status",
+        "reason",
+        "address",
+        "path",
+    ] {
         let query = Query::new(by.parse().expect("a grouping"));
-        query.answer(&sum, |_| None).expect("a query without filters");
+        query
+            .answer(&sum, |_| None)
+            .expect("a query without filters");
     }
-    let again = sum.counts().summary(summary.from_s, summary.to_s, Parts::ALL);
-    let read = Summary::decode(&again.encode(), Parts::ALL).expect("a summary that was just encoded");
+    let again = sum
+        .counts()
+        .summary(summary.from_s, summary.to_s, Parts::ALL);
+    let read =
+        Summary::decode(&again.encode(), Parts::ALL).expect("a summary that was just encoded");
     let mut twice = Counts::default();
     twice.add(&read);
-    assert_eq!(twice.summary(summary.from_s, summary.to_s, Parts::ALL), again);
+    assert_eq!(
+        twice.summary(summary.from_s, summary.to_s, Parts::ALL),
+        again
+    );
 }
 
 /// An archive with arbitrary file contents must open, and must retain new records.
 fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
-    let (files, folder) = (Arc::new(MemoryFiles::default()), Path::new(FOLDER).join(SERIES.name));
+    let (files, folder) = (
+        Arc::new(MemoryFiles::default()),
+        Path::new(FOLDER).join(SERIES.name),
+    );
     while !input.is_empty() {
         let (number, mut bytes) = (u64::from(input.byte() % 8), Vec::new());
         if is_sealed {
@@ -54,8 +80,10 @@ fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
         bytes.extend(input.long_part());
         files.put(&fuzzing::path(&folder, number), &bytes);
     }
-    let open =
-        || Archive::open(files.clone(), Path::new(FOLDER), &[SERIES], BYTES_MAX).expect("files in memory");
+    let open = || {
+        Archive::open(files.clone(), Path::new(FOLDER), &[SERIES], BYTES_MAX)
+            .expect("files in memory")
+    };
     let records = |archive: &Archive| {
         let mut records = Vec::new();
         let selection = archive.select(0, 0..u64::MAX).expect("files in memory");
@@ -67,7 +95,11 @@ fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
     for time_s in [u64::MAX - 2, u64::MAX - 1] {
         archive.append(0, time_s, b"new").expect("there is room");
         expected.push((time_s, b"new".to_vec()));
-        assert_eq!(records(&archive), expected, "the archive has other records than before");
+        assert_eq!(
+            records(&archive),
+            expected,
+            "the archive has other records than before"
+        );
     }
     assert_eq!(records(&open()), expected, "a restart changes the records");
     let listed = files.list(&folder).expect("files in memory");

@@ -32,32 +32,40 @@ fn damaged(text: &str, at: usize, to: u8) -> Option<String> {
     let at = at % bytes.len().max(1);
     let byte = bytes.get_mut(at)?;
     let before = std::mem::replace(byte, to & 0x7f);
-    (before != to & 0x7f).then(|| String::from_utf8(bytes).ok()).flatten()
+    (before != to & 0x7f)
+        .then(|| String::from_utf8(bytes).ok())
+        .flatten()
 }
 
 fn check_text(text: &str, at: usize, to: u8) {
     let damaged = damaged(text.trim(), at, to);
     if let Ok(token) = tokens::Join::parse(text) {
-        let read =
-            tokens::Join::parse(&token.text()).expect("a parsed token can be printed and parsed again");
+        let read = tokens::Join::parse(&token.text())
+            .expect("a parsed token can be printed and parsed again");
         assert!(read == token && read.text() == token.text());
-        damaged
-            .iter()
-            .for_each(|other| assert!(tokens::Join::parse(other).is_err(), "{other:?} for {text:?}"));
+        damaged.iter().for_each(|other| {
+            assert!(
+                tokens::Join::parse(other).is_err(),
+                "{other:?} for {text:?}"
+            )
+        });
     }
     if let Ok(token) = tokens::Admin::parse(text) {
         assert_eq!(token.text(), text.trim(), "the printed token differs");
-        damaged
-            .iter()
-            .for_each(|other| assert!(tokens::Admin::parse(other).is_err(), "{other:?} for {text:?}"));
+        damaged.iter().for_each(|other| {
+            assert!(
+                tokens::Admin::parse(other).is_err(),
+                "{other:?} for {text:?}"
+            )
+        });
         check_admin_token(&token, text);
     }
     if model::key::is_well_formed(text) {
         assert!(text.len() == 44 && text.is_ascii());
         let damaged = self::damaged(text, at, to);
-        damaged
-            .iter()
-            .for_each(|other| assert!(!model::key::is_well_formed(other), "{other:?} for {text:?}"));
+        damaged.iter().for_each(|other| {
+            assert!(!model::key::is_well_formed(other), "{other:?} for {text:?}")
+        });
     }
     if let Some(bytes) = hex::decode(text) {
         assert_eq!(hex::encode(&bytes), text.to_ascii_lowercase());
@@ -69,7 +77,10 @@ fn check_admin_token(token: &tokens::Admin, text: &str) {
     let mut cluster = Cluster::default();
     let stored = token.stored(Role::Operator, "label".into(), Some(1_000));
     cluster.admin_tokens.insert(token.id.clone(), stored);
-    assert_eq!(tokens::verify_admin(&cluster, text, 999).map(|(_, token)| token.role), Some(Role::Operator));
+    assert_eq!(
+        tokens::verify_admin(&cluster, text, 999).map(|(_, token)| token.role),
+        Some(Role::Operator)
+    );
     assert_eq!(tokens::verify_admin(&cluster, text, 1_000), None);
     let other = tokens::Admin::generate().stored(Role::Admin, "other".into(), None);
     cluster.admin_tokens.insert(token.id.clone(), other);
@@ -81,13 +92,17 @@ fn check_generated(bytes: &[u8], at: usize, to: u8) {
     if let Some(key) = model::key::generate(bytes) {
         assert!(model::key::is_well_formed(&key), "{key}");
         let damaged = damaged(&key, at, to);
-        damaged.iter().for_each(|other| assert!(!model::key::is_well_formed(other), "{other} for {key}"));
+        damaged
+            .iter()
+            .for_each(|other| assert!(!model::key::is_well_formed(other), "{other} for {key}"));
     }
     // A string in token format with a valid checksum.
     for prefix in ["gwj1", "gwa1"] {
         let mut token = format!("{prefix}.").into_bytes();
         token.extend(bytes);
-        let Ok(text) = String::from_utf8(token) else { return };
+        let Ok(text) = String::from_utf8(token) else {
+            return;
+        };
         let sum = crc32fast::hash(text.as_bytes());
         check_text(&format!("{text}.{sum:08x}"), at, to);
     }
@@ -104,25 +119,44 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
         pepper_number: 0,
         restored_revision: 0,
     };
-    let mut cluster = Cluster { founding: Some(founding), ..Cluster::default() };
+    let mut cluster = Cluster {
+        founding: Some(founding),
+        ..Cluster::default()
+    };
     let token = tokens::Admin::generate();
-    cluster.admin_tokens.insert(token.id.clone(), token.stored(Role::Admin, "ana".into(), None));
-    let is_valid = |cookie: &str, key: &str| credentials::verify(&cluster, cookie, key, 0).is_some();
+    cluster.admin_tokens.insert(
+        token.id.clone(),
+        token.stored(Role::Admin, "ana".into(), None),
+    );
+    let is_valid =
+        |cookie: &str, key: &str| credentials::verify(&cluster, cookie, key, 0).is_some();
     let credentials::Issued { cookie, key } =
         credentials::issue(&cluster, &token.text(), 5).expect("the cluster is formed");
     assert!(is_valid(&cookie, &key));
     assert!(damaged(&cookie, at, to).is_none_or(|other| !is_valid(&other, &key)));
     assert!(damaged(&key, at, to).is_none_or(|other| !is_valid(&cookie, &other)));
     assert!(!is_valid(&String::from_utf8_lossy(bytes), &key));
-    let Ok(value) = HeaderValue::from_bytes(bytes) else { return };
+    let Ok(value) = HeaderValue::from_bytes(bytes) else {
+        return;
+    };
     let mut request = Request::new(());
-    for name in ["authorization", "cookie", "origin", "host", credentials::KEY_HEADER] {
+    for name in [
+        "authorization",
+        "cookie",
+        "origin",
+        "host",
+        credentials::KEY_HEADER,
+    ] {
         request.headers_mut().insert(name, value.clone());
     }
     let headers = request.headers();
     assert!(!credentials::is_same_origin(&request));
     assert!(
-        credentials::bearer(headers).is_none_or(|token| tokens::verify_admin(&cluster, token, 0).is_none())
+        credentials::bearer(headers)
+            .is_none_or(|token| tokens::verify_admin(&cluster, token, 0).is_none())
     );
-    assert!(credentials::cookie(headers).is_none_or(|cookie| !is_valid(cookie, credentials::key(headers))));
+    assert!(
+        credentials::cookie(headers)
+            .is_none_or(|cookie| !is_valid(cookie, credentials::key(headers)))
+    );
 }

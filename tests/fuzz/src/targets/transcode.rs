@@ -7,7 +7,9 @@ use std::sync::LazyLock;
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Style, UnknownNames, fuzzing};
+use transcode::{
+    Budget, Call, Format, InvalidReply, Match, Options, Schema, Style, UnknownNames, fuzzing,
+};
 
 const BYTES_MAX: usize = 1 << 20;
 const WORK_MAX: usize = 1 << 24;
@@ -27,8 +29,15 @@ pub(super) fn fuzz(data: &[u8]) {
     }
     let _ = to_json(&find_call("/files"), &frame(data), false, usize::MAX);
     let copy = find_call("/copy");
-    let (whole, parts) = (to_json(&copy, data, false, usize::MAX), to_json(&copy, data, false, 3));
-    assert_eq!(whole.ok(), parts.ok(), "the result does not depend on packet boundaries");
+    let (whole, parts) = (
+        to_json(&copy, data, false, usize::MAX),
+        to_json(&copy, data, false, 3),
+    );
+    assert_eq!(
+        whole.ok(),
+        parts.ok(),
+        "the result does not depend on packet boundaries"
+    );
     let _ = SCHEMA.status(3, "", Some(data), Style::default());
 }
 
@@ -38,18 +47,28 @@ fn check_request(data: &[u8]) {
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
     let body = lines.next().unwrap_or_default();
     for method in ["GET", "POST"] {
-        let Match::Call(call) = SCHEMA.find(method, path) else { continue };
-        let Some(frames) = to_frames(&call, query, body).filter(|_| path != "/files") else { continue };
+        let Match::Call(call) = SCHEMA.find(method, path) else {
+            continue;
+        };
+        let Some(frames) = to_frames(&call, query, body).filter(|_| path != "/files") else {
+            continue;
+        };
         let copy = find_call("/copy");
         if let Ok(json) = to_json(&copy, &frames, false, usize::MAX) {
-            assert!(serde_json::from_slice::<IgnoredAny>(&json).is_ok(), "messages become JSON");
+            assert!(
+                serde_json::from_slice::<IgnoredAny>(&json).is_ok(),
+                "messages become JSON"
+            );
         }
         if path == "/items"
             && let Some(expected) = fuzzing::from_json(&call, body)
         {
             let read = |message| parse(&fuzzing::to_json(&call, message, false)?);
             let both = read(&frames[5..]).zip(read(&expected));
-            assert!(both.as_ref().is_none_or(|(own, other)| own == other), "the messages differ: {both:?}");
+            assert!(
+                both.as_ref().is_none_or(|(own, other)| own == other),
+                "the messages differ: {both:?}"
+            );
         }
     }
 }
@@ -58,8 +77,13 @@ fn check_request(data: &[u8]) {
 /// is the whole message, and is compared with the output of prost-reflect.
 pub(super) fn check_message(call: &Call, message: &[u8], is_whole: bool) {
     for has_defaults in [false, true] {
-        let Ok(json) = to_json(call, &frame(message), has_defaults, usize::MAX) else { continue };
-        assert!(serde_json::from_slice::<IgnoredAny>(&json).is_ok(), "a message becomes JSON");
+        let Ok(json) = to_json(call, &frame(message), has_defaults, usize::MAX) else {
+            continue;
+        };
+        assert!(
+            serde_json::from_slice::<IgnoredAny>(&json).is_ok(),
+            "a message becomes JSON"
+        );
         // prost-reflect writes NaN and infinity as `null` in a `FloatValue` or `DoubleValue`.
         let is_finite = !json.windows(3).any(|word| word == b"NaN" || word == b"Inf");
         if is_whole
@@ -67,7 +91,10 @@ pub(super) fn check_message(call: &Call, message: &[u8], is_whole: bool) {
             && let Some(expected) = fuzzing::to_json(call, message, has_defaults)
         {
             let both = parse(&json).zip(parse(&expected));
-            assert!(both.as_ref().is_none_or(|(own, other)| own == other), "the JSON differs: {both:?}");
+            assert!(
+                both.as_ref().is_none_or(|(own, other)| own == other),
+                "the JSON differs: {both:?}"
+            );
         }
     }
 }
@@ -89,19 +116,45 @@ fn frame(message: &[u8]) -> Vec<u8> {
 }
 
 fn to_frames(call: &Call, query: &str, body: &[u8]) -> Option<Vec<u8>> {
-    let options = Options { unknown_query: UnknownNames::Ignore, ..Options::default() };
-    let budget = Budget { work: WORK_MAX, bytes: BYTES_MAX, meter: &mut |_| true };
-    call.request(query, "application/json", body, options, budget).ok()
+    let options = Options {
+        unknown_query: UnknownNames::Ignore,
+        ..Options::default()
+    };
+    let budget = Budget {
+        work: WORK_MAX,
+        bytes: BYTES_MAX,
+        meter: &mut |_| true,
+    };
+    call.request(query, "application/json", body, options, budget)
+        .ok()
 }
 
 /// Converts a response that arrives in chunks of `size` bytes.
-fn to_json(call: &Call, frames: &[u8], has_defaults: bool, size: usize) -> Result<Vec<u8>, InvalidReply> {
-    let (mut reply, mut json) =
-        (call.reply(Format::List, Style { has_defaults, ..Style::default() }, BYTES_MAX), Vec::new());
+fn to_json(
+    call: &Call,
+    frames: &[u8],
+    has_defaults: bool,
+    size: usize,
+) -> Result<Vec<u8>, InvalidReply> {
+    let (mut reply, mut json) = (
+        call.reply(
+            Format::List,
+            Style {
+                has_defaults,
+                ..Style::default()
+            },
+            BYTES_MAX,
+        ),
+        Vec::new(),
+    );
     for part in frames.chunks(size) {
         reply.push(part);
         while reply.is_ready() {
-            json.extend(reply.convert(Budget { work: WORK_MAX, bytes: BYTES_MAX, meter: &mut |_| true })?);
+            json.extend(reply.convert(Budget {
+                work: WORK_MAX,
+                bytes: BYTES_MAX,
+                meter: &mut |_| true,
+            })?);
         }
     }
     json.extend(reply.finish()?);

@@ -12,13 +12,19 @@ use serde_json::Value;
 const JSON: &str = "application/json";
 
 static API: LazyLock<Contract> = LazyLock::new(|| {
-    let options = Options { base: None, has_responses: true };
+    let options = Options {
+        base: None,
+        has_responses: true,
+    };
     Contract::compile(include_bytes!("validate/api.yaml"), &options).expect("the document is valid")
 });
 
 pub(super) fn fuzz(data: &[u8]) {
     let mut lines = data.splitn(2, |byte| *byte == b'\n');
-    let (line, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let (line, body) = (
+        lines.next().unwrap_or_default(),
+        lines.next().unwrap_or_default(),
+    );
     if line.starts_with(b"/") {
         check_messages(&String::from_utf8_lossy(line), body);
     } else if let Ok(contract) = Contract::compile(line, &Options::default())
@@ -31,11 +37,21 @@ pub(super) fn fuzz(data: &[u8]) {
 
 fn check_messages(target: &str, body: &[u8]) {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let Some(operation) = API.find("POST", path) else { return };
-    let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))]);
-    headers.extend(HeaderValue::try_from(query).ok().map(|value| (header::COOKIE, value)));
+    let Some(operation) = API.find("POST", path) else {
+        return;
+    };
+    let mut headers =
+        HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))]);
+    headers.extend(
+        HeaderValue::try_from(query)
+            .ok()
+            .map(|value| (header::COOKIE, value)),
+    );
     let json = operation.check_body(Some(JSON), body, &Unlimited);
-    assert!(!json.is_empty() || serde_json::from_slice::<Value>(body).is_ok(), "only JSON passes");
+    assert!(
+        !json.is_empty() || serde_json::from_slice::<Value>(body).is_ok(),
+        "only JSON passes"
+    );
     for violations in [
         json,
         operation.check_head(Some(query), &headers, &Unlimited),
@@ -43,27 +59,41 @@ fn check_messages(target: &str, body: &[u8]) {
         operation.check_response(200, &headers, Some(body), &Unlimited),
     ] {
         assert!(violations.len() <= VIOLATIONS_MAX);
-        assert!(violations.iter().all(|violation| violation.location.len() < 2_000), "locations are short");
+        assert!(
+            violations
+                .iter()
+                .all(|violation| violation.location.len() < 2_000),
+            "locations are short"
+        );
     }
 }
 
 /// Checks that validating a `serde_json::Value` gives the same verdict.
 fn compare(schema: &[u8], body: &[u8], violations: &[Violation]) {
     let text = String::from_utf8_lossy(schema);
-    let (Ok(schema), Ok(body)) =
-        (serde_json::from_slice::<Value>(schema), serde_json::from_slice::<Value>(body))
-    else {
+    let (Ok(schema), Ok(body)) = (
+        serde_json::from_slice::<Value>(schema),
+        serde_json::from_slice::<Value>(body),
+    ) else {
         return;
     };
     // Skip keywords for which our rules differ. Without a budget, references could also be slow.
-    let has_own_keyword = ["openapi", "format", "pattern", "content", "ref", "Ref", "<<", "\\"];
+    let has_own_keyword = [
+        "openapi", "format", "pattern", "content", "ref", "Ref", "<<", "\\",
+    ];
     let is_own = |violation: &Violation| {
-        ["twice", "spelled", "complex"].iter().any(|word| violation.expected.contains(word))
+        ["twice", "spelled", "complex"]
+            .iter()
+            .any(|word| violation.expected.contains(word))
     };
     if has_own_keyword.iter().any(|word| text.contains(word)) || violations.iter().any(is_own) {
         return;
     }
     if let Ok(validator) = jsonschema::validator_for(&schema) {
-        assert_eq!(validator.is_valid(&body), violations.is_empty(), "{violations:?}");
+        assert_eq!(
+            validator.is_valid(&body),
+            violations.is_empty(),
+            "{violations:?}"
+        );
     }
 }

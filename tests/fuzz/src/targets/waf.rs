@@ -32,7 +32,8 @@ static PROGRAM: LazyLock<Arc<Program>> = LazyLock::new(|| {
 
 /// Runs the rules, with a work budget of `turn` per step.
 fn run_rules(request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<rules::Finding> {
-    let mut inspection = Inspection::new(PROGRAM.clone(), [].into(), 5).with_work_factor(usize::MAX);
+    let mut inspection =
+        Inspection::new(PROGRAM.clone(), [].into(), 5).with_work_factor(usize::MAX);
     inspection.begin(Phase::Head);
     while inspection.advance(request, scratch, turn) == Progress::More {}
     inspection.begin(Phase::Body);
@@ -57,11 +58,21 @@ fn inspect(request: &Request, is_head: bool) -> Vec<rules::Finding> {
 }
 
 fn read(content_type: &[u8], target: &str, body: &[u8]) -> Option<Request> {
-    let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
-    let head = Head { path, query, ..Head::default() };
+    let (path, query) = target
+        .split_once('?')
+        .map_or((target, None), |(path, query)| (path, Some(query)));
+    let head = Head {
+        path,
+        query,
+        ..Head::default()
+    };
     let mut request = Request::from_head(head, [("content-type", content_type)].into_iter());
     let findings = inspect(&request, true);
-    assert!(findings.iter().all(|finding| !finding.target.is_empty() && finding.score > 0));
+    assert!(
+        findings
+            .iter()
+            .all(|finding| !finding.target.is_empty() && finding.score > 0)
+    );
     // The gateway reads bodies of other types in this way.
     let _ = run_to_end(request.clone().read_hidden_body(body.to_vec()));
     run_to_end(request.read_body(body.to_vec())).ok()?;
@@ -77,33 +88,59 @@ pub(super) fn fuzz(data: &[u8]) {
         assert!(data.get(found).is_some(), "a finding is in the value");
     }
     let mut lines = data.splitn(3, |byte| *byte == b'\n');
-    let (Some(content_type), Some(target), Some(body)) = (lines.next(), lines.next(), lines.next()) else {
+    let (Some(content_type), Some(target), Some(body)) = (lines.next(), lines.next(), lines.next())
+    else {
         return;
     };
-    let Some(request) = read(content_type, &String::from_utf8_lossy(target), body) else { return };
+    let Some(request) = read(content_type, &String::from_utf8_lossy(target), body) else {
+        return;
+    };
     inspect(&request, false);
     // The second run reuses the cached regex states and recent names.
     let mut scratch = Scratch::default();
     let paused = run_rules(&request, 70, &mut scratch);
-    assert_eq!(paused, run_rules(&request, usize::MAX, &mut scratch), "pauses change the findings");
+    assert_eq!(
+        paused,
+        run_rules(&request, usize::MAX, &mut scratch),
+        "pauses change the findings"
+    );
     // Content before and after an attack in the same document does not hide the attack.
     match request.body.syntax {
         waf_engine::request::Syntax::Json if request.body.arguments.len() < 900 => {
-            let text = std::str::from_utf8(body).expect("JSON is text").trim_start_matches('\u{feff}');
+            let text = std::str::from_utf8(body)
+                .expect("JSON is text")
+                .trim_start_matches('\u{feff}');
             let json = format!("[{text}, \"{ATTACK}\", {text}]");
-            assert!(is_attack(content_type, json.as_bytes()), "JSON hides an attack");
+            assert!(
+                is_attack(content_type, json.as_bytes()),
+                "JSON hides an attack"
+            );
         }
         waf_engine::request::Syntax::Form => {
             let form = [body, b"&x=", ATTACK.as_bytes(), b"&", body].concat();
             assert!(is_attack(content_type, &form), "a form hides an attack");
         }
         waf_engine::request::Syntax::Multipart => {
-            let end = body.windows(2).rposition(|pair| pair == b"--").expect("the body has an end");
-            let boundary = &body[..body.iter().position(|byte| *byte == b'\r').unwrap_or(end).min(end)];
-            let part =
-                [b"\r\nContent-Disposition: form-data; name=x\r\n\r\n", ATTACK.as_bytes(), b"\r\n"].concat();
+            let end = body
+                .windows(2)
+                .rposition(|pair| pair == b"--")
+                .expect("the body has an end");
+            let boundary = &body[..body
+                .iter()
+                .position(|byte| *byte == b'\r')
+                .unwrap_or(end)
+                .min(end)];
+            let part = [
+                b"\r\nContent-Disposition: form-data; name=x\r\n\r\n",
+                ATTACK.as_bytes(),
+                b"\r\n",
+            ]
+            .concat();
             let with_attack = [&body[..end], &part, boundary, b"--"].concat();
-            assert!(is_attack(content_type, &with_attack), "a multipart body hides an attack");
+            assert!(
+                is_attack(content_type, &with_attack),
+                "a multipart body hides an attack"
+            );
         }
         _ => {}
     }

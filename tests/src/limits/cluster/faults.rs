@@ -68,7 +68,8 @@ impl Cluster {
         for node in self.indexes() {
             let heartbeat_at = self.now + self.rng.duration(Duration::ZERO..HEARTBEAT_INTERVAL);
             self.timeline.schedule(heartbeat_at, Event::Detect(node));
-            self.timeline.schedule(heartbeat_at + PEER_TIMEOUT, Event::Detect(node));
+            self.timeline
+                .schedule(heartbeat_at + PEER_TIMEOUT, Event::Detect(node));
         }
     }
 
@@ -100,7 +101,13 @@ impl Cluster {
         let mut heard = Vec::new();
         for peer in self.indexes().filter(|peer| self.can_gossip(*peer, node)) {
             if let Some(gateway) = self.gateway(peer) {
-                heard.push((peer, Heard { process: gateway.process, at: self.now }));
+                heard.push((
+                    peer,
+                    Heard {
+                        process: gateway.process,
+                        at: self.now,
+                    },
+                ));
             }
         }
         if let Some(gateway) = &mut self.machines[node].gateway {
@@ -113,8 +120,12 @@ impl Cluster {
         self.hear_peers(node);
         let clock = self.clock(node);
         let machine = &mut self.machines[node];
-        let Some(gateway) = &mut machine.gateway else { return };
-        gateway.heard.retain(|_, heard| self.now < heard.at + PEER_TIMEOUT);
+        let Some(gateway) = &mut machine.gateway else {
+            return;
+        };
+        gateway
+            .heard
+            .retain(|_, heard| self.now < heard.at + PEER_TIMEOUT);
 
         let peers = Peers {
             me: machine.node,

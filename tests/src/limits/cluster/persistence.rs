@@ -16,14 +16,19 @@ impl Cluster {
     /// Saves the counts of a node that stops.
     pub(super) fn save(&mut self, node: usize) {
         self.report(node);
-        let Some(gateway) = self.gateway(node) else { return };
-        let file = gateway.limiter.snapshot(Node::LOCAL, usize::MAX, self.clock(node));
+        let Some(gateway) = self.gateway(node) else {
+            return;
+        };
+        let file = gateway
+            .limiter
+            .snapshot(Node::LOCAL, usize::MAX, self.clock(node));
         self.machines[node].file = Some(file);
     }
 
     pub(super) fn schedule_catch_up(&mut self, node: usize) {
         for delay in CATCH_UP_DELAYS {
-            self.timeline.schedule(self.now + delay, Event::CatchUp(node));
+            self.timeline
+                .schedule(self.now + delay, Event::CatchUp(node));
         }
     }
 
@@ -40,16 +45,31 @@ impl Cluster {
 
     /// Gives a node the counts that a peer has of itself, of this node, and of silent nodes.
     fn learn_from(&self, node: usize, peer: usize) {
-        let Some(asking) = self.gateway(node) else { return };
-        let Some(answering) = self.gateway(peer) else { return };
+        let Some(asking) = self.gateway(node) else {
+            return;
+        };
+        let Some(answering) = self.gateway(peer) else {
+            return;
+        };
 
         for owner in self.indexes() {
             if owner != node && answering.heard.contains_key(&owner) {
                 continue;
             }
-            let owner_for = |viewer| if owner == viewer { Node::LOCAL } else { self.machines[owner].node };
-            let snapshot = answering.limiter.snapshot(owner_for(peer), usize::MAX, self.clock(peer));
-            let restored = asking.limiter.restore(owner_for(node), &snapshot, self.clock(node));
+            let owner_for = |viewer| {
+                if owner == viewer {
+                    Node::LOCAL
+                } else {
+                    self.machines[owner].node
+                }
+            };
+            let snapshot =
+                answering
+                    .limiter
+                    .snapshot(owner_for(peer), usize::MAX, self.clock(peer));
+            let restored = asking
+                .limiter
+                .restore(owner_for(node), &snapshot, self.clock(node));
             restored.expect("the snapshot is intact");
         }
     }
@@ -62,14 +82,19 @@ impl Cluster {
     pub(super) fn report_periodically(&mut self, node: usize) {
         self.follow_store(node);
         self.report(node);
-        self.timeline.schedule(self.now + REPORT_INTERVAL, Event::Report(node));
+        self.timeline
+            .schedule(self.now + REPORT_INTERVAL, Event::Report(node));
     }
 
     /// Commits the unstored counts of a node and of its silent peers, if it reaches a majority.
     fn report(&mut self, node: usize) {
-        let Some(gateway) = self.gateway(node) else { return };
+        let Some(gateway) = self.gateway(node) else {
+            return;
+        };
         let is_silent = |process| gateway.heard.values().all(|heard| heard.process != process);
-        let report = gateway.limiter.unstored_usage(usize::MAX, is_silent, self.clock(node));
+        let report = gateway
+            .limiter
+            .unstored_usage(usize::MAX, is_silent, self.clock(node));
         if report.is_empty() || !self.has_majority(node) {
             return;
         }
@@ -92,7 +117,9 @@ impl Cluster {
     }
 
     fn has_majority(&self, node: usize) -> bool {
-        let connected = self.indexes().filter(|other| self.are_connected(node, *other));
+        let connected = self
+            .indexes()
+            .filter(|other| self.are_connected(node, *other));
         connected.count() > self.setup.nodes / 2
     }
 }

@@ -29,13 +29,22 @@ impl Requests {
     pub(super) fn new() -> Self {
         let (sender, decisions) = mpsc::channel();
         let receipts = BTreeMap::new();
-        Self { outcomes: Vec::new(), receipts, workers: BTreeMap::new(), sender, decisions, waiting: 0 }
+        Self {
+            outcomes: Vec::new(),
+            receipts,
+            workers: BTreeMap::new(),
+            sender,
+            decisions,
+            waiting: 0,
+        }
     }
 
     fn waiter(&self, request: usize) -> Box<dyn Waiter> {
         let sender = self.sender.clone();
         Box::new(move |decision: Decision| {
-            sender.send((request, decision)).expect("the cluster still exists")
+            sender
+                .send((request, decision))
+                .expect("the cluster still exists")
         })
     }
 }
@@ -43,17 +52,31 @@ impl Requests {
 impl Cluster {
     /// Returns the outcomes of all requests for a key, in the order of their arrival.
     pub fn outcomes(&self, key: Key) -> Vec<Outcome> {
-        self.requests.outcomes.iter().filter(|outcome| outcome.call.request.key == key).copied().collect()
+        self.requests
+            .outcomes
+            .iter()
+            .filter(|outcome| outcome.call.request.key == key)
+            .copied()
+            .collect()
     }
 
     /// Returns the number of requests for a key that have this status.
     pub fn count(&self, key: Key, status: Status) -> usize {
-        self.outcomes(key).iter().filter(|outcome| outcome.status == status).count()
+        self.outcomes(key)
+            .iter()
+            .filter(|outcome| outcome.status == status)
+            .count()
     }
 
     /// Sends a request at a later time.
     pub fn send_at(&mut self, at: Duration, node: usize, call: Call) {
-        self.timeline.schedule(at, Event::Send { node, call: Box::new(call) });
+        self.timeline.schedule(
+            at,
+            Event::Send {
+                node,
+                call: Box::new(call),
+            },
+        );
     }
 
     /// Sends a request to a random node at a later time.
@@ -66,7 +89,9 @@ impl Cluster {
     /// It gives up after a refusal. `call` must have a hold.
     pub fn start_worker(&mut self, call: Call, stops_at: Duration) {
         if self.now < stops_at {
-            self.requests.workers.insert(self.requests.outcomes.len(), stops_at);
+            self.requests
+                .workers
+                .insert(self.requests.outcomes.len(), stops_at);
             let node = self.rng.index(self.setup.nodes);
             self.send(node, call);
         }
@@ -78,13 +103,23 @@ impl Cluster {
     /// If no node runs.
     pub fn send(&mut self, mut node: usize, call: Call) {
         if self.gateway(node).is_none() {
-            let running: Vec<usize> = self.indexes().filter(|node| self.gateway(*node).is_some()).collect();
+            let running: Vec<usize> = self
+                .indexes()
+                .filter(|node| self.gateway(*node).is_some())
+                .collect();
             node = *self.rng.choose(&running);
         }
 
         let request = self.requests.outcomes.len();
         let status = Status::Waiting;
-        let outcome = Outcome { call, node, status, sent_at: self.now, admitted_at: None, ended_at: None };
+        let outcome = Outcome {
+            call,
+            node,
+            status,
+            sent_at: self.now,
+            admitted_at: None,
+            ended_at: None,
+        };
         self.requests.outcomes.push(outcome);
 
         let clock = self.clock(node);
@@ -119,11 +154,22 @@ impl Cluster {
         if decision.needs_name
             && let Some(gateway) = self.gateway(node)
         {
-            let limit = Arc::new(LimitName { policy: String::new(), limit: None });
-            gateway.limiter.set_name(call.request.key, KeyName { limit, by: Box::default() });
+            let limit = Arc::new(LimitName {
+                policy: String::new(),
+                limit: None,
+            });
+            gateway.limiter.set_name(
+                call.request.key,
+                KeyName {
+                    limit,
+                    by: Box::default(),
+                },
+            );
         }
 
-        let Some(admission) = decision.admission else { return self.end(request, Status::Refused) };
+        let Some(admission) = decision.admission else {
+            return self.end(request, Status::Refused);
+        };
         self.requests.outcomes[request].admitted_at = Some(self.now);
         let Some(hold) = call.hold else {
             if let Some(gateway) = self.gateway(node) {
@@ -135,14 +181,20 @@ impl Cluster {
 
         self.requests.outcomes[request].status = Status::Running;
         self.requests.receipts.insert(request, admission.receipt);
-        self.timeline.schedule(self.now + hold.duration, Event::End { request });
+        self.timeline
+            .schedule(self.now + hold.duration, Event::End { request });
     }
 
     /// Ends a running request with its final cost, unless it was lost.
     pub(super) fn settle(&mut self, request: usize) {
-        let Some(receipt) = self.requests.receipts.remove(&request) else { return };
+        let Some(receipt) = self.requests.receipts.remove(&request) else {
+            return;
+        };
         let Outcome { call, node, .. } = self.requests.outcomes[request];
-        let limiter = &self.gateway(node).expect("the node of a running request runs").limiter;
+        let limiter = &self
+            .gateway(node)
+            .expect("the node of a running request runs")
+            .limiter;
         match call.hold.map_or(0, |hold| hold.final_cost) {
             0 => limiter.refund(receipt),
             final_cost => limiter.settle(receipt, final_cost, self.clock(node)),

@@ -32,14 +32,28 @@ pub(super) struct Front {
 
 impl Front {
     pub(super) fn start(authority: &Authority, revokes: bool) -> Arc<Self> {
-        let chain = vec![CertificateDer::from_pem_file(authority.dir.path().join("cert.pem")).unwrap()];
+        let chain =
+            vec![CertificateDer::from_pem_file(authority.dir.path().join("cert.pem")).unwrap()];
         let key = PrivateKeyDer::from_pem_file(authority.dir.path().join("key.pem")).unwrap();
         let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let tls = Arc::new(builder.with_single_cert(chain, key).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, pebble, ca) = (listener.local_addr().unwrap(), authority.address, authority.ca.clone());
-        let front = Arc::new(Self { address, pebble, ca, revokes, orders: Mutex::default() });
+        let (address, pebble, ca) = (
+            listener.local_addr().unwrap(),
+            authority.address,
+            authority.ca.clone(),
+        );
+        let front = Arc::new(Self {
+            address,
+            pebble,
+            ca,
+            revokes,
+            orders: Mutex::default(),
+        });
         let serving = front.clone();
         accept(listener, move |stream| {
             let session = ServerConnection::new(tls.clone()).unwrap();
@@ -51,35 +65,62 @@ impl Front {
     /// Returns the payloads of the new orders for this host.
     pub(super) fn orders(&self, host: &str) -> Vec<Value> {
         let orders = self.orders.lock().unwrap();
-        orders.iter().filter(|order| order["identifiers"][0]["value"] == host).cloned().collect()
+        orders
+            .iter()
+            .filter(|order| order["identifiers"][0]["value"] == host)
+            .cloned()
+            .collect()
     }
 
     fn serve(&self, mut stream: BufReader<impl Read + Write>) -> io::Result<()> {
         loop {
             let head = read_head(&mut stream)?;
             let header = |name: &str| {
-                let value = head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+                let value = head
+                    .lines()
+                    .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
                 value.unwrap_or_default()
             };
             let mut body = vec![0; header("content-length").parse().unwrap_or(0)];
             stream.read_exact(&mut body)?;
             let mut words = head.split(' ');
             let (method, path) = (words.next().unwrap(), words.next().unwrap());
-            let Some(answer) = self.answer(method, path, header("host"), &body)? else { continue };
-            let mut text =
-                format!("HTTP/1.1 {} X\r\ncontent-length: {}\r\n", answer.status, answer.body.len());
+            let Some(answer) = self.answer(method, path, header("host"), &body)? else {
+                continue;
+            };
+            let mut text = format!(
+                "HTTP/1.1 {} X\r\ncontent-length: {}\r\n",
+                answer.status,
+                answer.body.len()
+            );
             for name in ["location", "replay-nonce", "retry-after"] {
-                text.extend(answer.header(name).map(|value| format!("{name}: {value}\r\n")));
+                text.extend(
+                    answer
+                        .header(name)
+                        .map(|value| format!("{name}: {value}\r\n")),
+                );
             }
-            stream.get_mut().write_all(&[text.as_bytes(), b"\r\n", &answer.body].concat())?;
+            stream
+                .get_mut()
+                .write_all(&[text.as_bytes(), b"\r\n", &answer.body].concat())?;
             stream.get_mut().flush()?;
         }
     }
 
-    fn answer(&self, method: &str, path: &str, host: &str, body: &[u8]) -> io::Result<Option<Answer>> {
+    fn answer(
+        &self,
+        method: &str,
+        path: &str,
+        host: &str,
+        body: &[u8],
+    ) -> io::Result<Option<Answer>> {
         let own = |status: u16, body: Value| {
             let headers = vec![("retry-after".to_owned(), "3600".to_owned())];
-            Ok(Some(Answer { status, headers, body: body.to_string().into_bytes() }))
+            Ok(Some(Answer {
+                status,
+                headers,
+                body: body.to_string().into_bytes(),
+            }))
         };
         if path.starts_with("/renewal-info/") {
             let window = json!({"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"});
@@ -87,17 +128,25 @@ impl Front {
         }
         if path == "/order-plz" {
             let signed: Value = serde_json::from_slice(body).unwrap();
-            let payload = URL_SAFE_NO_PAD.decode(signed["payload"].as_str().unwrap()).unwrap();
+            let payload = URL_SAFE_NO_PAD
+                .decode(signed["payload"].as_str().unwrap())
+                .unwrap();
             let order: Value = serde_json::from_slice(&payload).unwrap();
             self.orders.lock().unwrap().push(order.clone());
             match order["identifiers"][0]["value"].as_str() {
-                Some("limited.example") => return own(429, json!({"detail": "too many certificates"})),
+                Some("limited.example") => {
+                    return own(429, json!({"detail": "too many certificates"}));
+                }
                 Some("hangs.example") => return Ok(None),
                 _ => {}
             }
         }
         let mut pebble = connect_with_tls((self.pebble, "127.0.0.1", self.ca.as_str()), false)?;
-        let headers = [("host", host), ("user-agent", "test"), ("content-type", "application/jose+json")];
+        let headers = [
+            ("host", host),
+            ("user-agent", "test"),
+            ("content-type", "application/jose+json"),
+        ];
         let mut answer = exchange(&mut pebble, method, path, &headers, body)?;
         if path == "/dir" && self.revokes {
             let mut directory = answer.json();

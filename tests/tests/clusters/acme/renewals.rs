@@ -17,15 +17,23 @@ fn start_authority(cluster: &Cluster) -> Authority {
 fn add(cluster: &Cluster, authority: &Authority, address: &str, name: &str, host: &str) {
     let acme = json!({"directory": format!("https://{address}/dir"), "ca": authority.ca});
     let spec = json!({"hosts": [host], "acme": acme});
-    cluster.admin(0).must("PUT", &format!("/v1/certificates/{name}?wait=all"), &spec);
+    cluster
+        .admin(0)
+        .must("PUT", &format!("/v1/certificates/{name}?wait=all"), &spec);
 }
 
 /// Runs `gwctl certificate renew`, and returns its exit code and its errors.
 fn renew(cluster: &Cluster, name: &str) -> (Option<i32>, String) {
     let mut command = cluster.gwctl_command();
     command.arg("--socket").arg(cluster.admin(0).socket());
-    let output = command.args(["certificate", "renew", name, "--timeout", "1m"]).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    let output = command
+        .args(["certificate", "renew", name, "--timeout", "1m"])
+        .output()
+        .unwrap();
+    (
+        output.status.code(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
 }
 
 #[test]
@@ -42,9 +50,22 @@ fn a_renewal_passes_a_freeze_and_a_pending_confirmation() {
     assert_ne!(renewed["chain"], first["chain"]);
 
     let own = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-    (renewed["chain"], renewed["key"]) = (own.cert.pem().into(), own.signing_key.serialize_pem().into());
-    assert_eq!(admin.ask("PUT", "/v1/certificates/shop", &renewed).unwrap().status, 503);
-    assert!(renew(&cluster, "other").1.contains("there is no certificate other"));
+    (renewed["chain"], renewed["key"]) = (
+        own.cert.pem().into(),
+        own.signing_key.serialize_pem().into(),
+    );
+    assert_eq!(
+        admin
+            .ask("PUT", "/v1/certificates/shop", &renewed)
+            .unwrap()
+            .status,
+        503
+    );
+    assert!(
+        renew(&cluster, "other")
+            .1
+            .contains("there is no certificate other")
+    );
 }
 
 #[test]
@@ -56,19 +77,31 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     // This name does not resolve. Only the proxy of one follower leads to the authority.
     let (address, follower) = ("ca.invalid", cluster.others(cluster.leader())[0]);
     let proxy = format!("http://ann:hush@{}", start_proxy(front.address));
-    cluster.nodes[follower].environment.insert("PHALANX_HTTP_PROXY".to_owned(), proxy);
+    cluster.nodes[follower]
+        .environment
+        .insert("PHALANX_HTTP_PROXY".to_owned(), proxy);
     cluster.nodes[follower].stop();
     cluster.nodes[follower].start();
-    until("all nodes are ready", || (0..3).all(|index| cluster.admin(index).is_ready()).then_some(()));
+    until("all nodes are ready", || {
+        (0..3)
+            .all(|index| cluster.admin(index).is_ready())
+            .then_some(())
+    });
 
     add(&cluster, &authority, address, "hangs", "hangs.example");
-    until("the first order hangs", || front.orders("hangs.example").pop());
+    until("the first order hangs", || {
+        front.orders("hangs.example").pop()
+    });
     add(&cluster, &authority, address, "limited", "limited.example");
     add(&cluster, &authority, address, "shop", "a.example");
     next_certificate(&cluster, 0, &Value::Null);
     until("the doctor names the wait", || {
-        let problems = cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string();
-        (problems.contains("too many certificates") && problems.contains("asked for a wait")).then_some(())
+        let problems = cluster
+            .admin(0)
+            .must("GET", "/v1/problems", &Value::Null)
+            .to_string();
+        (problems.contains("too many certificates") && problems.contains("asked for a wait"))
+            .then_some(())
     });
     let log = std::fs::read_to_string(authority.dir.path().join("log")).unwrap();
     assert!(!log.contains("now 2 accounts"), "{log}");
@@ -78,10 +111,19 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     let other = cluster.others(cluster.leader())[0];
     until("another node leads", || {
         let request = json!({"to": cluster.admin(other).id()});
-        (cluster.admin(0).ask("POST", "/v1/cluster/transfer", &request).ok()?.status == 200).then_some(())
+        (cluster
+            .admin(0)
+            .ask("POST", "/v1/cluster/transfer", &request)
+            .ok()?
+            .status
+            == 200)
+            .then_some(())
     });
     let (code, errors) = renew(&cluster, "limited");
-    assert!(code == Some(6) && errors.contains("asked for a wait"), "{errors}");
+    assert!(
+        code == Some(6) && errors.contains("asked for a wait"),
+        "{errors}"
+    );
     // Without the wait, the leader would begin with the earlier request.
     assert_eq!(renew(&cluster, "shop"), (Some(0), String::new()));
     assert_eq!(front.orders("limited.example").len(), 1);
@@ -93,13 +135,25 @@ fn a_certificate_is_replaced_when_its_renewal_information_says_so() {
     let cluster = Cluster::form(1);
     let authority = start_authority(&cluster);
     let front = Front::start(&authority, true);
-    add(&cluster, &authority, &front.address.to_string(), "shop", "a.example");
+    add(
+        &cluster,
+        &authority,
+        &front.address.to_string(),
+        "shop",
+        "a.example",
+    );
     until("an order names the certificate that it replaces", || {
-        front.orders("a.example").into_iter().find(|order| order["replaces"].is_string())
+        front
+            .orders("a.example")
+            .into_iter()
+            .find(|order| order["replaces"].is_string())
     });
     // Pebble does not confirm the field, so the order is repeated without it.
     until("two certificates are stored", || {
         let log = cluster.nodes[0].log_text();
-        (log.matches("the authority has issued a certificate").count() == 2).then_some(())
+        (log.matches("the authority has issued a certificate")
+            .count()
+            == 2)
+            .then_some(())
     });
 }

@@ -58,23 +58,39 @@ impl Http2Client {
     pub(super) fn connect(address: SocketAddr, certificate: CertificateDer<'static>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(certificate).unwrap();
-        let mut config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let mut config =
+            ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let session = ClientConnection::new(Arc::new(config), ServerName::try_from(HOST).unwrap()).unwrap();
+        let session =
+            ClientConnection::new(Arc::new(config), ServerName::try_from(HOST).unwrap()).unwrap();
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(http::TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
-        let tls = StreamOwned::new(session, RecordingStream { stream, received: Vec::new() });
+        let tls = StreamOwned::new(
+            session,
+            RecordingStream {
+                stream,
+                received: Vec::new(),
+            },
+        );
 
-        let mut client = Self { tls, next_stream: 1 };
+        let mut client = Self {
+            tls,
+            next_stream: 1,
+        };
         client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         client.send(&encode_frame(SETTINGS, 0, 0, &[]));
         // With this window, no response waits for flow control.
-        client.send(&encode_frame(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes()));
+        client.send(&encode_frame(
+            WINDOW_UPDATE,
+            0,
+            0,
+            &(1_u32 << 30).to_be_bytes(),
+        ));
         client
     }
 
@@ -90,7 +106,12 @@ impl Http2Client {
         fields.extend_from_slice(HOST.as_bytes());
         let mut frames = Vec::new();
         for _ in 0..count {
-            frames.extend(encode_frame(HEADERS, END_STREAM | END_HEADERS, self.next_stream, &fields));
+            frames.extend(encode_frame(
+                HEADERS,
+                END_STREAM | END_HEADERS,
+                self.next_stream,
+                &fields,
+            ));
             self.next_stream += 2;
         }
         self.send(&frames);
@@ -132,5 +153,11 @@ impl Http2Client {
 
 fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-    [&length[1..], &[kind, flags][..], &stream.to_be_bytes()[..], payload].concat()
+    [
+        &length[1..],
+        &[kind, flags][..],
+        &stream.to_be_bytes()[..],
+        payload,
+    ]
+    .concat()
 }

@@ -30,7 +30,10 @@ fn client(
         let path = target::path(ip, delays_ms.next().unwrap());
         match get(&path) {
             Ok(body) if body == target::BODY.as_bytes() => Ok(()),
-            Ok(body) => Err(format!("{kind}, {ip}, {path}: {}", String::from_utf8_lossy(&body))),
+            Ok(body) => Err(format!(
+                "{kind}, {ip}, {path}: {}",
+                String::from_utf8_lossy(&body)
+            )),
             Err(error) => Err(format!("{kind}, {ip}, {path}: {error}")),
         }
     })
@@ -39,9 +42,15 @@ fn client(
 fn clients(ip: IpAddr) -> [Client; 3] {
     let (proxy, mut kept, mut kept_http2) = (SocketAddr::new(ip, PORT), None, None);
     [
-        client("new connections", ip, move |path| Ok(http::get(proxy, path, &[])?.body)),
-        client("a kept connection", ip, move |path| Ok(http::get_on(&mut kept, proxy, path)?.body)),
-        client("HTTP/2", ip, move |path| http2::get_on(&mut kept_http2, proxy, path)),
+        client("new connections", ip, move |path| {
+            Ok(http::get(proxy, path, &[])?.body)
+        }),
+        client("a kept connection", ip, move |path| {
+            Ok(http::get_on(&mut kept, proxy, path)?.body)
+        }),
+        client("HTTP/2", ip, move |path| {
+            http2::get_on(&mut kept_http2, proxy, path)
+        }),
     ]
 }
 
@@ -49,47 +58,65 @@ fn clients(ip: IpAddr) -> [Client; 3] {
 fn open_websocket(site: &Site, index: usize, ips: [IpAddr; 4]) -> BufReader<TcpStream> {
     let open = |ip: IpAddr| {
         let mut stream = http::connect(SocketAddr::new(ip, PORT)).unwrap();
-        let answer =
-            http::exchange(&mut stream, "GET", &target::path(ip, 0), &target::HANDSHAKE, b"").unwrap();
+        let answer = http::exchange(
+            &mut stream,
+            "GET",
+            &target::path(ip, 0),
+            &target::HANDSHAKE,
+            b"",
+        )
+        .unwrap();
         assert_eq!(answer.status, 101, "{answer:?}");
-        site.machines[index].owns(target::source(&answer).unwrap()).then_some(stream)
+        site.machines[index]
+            .owns(target::source(&answer).unwrap())
+            .then_some(stream)
     };
-    until("the node has a WebSocket", || ips.into_iter().find_map(open))
+    until("the node has a WebSocket", || {
+        ips.into_iter().find_map(open)
+    })
 }
 
 fn wait_until_spread(site: &Site, ips: [IpAddr; 4]) {
     // Then the numbers of four addresses on three nodes differ by 1.
     until("each node holds an address", || {
         let holders = ips.map(|ip| site.wait_for_holder(ip));
-        ALL.iter().all(|index| holders.contains(index)).then_some(())
+        ALL.iter()
+            .all(|index| holders.contains(index))
+            .then_some(())
     });
 }
 
 #[test]
 #[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
 fn no_request_fails_while_all_nodes_restart_in_turn() {
-    in_own_network("floating::handover::no_request_fails_while_all_nodes_restart_in_turn", || {
-        let mut site = Site::form();
-        let ips = [
-            site.add("four-a", "192.0.2.100"),
-            site.add("four-b", "192.0.2.101"),
-            site.add("six-a", "2001:db8::100"),
-            site.add("six-b", "2001:db8::101"),
-        ];
-        wait_until_spread(&site, ips);
+    in_own_network(
+        "floating::handover::no_request_fails_while_all_nodes_restart_in_turn",
+        || {
+            let mut site = Site::form();
+            let ips = [
+                site.add("four-a", "192.0.2.100"),
+                site.add("four-b", "192.0.2.101"),
+                site.add("six-a", "2001:db8::100"),
+                site.add("six-b", "2001:db8::101"),
+            ];
+            wait_until_spread(&site, ips);
 
-        let load = Load::start_clients(ips.into_iter().flat_map(clients).collect(), RATE);
-        for index in ALL {
+            let load = Load::start_clients(ips.into_iter().flat_map(clients).collect(), RATE);
+            for index in ALL {
+                load.wait_for_requests(50);
+                let mut websocket = open_websocket(&site, index, ips);
+                assert!(site.nodes[index].stop().success());
+                let ended = io::copy(&mut websocket, &mut io::sink()).map_err(|error| error.kind());
+                assert!(
+                    matches!(ended, Ok(_) | Err(ErrorKind::ConnectionReset)),
+                    "it is still open: {ended:?}"
+                );
+                site.nodes[index].start();
+                site.wait_until_whole();
+            }
+            wait_until_spread(&site, ips);
             load.wait_for_requests(50);
-            let mut websocket = open_websocket(&site, index, ips);
-            assert!(site.nodes[index].stop().success());
-            let ended = io::copy(&mut websocket, &mut io::sink()).map_err(|error| error.kind());
-            assert!(matches!(ended, Ok(_) | Err(ErrorKind::ConnectionReset)), "it is still open: {ended:?}");
-            site.nodes[index].start();
-            site.wait_until_whole();
-        }
-        wait_until_spread(&site, ips);
-        load.wait_for_requests(50);
-        load.stop_without_failure();
-    });
+            load.stop_without_failure();
+        },
+    );
 }

@@ -29,7 +29,11 @@ pub(super) struct Connection {
 
 /// Sends a GET request on `kept`, and returns the body if the status is 200. Connects first if there
 /// is no connection, and keeps it unless the server has sent GOAWAY.
-pub(super) fn get_on(kept: &mut Option<Connection>, proxy: SocketAddr, path: &str) -> io::Result<Vec<u8>> {
+pub(super) fn get_on(
+    kept: &mut Option<Connection>,
+    proxy: SocketAddr,
+    path: &str,
+) -> io::Result<Vec<u8>> {
     let mut connection = kept.take().map_or_else(|| Connection::open(proxy), Ok)?;
     let body = connection.get(path)?;
     *kept = (!connection.has_goaway).then_some(connection);
@@ -38,22 +42,39 @@ pub(super) fn get_on(kept: &mut Option<Connection>, proxy: SocketAddr, path: &st
 
 impl Connection {
     fn open(proxy: SocketAddr) -> io::Result<Self> {
-        let mut connection = Self { stream: http::connect(proxy)?, next_id: 1, has_goaway: false };
-        connection.stream.get_mut().write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
+        let mut connection = Self {
+            stream: http::connect(proxy)?,
+            next_id: 1,
+            has_goaway: false,
+        };
+        connection
+            .stream
+            .get_mut()
+            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         connection.write_frame(SETTINGS, 0, 0, &[])?;
         Ok(connection)
     }
 
     fn write_frame(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) -> io::Result<()> {
         let head = [0, 0, u8::try_from(payload.len()).unwrap(), kind, flags];
-        self.stream.get_mut().write_all(&[&head[..], &id.to_be_bytes()[..], payload].concat())
+        self.stream
+            .get_mut()
+            .write_all(&[&head[..], &id.to_be_bytes()[..], payload].concat())
     }
 
     fn get(&mut self, path: &str) -> io::Result<Vec<u8>> {
         let (id, mut body) = (self.next_id, Vec::new());
         self.next_id += 2;
         // `:method: GET`, `:scheme: http`, `:authority: a`, and the start of `:path`.
-        let mut block = vec![0x82, 0x86, 0x01, 1, b'a', 0x04, u8::try_from(path.len()).unwrap()];
+        let mut block = vec![
+            0x82,
+            0x86,
+            0x01,
+            1,
+            b'a',
+            0x04,
+            u8::try_from(path.len()).unwrap(),
+        ];
         block.extend_from_slice(path.as_bytes());
         self.write_frame(HEADERS, END_STREAM | END_HEADERS, id, &block)?;
         loop {
@@ -71,7 +92,9 @@ impl Connection {
                 }
                 GOAWAY => self.has_goaway = true,
                 RST_STREAM => return Err(io::Error::other("the stream was reset")),
-                HEADERS if payload[0] != STATUS_200 => return Err(io::Error::other("the status is not 200")),
+                HEADERS if payload[0] != STATUS_200 => {
+                    return Err(io::Error::other("the status is not 200"));
+                }
                 DATA => body.extend_from_slice(&payload),
                 _ => {}
             }

@@ -42,7 +42,9 @@ pub(super) fn create_bridge() {
     run("ip address add 2001:db8::1/64 dev lan nodad");
     // Clients never check a MAC address again, so only an announcement leads them to a new holder.
     for table in ["arp_cache", "ndisc_cache"] {
-        run(&format!("ip ntable change name {table} dev lan base_reachable 600000 delay_probe 600000"));
+        run(&format!(
+            "ip ntable change name {table} dev lan base_reachable 600000 delay_probe 600000"
+        ));
     }
 }
 
@@ -56,13 +58,18 @@ pub(super) struct Machine {
 impl Machine {
     /// Creates a machine whose addresses end with this number.
     pub(super) fn create(number: u8) -> Self {
-        let machine = Self { number, announcer: None };
+        let machine = Self {
+            number,
+            announcer: None,
+        };
         let (namespace, mac) = (machine.path("net"), machine.mac());
         File::create(&namespace).unwrap();
         let namespace = namespace.display();
         run(&format!("unshare --net={namespace} true"));
         let peer = format!("name eth0 address {mac} netns {namespace}");
-        run(&format!("ip link add port{number} master lan up type veth peer {peer}"));
+        run(&format!(
+            "ip link add port{number} master lan up type veth peer {peer}"
+        ));
         machine.ip("link set lo up");
         machine.ip("link set eth0 up");
         machine.ip(&format!("address add {}/24 dev eth0", machine.ipv4()));
@@ -97,9 +104,14 @@ impl Machine {
 
     /// True if `ip address` lists this address.
     pub(super) fn has(&self, ip: IpAddr) -> bool {
-        let listed: Value = serde_json::from_slice(&self.ip("-json address show dev eth0")).unwrap();
+        let listed: Value =
+            serde_json::from_slice(&self.ip("-json address show dev eth0")).unwrap();
         let text = ip.to_string();
-        listed[0]["addr_info"].as_array().unwrap().iter().any(|address| address["local"] == text)
+        listed[0]["addr_info"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|address| address["local"] == text)
     }
 
     /// Runs `ip` on the machine, and returns its output.
@@ -113,7 +125,10 @@ impl Machine {
 
     /// Returns the words that run a program on the machine, with only these capabilities.
     fn prefix(&self, capabilities: &str) -> String {
-        format!("{} setpriv --inh-caps=-all --bounding-set={capabilities}", self.nsenter())
+        format!(
+            "{} setpriv --inh-caps=-all --bounding-set={capabilities}",
+            self.nsenter()
+        )
     }
 
     /// Takes the port off the bridge. The machine keeps its carrier, so it can't notice.
@@ -130,27 +145,39 @@ impl Machine {
         let mut node = Node::new(&gwnode(), self.path("data"), None);
         node.prefix = self.prefix("-all").split(' ').map(str::to_owned).collect();
         node.proxy = SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT));
-        node.set_addresses((SocketAddr::new(self.ipv4(), 7000), SocketAddr::new(self.ipv4(), 9000)));
+        node.set_addresses((
+            SocketAddr::new(self.ipv4(), 7000),
+            SocketAddr::new(self.ipv4(), 9000),
+        ));
         let settings = [
             ("PHALANX_NAME", format!("node{}", self.number)),
             ("PHALANX_ANNOUNCER", self.socket().display().to_string()),
             ("PHALANX_HTTP2_PLAIN", "on".to_owned()),
         ];
-        node.environment = settings.map(|(name, value)| (name.to_owned(), value)).into();
+        node.environment = settings
+            .map(|(name, value)| (name.to_owned(), value))
+            .into();
         node
     }
 
     /// Returns a command that runs `gwnode announcer` on the machine.
     pub(super) fn announcer_command(&self, capabilities: &str, options: &str) -> Command {
         let mut announcer = command(&self.prefix(capabilities));
-        announcer.arg(gwnode()).args(["announcer", "--socket"]).arg(self.socket());
+        announcer
+            .arg(gwnode())
+            .args(["announcer", "--socket"])
+            .arg(self.socket());
         announcer.args(options.split_whitespace());
         announcer
     }
 
     /// Starts the announcer. It logs to the output of the test.
     pub(super) fn start_announcer(&mut self) {
-        self.announcer = Some(self.announcer_command(ANNOUNCER_CAPABILITIES, ALLOW).spawn().unwrap());
+        self.announcer = Some(
+            self.announcer_command(ANNOUNCER_CAPABILITIES, ALLOW)
+                .spawn()
+                .unwrap(),
+        );
     }
 
     pub(super) fn signal_announcer(&self, signal: Signal) {

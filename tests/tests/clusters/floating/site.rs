@@ -37,10 +37,16 @@ impl Site {
         for node in &nodes[1..] {
             node.admin.must("POST", "/v1/cluster/join", &invitation);
         }
-        let site = Self { machines, nodes, gwctl: Gwctl::new(&env::temp_dir()) };
+        let site = Self {
+            machines,
+            nodes,
+            gwctl: Gwctl::new(&env::temp_dir()),
+        };
         site.wait_until_whole();
         let document = json!({"document": target::start().to_string()});
-        site.nodes[0].admin.must("POST", "/v1/apply?wait=all", &document);
+        site.nodes[0]
+            .admin
+            .must("POST", "/v1/apply?wait=all", &document);
         site
     }
 
@@ -50,11 +56,16 @@ impl Site {
             let status = node.admin.status();
             is_whole(&status, ALL.len()) && status["tolerates"] == 1 && node.admin.is_ready()
         };
-        until("the cluster is whole", || self.nodes.iter().all(sees_all).then_some(()));
+        until("the cluster is whole", || {
+            self.nodes.iter().all(sees_all).then_some(())
+        });
     }
 
     fn command_line(&self, index: usize, arguments: &str) -> String {
-        format!("--socket {} {arguments}", self.nodes[index].admin.socket().display())
+        format!(
+            "--socket {} {arguments}",
+            self.nodes[index].admin.socket().display()
+        )
     }
 
     /// Runs `gwctl` on the first node. It must succeed.
@@ -70,12 +81,17 @@ impl Site {
 
     /// Returns the machines that have this address, according to `ip address`.
     pub(super) fn holders(&self, ip: IpAddr) -> Vec<usize> {
-        ALL.into_iter().filter(|index| self.machines[*index].has(ip)).collect()
+        ALL.into_iter()
+            .filter(|index| self.machines[*index].has(ip))
+            .collect()
     }
 
     /// Returns the members that have this address, according to `gwctl cluster status` on a node.
     pub(super) fn reported_holders(&self, index: usize, ip: IpAddr) -> Vec<usize> {
-        let printed = self.gwctl.run(&self.command_line(index, "cluster status -o json")).out;
+        let printed = self
+            .gwctl
+            .run(&self.command_line(index, "cluster status -o json"))
+            .out;
         let status: Value = serde_json::from_str(&printed).unwrap_or_default();
         let members = status["members"].as_array().cloned().unwrap_or_default();
         let is_reported = |holder: &usize| {
@@ -91,16 +107,27 @@ impl Site {
     /// the connection to the target did not start from a floating IP.
     pub(super) fn responder(&self, ip: IpAddr) -> Option<usize> {
         let (proxy, path) = (SocketAddr::new(ip, PORT), target::path(ip, 0));
-        let source = target::source(&http::get_within(Duration::from_secs(1), proxy, &path, &[]).ok()?)?;
-        let index = self.machines.iter().position(|machine| machine.owns(source));
-        assert!(index.is_some(), "a connection to the target has started from {source}");
+        let source =
+            target::source(&http::get_within(Duration::from_secs(1), proxy, &path, &[]).ok()?)?;
+        let index = self
+            .machines
+            .iter()
+            .position(|machine| machine.owns(source));
+        assert!(
+            index.is_some(),
+            "a connection to the target has started from {source}"
+        );
         index
     }
 
     /// Waits until exactly one machine has the address and clients reach it, and returns its index.
     pub(super) fn wait_for_holder(&self, ip: IpAddr) -> usize {
-        until(&format!("only one machine has {ip}, and clients reach it"), || {
-            self.responder(ip).filter(|responder| self.holders(ip) == [*responder])
-        })
+        until(
+            &format!("only one machine has {ip}, and clients reach it"),
+            || {
+                self.responder(ip)
+                    .filter(|responder| self.holders(ip) == [*responder])
+            },
+        )
     }
 }

@@ -64,11 +64,18 @@ fn serve(stream: TcpStream) -> io::Result<()> {
         }
     }
     if head.contains("websocket") {
-        stream.get_mut().write_all(format!("{UPGRADED}x-source: {source}\r\n\r\n").as_bytes())?;
+        stream
+            .get_mut()
+            .write_all(format!("{UPGRADED}x-source: {source}\r\n\r\n").as_bytes())?;
         return io::copy(&mut stream, &mut io::sink()).map(drop);
     }
     let delay_ms = head.split([' ', '/']).find_map(|word| word.parse().ok());
     thread::park_timeout(Duration::from_millis(delay_ms.unwrap()));
-    let headers = format!("connection: close\r\ncontent-length: {}\r\nx-source: {source}", BODY.len());
-    stream.get_mut().write_all(format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{BODY}").as_bytes())
+    let headers = format!(
+        "connection: close\r\ncontent-length: {}\r\nx-source: {source}",
+        BODY.len()
+    );
+    stream
+        .get_mut()
+        .write_all(format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{BODY}").as_bytes())
 }

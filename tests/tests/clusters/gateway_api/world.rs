@@ -30,7 +30,8 @@ impl World {
         let mut site = Site::form(3);
         let tls: Vec<SocketAddr> = (0..3).map(|_| free_port()).collect();
         for (node, address) in site.cluster.nodes.iter_mut().zip(&tls) {
-            node.environment.insert("PHALANX_PROXY_TLS".to_owned(), address.to_string());
+            node.environment
+                .insert("PHALANX_PROXY_TLS".to_owned(), address.to_string());
             node.kill();
             node.start();
         }
@@ -39,10 +40,20 @@ impl World {
         api.grant("phalanx", "discovery");
         api.grant("phalanx", "gateway-api");
         until("all nodes are ready", || {
-            site.cluster.nodes.iter().all(|node| node.admin.is_ready()).then_some(())
+            site.cluster
+                .nodes
+                .iter()
+                .all(|node| node.admin.is_ready())
+                .then_some(())
         });
         site.feed("secret set prod", &api.kubeconfig("phalanx", relay.address));
-        let world = Self { site, api, relay, tls, orders: start_pod() };
+        let world = Self {
+            site,
+            api,
+            relay,
+            tls,
+            orders: start_pod(),
+        };
         world.put_service("shop/orders", world.orders.address);
         world
     }
@@ -50,20 +61,25 @@ impl World {
     /// Writes a Service with the port 80, and its only endpoint.
     pub(super) fn put_service(&self, name: &str, pod: SocketAddr) {
         self.api.put_endpoints(name, &[pod]);
-        self.api
-            .apply(&format!("Service {name}"), json!({"spec": {"ports": [{"name": "http", "port": 80}]}}));
+        self.api.apply(
+            &format!("Service {name}"),
+            json!({"spec": {"ports": [{"name": "http", "port": 80}]}}),
+        );
     }
 
     pub(super) fn put_gateway(&self, name: &str, listeners: &Value) {
         let spec = json!({"gatewayClassName": "phalanx", "listeners": listeners});
-        self.api.apply(&format!("Gateway shop/{name}"), json!({"spec": spec}));
+        self.api
+            .apply(&format!("Gateway shop/{name}"), json!({"spec": spec}));
     }
 
     /// Writes the HTTPRoute `shop/NAME` for the host `NAME.example`.
     pub(super) fn put_route(&self, name: &str, gateway: &str, rules: &Value) {
         let hostname = format!("{name}.example");
-        let spec = json!({"parentRefs": [{"name": gateway}], "hostnames": [hostname], "rules": rules});
-        self.api.apply(&format!("HTTPRoute shop/{name}"), json!({"spec": spec}));
+        let spec =
+            json!({"parentRefs": [{"name": gateway}], "hostnames": [hostname], "rules": rules});
+        self.api
+            .apply(&format!("HTTPRoute shop/{name}"), json!({"spec": spec}));
     }
 
     /// Writes a route of the Gateway `main` to the Service `orders`.
@@ -75,9 +91,13 @@ impl World {
     /// or `Accepted=False/Reason`. For a route or a policy, that is the entry of our controller.
     pub(super) fn wait_for_condition(&self, object: &str, expected: &str) {
         self.wait_in_status(object, expected, |status| {
-            let entries = status["parents"].as_array().or(status["ancestors"].as_array());
+            let entries = status["parents"]
+                .as_array()
+                .or(status["ancestors"].as_array());
             entries.map_or(Some(status), |entries| {
-                entries.iter().find(|one| one["controllerName"] == CONTROLLER)
+                entries
+                    .iter()
+                    .find(|one| one["controllerName"] == CONTROLLER)
             })
         });
     }
@@ -85,16 +105,31 @@ impl World {
     /// Like [`World::wait_for_condition`], for a listener of the Gateway `shop/GATEWAY`.
     pub(super) fn wait_for_listener(&self, gateway: &str, listener: &str, expected: &str) {
         self.wait_in_status(&format!("Gateway shop/{gateway}"), expected, |status| {
-            status["listeners"].as_array()?.iter().find(|one| one["name"] == listener)
+            status["listeners"]
+                .as_array()?
+                .iter()
+                .find(|one| one["name"] == listener)
         });
     }
 
-    fn wait_in_status(&self, object: &str, expected: &str, select: impl Fn(&Value) -> Option<&Value>) {
+    fn wait_in_status(
+        &self,
+        object: &str,
+        expected: &str,
+        select: impl Fn(&Value) -> Option<&Value>,
+    ) {
         let read = || {
             let found = self.api.get(object);
-            let conditions = select(&found["status"]).and_then(|entry| entry["conditions"].as_array());
-            let is_current = |one: &&Value| one["observedGeneration"] == found["metadata"]["generation"];
-            conditions.into_iter().flatten().filter(is_current).map(describe).collect::<Vec<_>>()
+            let conditions =
+                select(&found["status"]).and_then(|entry| entry["conditions"].as_array());
+            let is_current =
+                |one: &&Value| one["observedGeneration"] == found["metadata"]["generation"];
+            conditions
+                .into_iter()
+                .flatten()
+                .filter(is_current)
+                .map(describe)
+                .collect::<Vec<_>>()
         };
         wait_for(&format!("{object} has {expected}"), read, |found| {
             found.iter().any(|one| one.starts_with(expected))
@@ -109,7 +144,13 @@ impl World {
 
 fn describe(condition: &Value) -> String {
     let text = |field: &str| condition[field].as_str().unwrap_or_default();
-    format!("{}={}/{}: {}", text("type"), text("status"), text("reason"), text("message"))
+    format!(
+        "{}={}/{}: {}",
+        text("type"),
+        text("status"),
+        text("reason"),
+        text("message")
+    )
 }
 
 /// Returns a `backendRef` to a Service.

@@ -30,34 +30,60 @@ impl fmt::Display for Import {
 
 /// Returns the imports of the crate with this root. The files of its modules are in `folder`.
 pub(super) fn find(root_source: &str, folder: &Path) -> BTreeSet<Import> {
-    let mut collector = Collector { folder: folder.to_owned(), ..Collector::default() };
+    let mut collector = Collector {
+        folder: folder.to_owned(),
+        ..Collector::default()
+    };
     collector.visit_file(&syn::parse_file(root_source).unwrap());
-    let Collector { paths, reexports, .. } = collector;
-    assert!(!reexports.contains_key("*"), "{}: list the names that the root imports", folder.display());
+    let Collector {
+        paths, reexports, ..
+    } = collector;
+    assert!(
+        !reexports.contains_key("*"),
+        "{}: list the names that the root imports",
+        folder.display()
+    );
     let imports = paths.iter().filter_map(|(module, path)| {
         let (from, first) = (module.first()?, path.first()?);
         // In `a::b`, `a` is a module even if the root also re-exports a function with this name.
-        let is_module = paths.iter().any(|(module, _)| module.first() == Some(first));
+        let is_module = paths
+            .iter()
+            .any(|(module, _)| module.first() == Some(first));
         let to = reexports.get(first).filter(|_| !is_module).unwrap_or(first);
         let description = format!("{} uses crate::{}", module.join("::"), path.join("::"));
-        (from != to).then(|| Import { from: from.clone(), to: to.clone(), description })
+        (from != to).then(|| Import {
+            from: from.clone(),
+            to: to.clone(),
+            description,
+        })
     });
     imports.collect()
 }
 
 /// Returns the imports that are part of a circle. A glob import of the root could hide one.
 pub(super) fn in_circles(imports: &BTreeSet<Import>) -> Vec<&Import> {
-    let edges: BTreeSet<(&str, &str)> = imports.iter().map(|import| (&*import.from, &*import.to)).collect();
+    let edges: BTreeSet<(&str, &str)> = imports
+        .iter()
+        .map(|import| (&*import.from, &*import.to))
+        .collect();
     let leads_back = |import: &Import| {
         let (mut seen, mut pending) = (BTreeSet::new(), vec![&*import.to]);
         while let Some(module) = pending.pop() {
             if seen.insert(module) {
-                pending.extend(edges.iter().filter(|(from, _)| *from == module).map(|(_, to)| *to));
+                pending.extend(
+                    edges
+                        .iter()
+                        .filter(|(from, _)| *from == module)
+                        .map(|(_, to)| *to),
+                );
             }
         }
         seen.contains(&*import.from)
     };
-    imports.iter().filter(|import| import.to == "*" || leads_back(import)).collect()
+    imports
+        .iter()
+        .filter(|import| import.to == "*" || leads_back(import))
+        .collect()
 }
 
 #[derive(Default)]
@@ -73,7 +99,10 @@ struct Collector {
 
 impl Collector {
     fn add_path(&mut self, path: &[String]) {
-        let supers = path.iter().take_while(|segment| *segment == "super").count();
+        let supers = path
+            .iter()
+            .take_while(|segment| *segment == "super")
+            .count();
         let resolved = match path.first().map(String::as_str) {
             Some("crate") => path[1..].to_vec(),
             Some("super") => [&self.module[..self.module.len() - supers], &path[supers..]].concat(),
@@ -86,14 +115,21 @@ impl Collector {
         let with = |segment: String| [prefix, &[segment]].concat();
         let (path, name) = match tree {
             UseTree::Path(path) => return self.add_use(&with(path.ident.to_string()), &path.tree),
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.add_use(prefix, tree)),
+            UseTree::Group(group) => {
+                return group
+                    .items
+                    .iter()
+                    .for_each(|tree| self.add_use(prefix, tree));
+            }
             UseTree::Name(name) => (with(name.ident.to_string()), name.ident.to_string()),
             UseTree::Rename(name) => (with(name.ident.to_string()), name.rename.to_string()),
             UseTree::Glob(_) => (with("*".to_owned()), "*".to_owned()),
         };
         if !self.module.is_empty() {
             self.add_path(&path);
-        } else if let Some(first) = path.iter().find(|segment| !["crate", "self"].contains(&segment.as_str()))
+        } else if let Some(first) = path
+            .iter()
+            .find(|segment| !["crate", "self"].contains(&segment.as_str()))
         {
             self.reexports.insert(name, first.clone());
         }
@@ -101,8 +137,13 @@ impl Collector {
 }
 
 fn is_test(attributes: &[Attribute]) -> bool {
-    let mut conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
-    conditions.any(|cfg| cfg.parse_args::<syn::Path>().is_ok_and(|condition| condition.is_ident("test")))
+    let mut conditions = attributes
+        .iter()
+        .filter(|attribute| attribute.path().is_ident("cfg"));
+    conditions.any(|cfg| {
+        cfg.parse_args::<syn::Path>()
+            .is_ok_and(|condition| condition.is_ident("test"))
+    })
 }
 
 impl Visit<'_> for Collector {
@@ -129,7 +170,11 @@ impl Visit<'_> for Collector {
         self.module.push(module.ident.to_string());
         if module.content.is_some() {
             visit::visit_item_mod(self, module);
-        } else if !module.attrs.iter().any(|attribute| attribute.path().is_ident("path")) {
+        } else if !module
+            .attrs
+            .iter()
+            .any(|attribute| attribute.path().is_ident("path"))
+        {
             let path = self.folder.join(self.module.join("/"));
             let source = fs::read_to_string(path.with_extension("rs"))
                 .or_else(|_| fs::read_to_string(path.join("mod.rs")))
@@ -144,7 +189,13 @@ impl Visit<'_> for Collector {
     }
 
     fn visit_path(&mut self, path: &syn::Path) {
-        self.add_path(&path.segments.iter().map(|segment| segment.ident.to_string()).collect::<Vec<_>>());
+        self.add_path(
+            &path
+                .segments
+                .iter()
+                .map(|segment| segment.ident.to_string())
+                .collect::<Vec<_>>(),
+        );
         visit::visit_path(self, path);
     }
 
@@ -152,6 +203,9 @@ impl Visit<'_> for Collector {
     fn visit_macro(&mut self, call: &Macro) {
         self.visit_path(&call.path);
         let arguments = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated);
-        arguments.iter().flatten().for_each(|argument| self.visit_expr(argument));
+        arguments
+            .iter()
+            .flatten()
+            .for_each(|argument| self.visit_expr(argument));
     }
 }

@@ -49,16 +49,40 @@ const KINDS: [(&str, &str, &str); 15] = [
     ("Secret", "v1", "secrets"),
     ("ConfigMap", "v1", "configmaps"),
     ("EndpointSlice", "discovery.k8s.io/v1", "endpointslices"),
-    ("ClusterRole", "rbac.authorization.k8s.io/v1", "clusterroles"),
-    ("ClusterRoleBinding", "rbac.authorization.k8s.io/v1", "clusterrolebindings"),
-    ("CustomResourceDefinition", "apiextensions.k8s.io/v1", "customresourcedefinitions"),
-    ("GatewayClass", "gateway.networking.k8s.io/v1", "gatewayclasses"),
+    (
+        "ClusterRole",
+        "rbac.authorization.k8s.io/v1",
+        "clusterroles",
+    ),
+    (
+        "ClusterRoleBinding",
+        "rbac.authorization.k8s.io/v1",
+        "clusterrolebindings",
+    ),
+    (
+        "CustomResourceDefinition",
+        "apiextensions.k8s.io/v1",
+        "customresourcedefinitions",
+    ),
+    (
+        "GatewayClass",
+        "gateway.networking.k8s.io/v1",
+        "gatewayclasses",
+    ),
     ("Gateway", "gateway.networking.k8s.io/v1", "gateways"),
     ("HTTPRoute", "gateway.networking.k8s.io/v1", "httproutes"),
     ("GRPCRoute", "gateway.networking.k8s.io/v1", "grpcroutes"),
     ("TLSRoute", "gateway.networking.k8s.io/v1", "tlsroutes"),
-    ("BackendTLSPolicy", "gateway.networking.k8s.io/v1", "backendtlspolicies"),
-    ("ReferenceGrant", "gateway.networking.k8s.io/v1beta1", "referencegrants"),
+    (
+        "BackendTLSPolicy",
+        "gateway.networking.k8s.io/v1",
+        "backendtlspolicies",
+    ),
+    (
+        "ReferenceGrant",
+        "gateway.networking.k8s.io/v1beta1",
+        "referencegrants",
+    ),
 ];
 
 /// The API server. Its methods name an object as in `HTTPRoute shop/orders` or `Namespace shop`.
@@ -78,41 +102,71 @@ impl ApiServer {
         fs::write(dir.path().join("tokens.csv"), TOKENS).unwrap();
         let etcd = Program::start(dir.path(), "etcd", &["--data-dir", "etcd"]);
         let server = Program::start(dir.path(), "kube-apiserver", &OPTIONS);
-        let api = Self { certificate, _programs: [server, etcd], _dir: dir };
+        let api = Self {
+            certificate,
+            _programs: [server, etcd],
+            _dir: dir,
+        };
         api.wait_for_path("/readyz");
         api.apply("Namespace shop", json!({}));
         api
     }
 
     fn ask(&self, method: &str, target: &str, body: &str) -> io::Result<Answer> {
-        let headers = [("authorization", "Bearer admin"), ("content-type", "application/apply-patch+yaml")];
-        http::exchange(&mut self.certificate.connect(ADDRESS)?, method, target, &headers, body.as_bytes())
+        let headers = [
+            ("authorization", "Bearer admin"),
+            ("content-type", "application/apply-patch+yaml"),
+        ];
+        http::exchange(
+            &mut self.certificate.connect(ADDRESS)?,
+            method,
+            target,
+            &headers,
+            body.as_bytes(),
+        )
     }
 
     fn must(&self, method: &str, target: &str, body: &str) -> Answer {
         let answer = self.ask(method, target, body).unwrap();
-        assert!(answer.status < 300, "{method} {target}: {}", String::from_utf8_lossy(&answer.body));
+        assert!(
+            answer.status < 300,
+            "{method} {target}: {}",
+            String::from_utf8_lossy(&answer.body)
+        );
         answer
     }
 
     fn wait_for_path(&self, path: &str) {
         until(&format!("the API server serves {path}"), || {
-            self.ask("GET", path, "").ok().filter(|answer| answer.status == 200)
+            self.ask("GET", path, "")
+                .ok()
+                .filter(|answer| answer.status == 200)
         });
     }
 
     fn apply_text(&self, path: &str, text: &str) {
-        self.must("PATCH", &format!("{path}?fieldManager=test&force=true"), text);
+        self.must(
+            "PATCH",
+            &format!("{path}?fieldManager=test&force=true"),
+            text,
+        );
     }
 
     /// Creates or replaces an object. If `fields` has `status`, only the status is written.
     pub(crate) fn apply(&self, object: &str, mut fields: Value) {
         let (kind, name) = object.split_once(' ').unwrap();
-        let subresource = if fields["status"].is_null() { "" } else { "/status" };
+        let subresource = if fields["status"].is_null() {
+            ""
+        } else {
+            "/status"
+        };
         fields["apiVersion"] = json!(find_kind(kind).0);
         fields["kind"] = json!(kind);
         fields["metadata"]["name"] = json!(name.rsplit('/').next());
-        self.apply_text(&format!("{}{subresource}", object_path(object)), &fields.to_string());
+        self.apply_text(
+            &format!("{}{subresource}", object_path(object)),
+            &fields.to_string(),
+        );
     }
 
     pub(crate) fn get(&self, object: &str) -> Value {
@@ -136,14 +190,24 @@ impl ApiServer {
 
     /// Makes these the endpoints of the first slice of a Service. They must have the same port.
     pub(crate) fn put_endpoints(&self, service: &str, addresses: &[SocketAddr]) {
-        let endpoints: Vec<Value> =
-            addresses.iter().map(|address| json!({"addresses": [address.ip()]})).collect();
-        self.put_slice(service, 0, addresses.first().map_or(80, SocketAddr::port), &endpoints);
+        let endpoints: Vec<Value> = addresses
+            .iter()
+            .map(|address| json!({"addresses": [address.ip()]}))
+            .collect();
+        self.put_slice(
+            service,
+            0,
+            addresses.first().map_or(80, SocketAddr::port),
+            &endpoints,
+        );
     }
 
     /// Gives a user the rules in a file of the chart, by the ClusterRoleBinding `USER-RULES`.
     pub(crate) fn grant(&self, user: &str, rules: &str) {
-        let file = format!("{}/../deploy/helm/phalanx/rules/{rules}.yaml", env!("CARGO_MANIFEST_DIR"));
+        let file = format!(
+            "{}/../deploy/helm/phalanx/rules/{rules}.yaml",
+            env!("CARGO_MANIFEST_DIR")
+        );
         let list: Value = yaml::from_str(&fs::read_to_string(file).unwrap()).unwrap();
         self.apply(&format!("ClusterRole {rules}"), json!({"rules": list}));
         let group = "rbac.authorization.k8s.io";
@@ -156,10 +220,19 @@ impl ApiServer {
 
     /// Waits until a user may no longer list EndpointSlices. RBAC changes take effect asynchronously.
     pub(crate) fn wait_until_refused(&self, user: &str) {
-        let (target, token) = ("/apis/discovery.k8s.io/v1/endpointslices", format!("Bearer {user}"));
+        let (target, token) = (
+            "/apis/discovery.k8s.io/v1/endpointslices",
+            format!("Bearer {user}"),
+        );
         until(&format!("the API server refuses {user}"), || {
             let mut stream = self.certificate.connect(ADDRESS).ok()?;
-            let answer = http::exchange(&mut stream, "GET", target, &[("authorization", &token)], b"");
+            let answer = http::exchange(
+                &mut stream,
+                "GET",
+                target,
+                &[("authorization", &token)],
+                b"",
+            );
             answer.ok().filter(|answer| answer.status == 403)
         });
     }
@@ -177,7 +250,11 @@ impl ApiServer {
 
     /// Installs the CRDs of the Gateway API, and waits until the server serves their kinds.
     pub(crate) fn install_crds(&self) {
-        let kinds = || KINDS.into_iter().filter(|(_, version, _)| version.starts_with(GATEWAY_GROUP));
+        let kinds = || {
+            KINDS
+                .into_iter()
+                .filter(|(_, version, _)| version.starts_with(GATEWAY_GROUP))
+        };
         for (kind, _, plural) in kinds() {
             let object = format!("CustomResourceDefinition {plural}.{GATEWAY_GROUP}");
             if let Some(folder) = env::var_os("GATEWAY_API_CRDS") {
@@ -187,7 +264,9 @@ impl ApiServer {
                 self.apply(&object, minimal_crd(kind, plural));
             }
         }
-        kinds().for_each(|(_, version, plural)| self.wait_for_path(&format!("/apis/{version}/{plural}")));
+        kinds().for_each(|(_, version, plural)| {
+            self.wait_for_path(&format!("/apis/{version}/{plural}"))
+        });
     }
 
     /// Returns the number of requests for the status of objects of this kind, also those that
@@ -195,10 +274,14 @@ impl ApiServer {
     pub(crate) fn status_writes(&self, kind: &str) -> u64 {
         let metrics = String::from_utf8(self.must("GET", "/metrics", "").body).unwrap();
         let resource = format!(",resource=\"{}\"", find_kind(kind).1);
-        let series = metrics.lines().filter(|line| line.starts_with("apiserver_request_total{"));
-        let writes =
-            series.filter(|line| line.contains(&resource) && line.contains("subresource=\"status\""));
-        writes.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        let series = metrics
+            .lines()
+            .filter(|line| line.starts_with("apiserver_request_total{"));
+        let writes = series
+            .filter(|line| line.contains(&resource) && line.contains("subresource=\"status\""));
+        writes
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum()
     }
 }
 
@@ -213,7 +296,9 @@ fn object_path(object: &str) -> String {
     let (version, plural) = find_kind(kind);
     let root = if version == "v1" { "api" } else { "apis" };
     match name.split_once('/') {
-        Some((namespace, name)) => format!("/{root}/{version}/namespaces/{namespace}/{plural}/{name}"),
+        Some((namespace, name)) => {
+            format!("/{root}/{version}/namespaces/{namespace}/{plural}/{name}")
+        }
         None => format!("/{root}/{version}/{plural}/{name}"),
     }
 }
@@ -225,7 +310,11 @@ fn minimal_crd(kind: &str, plural: &str) -> Value {
             "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
         })
     };
-    let scope = if kind == "GatewayClass" { "Cluster" } else { "Namespaced" };
+    let scope = if kind == "GatewayClass" {
+        "Cluster"
+    } else {
+        "Namespaced"
+    };
     json!({
         // A group below k8s.io needs this annotation.
         "metadata": {"annotations": {"api-approved.kubernetes.io": "unapproved, for tests"}},

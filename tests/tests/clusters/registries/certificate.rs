@@ -26,7 +26,11 @@ pub(crate) struct Certificate {
 impl Certificate {
     pub(crate) fn new(name: &'static str) -> Self {
         let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-        Self { name, pem: made.cert.pem(), key: made.signing_key.serialize_pem() }
+        Self {
+            name,
+            pem: made.cert.pem(),
+            key: made.signing_key.serialize_pem(),
+        }
     }
 
     fn der(&self) -> CertificateDer<'static> {
@@ -40,15 +44,22 @@ impl Certificate {
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let config = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
-        let client = ClientConnection::new(config, ServerName::try_from(self.name).unwrap()).unwrap();
-        Ok(BufReader::new(StreamOwned::new(client, http::connect(server)?.into_inner())))
+        let client =
+            ClientConnection::new(config, ServerName::try_from(self.name).unwrap()).unwrap();
+        Ok(BufReader::new(StreamOwned::new(
+            client,
+            http::connect(server)?.into_inner(),
+        )))
     }
 
     /// Starts an HTTPS server that answers each request with the name of this certificate.
     pub(crate) fn serve(&self, address: SocketAddr) {
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let config = Arc::new(builder.with_single_cert(vec![self.der()], key).unwrap());
         let (listener, name) = (TcpListener::bind(address).unwrap(), self.name);
         thread::spawn(move || {
@@ -65,7 +76,11 @@ fn respond(stream: StreamOwned<ServerConnection, TcpStream>, body: &str) -> io::
     let (mut stream, mut line) = (BufReader::new(stream), String::new());
     while stream.read_line(&mut line)? > 0 {
         if line == "\r\n" {
-            write!(stream.get_mut(), "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;
+            write!(
+                stream.get_mut(),
+                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            )?;
             stream.get_mut().flush()?;
         }
         line.clear();

@@ -20,7 +20,8 @@ const SETTINGS: &str = r#"
 disable_update_check = true
 acl { enabled = true, default_policy = "deny", tokens { master = "root" } }
 "#;
-const READ_RULES: &str = r#"service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#;
+const READ_RULES: &str =
+    r#"service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#;
 
 pub(super) struct Consul {
     _agent: Program,
@@ -36,23 +37,49 @@ impl Consul {
     /// Starts the agent. Its ports are fixed, so the test needs its own network.
     pub(super) fn start() -> Self {
         let dir = TempDir::new().unwrap();
-        let options = ["agent", "-dev", "-bind", "127.0.0.1", "-log-level", "warn", "-hcl", SETTINGS];
-        let consul = Self { _agent: Program::start(dir.path(), "consul", &options), _dir: dir };
+        let options = [
+            "agent",
+            "-dev",
+            "-bind",
+            "127.0.0.1",
+            "-log-level",
+            "warn",
+            "-hcl",
+            SETTINGS,
+        ];
+        let consul = Self {
+            _agent: Program::start(dir.path(), "consul", &options),
+            _dir: dir,
+        };
         let policy = json!({"Name": "read", "Rules": READ_RULES});
         until("Consul accepts a policy", || {
-            consul.ask("PUT", "acl/policy", &policy).ok().filter(|answer| answer.status == 200)
+            consul
+                .ask("PUT", "acl/policy", &policy)
+                .ok()
+                .filter(|answer| answer.status == 200)
         });
         consul
     }
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> io::Result<Answer> {
         let (target, headers) = (format!("/v1/{path}"), [("x-consul-token", "root")]);
-        http::exchange(&mut http::connect(ADDRESS)?, method, &target, &headers, body.to_string().as_bytes())
+        http::exchange(
+            &mut http::connect(ADDRESS)?,
+            method,
+            &target,
+            &headers,
+            body.to_string().as_bytes(),
+        )
     }
 
     fn must(&self, method: &str, path: &str, body: &Value) -> Value {
         let answer = self.ask(method, path, body).unwrap();
-        assert_eq!(answer.status, 200, "{method} {path}: {}", String::from_utf8_lossy(&answer.body));
+        assert_eq!(
+            answer.status,
+            200,
+            "{method} {path}: {}",
+            String::from_utf8_lossy(&answer.body)
+        );
         answer.json()
     }
 
@@ -60,7 +87,10 @@ impl Consul {
     pub(super) fn create_token(&self) -> Token {
         let made = self.must("PUT", "acl/token", &json!({"Policies": [{"Name": "read"}]}));
         let text = |field: &str| made[field].as_str().unwrap().to_owned();
-        Token { id: text("AccessorID"), secret: text("SecretID") }
+        Token {
+            id: text("AccessorID"),
+            secret: text("SecretID"),
+        }
     }
 
     pub(super) fn delete_token(&self, token: &Token) {
@@ -79,7 +109,11 @@ impl Consul {
     }
 
     pub(super) fn deregister(&self, address: SocketAddr) {
-        self.must("PUT", "catalog/deregister", &json!({"Node": node_name(address)}));
+        self.must(
+            "PUT",
+            "catalog/deregister",
+            &json!({"Node": node_name(address)}),
+        );
     }
 }
 

@@ -25,14 +25,25 @@ const FAULTS: [(&str, Mode, &str); 7] = [
 /// a failure that is taken for an empty answer shows at once.
 fn add_registry(site: &Site, api: &ApiServer, name: &str, token: &str) -> Relay {
     let is_kubernetes = name.starts_with("kube");
-    let relay = Relay::start(if is_kubernetes { api_server::ADDRESS } else { consul::ADDRESS });
+    let relay = Relay::start(if is_kubernetes {
+        api_server::ADDRESS
+    } else {
+        consul::ADDRESS
+    });
     let (secret, fields, service) = if is_kubernetes {
         let fields = format!("type: kubernetes, kubeconfig: {name}");
-        (api.kubeconfig(token, relay.address), fields, "shop/stock, port: http")
+        (
+            api.kubeconfig(token, relay.address),
+            fields,
+            "shop/stock, port: http",
+        )
     } else {
         (
             token.to_owned(),
-            format!("type: consul, address: 'http://{}', token: {name}", relay.address),
+            format!(
+                "type: consul, address: 'http://{}', token: {name}",
+                relay.address
+            ),
             "stock",
         )
     };
@@ -72,7 +83,10 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
     api.delete("ClusterRoleBinding other-discovery");
     consul.delete_token(&deleted);
     api.wait_until_refused("other");
-    relays.iter().zip(FAULTS).for_each(|(relay, (_, mode, _))| relay.reset(mode));
+    relays
+        .iter()
+        .zip(FAULTS)
+        .for_each(|(relay, (_, mode, _))| relay.reset(mode));
     api.put_endpoints("shop/stock", &[new.address]);
     consul.register("stock", new.address, &[], "passing");
     consul.deregister(old.address);

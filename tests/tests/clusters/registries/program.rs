@@ -18,8 +18,17 @@ impl Program {
         let log = folder.join(format!("{name}.log"));
         let file = File::create(&log).unwrap();
         let mut command = Command::new(name);
-        command.args(options).current_dir(folder).stdout(file.try_clone().unwrap()).stderr(file);
-        Self { child: command.spawn().unwrap_or_else(|error| panic!("can't run {name}: {error}")), log }
+        command
+            .args(options)
+            .current_dir(folder)
+            .stdout(file.try_clone().unwrap())
+            .stderr(file);
+        Self {
+            child: command
+                .spawn()
+                .unwrap_or_else(|error| panic!("can't run {name}: {error}")),
+            log,
+        }
     }
 }
 

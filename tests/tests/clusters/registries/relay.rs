@@ -37,7 +37,10 @@ pub(crate) struct Relay {
 impl Relay {
     pub(crate) fn start(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let relay = Self { address: listener.local_addr().unwrap(), state: Arc::default() };
+        let relay = Self {
+            address: listener.local_addr().unwrap(),
+            state: Arc::default(),
+        };
         let state = relay.state.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {

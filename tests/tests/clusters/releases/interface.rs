@@ -49,7 +49,12 @@ fn text(value: &Value) -> &str {
 impl Interface {
     pub(super) fn new(described: &Value) -> Self {
         let mut interface = Self(BTreeMap::new());
-        interface.add_schema(Usage::Stored, "config", &described["schema"], &described["schema"]);
+        interface.add_schema(
+            Usage::Stored,
+            "config",
+            &described["schema"],
+            &described["schema"],
+        );
         for (path, operations) in entries(&described["openapi"]["paths"]) {
             for (method, operation) in entries(operations) {
                 let name = format!("{} {path}", method.to_uppercase());
@@ -58,21 +63,38 @@ impl Interface {
         }
         for setting in items(&described["settings"]) {
             for form in ["name", "flag", "variable"] {
-                interface.add(Usage::Input, &format!("setting {form} {}", setting[form]), Claim::Exists, 0);
+                interface.add(
+                    Usage::Input,
+                    &format!("setting {form} {}", setting[form]),
+                    Claim::Exists,
+                    0,
+                );
             }
         }
         for metric in items(&described["metrics"]) {
             let path = format!("metric {}", text(&metric["name"]));
             interface.add(Usage::Output, &path, Claim::Exists, 0);
             for label in items(&metric["labels"]) {
-                interface.add(Usage::Output, &format!("{path} label {label}"), Claim::Exists, 0);
+                interface.add(
+                    Usage::Output,
+                    &format!("{path} label {label}"),
+                    Claim::Exists,
+                    0,
+                );
             }
         }
         interface
     }
 
     fn add(&mut self, usage: Usage, path: &str, claim: Claim, level: u64) {
-        let known = self.0.entry(Fact { usage, path: path.to_owned(), claim }).or_default();
+        let known = self
+            .0
+            .entry(Fact {
+                usage,
+                path: path.to_owned(),
+                claim,
+            })
+            .or_default();
         *known = level.max(*known);
     }
 
@@ -80,14 +102,23 @@ impl Interface {
         self.add(Usage::Input, name, Claim::Exists, 0);
         for parameter in items(&operation["parameters"]) {
             let field = text(&parameter["name"]);
-            self.add_schema(Usage::Input, &format!("{name} parameter {field}"), &parameter["schema"], root);
+            self.add_schema(
+                Usage::Input,
+                &format!("{name} parameter {field}"),
+                &parameter["schema"],
+                root,
+            );
             if parameter["required"] == true {
                 self.add(Usage::Input, name, Claim::Requires(field.to_owned()), 0);
             }
         }
         // Some kinds of objects, such as certificates, are not part of the config document.
         let is_object = name.starts_with("PUT ") && name.ends_with("/{name}");
-        let usage = if is_object { Usage::Stored } else { Usage::Input };
+        let usage = if is_object {
+            Usage::Stored
+        } else {
+            Usage::Input
+        };
         for (_, body) in entries(&operation["requestBody"]["content"]) {
             self.add_schema(usage, &format!("{name} body"), &body["schema"], root);
         }
@@ -100,13 +131,23 @@ impl Interface {
     }
 
     fn add_schema(&mut self, usage: Usage, path: &str, schema: &Value, root: &Value) {
-        Walk { interface: self, usage, root, references: Vec::new() }.visit(path, schema, 0);
+        Walk {
+            interface: self,
+            usage,
+            root,
+            references: Vec::new(),
+        }
+        .visit(path, schema, 0);
     }
 
     /// True if the value at the path of this fact can be an object.
     fn allows_object(&self, fact: &Fact) -> bool {
         let claim = Claim::Allows("object".to_owned());
-        self.0.contains_key(&Fact { usage: fact.usage, path: fact.path.clone(), claim })
+        self.0.contains_key(&Fact {
+            usage: fact.usage,
+            path: fact.path.clone(),
+            claim,
+        })
     }
 
     /// Returns the differences from a release with this feature level that break compatibility.
@@ -130,7 +171,11 @@ impl Interface {
                 continue;
             }
             if is_requirement(fact) {
-                let parent = Fact { usage: fact.usage, path: fact.path.clone(), claim: Claim::Exists };
+                let parent = Fact {
+                    usage: fact.usage,
+                    path: fact.path.clone(),
+                    claim: Claim::Exists,
+                };
                 let is_new_form = self.allows_object(fact) && !released.allows_object(fact);
                 if released.0.contains_key(&parent) && !is_new_form {
                     found.push(format!("newly required: {}", describe(fact)));
@@ -164,7 +209,10 @@ impl Walk<'_> {
         if let Some(reference) = schema["$ref"].as_str()
             && !self.references.iter().any(|known| known == reference)
         {
-            let target = self.root.pointer(reference.trim_start_matches('#')).unwrap();
+            let target = self
+                .root
+                .pointer(reference.trim_start_matches('#'))
+                .unwrap();
             self.references.push(reference.to_owned());
             level = self.visit(path, target, level);
             self.references.pop();
@@ -174,28 +222,38 @@ impl Walk<'_> {
             self.visit(&format!("{path}.{name}"), field, level);
         }
         let patterns = entries(&schema["patternProperties"]).map(|(_, value)| value);
-        let elements =
-            items(&schema["prefixItems"]).chain([&schema["items"], &schema["additionalProperties"]]);
+        let elements = items(&schema["prefixItems"])
+            .chain([&schema["items"], &schema["additionalProperties"]]);
         for element in elements.chain(patterns) {
             self.visit(&format!("{path}.*"), element, level);
         }
-        for alternative in ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|word| items(&schema[word])) {
+        for alternative in ["allOf", "anyOf", "oneOf"]
+            .into_iter()
+            .flat_map(|word| items(&schema[word]))
+        {
             self.visit(path, alternative, level);
         }
         // The fields of a policy depend on its type.
         if let Some(name) = schema["if"]["properties"]["type"].get("const") {
             let type_level = self.visit(&format!("{path}({})", text(name)), &schema["then"], level);
             let claim = Claim::Allows(name.to_string());
-            self.interface.add(self.usage, &format!("{path}.type"), claim, type_level);
+            self.interface
+                .add(self.usage, &format!("{path}.type"), claim, type_level);
         }
         level
     }
 
     fn add_claims(&mut self, path: &str, schema: &Value, level: u64) {
-        let types = items(&schema["type"]).chain([&schema["type"]]).filter_map(Value::as_str);
+        let types = items(&schema["type"])
+            .chain([&schema["type"]])
+            .filter_map(Value::as_str);
         let values = items(&schema["enum"]).chain(schema.get("const"));
-        let allowed = types.map(str::to_owned).chain(values.map(Value::to_string)).map(Claim::Allows);
-        let required = items(&schema["required"]).map(|name| Claim::Requires(text(name).to_owned()));
+        let allowed = types
+            .map(str::to_owned)
+            .chain(values.map(Value::to_string))
+            .map(Claim::Allows);
+        let required =
+            items(&schema["required"]).map(|name| Claim::Requires(text(name).to_owned()));
         for claim in allowed.chain(required).chain([Claim::Exists]) {
             self.interface.add(self.usage, path, claim, level);
         }

@@ -10,32 +10,63 @@ use super::{RELEASES, Recorded, unpack};
 
 fn check(mut recorded: Recorded) {
     recorded.start();
-    let Recorded { node, gwctl, expected, .. } = &recorded;
+    let Recorded {
+        node,
+        gwctl,
+        expected,
+        ..
+    } = &recorded;
     let status = |path: &str| http::get(node.proxy, path, &[]).unwrap().status;
     let subjects = || {
         let report = node.admin.must("GET", "/v1/problems", &Value::Null);
         let problems = report["problems"].as_array().unwrap().iter();
         let stuck = problems.filter(|found| found["problem"] == "ConfigStuck");
-        let mut subjects: Vec<String> =
-            stuck.map(|found| found["subject"].as_str().unwrap_or("").to_owned()).collect();
+        let mut subjects: Vec<String> = stuck
+            .map(|found| found["subject"].as_str().unwrap_or("").to_owned())
+            .collect();
         subjects.sort();
         subjects
     };
     let fields = ["policies.intact.type", "upstreams.hedged.hedge.after"];
 
-    until("the routes are served", || (status("/plain") == 200).then_some(()));
-    assert_eq!(status("/checked"), 503, "a route is never served without its policy");
-    assert_eq!(status("/hedged"), 502, "the request is forwarded, and nothing listens at the target");
-    assert_eq!(gwctl.json(&recorded.on_socket("export")), expected["config"]);
-    until("the doctor names the fields", || (subjects() == fields).then_some(()));
-    let refused = gwctl.feed(&recorded.on_socket("apply -f -"), &expected["config"].to_string());
+    until("the routes are served", || {
+        (status("/plain") == 200).then_some(())
+    });
+    assert_eq!(
+        status("/checked"),
+        503,
+        "a route is never served without its policy"
+    );
+    assert_eq!(
+        status("/hedged"),
+        502,
+        "the request is forwarded, and nothing listens at the target"
+    );
+    assert_eq!(
+        gwctl.json(&recorded.on_socket("export")),
+        expected["config"]
+    );
+    until("the doctor names the fields", || {
+        (subjects() == fields).then_some(())
+    });
+    let refused = gwctl.feed(
+        &recorded.on_socket("apply -f -"),
+        &expected["config"].to_string(),
+    );
     assert_ne!(refused.code, 0, "{refused:?}");
     for field in fields {
         until("the log names the field", || node.log_text().find(field));
         assert!(refused.err.contains(field), "{refused:?}");
     }
-    assert!(refused.err.contains("was removed in version 0.2.0"), "{refused:?}");
-    assert_eq!(node.admin.put_route("new", "30s").status, 200, "other changes work");
+    assert!(
+        refused.err.contains("was removed in version 0.2.0"),
+        "{refused:?}"
+    );
+    assert_eq!(
+        node.admin.put_route("new", "30s").status,
+        200,
+        "other changes work"
+    );
 
     for repair in [
         r#"upstream set hedged --set hedge={"after":"50ms"}"#,
@@ -45,12 +76,17 @@ fn check(mut recorded: Recorded) {
         gwctl.must(&recorded.on_socket(repair));
     }
     assert_eq!(status("/checked"), 200);
-    until("the problems have ended", || subjects().is_empty().then_some(()));
+    until("the problems have ended", || {
+        subjects().is_empty().then_some(())
+    });
 }
 
 #[test]
 fn a_data_directory_with_removed_features_is_served_and_can_be_repaired() {
-    check(Recorded::new(unpack(Path::new(RELEASES), "removed"), "data"));
+    check(Recorded::new(
+        unpack(Path::new(RELEASES), "removed"),
+        "data",
+    ));
 }
 
 #[test]

@@ -36,21 +36,41 @@ const UNPUBLISHED: &str = "0.1.0";
 #[test]
 fn the_schemas_are_compatible_with_each_release() {
     let dir = tempfile::tempdir().unwrap();
-    let described = Command::new(gwnode()).arg("describe").arg(dir.path().join("data")).output().unwrap();
-    assert!(described.status.success(), "{}", String::from_utf8_lossy(&described.stderr));
+    let described = Command::new(gwnode())
+        .arg("describe")
+        .arg(dir.path().join("data"))
+        .output()
+        .unwrap();
+    assert!(
+        described.status.success(),
+        "{}",
+        String::from_utf8_lossy(&described.stderr)
+    );
     let described: Value = serde_json::from_slice(&described.stdout).unwrap();
     let current = Interface::new(&described);
     let mut violations = Vec::new();
     for release in unpack_all("schemas") {
         let released = read_json(&release.path().join("described.json"));
-        let is_published = !release.path().file_name().unwrap().to_str().unwrap().starts_with(UNPUBLISHED);
+        let is_published = !release
+            .path()
+            .file_name()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .starts_with(UNPUBLISHED);
         let level = is_published.then(|| released["feature_level"].as_u64().unwrap());
         violations.extend(current.violations(&Interface::new(&released), level));
     }
-    let is_removal =
-        |violation: &str, part: &str| violation.starts_with("removed: ") && violation.contains(part);
+    let is_removal = |violation: &str, part: &str| {
+        violation.starts_with("removed: ") && violation.contains(part)
+    };
     for part in REMOVED {
-        assert!(violations.iter().any(|violation| is_removal(violation, part)), "{part} was not removed");
+        assert!(
+            violations
+                .iter()
+                .any(|violation| is_removal(violation, part)),
+            "{part} was not removed"
+        );
     }
     violations.retain(|violation| !REMOVED.iter().any(|part| is_removal(violation, part)));
     assert!(
@@ -67,7 +87,8 @@ fn policy_type(name: &str, schema: &Value) -> Value {
 
 /// A small description of a release with level 1.
 fn released() -> Value {
-    let body = json!({"content": {"json": {"schema": {"properties": {"id": {}}, "required": ["id"]}}}});
+    let body =
+        json!({"content": {"json": {"schema": {"properties": {"id": {}}, "required": ["id"]}}}});
     json!({
         "schema": {
             "properties": {"routes": {"items": {"$ref": "#/$defs/Route"}}, "policy": {
@@ -106,21 +127,42 @@ fn new_parts_of_the_config_need_a_level_above_the_released_one() {
         let put = json!({"put": {"requestBody": {"content": {"json": {"schema": marked}}}}});
         let value = json!({"const": "b", "x-level": level});
         let policy = vec![
-            ("/schema/properties/policy/properties/type/enum/-", json!("new")),
-            ("/schema/properties/policy/allOf/-", policy_type("new", &marked)),
+            (
+                "/schema/properties/policy/properties/type/enum/-",
+                json!("new"),
+            ),
+            (
+                "/schema/properties/policy/allOf/-",
+                policy_type("new", &marked),
+            ),
         ];
         for (changes, path) in [
-            (vec![("/schema/$defs/Route/properties/new", marked.clone())], "config.routes.*.new"),
-            (vec![("/schema/$defs/Route/properties/mode/oneOf/-", value)], "config.routes.*.mode = \"b\""),
-            (vec![("/schema/properties/kind", marked.clone())], "config.kind"),
-            (vec![("/openapi/paths/~1kinds~1{name}", put)], "PUT /kinds/{name} body"),
+            (
+                vec![("/schema/$defs/Route/properties/new", marked.clone())],
+                "config.routes.*.new",
+            ),
+            (
+                vec![("/schema/$defs/Route/properties/mode/oneOf/-", value)],
+                "config.routes.*.mode = \"b\"",
+            ),
+            (
+                vec![("/schema/properties/kind", marked.clone())],
+                "config.kind",
+            ),
+            (
+                vec![("/openapi/paths/~1kinds~1{name}", put)],
+                "PUT /kinds/{name} body",
+            ),
             (policy, "config.policy.type = \"new\""),
         ] {
             let found = violations_after(&changes);
             if level == 2 {
                 assert!(found.is_empty(), "{found:?}");
             } else {
-                assert!(found.contains(&format!("new without x-level: {path}")), "{path}: {found:?}");
+                assert!(
+                    found.contains(&format!("new without x-level: {path}")),
+                    "{path}: {found:?}"
+                );
             }
         }
     }
@@ -129,14 +171,26 @@ fn new_parts_of_the_config_need_a_level_above_the_released_one() {
 #[test]
 fn removed_and_newly_required_parts_are_violations() {
     for (pointer, value, expected) in [
-        ("/schema/$defs/Route/properties/port", Value::Null, "removed: config.routes.*.port"),
+        (
+            "/schema/$defs/Route/properties/port",
+            Value::Null,
+            "removed: config.routes.*.port",
+        ),
         (
             "/schema/$defs/Route/properties/port/type",
             json!("string"),
             "removed: config.routes.*.port = integer",
         ),
-        ("/schema/$defs/Route/properties/mode/oneOf", json!([]), "removed: config.routes.*.mode = \"a\""),
-        ("/schema/$defs/Route/required", json!(["port"]), "newly required: config.routes.* requires port"),
+        (
+            "/schema/$defs/Route/properties/mode/oneOf",
+            json!([]),
+            "removed: config.routes.*.mode = \"a\"",
+        ),
+        (
+            "/schema/$defs/Route/required",
+            json!(["port"]),
+            "newly required: config.routes.* requires port",
+        ),
         ("/openapi/paths", json!({}), "removed: POST /a"),
         (
             "/openapi/paths/~1a/post/parameters",
@@ -148,11 +202,22 @@ fn removed_and_newly_required_parts_are_violations() {
             json!([]),
             "removed: POST /a 200 json requires id",
         ),
-        ("/settings/0/variable", json!("AREA"), "removed: setting variable \"ZONE\""),
-        ("/metrics/0/labels", json!([]), "removed: metric up label \"node\""),
+        (
+            "/settings/0/variable",
+            json!("AREA"),
+            "removed: setting variable \"ZONE\"",
+        ),
+        (
+            "/metrics/0/labels",
+            json!([]),
+            "removed: metric up label \"node\"",
+        ),
     ] {
         let found = violations_after(&[(pointer, value)]);
-        assert!(found.iter().any(|violation| violation == expected), "{expected}: {found:?}");
+        assert!(
+            found.iter().any(|violation| violation == expected),
+            "{expected}: {found:?}"
+        );
     }
 }
 
@@ -161,7 +226,8 @@ fn without_a_released_level_additions_need_no_mark_but_removals_are_violations()
     let mut changed = released();
     let route = &mut changed["schema"]["$defs"]["Route"]["properties"];
     route["new"] = json!({});
-    route["port"] = json!({"anyOf": [{"type": "integer"}, {"type": "object", "required": ["secret"]}]});
+    route["port"] =
+        json!({"anyOf": [{"type": "integer"}, {"type": "object", "required": ["secret"]}]});
     route["mode"]["oneOf"] = json!([]);
     let found = Interface::new(&changed).violations(&Interface::new(&released()), None);
     assert_eq!(found, ["removed: config.routes.*.mode = \"a\""]);
@@ -170,10 +236,22 @@ fn without_a_released_level_additions_need_no_mark_but_removals_are_violations()
 #[test]
 fn additions_outside_the_config_need_no_level() {
     let found = violations_after(&[
-        ("/openapi/paths/~1a/get", json!({"parameters": [{"name": "id", "required": true}]})),
-        ("/openapi/paths/~1a/post/requestBody/content/json/schema/required", json!([])),
-        ("/openapi/paths/~1a/post/responses/200/content/json/schema/properties/new", json!({})),
-        ("/settings/-", json!({"name": "new", "flag": "new", "variable": "NEW"})),
+        (
+            "/openapi/paths/~1a/get",
+            json!({"parameters": [{"name": "id", "required": true}]}),
+        ),
+        (
+            "/openapi/paths/~1a/post/requestBody/content/json/schema/required",
+            json!([]),
+        ),
+        (
+            "/openapi/paths/~1a/post/responses/200/content/json/schema/properties/new",
+            json!({}),
+        ),
+        (
+            "/settings/-",
+            json!({"name": "new", "flag": "new", "variable": "NEW"}),
+        ),
     ]);
     assert!(found.is_empty(), "{found:?}");
 }

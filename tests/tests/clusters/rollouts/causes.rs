@@ -11,14 +11,20 @@ use super::{
 
 /// Makes a harmless change of `orders` with a short guard, and returns its revision.
 fn change_header(shop: &Shop, value: &str) -> u64 {
-    let line =
-        format!("route set orders --set-request-header x-step={value} --guard 10s --detach --wait all");
+    let line = format!(
+        "route set orders --set-request-header x-step={value} --guard 10s --detach --wait all"
+    );
     shop.json(&line)["revision"].as_u64().unwrap()
 }
 
 fn a_redirect_loop_is_reverted(shop: &Shop) {
     let revision = shop.open_change("route set orders --https-redirect");
-    expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("redirects"));
+    expect_verdict(
+        shop.cluster.admin(0),
+        revision,
+        "reverted",
+        Some("redirects"),
+    );
     shop.wait_until_all_serve(OLD);
 }
 
@@ -31,19 +37,40 @@ fn one_address_reverts_nothing(shop: &Shop) {
             fetch_with(proxy, OUTSIDER, "/orders", &[("via", "1.1 phalanx"); 9])
         }
     });
-    let report = until("the change has a verdict", || find_report(shop.cluster.admin(0), revision));
+    let report = until("the change has a verdict", || {
+        find_report(shop.cluster.admin(0), revision)
+    });
     assert_ne!(report["verdict"], "reverted", "{report}");
-    assert!(report["message"].as_str().unwrap().contains(&address_of(OUTSIDER)), "{report}");
+    assert!(
+        report["message"]
+            .as_str()
+            .unwrap()
+            .contains(&address_of(OUTSIDER)),
+        "{report}"
+    );
     let responses = attack.responses_of(&[0]);
     for status in ["500", "508"] {
-        assert!(responses.iter().any(|response| response.starts_with(status)), "{responses:?}");
+        assert!(
+            responses
+                .iter()
+                .any(|response| response.starts_with(status)),
+            "{responses:?}"
+        );
     }
 }
 
 fn the_lockout_of_a_small_consumer_is_reverted(shop: &Shop) {
     let revision = shop.open_change("policy set keys --remove allow.consumers=acme");
-    let message = expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("client_errors"));
-    assert!(message.contains("acme") && message.contains("--guard off"), "{message}");
+    let message = expect_verdict(
+        shop.cluster.admin(0),
+        revision,
+        "reverted",
+        Some("client_errors"),
+    );
+    assert!(
+        message.contains("acme") && message.contains("--guard off"),
+        "{message}"
+    );
 }
 
 fn an_outage_is_not_blamed_on_a_header(shop: &Shop) {
@@ -57,7 +84,11 @@ fn a_slow_repair_of_the_outage_stays(shop: &Shop) {
     // The command fails if the change is reverted.
     let report = &shop.json("route set orders --set upstream=slow --guard 10s")["guard"];
     let rows = report["rows"].as_array().unwrap();
-    assert!(rows.iter().any(|row| row["after"]["slow"].as_u64() > Some(0)), "{report}");
+    assert!(
+        rows.iter()
+            .any(|row| row["after"]["slow"].as_u64() > Some(0)),
+        "{report}"
+    );
     shop.wait_until_all_serve("200 slow");
 }
 
@@ -65,32 +96,54 @@ fn a_slow_repair_of_the_outage_stays(shop: &Shop) {
 fn no_revert_returns_to_targets_that_are_gone(shop: &Shop, old: &Backend) {
     let targets = &shop.document["upstreams"]["broken"];
     let admin = shop.cluster.admin(0);
-    let changed = admin.must("PUT", "/v1/upstreams/stock?wait=all&guard=10s&confirm_within=11s", targets);
+    let changed = admin.must(
+        "PUT",
+        "/v1/upstreams/stock?wait=all&guard=10s&confirm_within=11s",
+        targets,
+    );
     old.stop();
 
     let revision = changed["revision"].as_u64().unwrap();
     let message = expect_verdict(admin, revision, "undecided", None);
-    assert!(message.contains("in the old config, the targets of upstream stock are down"), "{message}");
-    until("the change is no longer open", || rollouts(admin)["change"].is_null().then_some(()));
+    assert!(
+        message.contains("in the old config, the targets of upstream stock are down"),
+        "{message}"
+    );
+    until("the change is no longer open", || {
+        rollouts(admin)["change"].is_null().then_some(())
+    });
     assert_eq!(shop.revision(), revision);
 }
 
-fn a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(shop: &Shop, old: &Backend) {
+fn a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(
+    shop: &Shop,
+    old: &Backend,
+) {
     old.set_status(503);
     let targets = json!({"targets": [{"address": "127.0.0.1:1"}]});
-    let changed = shop.cluster.admin(0).must("PUT", "/v1/upstreams/cart?confirm_within=1s", &targets);
+    let changed =
+        shop.cluster
+            .admin(0)
+            .must("PUT", "/v1/upstreams/cart?confirm_within=1s", &targets);
 
     let revision = changed["revision"].as_u64().unwrap();
-    until("the change is reverted", || (shop.revision() > revision).then_some(()));
+    until("the change is reverted", || {
+        (shop.revision() > revision).then_some(())
+    });
 }
 
-fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(shop: &Shop, old: &Backend) {
+fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(
+    shop: &Shop,
+    old: &Backend,
+) {
     old.stop();
     let route = json!({"match": [{"path": {"prefix": "/cart/items"}}], "upstream": "v2"});
     let admin = shop.cluster.admin(0);
     let changed = admin.must("PUT", "/v1/routes/items?wait=all&confirm_within=1s", &route);
 
-    until("the change is no longer open", || rollouts(admin)["change"].is_null().then_some(()));
+    until("the change is no longer open", || {
+        rollouts(admin)["change"].is_null().then_some(())
+    });
     assert_eq!(changed["revision"], shop.revision());
 }
 
@@ -104,7 +157,10 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     let stock = shop.add_route("stock", json!({}));
     shop.apply();
     // The share of `acme` is below the margin for client errors.
-    let consumers = [shop.send_as("globex", 40, "/private"), shop.send_as("acme", 2, "/private")];
+    let consumers = [
+        shop.send_as("globex", 40, "/private"),
+        shop.send_as("acme", 2, "/private"),
+    ];
     let cart_traffic = shop.send(4, |proxy, user| fetch_with(proxy, user, "/cart/items", &[]));
     let stock_traffic = shop.send(10, |proxy, user| fetch_with(proxy, user, "/stock", &[]));
     let traffic = shop.send(20, fetch);
@@ -129,14 +185,17 @@ fn the_first_phase_holds_while_the_other_nodes_fail_alike() {
     let traffic = shop.start_traffic();
     traffic.wait_for_responses(160);
     let admin = shop.cluster.admin(0);
-    let revision = shop.open_change("route set orders --set-request-header x-step=1 --one-node-first=node3");
+    let revision =
+        shop.open_change("route set orders --set-request-header x-step=1 --one-node-first=node3");
     shop.v1.set_status(500);
 
     let open_change = || {
         assert_eq!(find_report(admin, revision), None);
         rollouts(admin)["change"].clone()
     };
-    until("the status says why the change stays", || open_change()["note"].is_string().then_some(()));
+    until("the status says why the change stays", || {
+        open_change()["note"].is_string().then_some(())
+    });
     // The leader judges at least once more.
     traffic.wait_for_responses(120);
     assert_eq!(open_change()["phase"], "one_node");
@@ -148,15 +207,20 @@ fn expect_problem(shop: &Shop, route: &str, names: [&str; 2]) -> Value {
         let text = format!("{} {}", found["what"], found["clients"]);
         found["impact"].is_object() && names.iter().all(|name| text.contains(*name))
     };
-    try_until(|| shop.problems_of(route).into_iter().find(is_wanted))
-        .unwrap_or_else(|| panic!("no problem of {route} names {names:?}: {:?}", shop.problems_of(route)))
+    try_until(|| shop.problems_of(route).into_iter().find(is_wanted)).unwrap_or_else(|| {
+        panic!(
+            "no problem of {route} names {names:?}: {:?}",
+            shop.problems_of(route)
+        )
+    })
 }
 
 #[test]
 fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
     let mut shop = Shop::form_single();
     let login = shop.add_upstream("login-server");
-    shop.document["policies"]["staff-sso"] = json!({"type": "forward-auth", "upstream": "login-server"});
+    shop.document["policies"]["staff-sso"] =
+        json!({"type": "forward-auth", "upstream": "login-server"});
     shop.document["policies"]["free-plan"] =
         json!({"type": "quota", "by": "consumer", "limit": {"requests": 200, "per": "month"}});
     shop.document["consumers"] = json!({"acme": {}});
@@ -176,6 +240,11 @@ fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
     assert_ne!(quota["revision"], innocent, "{quota}");
 
     shop.must("doctor --accept reports");
-    until("the accepted problem has ended", || shop.problems_of("reports").is_empty().then_some(()));
-    assert!(!shop.problems_of("wiki").is_empty(), "the problem of another route has ended");
+    until("the accepted problem has ended", || {
+        shop.problems_of("reports").is_empty().then_some(())
+    });
+    assert!(
+        !shop.problems_of("wiki").is_empty(),
+        "the problem of another route has ended"
+    );
 }

@@ -16,9 +16,15 @@ const OTHERS: [usize; 2] = [0, 1];
 /// Returns the revision.
 fn change_on(shop: &Shop, first: usize) -> u64 {
     let name = format!("node{}", first + 1);
-    let revision = shop.open_change(&format!("route set orders --set upstream=v2 --one-node-first={name}"));
+    let revision = shop.open_change(&format!(
+        "route set orders --set upstream=v2 --one-node-first={name}"
+    ));
     let change = &shop.json("rollout status")["change"];
-    assert_eq!((&change["phase"], &change["node"]), (&json!("one_node"), &json!(name)), "{change}");
+    assert_eq!(
+        (&change["phase"], &change["node"]),
+        (&json!("one_node"), &json!(name)),
+        "{change}"
+    );
     shop.wait_until_serves(first, NEW);
     revision
 }
@@ -27,7 +33,10 @@ fn change_on(shop: &Shop, first: usize) -> u64 {
 fn expect_revert(shop: &Shop, revision: u64, failure: &str) {
     let begun = Instant::now();
     expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("node"));
-    eprintln!("{failure}: the change was reverted after {:.1} s", begun.elapsed().as_secs_f64());
+    eprintln!(
+        "{failure}: the change was reverted after {:.1} s",
+        begun.elapsed().as_secs_f64()
+    );
 }
 
 #[test]
@@ -47,7 +56,11 @@ fn the_first_phase_outlasts_the_leader_and_ends_with_a_confirmation() {
     // These requests take longer than a first node may be silent.
     traffic.wait_for_responses(280);
     let change = &rollouts(shop.cluster.admin(next))["change"];
-    assert_eq!((&change["revision"], &change["phase"]), (&json!(revision), &json!("one_node")), "{change}");
+    assert_eq!(
+        (&change["revision"], &change["phase"]),
+        (&json!(revision), &json!("one_node")),
+        "{change}"
+    );
 
     shop.cluster.nodes[leader].start();
     shop.wait_until_whole();
@@ -55,7 +68,10 @@ fn the_first_phase_outlasts_the_leader_and_ends_with_a_confirmation() {
     traffic.wait_for_responses(60);
     assert_eq!(fetch(shop.cluster.nodes[first].proxy, 0), NEW);
     let responses = traffic.responses_of(&others);
-    assert!(responses.iter().all(|response| response != NEW), "{responses:?}");
+    assert!(
+        responses.iter().all(|response| response != NEW),
+        "{responses:?}"
+    );
 
     shop.must("confirm");
     expect_verdict(shop.cluster.admin(0), revision, "confirmed", None);
@@ -72,8 +88,14 @@ fn only_the_first_node_previews_a_change_of_routes() {
         let answer = admin.ask("DELETE", preview, &json!(null)).ok()?;
         (answer.json()["code"] == "unconfirmed").then_some(())
     });
-    shop.cluster.admin(FIRST).must("DELETE", preview, &json!(null));
-    admin.must("POST", "/v1/revert", &json!({"revision": revision, "dry_run": true}));
+    shop.cluster
+        .admin(FIRST)
+        .must("DELETE", preview, &json!(null));
+    admin.must(
+        "POST",
+        "/v1/revert",
+        &json!({"revision": revision, "dry_run": true}),
+    );
 }
 
 #[test]
@@ -81,7 +103,10 @@ fn a_change_is_reverted_if_its_first_node_is_killed_restarted_or_frozen() {
     let mut shop = Shop::form();
     let traffic = shop.start_traffic();
     let change = "route set orders --set upstream=v2 --guard 10s";
-    shop.refuses(&format!("{change} --one-node-first=unknown-node"), "unknown-node");
+    shop.refuses(
+        &format!("{change} --one-node-first=unknown-node"),
+        "unknown-node",
+    );
 
     let revision = change_on(&shop, FIRST);
     shop.cluster.nodes[FIRST].kill();
@@ -122,16 +147,26 @@ fn a_first_node_without_a_quorum_and_a_restored_backup_serve_the_old_config() {
     shop.cluster.isolate(FIRST);
     expect_revert(&shop, revision, "isolated");
     shop.wait_until_serves(FIRST, OLD);
-    eprintln!("the isolated node served the old config after {:.1} s", begun.elapsed().as_secs_f64());
+    eprintln!(
+        "the isolated node served the old config after {:.1} s",
+        begun.elapsed().as_secs_f64()
+    );
     shop.cluster.heal();
-    expect_verdict(shop.cluster.admin(FIRST), revision, "reverted", Some("node"));
+    expect_verdict(
+        shop.cluster.admin(FIRST),
+        revision,
+        "reverted",
+        Some("node"),
+    );
     assert_eq!(fetch(shop.cluster.nodes[FIRST].proxy, 0), OLD);
     assert_eq!(traffic.responses_of(&OTHERS), [OLD]);
     drop(traffic);
 
     let restored = Cluster::restored(&backup);
     let admin = restored.admin(0);
-    until("the restored node is ready", || admin.is_ready().then_some(()));
+    until("the restored node is ready", || {
+        admin.is_ready().then_some(())
+    });
     assert_eq!(fetch(restored.nodes[0].proxy, 0), OLD);
     expect_verdict(admin, revision, "reverted", Some("node"));
     assert_eq!(admin.routes().1["orders"]["upstream"], "v1");
@@ -139,9 +174,14 @@ fn a_first_node_without_a_quorum_and_a_restored_backup_serve_the_old_config() {
 
 #[test]
 fn a_config_that_crashes_or_blocks_a_node_reaches_no_second_one() {
-    let mut shop = Shop::form_with([("PHALANX_TEST_FAULTS".to_owned(), "1".to_owned())].into(), None);
+    let mut shop = Shop::form_with(
+        [("PHALANX_TEST_FAULTS".to_owned(), "1".to_owned())].into(),
+        None,
+    );
     let traffic = shop.start_traffic();
-    let add = |route: &str| format!("route add {route} --path /fault --upstream v1 --one-node-first=node3");
+    let add = |route: &str| {
+        format!("route add {route} --path /fault --upstream v1 --one-node-first=node3")
+    };
 
     let ran = shop.run_on(0, &format!("{} --guard 1h --detach", add("abort-compiler")));
     assert_ne!(ran.code, 0, "{ran:?}");
@@ -153,9 +193,18 @@ fn a_config_that_crashes_or_blocks_a_node_reaches_no_second_one() {
         let revision = shop.open_change(&add(route));
         until("the change has a verdict", || {
             for proxy in shop.cluster.proxies(&OTHERS) {
-                assert_eq!(http::get(proxy, "/fault", &[]).unwrap().status, 404, "{route}");
+                assert_eq!(
+                    http::get(proxy, "/fault", &[]).unwrap().status,
+                    404,
+                    "{route}"
+                );
             }
-            drop(http::get_within(Duration::from_secs(1), shop.cluster.nodes[FIRST].proxy, "/fault", &[]));
+            drop(http::get_within(
+                Duration::from_secs(1),
+                shop.cluster.nodes[FIRST].proxy,
+                "/fault",
+                &[],
+            ));
             find_report(shop.cluster.admin(0), revision)
         });
         expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("node"));
@@ -165,6 +214,14 @@ fn a_config_that_crashes_or_blocks_a_node_reaches_no_second_one() {
     shop.cluster.nodes[FIRST].start();
     shop.wait_until_whole();
     shop.wait_until_all_serve(OLD);
-    assert_eq!(shop.cluster.admin(0).routes().1.into_keys().collect::<Vec<_>>(), ["orders", "private"]);
+    assert_eq!(
+        shop.cluster
+            .admin(0)
+            .routes()
+            .1
+            .into_keys()
+            .collect::<Vec<_>>(),
+        ["orders", "private"]
+    );
     assert_eq!(traffic.responses_of(&OTHERS), [OLD]);
 }

@@ -28,7 +28,10 @@ impl Backend {
     pub(super) fn start(name: &'static str, status: u16, latency: Duration) -> Self {
         // Once this port is closed, another test could get it on 127.0.0.1.
         let listener = TcpListener::bind("127.0.69.1:0").unwrap();
-        let (address, status) = (listener.local_addr().unwrap(), Arc::new(AtomicU16::new(status)));
+        let (address, status) = (
+            listener.local_addr().unwrap(),
+            Arc::new(AtomicU16::new(status)),
+        );
         let shared = status.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -59,10 +62,14 @@ fn serve(mut stream: &TcpStream, name: &str, status: &AtomicU16, latency: Durati
         if !lines.any(|line| line.is_empty()) || status == STOPPED {
             return;
         }
-        let status =
-            request_line.split_once("?status=").map_or(status, |(_, rest)| rest[..3].parse().unwrap());
+        let status = request_line
+            .split_once("?status=")
+            .map_or(status, |(_, rest)| rest[..3].parse().unwrap());
         thread::park_timeout(latency);
-        let response = format!("HTTP/1.1 {status} Test\r\ncontent-length: {}\r\n\r\n{name}", name.len());
+        let response = format!(
+            "HTTP/1.1 {status} Test\r\ncontent-length: {}\r\n\r\n{name}",
+            name.len()
+        );
         if stream.write_all(response.as_bytes()).is_err() {
             return;
         }
@@ -76,12 +83,24 @@ pub(super) fn fetch(proxy: SocketAddr, user: usize) -> String {
 
 /// Like [`fetch`], with another target and more headers. A node that trusts the test as a proxy sees
 /// each user at the address [`address_of`].
-pub(super) fn fetch_with(proxy: SocketAddr, user: usize, target: &str, more: &[(&str, &str)]) -> String {
+pub(super) fn fetch_with(
+    proxy: SocketAddr,
+    user: usize,
+    target: &str,
+    more: &[(&str, &str)],
+) -> String {
     let (name, address) = (format!("user-{user}"), address_of(user));
-    let mut headers = vec![("x-user", name.as_str()), ("x-forwarded-for", address.as_str())];
+    let mut headers = vec![
+        ("x-user", name.as_str()),
+        ("x-forwarded-for", address.as_str()),
+    ];
     headers.extend_from_slice(more);
     match http::get(proxy, target, &headers) {
-        Ok(answer) => format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body)),
+        Ok(answer) => format!(
+            "{} {}",
+            answer.status,
+            String::from_utf8_lossy(&answer.body)
+        ),
         Err(error) => error.to_string(),
     }
 }
@@ -91,7 +110,11 @@ pub(super) const OUTSIDER: usize = usize::MAX;
 
 /// Returns the IP address of a user. Ordinary users share 16 addresses.
 pub(super) fn address_of(user: usize) -> String {
-    if user == OUTSIDER { "203.0.113.66".to_owned() } else { format!("198.51.100.{}", user % 16 + 1) }
+    if user == OUTSIDER {
+        "203.0.113.66".to_owned()
+    } else {
+        format!("198.51.100.{}", user % 16 + 1)
+    }
 }
 
 /// Sends requests to all nodes in turn until it is dropped, each time as another user. Slow responses
@@ -134,13 +157,21 @@ impl Traffic {
     pub(super) fn wait_for_responses(&self, more: usize) {
         let count = || self.responses.lock().unwrap().len();
         let wanted = count() + more;
-        until("more requests have ended", || (count() >= wanted).then_some(()));
+        until("more requests have ended", || {
+            (count() >= wanted).then_some(())
+        });
     }
 
     /// Returns the different responses and errors of these nodes so far.
     pub(super) fn responses_of(&self, indexes: &[usize]) -> Vec<String> {
         let responses = self.responses.lock().unwrap();
-        let chosen = responses.iter().filter(|(index, _)| indexes.contains(index));
-        chosen.map(|(_, response)| response.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+        let chosen = responses
+            .iter()
+            .filter(|(index, _)| indexes.contains(index));
+        chosen
+            .map(|(_, response)| response.clone())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 }

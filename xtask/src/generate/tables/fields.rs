@@ -31,7 +31,9 @@ impl<'d> Schemas<'d> {
 
     /// Returns a keyword of a field, or else of its type.
     fn keyword(self, field: &'d Value, name: &str) -> &'d Value {
-        field.get(name).unwrap_or_else(|| &self.resolve(field)[name])
+        field
+            .get(name)
+            .unwrap_or_else(|| &self.resolve(field)[name])
     }
 
     /// Returns the object that a field has, alone or as the items of a list. Also returns the text
@@ -39,29 +41,41 @@ impl<'d> Schemas<'d> {
     fn nested(self, field: &'d Value) -> Option<(&'d Value, &'static str)> {
         let own = self.resolve(field);
         let item = self.resolve(&own["items"]);
-        [(own, "."), (item, "[].")].into_iter().find(|&(object, _)| fields(object).next().is_some())
+        [(own, "."), (item, "[].")]
+            .into_iter()
+            .find(|&(object, _)| fields(object).next().is_some())
     }
 
     /// Returns the name and the schema of each type of policy.
     fn policies(self) -> impl Iterator<Item = (&'d str, &'d Value)> {
-        items(&self.0["Policy"]["allOf"])
-            .map(move |one| (text(&one["if"]["properties"]["type"]["const"]), self.resolve(&one["then"])))
+        items(&self.0["Policy"]["allOf"]).map(move |one| {
+            (
+                text(&one["if"]["properties"]["type"]["const"]),
+                self.resolve(&one["then"]),
+            )
+        })
     }
 
     /// Returns the object at a path such as `Upstream.retry`.
     fn find(self, path: &str) -> Option<&'d Value> {
         let mut names = path.split('.');
         let first = names.next()?;
-        let policy = self.policies().find(|&(name, _)| name == first).map(|(_, schema)| schema);
+        let policy = self
+            .policies()
+            .find(|&(name, _)| name == first)
+            .map(|(_, schema)| schema);
         let top = policy.or(self.0.get(first))?;
-        names.try_fold(top, |object, name| Some(self.nested(&object["properties"][name])?.0))
+        names.try_fold(top, |object, name| {
+            Some(self.nested(&object["properties"][name])?.0)
+        })
     }
 }
 
 /// Returns the fields of an object, without the constant `type` of a policy.
 fn fields(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let all = object["properties"].as_object().into_iter().flatten();
-    all.map(|(name, field)| (name.as_str(), field)).filter(|(_, field)| field.get("const").is_none())
+    all.map(|(name, field)| (name.as_str(), field))
+        .filter(|(_, field)| field.get("const").is_none())
 }
 
 /// Writes tables, and remembers which objects they describe.
@@ -83,22 +97,33 @@ struct Table<'r> {
 impl<'d> FieldTables<'d> {
     /// `description` is the output of `gwnode describe`.
     pub(super) fn new(description: &'d Value) -> Self {
-        Self { schemas: Schemas(&description["openapi"]["components"]["schemas"]), listed: BTreeSet::new() }
+        Self {
+            schemas: Schemas(&description["openapi"]["components"]["schemas"]),
+            listed: BTreeSet::new(),
+        }
     }
 
     /// Returns the table for the words after `fields`.
     pub(super) fn table(&mut self, request: &str) -> Result<String> {
         let mut words = request.split_whitespace();
         let path = words.next().unwrap_or_default();
-        let object = self.schemas.find(path).with_context(|| format!("the config has no object `{path}`"))?;
+        let object = self
+            .schemas
+            .find(path)
+            .with_context(|| format!("the config has no object `{path}`"))?;
         let mut table = Table {
-            named: words.map(|word| word.split_once('=').unwrap_or((word, ""))).collect(),
+            named: words
+                .map(|word| word.split_once('=').unwrap_or((word, "")))
+                .collect(),
             labels: BTreeSet::new(),
             text: header(&["field", "type", "default", "meaning"]),
         };
         self.add_rows(&mut table, object, path, "");
         for (name, _) in &table.named {
-            ensure!(table.labels.contains(*name), "the table of `{path}` has no field `{name}`");
+            ensure!(
+                table.labels.contains(*name),
+                "the table of `{path}` has no field `{name}`"
+            );
         }
         Ok(table.text)
     }
@@ -112,16 +137,31 @@ impl<'d> FieldTables<'d> {
             let is_required = items(&object["required"]).any(|required| text(required) == name);
             rows.push((position, is_required, label, name, field));
         }
-        rows.sort_by_key(|&(position, is_required, ..)| (position.unwrap_or(usize::MAX), !is_required));
+        rows.sort_by_key(|&(position, is_required, ..)| {
+            (position.unwrap_or(usize::MAX), !is_required)
+        });
         for (position, is_required, label, name, field) in rows {
-            let link = position.map(|at| table.named[at].1).filter(|link| !link.is_empty());
+            let link = position
+                .map(|at| table.named[at].1)
+                .filter(|link| !link.is_empty());
             let nested = self.schemas.nested(field);
-            let cell = link.map_or_else(|| format!("`{label}`"), |link| format!("[`{label}`]({link})"));
+            let cell = link.map_or_else(
+                || format!("`{label}`"),
+                |link| format!("[`{label}`]({link})"),
+            );
             let explains_values = link.is_none() && nested.is_none();
-            let [kind, default, meaning] = cells::describe(self.schemas, field, is_required, explains_values);
-            table.text.push_str(&row(&[&cell, &kind, &default, &meaning]));
+            let [kind, default, meaning] =
+                cells::describe(self.schemas, field, is_required, explains_values);
+            table
+                .text
+                .push_str(&row(&[&cell, &kind, &default, &meaning]));
             if let (Some((nested, separator)), None) = (nested, link) {
-                self.add_rows(table, nested, &format!("{path}.{name}"), &format!("{label}{separator}"));
+                self.add_rows(
+                    table,
+                    nested,
+                    &format!("{path}.{name}"),
+                    &format!("{label}{separator}"),
+                );
             }
             table.labels.insert(label);
         }
@@ -133,7 +173,10 @@ impl<'d> FieldTables<'d> {
         let mut paths: Vec<String> = policies.chain(REQUIRED).map(str::to_owned).collect();
         self.add_parts("Upstream", &mut paths);
         paths.retain(|path| {
-            let has_fields = self.schemas.find(path).is_some_and(|object| fields(object).next().is_some());
+            let has_fields = self
+                .schemas
+                .find(path)
+                .is_some_and(|object| fields(object).next().is_some());
             has_fields && !self.listed.contains(path)
         });
         ensure!(
@@ -146,7 +189,9 @@ impl<'d> FieldTables<'d> {
 
     /// Adds the path of an object, and the paths of all objects in it.
     fn add_parts(&self, path: &str, paths: &mut Vec<String>) {
-        let Some(object) = self.schemas.find(path) else { return };
+        let Some(object) = self.schemas.find(path) else {
+            return;
+        };
         // An object such as `health` needs no table if it only groups other objects.
         if fields(object).any(|(_, field)| self.schemas.nested(field).is_none()) {
             paths.push(path.to_owned());
@@ -178,22 +223,42 @@ mod tests {
     }
 
     fn first_column(table: &str) -> Vec<&str> {
-        table.lines().skip(2).map(|line| line.split('|').nth(1).unwrap().trim()).collect()
+        table
+            .lines()
+            .skip(2)
+            .map(|line| line.split('|').nth(1).unwrap().trim())
+            .collect()
     }
 
     #[test]
     fn named_fields_come_first_and_then_required_ones() {
         let description = description();
-        let table = FieldTables::new(&description).table("Upstream retry").unwrap();
-        let expected = ["`retry`", "`retry.attempts`", "`targets`", "`targets[].address`", "`balance`"];
+        let table = FieldTables::new(&description)
+            .table("Upstream retry")
+            .unwrap();
+        let expected = [
+            "`retry`",
+            "`retry.attempts`",
+            "`targets`",
+            "`targets[].address`",
+            "`balance`",
+        ];
         assert_eq!(first_column(&table), expected);
     }
 
     #[test]
     fn an_unknown_object_or_field_is_an_error() {
         let description = description();
-        for request in ["Downstream", "Upstream.balance", "Upstream retries", "ip type"] {
-            assert!(FieldTables::new(&description).table(request).is_err(), "{request}");
+        for request in [
+            "Downstream",
+            "Upstream.balance",
+            "Upstream retries",
+            "ip type",
+        ] {
+            assert!(
+                FieldTables::new(&description).table(request).is_err(),
+                "{request}"
+            );
         }
     }
 
@@ -202,7 +267,10 @@ mod tests {
         let description = description();
         let mut tables = FieldTables::new(&description);
         let table = tables.table("Upstream retry=#retries").unwrap();
-        assert_eq!(first_column(&table)[..2], ["[`retry`](#retries)", "`targets`"]);
+        assert_eq!(
+            first_column(&table)[..2],
+            ["[`retry`](#retries)", "`targets`"]
+        );
         let error = tables.check_complete().unwrap_err().to_string();
         assert!(error.contains("fields of ip, Upstream.retry. "), "{error}");
         tables.table("Upstream.retry").unwrap();

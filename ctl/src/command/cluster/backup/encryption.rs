@@ -30,14 +30,20 @@ impl Encryption {
             let mut recipient =
                 age::scrypt::Recipient::new(SecretString::from(secret(file, Form::Passphrase)?));
             recipient.set_work_factor(WORK_FACTOR);
-            let encryptor = Encryptor::with_recipients(std::iter::once(&recipient as &dyn Recipient));
-            return encryptor.map(Some).map_err(|error| explain(Error::Refused(error.to_string())));
+            let encryptor =
+                Encryptor::with_recipients(std::iter::once(&recipient as &dyn Recipient));
+            return encryptor
+                .map(Some)
+                .map_err(|error| explain(Error::Refused(error.to_string())));
         }
         if self.encrypt_to.is_empty() {
             return Ok(None);
         }
-        let keys: Result<Vec<PublicKey>, Error> = self.encrypt_to.iter().map(|key| key.parse()).collect();
-        keys.and_then(|keys| backup_keys::encryptor(&keys)).map(Some).map_err(explain)
+        let keys: Result<Vec<PublicKey>, Error> =
+            self.encrypt_to.iter().map(|key| key.parse()).collect();
+        keys.and_then(|keys| backup_keys::encryptor(&keys))
+            .map(Some)
+            .map_err(explain)
     }
 
     /// Returns the `gwnode restore` option that decrypts the backup, with a leading space.

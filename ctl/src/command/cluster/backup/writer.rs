@@ -26,8 +26,15 @@ impl Output {
     /// Starts a backup on standard output if `file` is `-`, otherwise in a temporary file next to
     /// `file`.
     pub(super) fn create(file: &Path, encryptor: Option<Encryptor>) -> io::Result<Self> {
-        let create = || tempfile::Builder::new().prefix(".backup-").tempfile_in(parent_dir(file));
-        let destination = Destination { file: (file != Path::new("-")).then(create).transpose()?, bytes: 0 };
+        let create = || {
+            tempfile::Builder::new()
+                .prefix(".backup-")
+                .tempfile_in(parent_dir(file))
+        };
+        let destination = Destination {
+            file: (file != Path::new("-")).then(create).transpose()?,
+            bytes: 0,
+        };
         match encryptor {
             Some(encryptor) => encryptor.wrap_output(destination).map(Self::Encrypted),
             None => Ok(Self::Plain(destination)),
@@ -51,7 +58,9 @@ impl Output {
         destination.flush()?;
         if let Some(temporary) = destination.file {
             temporary.as_file().sync_all()?;
-            temporary.persist_noclobber(file).map_err(|error| error.error)?;
+            temporary
+                .persist_noclobber(file)
+                .map_err(|error| error.error)?;
             base::file::sync_parent(file)?;
         }
         Ok(destination.bytes)
@@ -60,17 +69,23 @@ impl Output {
 
 impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written =
-            self.file.as_mut().map_or_else(|| io::stdout().write(bytes), |file| file.write(bytes))?;
+        let written = self
+            .file
+            .as_mut()
+            .map_or_else(|| io::stdout().write(bytes), |file| file.write(bytes))?;
         self.bytes += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.as_mut().map_or_else(|| io::stdout().flush(), Write::flush)
+        self.file
+            .as_mut()
+            .map_or_else(|| io::stdout().flush(), Write::flush)
     }
 }
 
 fn parent_dir(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    file.parent()
+        .filter(|folder| !folder.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }

@@ -52,7 +52,9 @@ impl RequestBody {
         match self {
             Self::Empty => true,
             Self::Incoming(_, progress) => {
-                progress.bytes.get() == 0 && progress.ended_at_ms().is_none() && !progress.is_broken()
+                progress.bytes.get() == 0
+                    && progress.ended_at_ms().is_none()
+                    && !progress.is_broken()
             }
             Self::Full(bytes) => bytes.is_some(),
             // The owner of the copy can restart the body.
@@ -94,12 +96,16 @@ impl Body for RequestBody {
                 if let (Some(Err(error)), Some(progress)) = (&frame, body.source().progress())
                     && !progress.is_broken()
                 {
-                    progress.reject(ErrorResponse::bad_request(format!("The request is refused: {error}.")));
+                    progress.reject(ErrorResponse::bad_request(format!(
+                        "The request is refused: {error}."
+                    )));
                 }
                 Poll::Ready(frame)
             }
             Self::Full(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Self::Incoming(_, progress) if progress.is_broken() => Poll::Ready(Some(Err(BodyError::Short))),
+            Self::Incoming(_, progress) if progress.is_broken() => {
+                Poll::Ready(Some(Err(BodyError::Short)))
+            }
             Self::Incoming(body, progress) => {
                 let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
                     progress.unread_since_ms.set(0);
@@ -111,8 +117,12 @@ impl Body for RequestBody {
                 };
                 progress.record_movement();
                 progress.unread_since_ms.set(timer::now_ms());
-                progress.waited_until_ms.update(|until_ms| until_ms.min(timer::now_ms()));
-                progress.is_broken.set(frame.as_ref().is_some_and(Result::is_err));
+                progress
+                    .waited_until_ms
+                    .update(|until_ms| until_ms.min(timer::now_ms()));
+                progress
+                    .is_broken
+                    .set(frame.as_ref().is_some_and(Result::is_err));
                 if let Some(Err(BodyError::Gateway(error))) = &frame {
                     progress.reject(ErrorResponse::clone(error));
                 }
@@ -159,7 +169,9 @@ impl Body for RequestBody {
             Self::Incoming(body, _) => body.size_hint(),
             Self::Replayable(reading) => reading.size_hint(),
             Self::Changed(body) => body.size_hint(),
-            Self::Full(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
+            Self::Full(bytes) => {
+                SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64))
+            }
         }
     }
 }

@@ -8,12 +8,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use super::*;
 
 const LIMITS: fn() -> Limits = Limits::default;
-const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n";
+const POST: &str =
+    "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n";
 
 /// Returns a connection and the client's end of it.
 fn wire() -> (Rc<Wire>, DuplexStream) {
     let (near, far) = tokio::io::duplex(256 * 1024);
-    (Rc::new(Wire::new(Io::Layered(Box::new(near)), Rc::default())), far)
+    (
+        Rc::new(Wire::new(Io::Layered(Box::new(near)), Rc::default())),
+        far,
+    )
 }
 
 fn cx() -> Context<'static> {
@@ -54,17 +58,28 @@ fn interims_before_response(wire: &Wire) -> String {
 #[tokio::test]
 async fn requests_are_read_one_after_another() {
     let (wire, mut far) = wire();
-    far.write_all(b"GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n\r\nGET /").await.unwrap();
+    far.write_all(b"GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n\r\nGET /")
+        .await
+        .unwrap();
     assert_eq!(next(&wire).parts.uri, "/a");
-    assert!(!wire.is_between_requests(), "the next request has arrived already");
+    assert!(
+        !wire.is_between_requests(),
+        "the next request has arrived already"
+    );
     assert_eq!(next(&wire).parts.uri, "/b");
     assert!(wire.poll_next(&LIMITS(), &mut cx()).is_pending());
-    assert!(!wire.is_between_requests(), "a part of a request has arrived");
+    assert!(
+        !wire.is_between_requests(),
+        "a part of a request has arrived"
+    );
     far.write_all(b"c HTTP/1.1\r\n\r\n").await.unwrap();
     assert_eq!(next(&wire).parts.uri, "/c");
     assert!(wire.is_between_requests());
     drop(far);
-    assert!(matches!(wire.poll_next(&LIMITS(), &mut cx()), Poll::Ready(NextRequest::End)));
+    assert!(matches!(
+        wire.poll_next(&LIMITS(), &mut cx()),
+        Poll::Ready(NextRequest::End)
+    ));
     assert!(!wire.is_sending());
 }
 
@@ -75,18 +90,26 @@ async fn an_idle_connection_has_no_buffer() {
     assert_eq!(wire.incoming.borrow().buf.capacity(), 0);
     far.write_all(b"GET /").await.unwrap();
     assert!(wire.poll_next(&LIMITS(), &mut cx()).is_pending());
-    assert!(wire.incoming.borrow().buf.capacity() > 0, "a part of a request is kept");
+    assert!(
+        wire.incoming.borrow().buf.capacity() > 0,
+        "a part of a request is kept"
+    );
 }
 
 #[tokio::test]
 async fn nothing_is_read_after_an_invalid_request() {
     let (wire, mut far) = wire();
-    far.write_all(b"nonsense\r\n\r\nGET / HTTP/1.1\r\n\r\n").await.unwrap();
+    far.write_all(b"nonsense\r\n\r\nGET / HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
     assert!(matches!(
         wire.poll_next(&LIMITS(), &mut cx()),
         Poll::Ready(NextRequest::Invalid(ParseError::Syntax))
     ));
-    assert!(wire.is_sending(), "the beginning of the next request is unknown");
+    assert!(
+        wire.is_sending(),
+        "the beginning of the next request is unknown"
+    );
 }
 
 #[tokio::test]
@@ -101,7 +124,10 @@ async fn a_100_response_is_sent_when_the_body_is_first_read() {
     assert_eq!(written(&mut far), "HTTP/1.1 100 Continue\r\n\r\n");
     assert_eq!(interims_before_response(&wire), "");
     far.write_all(b"hello").await.unwrap();
-    assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "hello");
+    assert_eq!(
+        body.frame().await.unwrap().unwrap().into_data().unwrap(),
+        "hello"
+    );
     assert!(body.is_end_stream() && wire.is_body_read());
     assert_eq!(written(&mut far), "", "a second 100 response was sent");
 }
@@ -117,7 +143,9 @@ async fn no_100_response_is_sent_if_it_is_not_needed() {
     assert_eq!(written(&mut far), "");
     // The client did not wait before it sent the body.
     let (wire, mut far) = self::wire();
-    far.write_all(format!("{POST}hello").as_bytes()).await.unwrap();
+    far.write_all(format!("{POST}hello").as_bytes())
+        .await
+        .unwrap();
     assert_eq!(begin(&wire).collect().await.unwrap().to_bytes(), "hello");
     assert_eq!(written(&mut far), "");
 }
@@ -126,12 +154,18 @@ async fn no_100_response_is_sent_if_it_is_not_needed() {
 async fn a_partly_sent_100_response_is_completed_before_the_final_response() {
     let (near, mut far) = tokio::io::duplex(10);
     let wire = Rc::new(Wire::new(Io::Layered(Box::new(near)), Rc::default()));
-    wire.incoming.borrow_mut().buf.extend_from_slice(POST.as_bytes());
+    wire.incoming
+        .borrow_mut()
+        .buf
+        .extend_from_slice(POST.as_bytes());
     let mut body = begin(&wire);
     assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
     let begun = written(&mut far);
     assert_eq!(begun.len(), 10);
-    assert_eq!(begun + &interims_before_response(&wire), "HTTP/1.1 100 Continue\r\n\r\n");
+    assert_eq!(
+        begun + &interims_before_response(&wire),
+        "HTTP/1.1 100 Continue\r\n\r\n"
+    );
     assert_eq!(interims_before_response(&wire), "");
 }
 
@@ -139,7 +173,10 @@ async fn a_partly_sent_100_response_is_completed_before_the_final_response() {
 async fn interim_responses_of_targets_do_not_interrupt_a_100_response() {
     let (near, mut far) = tokio::io::duplex(10);
     let wire = Rc::new(Wire::new(Io::Layered(Box::new(near)), Rc::default()));
-    wire.incoming.borrow_mut().buf.extend_from_slice(POST.as_bytes());
+    wire.incoming
+        .borrow_mut()
+        .buf
+        .extend_from_slice(POST.as_bytes());
     let mut body = begin(&wire);
     // An interim response that was partly sent is completed before the 100 response, and that
     // before the next interim response.
@@ -157,12 +194,18 @@ async fn interim_responses_of_targets_do_not_interrupt_a_100_response() {
             break;
         }
     }
-    assert_eq!(all, "<hint that is long>HTTP/1.1 100 Continue\r\n\r\n<another>");
+    assert_eq!(
+        all,
+        "<hint that is long>HTTP/1.1 100 Continue\r\n\r\n<another>"
+    );
     // The rest is sent together with the final response.
     wire.queue_interims(b"<a third that is long>");
     assert!(wire.poll_write_interims(&mut cx()).is_pending());
     wire.queue_interims(b"");
-    assert_eq!(written(&mut far) + &interims_before_response(&wire), "<a third that is long>");
+    assert_eq!(
+        written(&mut far) + &interims_before_response(&wire),
+        "<a third that is long>"
+    );
     assert_eq!(interims_before_response(&wire), "");
 }
 
@@ -186,25 +229,38 @@ async fn a_body_ends_with_its_request() {
     .await
     .unwrap();
     let mut first = begin(&wire);
-    assert_eq!(first.frame().await.unwrap().unwrap().into_data().unwrap(), "a");
+    assert_eq!(
+        first.frame().await.unwrap().unwrap().into_data().unwrap(),
+        "a"
+    );
     let second = begin(&wire);
     assert!(first.is_end_stream());
     assert!(matches!(first.frame().await, Some(Err(BodyError::Short))));
     drop(first);
-    assert!(!wire.incoming.borrow().is_body_dropped, "the first body does not affect the second");
+    assert!(
+        !wire.incoming.borrow().is_body_dropped,
+        "the first body does not affect the second"
+    );
     assert_eq!(second.collect().await.unwrap().to_bytes(), "b");
 }
 
 #[tokio::test]
 async fn incomplete_and_badly_framed_bodies_are_errors() {
     let (wire, mut far) = wire();
-    far.write_all(b"POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\nab").await.unwrap();
+    far.write_all(b"POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\nab")
+        .await
+        .unwrap();
     let body = begin(&wire);
     drop(far);
     assert!(matches!(body.collect().await, Err(BodyError::Short)));
     let (wire, mut far) = self::wire();
-    far.write_all(b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n").await.unwrap();
-    assert!(matches!(begin(&wire).collect().await, Err(BodyError::Framing(ParseError::Chunk))));
+    far.write_all(b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n")
+        .await
+        .unwrap();
+    assert!(matches!(
+        begin(&wire).collect().await,
+        Err(BodyError::Framing(ParseError::Chunk))
+    ));
     assert_eq!(wire.watch.parse_error(), Some(ParseError::Chunk));
 }
 
@@ -214,10 +270,15 @@ async fn a_waiting_client_can_send_limited_data_and_can_disconnect() {
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     assert!(wire.begin(next(&wire).decoder, false).is_none());
     assert!(wire.poll_closed(&mut cx()).is_pending());
-    far.write_all(&vec![b'x'; 4 * READ_AHEAD_BYTES_MAX]).await.unwrap();
+    far.write_all(&vec![b'x'; 4 * READ_AHEAD_BYTES_MAX])
+        .await
+        .unwrap();
     assert!(wire.poll_closed(&mut cx()).is_pending());
     let ahead = wire.incoming.borrow().buf.len();
-    assert!((READ_AHEAD_BYTES_MAX..2 * READ_AHEAD_BYTES_MAX).contains(&ahead), "{ahead}");
+    assert!(
+        (READ_AHEAD_BYTES_MAX..2 * READ_AHEAD_BYTES_MAX).contains(&ahead),
+        "{ahead}"
+    );
     let (wire, mut far) = self::wire();
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     next(&wire);
@@ -229,7 +290,9 @@ async fn a_waiting_client_can_send_limited_data_and_can_disconnect() {
 async fn an_unneeded_body_is_discarded_up_to_a_limit() {
     for (left, whole) in [(5_u64, true), (4, false)] {
         let (wire, mut far) = wire();
-        far.write_all(format!("{POST}hello").as_bytes()).await.unwrap();
+        far.write_all(format!("{POST}hello").as_bytes())
+            .await
+            .unwrap();
         let body = begin(&wire);
         body.unread().discard();
         drop(body);
@@ -289,13 +352,21 @@ impl tokio::io::AsyncRead for SlowFlush {
 }
 
 impl AsyncWrite for SlowFlush {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.1.set(self.1.get() + 1);
-        if self.1.get() == 1 { Poll::Pending } else { Poll::Ready(Ok(())) }
+        if self.1.get() == 1 {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(()))
+        }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -309,7 +380,10 @@ async fn a_100_response_is_flushed_only_once() {
     let flushes = Rc::default();
     let io = Io::Layered(Box::new(SlowFlush(near, Rc::clone(&flushes))));
     let wire = Rc::new(Wire::new(io, Rc::default()));
-    wire.incoming.borrow_mut().buf.extend_from_slice(POST.as_bytes());
+    wire.incoming
+        .borrow_mut()
+        .buf
+        .extend_from_slice(POST.as_bytes());
     let mut body = begin(&wire);
     for want in [1, 2, 2] {
         assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
@@ -320,7 +394,9 @@ async fn a_100_response_is_flushed_only_once() {
 #[tokio::test]
 async fn a_body_above_its_limit_never_ends() {
     let (wire, mut far) = wire();
-    far.write_all(format!("{POST}hello").as_bytes()).await.unwrap();
+    far.write_all(format!("{POST}hello").as_bytes())
+        .await
+        .unwrap();
     let (head, ()) = http::Request::new(()).into_parts();
     let body = crate::client::incoming::Incoming::H1(begin(&wire));
     let mut upload = crate::client::upload::Upload::from_request(&head, body).unwrap();

@@ -13,14 +13,19 @@ pub(super) fn check(spec: &HeaderChanges, scope: &Scope, path: &str, violations:
         if let Some(at) = spec.remove.iter().position(is_date)
             && !spec.set.keys().chain(spec.add.keys()).any(is_date)
         {
-            let message = "has no effect, because the gateway adds Date to every response: delete it";
+            let message =
+                "has no effect, because the gateway adds Date to every response: delete it";
             violations.add(format!("{path}.remove[{at}]"), message.to_owned());
         }
         return;
     }
     for name in spec.add.keys() {
-        if forwarded::REPLACED.iter().any(|replaced| name.eq_ignore_ascii_case(replaced)) {
-            let message = "has no effect, because the gateway replaces this header: write it in `set`";
+        if forwarded::REPLACED
+            .iter()
+            .any(|replaced| name.eq_ignore_ascii_case(replaced))
+        {
+            let message =
+                "has no effect, because the gateway replaces this header: write it in `set`";
             violations.add(format!("{path}.add.{name}"), message.to_owned());
         }
     }
@@ -32,13 +37,19 @@ mod tests {
 
     #[test]
     fn changes_that_the_gateway_would_undo_are_refused() {
-        let spec = serde_json::from_str(r#"{"remove":["Date"],"add":{"X-Request-Id":"1"}}"#).unwrap();
-        for (scope, want) in
-            [(Scope::new().request(), "h.add.X-Request-Id"), (Scope::new().response(), "h.remove[0]")]
-        {
+        let spec =
+            serde_json::from_str(r#"{"remove":["Date"],"add":{"X-Request-Id":"1"}}"#).unwrap();
+        for (scope, want) in [
+            (Scope::new().request(), "h.add.X-Request-Id"),
+            (Scope::new().response(), "h.remove[0]"),
+        ] {
             let mut violations = Violations::default();
             check(&spec, &scope, "h", &mut violations);
-            let paths: Vec<String> = violations.into_vec().into_iter().map(|found| found.path).collect();
+            let paths: Vec<String> = violations
+                .into_vec()
+                .into_iter()
+                .map(|found| found.path)
+                .collect();
             assert_eq!(paths, [want]);
         }
     }

@@ -109,13 +109,21 @@ impl Decompression {
     /// Rejects trailing bytes after the compressed data. They could smuggle content to a reader
     /// that ignores the compression.
     pub fn strict(self) -> Self {
-        Self { is_strict: true, ..self }
+        Self {
+            is_strict: true,
+            ..self
+        }
     }
 
     /// Returns the beginning of a larger result instead of an error: a little more than `bytes_max`.
     /// `is_truncated` is true if the body is only the beginning of the compressed data.
     pub fn partial(self, is_truncated: bool) -> Self {
-        Self { is_partial: true, is_truncated, kept_max: usize::MAX, ..self }
+        Self {
+            is_partial: true,
+            is_truncated,
+            kept_max: usize::MAX,
+            ..self
+        }
     }
 
     /// True if the body is compressed.
@@ -125,7 +133,9 @@ impl Decompression {
 
     /// Decompresses a few more bytes. Returns the whole result after the last step.
     pub fn step(&mut self) -> Result<Option<Bytes>, DecodeError> {
-        let Some(format) = self.format? else { return Ok(Some(take(&mut self.body))) };
+        let Some(format) = self.format? else {
+            return Ok(Some(take(&mut self.body)));
+        };
         let decoder = match &mut self.decoder {
             Some(decoder) => decoder,
             None => self.decoder.insert(self.open(format)?),
@@ -149,7 +159,10 @@ impl Decompression {
                 }
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) if self.is_truncated && (self.len > 0 || error.kind() == ErrorKind::UnexpectedEof) => {
+            Err(error)
+                if self.is_truncated
+                    && (self.len > 0 || error.kind() == ErrorKind::UnexpectedEof) =>
+            {
                 return Ok(Some(take(&mut self.kept).into()));
             }
             // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
@@ -179,7 +192,10 @@ impl Decompression {
     }
 
     fn open(&self, format: Format) -> Result<Box<dyn Decoder>, DecodeError> {
-        let mut input = Input { rest: self.body.clone(), left: STEP_INPUT_BYTES };
+        let mut input = Input {
+            rest: self.body.clone(),
+            left: STEP_INPUT_BYTES,
+        };
         Ok(match format {
             Format::Gzip => Box::new(MultiGzDecoder::new(input)),
             Format::Zlib => Box::new(ZlibDecoder::new(input)),
@@ -190,8 +206,11 @@ impl Decompression {
                 Box::new(brotli::Decompressor::new(Read::chain(first, input), 4096))
             }
             Format::Zstd => {
-                let mut decoder = zstd::Decoder::with_buffer(input).map_err(|_| DecodeError::Invalid)?;
-                decoder.window_log_max(ZSTD_WINDOW_BITS).map_err(|_| DecodeError::Invalid)?;
+                let mut decoder =
+                    zstd::Decoder::with_buffer(input).map_err(|_| DecodeError::Invalid)?;
+                decoder
+                    .window_log_max(ZSTD_WINDOW_BITS)
+                    .map_err(|_| DecodeError::Invalid)?;
                 Box::new(decoder)
             }
         })
@@ -275,16 +294,28 @@ mod tests {
     use super::*;
 
     /// Returns the number of steps, and their result.
-    fn in_steps(name: &'static str, body: &[u8], bytes_max: usize) -> (usize, Result<Bytes, DecodeError>) {
+    fn in_steps(
+        name: &'static str,
+        body: &[u8],
+        bytes_max: usize,
+    ) -> (usize, Result<Bytes, DecodeError>) {
         let (name, body) = (HeaderValue::from_static(name), Bytes::copy_from_slice(body));
         let mut decompression = Decompression::new(Some(&name), body, bytes_max).strict();
-        (1..).find_map(|steps| Some((steps, decompression.step().transpose()?))).unwrap()
+        (1..)
+            .find_map(|steps| Some((steps, decompression.step().transpose()?)))
+            .unwrap()
     }
 
     fn decode(name: &'static str, body: &[u8], bytes_max: usize) -> Result<Bytes, DecodeError> {
-        let whole =
-            decompress(Some(&HeaderValue::from_static(name)), Bytes::copy_from_slice(body), bytes_max);
-        assert!(in_steps(name, body, bytes_max).1 == whole, "steps change the result of {name}");
+        let whole = decompress(
+            Some(&HeaderValue::from_static(name)),
+            Bytes::copy_from_slice(body),
+            bytes_max,
+        );
+        assert!(
+            in_steps(name, body, bytes_max).1 == whole,
+            "steps change the result of {name}"
+        );
         whole
     }
 
@@ -300,7 +331,10 @@ mod tests {
         ] {
             let (steps, decoded) = in_steps(name, &body, 100);
             assert_eq!(decoded, Ok(Bytes::new()), "{name}");
-            assert!(steps >= body.len() / STEP_INPUT_BYTES - 1, "{name}: {steps}");
+            assert!(
+                steps >= body.len() / STEP_INPUT_BYTES - 1,
+                "{name}: {steps}"
+            );
         }
     }
 
@@ -315,8 +349,12 @@ mod tests {
 
     fn with_brotli(text: &[u8], window_bits: i32) -> Vec<u8> {
         let large_window = window_bits > 24;
-        let params =
-            BrotliEncoderParams { quality: 4, lgwin: window_bits, large_window, ..Default::default() };
+        let params = BrotliEncoderParams {
+            quality: 4,
+            lgwin: window_bits,
+            large_window,
+            ..Default::default()
+        };
         let mut body = Vec::new();
         brotli::BrotliCompress(&mut &*text, &mut body, &params).unwrap();
         body
@@ -325,13 +363,16 @@ mod tests {
     #[test]
     fn bodies_are_decompressed_up_to_a_limit() {
         for length in [1_000, SINGLE_PASS_BYTES_MAX, 300_000] {
-            let text: Vec<u8> =
-                (0..).flat_map(|n: u32| format!("item {n}, ").into_bytes()).take(length).collect();
+            let text: Vec<u8> = (0..)
+                .flat_map(|n: u32| format!("item {n}, ").into_bytes())
+                .take(length)
+                .collect();
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             gzip.write_all(&text).unwrap();
             let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
             zlib.write_all(&text).unwrap();
-            let mut raw = flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::fast());
+            let mut raw =
+                flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::fast());
             raw.write_all(&text).unwrap();
             for (name, body) in [
                 ("gzip", gzip.finish().unwrap()),
@@ -341,38 +382,69 @@ mod tests {
                 ("br", with_brotli(&text, 24)),
                 ("zstd", zstd::encode_all(&*text, 1).unwrap()),
             ] {
-                assert!(decode(name, &body, length).is_ok_and(|decoded| decoded == text), "{name} {length}");
-                assert_eq!(decode(name, &body, length - 1), Err(DecodeError::Larger), "{name} {length}");
+                assert!(
+                    decode(name, &body, length).is_ok_and(|decoded| decoded == text),
+                    "{name} {length}"
+                );
+                assert_eq!(
+                    decode(name, &body, length - 1),
+                    Err(DecodeError::Larger),
+                    "{name} {length}"
+                );
                 let longer = [&*body, b"&a=b"].concat();
-                assert_eq!(in_steps(name, &longer, length).1, Err(DecodeError::Invalid), "{name} {length}");
+                assert_eq!(
+                    in_steps(name, &longer, length).1,
+                    Err(DecodeError::Invalid),
+                    "{name} {length}"
+                );
                 let half = &body[..body.len() / 2];
-                assert_eq!(decode(name, half, length), Err(DecodeError::Invalid), "{name} {length}");
+                assert_eq!(
+                    decode(name, half, length),
+                    Err(DecodeError::Invalid),
+                    "{name} {length}"
+                );
             }
         }
         assert_eq!(decode("lzma", b"", 1), Err(DecodeError::Invalid));
         let not_ascii = HeaderValue::from_bytes(b"gzip\xa0").unwrap();
-        assert_eq!(decompress(Some(&not_ascii), Bytes::new(), 1), Err(DecodeError::Invalid));
+        assert_eq!(
+            decompress(Some(&not_ascii), Bytes::new(), 1),
+            Err(DecodeError::Invalid)
+        );
         // Some servers end a response with a line break.
         let deflate = HeaderValue::from_static("deflate");
-        assert_eq!(decompress(Some(&deflate), Bytes::from_static(b"\x03\0\n"), 1), Ok(Bytes::new()));
+        assert_eq!(
+            decompress(Some(&deflate), Bytes::from_static(b"\x03\0\n"), 1),
+            Ok(Bytes::new())
+        );
     }
 
     #[test]
     fn a_stream_can_end_anywhere_in_a_step() {
         for length in 200..600 {
-            let text: Vec<u8> = (0..length).map(|n: u32| (n * n * n % 251).to_le_bytes()[0]).collect();
+            let text: Vec<u8> = (0..length)
+                .map(|n: u32| (n * n * n % 251).to_le_bytes()[0])
+                .collect();
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
             gzip.write_all(&text).unwrap();
             let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::none());
             zlib.write_all(&text).unwrap();
-            let stored_brotli = [&((length - 1) << 4 | 1 << 20).to_le_bytes()[..3], &text, b"\x03"].concat();
+            let stored_brotli = [
+                &((length - 1) << 4 | 1 << 20).to_le_bytes()[..3],
+                &text,
+                b"\x03",
+            ]
+            .concat();
             for (name, body) in [
                 ("gzip", gzip.finish().unwrap()),
                 ("deflate", zlib.finish().unwrap()),
                 ("br", stored_brotli),
                 ("zstd", zstd::encode_all(&*text, 1).unwrap()),
             ] {
-                assert!(decode(name, &body, 600).is_ok_and(|decoded| decoded == text), "{name} {length}");
+                assert!(
+                    decode(name, &body, 600).is_ok_and(|decoded| decoded == text),
+                    "{name} {length}"
+                );
                 assert_eq!(
                     in_steps(name, &[&*body, b"&"].concat(), 600).1,
                     Err(DecodeError::Invalid),
@@ -386,21 +458,38 @@ mod tests {
     fn a_block_of_brotli_must_have_the_length_in_its_header() {
         // A block with 100 letters, and an empty last block. The length minus 1 begins at bit 4.
         let with_length = |length: u16| {
-            [&((length - 1) << 4).to_le_bytes()[..], b"\x00\x80\x44\x58\x20\x16\x48\x37\x00\x03"].concat()
+            [
+                &((length - 1) << 4).to_le_bytes()[..],
+                b"\x00\x80\x44\x58\x20\x16\x48\x37\x00\x03",
+            ]
+            .concat()
         };
-        assert_eq!(decode("br", &with_length(100), 1_000), Ok("a".repeat(100).into()));
+        assert_eq!(
+            decode("br", &with_length(100), 1_000),
+            Ok("a".repeat(100).into())
+        );
         for length in 2..100 {
-            assert_eq!(decode("br", &with_length(length), 1_000), Err(DecodeError::Invalid), "{length}");
+            assert_eq!(
+                decode("br", &with_length(length), 1_000),
+                Err(DecodeError::Invalid),
+                "{length}"
+            );
         }
     }
 
     #[test]
     fn the_sender_of_brotli_does_not_choose_how_much_memory_is_used() {
-        assert_eq!(decode("br", &with_brotli(b"text", 25), 100), Err(DecodeError::Invalid));
+        assert_eq!(
+            decode("br", &with_brotli(b"text", 25), 100),
+            Err(DecodeError::Invalid)
+        );
         // A window of 16 MiB becomes one of 2 MiB for a limit of 1 MiB.
         assert_eq!(shrink_brotli_window(0xaf, 1 << 20), Ok(0xa9));
         assert_eq!(shrink_brotli_window(0xaf, 16 << 20), Ok(0xaf));
         // Windows of 64 KiB and 128 KiB have other codes.
-        assert_eq!((shrink_brotli_window(0xae, 1), shrink_brotli_window(0x01, 1)), (Ok(0xae), Ok(0x01)));
+        assert_eq!(
+            (shrink_brotli_window(0xae, 1), shrink_brotli_window(0x01, 1)),
+            (Ok(0xae), Ok(0x01))
+        );
     }
 }

@@ -41,7 +41,9 @@ const WORKER_BYTES_MAX: usize = 8 << 10;
 /// `bytes_max` bytes, before and after decompression, and counts towards `memory`. Otherwise the body
 /// ends with an error. Other messages pass without being buffered.
 pub fn decompress(response: &mut Response<ResponseBody>, bytes_max: usize, memory: &Arc<Memory>) {
-    let Some(encoding) = response.headers_mut().remove(GRPC_ENCODING) else { return };
+    let Some(encoding) = response.headers_mut().remove(GRPC_ENCODING) else {
+        return;
+    };
     if encoding == "identity" || response.body().is_end_stream() {
         return;
     }
@@ -82,7 +84,10 @@ struct Decompressed {
 /// Reads the prefix of a message. Returns whether the message is compressed, and its length.
 fn read_prefix(bytes: &[u8]) -> Option<(bool, usize)> {
     let [flag, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
-    Some((flag == COMPRESSED, usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX)))
+    Some((
+        flag == COMPRESSED,
+        usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX),
+    ))
 }
 
 fn error(code: Code, reason: Reason, text: String) -> BodyError {
@@ -117,7 +122,9 @@ impl Decompressed {
                 self.passing = length;
                 Ok(Some(take(&mut self.partial).into()))
             }
-            Some((true, length)) if length > self.bytes_max => Err(self.undecodable(DecodeError::Larger)),
+            Some((true, length)) if length > self.bytes_max => {
+                Err(self.undecodable(DecodeError::Larger))
+            }
             Some((true, length)) if self.partial.len() == PREFIX_BYTES + length => self.start(),
             _ => Ok(None),
         }
@@ -127,7 +134,9 @@ impl Decompressed {
     fn start(&mut self) -> Result<Option<Bytes>, BodyError> {
         let message = Bytes::from(take(&mut self.partial)).slice(PREFIX_BYTES..);
         // In other formats, a few bytes can cause much work.
-        if message.len() <= WORKER_BYTES_MAX && (self.encoding == "gzip" || self.encoding == "deflate") {
+        if message.len() <= WORKER_BYTES_MAX
+            && (self.encoding == "gzip" || self.encoding == "deflate")
+        {
             let bytes_max = self.bytes_max.min(helper::DOCUMENT_BYTES_MAX);
             let decoded = decoding::decompress(Some(&self.encoding), message.clone(), bytes_max);
             if decoded != Err(DecodeError::Larger) {
@@ -135,15 +144,17 @@ impl Decompressed {
             }
         }
         let (encoding, bytes_max) = (self.encoding.clone(), self.bytes_max);
-        self.running =
-            Some(Box::pin(helper::run(move || decoding::decompress(Some(&encoding), message, bytes_max))));
+        self.running = Some(Box::pin(helper::run(move || {
+            decoding::decompress(Some(&encoding), message, bytes_max)
+        })));
         Ok(None)
     }
 
     /// Returns a decompressed message with its prefix.
     fn finish(&mut self, decoded: Result<Bytes, DecodeError>) -> Result<Bytes, BodyError> {
         let message = decoded.map_err(|why| self.undecodable(why))?;
-        let length = u32::try_from(message.len()).map_err(|_| self.undecodable(DecodeError::Larger))?;
+        let length =
+            u32::try_from(message.len()).map_err(|_| self.undecodable(DecodeError::Larger))?;
         self.reserve(message.len())?;
         let parts: [&[u8]; 3] = [&[0], &length.to_be_bytes(), &message];
         Ok(parts.concat().into())
@@ -152,18 +163,26 @@ impl Decompressed {
     fn reserve(&mut self, bytes: usize) -> Result<(), BodyError> {
         let text = "The gateway has no memory left to decompress the response. Try again later.";
         let no_memory = || error(Code::Unavailable, Reason::Overloaded, text.to_owned());
-        if self.reserved.grow(bytes) { Ok(()) } else { Err(no_memory()) }
+        if self.reserved.grow(bytes) {
+            Ok(())
+        } else {
+            Err(no_memory())
+        }
     }
 
     fn undecodable(&self, why: DecodeError) -> BodyError {
         let (code, text) = match why {
             DecodeError::Larger => {
                 let size = model::size::format(self.bytes_max as u64);
-                (Code::Exhausted, format!("A compressed message of the response may have at most {size}."))
+                (
+                    Code::Exhausted,
+                    format!("A compressed message of the response may have at most {size}."),
+                )
             }
-            DecodeError::Invalid => {
-                (Code::Internal, "A message of the response can't be decompressed.".to_owned())
-            }
+            DecodeError::Invalid => (
+                Code::Internal,
+                "A message of the response can't be decompressed.".to_owned(),
+            ),
         };
         error(code, Reason::InvalidResponse, text)
     }
@@ -183,7 +202,9 @@ impl Body for Decompressed {
             if let Some(running) = &mut this.running {
                 let decoded = ready!(running.as_mut().poll(cx));
                 this.running = None;
-                let message = decoded.ok_or(BodyError::Short).and_then(|decoded| this.finish(decoded));
+                let message = decoded
+                    .ok_or(BodyError::Short)
+                    .and_then(|decoded| this.finish(decoded));
                 return Poll::Ready(Some(message.map(Frame::data)));
             }
             if !this.input.is_empty() {
@@ -201,7 +222,9 @@ impl Body for Decompressed {
                 Some(Ok(trailers)) => Some(trailers),
                 None => None,
             };
-            let status = last.as_ref().and_then(|last| last.trailers_ref()?.get(GRPC_STATUS));
+            let status = last
+                .as_ref()
+                .and_then(|last| last.trailers_ref()?.get(GRPC_STATUS));
             // A call that has lost a message must not look successful.
             if !take(&mut this.partial).is_empty() && status.is_none_or(|status| status == "0") {
                 return Poll::Ready(Some(Err(BodyError::Short)));
@@ -262,19 +285,33 @@ mod tests {
     async fn read(body: &[u8], chunk_bytes: usize, memory: usize) -> Result<Vec<u8>, String> {
         let body = Chunks(Bytes::copy_from_slice(body), chunk_bytes);
         let mut response = Response::new(ResponseBody::stream(body));
-        response.headers_mut().insert(GRPC_ENCODING, HeaderValue::from_static("deflate"));
+        response
+            .headers_mut()
+            .insert(GRPC_ENCODING, HeaderValue::from_static("deflate"));
         decompress(&mut response, 128 << 10, &Memory::new(memory));
         let body = response.into_body().collect().await;
-        body.map(|body| body.to_bytes().to_vec()).map_err(|error| error.to_string())
+        body.map(|body| body.to_bytes().to_vec())
+            .map_err(|error| error.to_string())
     }
 
     #[tokio::test]
     async fn messages_can_be_split_anywhere() {
         let long = vec![7; 100_000];
-        let body = [deflated(b"a"), framed(0, b""), framed(0, b"bc"), deflated(&long), deflated(b"")];
-        let plain = [&b"a"[..], &b""[..], &b"bc"[..], &long[..], &b""[..]].map(|message| framed(0, message));
+        let body = [
+            deflated(b"a"),
+            framed(0, b""),
+            framed(0, b"bc"),
+            deflated(&long),
+            deflated(b""),
+        ];
+        let plain = [&b"a"[..], &b""[..], &b"bc"[..], &long[..], &b""[..]]
+            .map(|message| framed(0, message));
         for chunk_bytes in [1, 2, 3, 7, 10_000] {
-            assert_eq!(read(&body.concat(), chunk_bytes, 1 << 20).await, Ok(plain.concat()), "{chunk_bytes}");
+            assert_eq!(
+                read(&body.concat(), chunk_bytes, 1 << 20).await,
+                Ok(plain.concat()),
+                "{chunk_bytes}"
+            );
         }
     }
 
@@ -284,7 +321,11 @@ mod tests {
             (deflated(&vec![0; 1 << 20]), 1 << 20, "at most 128KiB"),
             (b"\x01\xff\xff\xff\xff".to_vec(), 1 << 20, "at most 128KiB"),
             (deflated(&[0; 2_000]), 1_000, "no memory"),
-            (framed(COMPRESSED, b"\xff\xff\xff"), 1_000, "can't be decompressed"),
+            (
+                framed(COMPRESSED, b"\xff\xff\xff"),
+                1_000,
+                "can't be decompressed",
+            ),
             (deflated(b"abc")[..8].to_vec(), 1_000, "ends too early"),
         ] {
             let error = read(&body, 100, memory).await.unwrap_err();

@@ -24,7 +24,8 @@ thread_local! {
 
 /// Returns an empty buffer for reading.
 fn take_read() -> BytesMut {
-    READ.with_borrow_mut(Vec::pop).unwrap_or_else(|| BytesMut::with_capacity(BYTES))
+    READ.with_borrow_mut(Vec::pop)
+        .unwrap_or_else(|| BytesMut::with_capacity(BYTES))
 }
 
 /// Reserves capacity to read `bytes` bytes, unless at least a quarter of that is already free.
@@ -50,7 +51,9 @@ pub fn recycle_read(mut buf: BytesMut) {
 
 /// Returns an empty write buffer.
 pub(crate) fn take_write() -> Vec<u8> {
-    WRITE.with_borrow_mut(Vec::pop).unwrap_or_else(|| Vec::with_capacity(BYTES / 2))
+    WRITE
+        .with_borrow_mut(Vec::pop)
+        .unwrap_or_else(|| Vec::with_capacity(BYTES / 2))
 }
 
 /// Returns a write buffer to the pool.
@@ -67,7 +70,9 @@ pub(crate) fn recycle_write(mut out: Vec<u8>) {
 
 /// Returns an empty header map with capacity for this many names.
 pub(crate) fn take_headers(names: usize) -> HeaderMap {
-    let pooled = HEADERS.with_borrow_mut(Vec::pop).filter(|headers| headers.capacity() >= names);
+    let pooled = HEADERS
+        .with_borrow_mut(Vec::pop)
+        .filter(|headers| headers.capacity() >= names);
     pooled.unwrap_or_else(|| header_map::with_capacity(names))
 }
 

@@ -63,7 +63,12 @@ pub(crate) struct Chunks {
 impl Chunks {
     /// Creates a parser for the beginning of a body.
     pub(crate) fn new(is_lenient: bool) -> Self {
-        Self { is_lenient, state: State::Size { digits: 0 }, size: 0, extension_bytes: 0 }
+        Self {
+            is_lenient,
+            state: State::Size { digits: 0 },
+            size: 0,
+            extension_bytes: 0,
+        }
     }
 
     /// Records that all data of a chunk was read. A CRLF must follow.
@@ -74,7 +79,10 @@ impl Chunks {
     /// Parses one byte of the framing. Returns `None` if it is invalid.
     pub(crate) fn byte(&mut self, byte: u8) -> Option<Step> {
         let (state, byte) = (self.state, byte);
-        if !matches!(state, State::Size { .. } | State::LineEnd | State::DataCr | State::DataLf) {
+        if !matches!(
+            state,
+            State::Size { .. } | State::LineEnd | State::DataCr | State::DataLf
+        ) {
             self.extension_bytes += 1;
             if self.extension_bytes > EXTENSION_BYTES_MAX {
                 return None;
@@ -82,13 +90,16 @@ impl Chunks {
         }
         self.state = match (state, byte) {
             (State::Gap | State::NameGap, b'\r') if self.is_lenient => State::LineEnd,
-            (State::Size { digits }, b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F') if digits < SIZE_DIGITS_MAX => {
+            (State::Size { digits }, b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F')
+                if digits < SIZE_DIGITS_MAX =>
+            {
                 self.size = self.size << 4 | u64::from(char::from(byte).to_digit(16)?);
                 State::Size { digits: digits + 1 }
             }
-            (State::Size { digits: 1.. } | State::Name | State::Token | State::QuotedEnd, b'\r') => {
-                State::LineEnd
-            }
+            (
+                State::Size { digits: 1.. } | State::Name | State::Token | State::QuotedEnd,
+                b'\r',
+            ) => State::LineEnd,
             (
                 State::Size { digits: 1.. }
                 | State::Gap
@@ -99,9 +110,10 @@ impl Chunks {
                 b';',
             ) => State::NameStart,
             // Recipients must accept white space around `;` and `=` (RFC 9110, section 5.6.3).
-            (State::Size { digits: 1.. } | State::Gap | State::Token | State::QuotedEnd, b' ' | b'\t') => {
-                State::Gap
-            }
+            (
+                State::Size { digits: 1.. } | State::Gap | State::Token | State::QuotedEnd,
+                b' ' | b'\t',
+            ) => State::Gap,
             (State::Name | State::NameGap, b' ' | b'\t') => State::NameGap,
             (State::NameStart | State::ValueStart, b' ' | b'\t') => state,
             (State::Name | State::NameGap, b'=') => State::ValueStart,
@@ -114,7 +126,11 @@ impl Chunks {
             (State::LineEnd, b'\n') => {
                 let size = std::mem::take(&mut self.size);
                 self.state = State::Size { digits: 0 };
-                return Some(if size == 0 { Step::Last } else { Step::Data(size) });
+                return Some(if size == 0 {
+                    Step::Last
+                } else {
+                    Step::Data(size)
+                });
             }
             (State::DataCr, b'\r') => State::DataLf,
             (State::DataLf, b'\n') => State::Size { digits: 0 },
@@ -136,14 +152,24 @@ mod tests {
     /// Parses the line of a chunk of 5 bytes.
     fn line(extension: &str) -> Option<Step> {
         let mut chunks = Chunks::new(false);
-        format!("5{extension}\r\n").bytes().try_fold(Step::Line, |_, byte| chunks.byte(byte))
+        format!("5{extension}\r\n")
+            .bytes()
+            .try_fold(Step::Line, |_, byte| chunks.byte(byte))
     }
 
     #[test]
     fn chunk_extensions_are_parsed_strictly() {
-        for extension in
-            ["", ";a", ";a=b", ";a;b=c", ";a=\"x;y, \\\"\"", " ;a", "\t; a\t=\t\"\" ;b", ";a=b ;c", ";!=~"]
-        {
+        for extension in [
+            "",
+            ";a",
+            ";a=b",
+            ";a;b=c",
+            ";a=\"x;y, \\\"\"",
+            " ;a",
+            "\t; a\t=\t\"\" ;b",
+            ";a=b ;c",
+            ";!=~",
+        ] {
             assert_eq!(line(extension), Some(Step::Data(5)), "{extension:?}");
         }
         for extension in [
@@ -177,7 +203,8 @@ mod tests {
     fn responses_may_have_white_space_after_a_size() {
         let steps = |text: &str| {
             let mut chunks = Chunks::new(true);
-            text.bytes().try_fold(Step::Line, |_, byte| chunks.byte(byte))
+            text.bytes()
+                .try_fold(Step::Line, |_, byte| chunks.byte(byte))
         };
         for text in ["5  \r\n", "0005\t\r\n", "5;a=b \r\n"] {
             assert_eq!(steps(text), Some(Step::Data(5)), "{text:?}");
@@ -191,13 +218,26 @@ mod tests {
     fn chunk_sizes_have_a_limited_number_of_hexadecimal_digits() {
         let size = |text: &str| {
             let mut chunks = Chunks::new(false);
-            text.bytes().try_fold(Step::Line, |_, byte| chunks.byte(byte))
+            text.bytes()
+                .try_fold(Step::Line, |_, byte| chunks.byte(byte))
         };
         assert_eq!(size("0\r\n"), Some(Step::Last));
         assert_eq!(size("000\r\n"), Some(Step::Last));
         assert_eq!(size("1fF\r\n"), Some(Step::Data(0x1ff)));
-        assert_eq!(size("fffffffffffffff\r\n"), Some(Step::Data(0x0fff_ffff_ffff_ffff)));
-        for text in ["\r\n", "g\r\n", "+1\r\n", "0x1\r\n", " 1\r\n", "1\n", "1\rx", "0000000000000000\r\n"] {
+        assert_eq!(
+            size("fffffffffffffff\r\n"),
+            Some(Step::Data(0x0fff_ffff_ffff_ffff))
+        );
+        for text in [
+            "\r\n",
+            "g\r\n",
+            "+1\r\n",
+            "0x1\r\n",
+            " 1\r\n",
+            "1\n",
+            "1\rx",
+            "0000000000000000\r\n",
+        ] {
             assert_eq!(size(text), None, "{text:?}");
         }
     }

@@ -82,7 +82,12 @@ impl Decoder {
 
     fn new_chunked(trailer_bytes_max: usize, is_lenient: bool) -> Self {
         let (chunks, trailers) = (Chunks::new(is_lenient), Lines::default());
-        Self::Chunked(Box::new(Chunked { part: Part::Line, chunks, trailers, trailer_bytes_max }))
+        Self::Chunked(Box::new(Chunked {
+            part: Part::Line,
+            chunks,
+            trailers,
+            trailer_bytes_max,
+        }))
     }
 
     /// True if the body has ended.
@@ -106,7 +111,11 @@ impl Decoder {
     /// Returns the free capacity, in bytes, that the buffer should have for the next read.
     #[inline]
     pub fn read_room(&self) -> usize {
-        if self.left().is_none_or(|left| left > LONG_BODY_BYTES) { LONG_READ_BYTES } else { buffers::BYTES }
+        if self.left().is_none_or(|left| left > LONG_BODY_BYTES) {
+            LONG_READ_BYTES
+        } else {
+            buffers::BYTES
+        }
     }
 
     /// Removes the next part of the body from `buf`.
@@ -157,8 +166,12 @@ impl Chunked {
     }
 
     fn trailers(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
-        let end = self.trailers.scan(buf, self.trailer_bytes_max, TRAILERS_MAX)?;
-        let Some(end) = end else { return Ok(Decoded::More) };
+        let end = self
+            .trailers
+            .scan(buf, self.trailer_bytes_max, TRAILERS_MAX)?;
+        let Some(end) = end else {
+            return Ok(Decoded::More);
+        };
         self.part = Part::End;
         if self.trailers.count() == 0 {
             buf.advance(end);
@@ -207,8 +220,14 @@ mod tests {
 
     #[test]
     fn a_body_with_a_length_ends_there() {
-        assert_eq!(decode(Decoder::Length(3), b"abcd", 2).unwrap(), (b"abc".to_vec(), 0, b"d".to_vec()));
-        assert_eq!(decode(Decoder::Length(0), b"d", 1).unwrap(), (vec![], 0, b"d".to_vec()));
+        assert_eq!(
+            decode(Decoder::Length(3), b"abcd", 2).unwrap(),
+            (b"abc".to_vec(), 0, b"d".to_vec())
+        );
+        assert_eq!(
+            decode(Decoder::Length(0), b"d", 1).unwrap(),
+            (vec![], 0, b"d".to_vec())
+        );
     }
 
     #[test]
@@ -233,7 +252,11 @@ mod tests {
             assert!(decode(chunked(), bad, 1000).is_err(), "{bad:?}");
         }
         let framing = b"0\r\ncontent-length: 1\r\ntransfer-encoding: gzip\r\n\r\n";
-        assert_eq!(decode(chunked(), framing, 1000).unwrap().1, 2, "trailers do not change the framing");
+        assert_eq!(
+            decode(chunked(), framing, 1000).unwrap().1,
+            2,
+            "trailers do not change the framing"
+        );
     }
 
     proptest! {

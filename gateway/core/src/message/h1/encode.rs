@@ -115,7 +115,11 @@ pub fn request(
 ) {
     out.extend_from_slice(method.as_str().as_bytes());
     out.push(b' ');
-    out.extend_from_slice(uri.path_and_query().map_or("/", |target| target.as_str()).as_bytes());
+    out.extend_from_slice(
+        uri.path_and_query()
+            .map_or("/", |target| target.as_str())
+            .as_bytes(),
+    );
     out.extend_from_slice(b" HTTP/1.1\r\n");
     let mut has_host = false;
     for (name, value) in headers {
@@ -147,7 +151,11 @@ pub fn to_title_case(head: &mut [u8]) {
         b"SOAPAction",
         b"X-XSS-Protection",
     ];
-    for line in head.split_mut(|byte| *byte == b'\n').skip(1).take_while(|line| **line != *b"\r") {
+    for line in head
+        .split_mut(|byte| *byte == b'\n')
+        .skip(1)
+        .take_while(|line| **line != *b"\r")
+    {
         let colon = line.iter().position(|byte| *byte == b':').unwrap_or(0);
         let name = &mut line[..colon];
         let mut is_first = true;
@@ -159,7 +167,9 @@ pub fn to_title_case(head: &mut [u8]) {
         }
         let is_usual = |usual: &&&[u8]| {
             (usual.len() == name.len() || usual.ends_with(b"-"))
-                && name.get(..usual.len()).is_some_and(|name| name.eq_ignore_ascii_case(usual))
+                && name
+                    .get(..usual.len())
+                    .is_some_and(|name| name.eq_ignore_ascii_case(usual))
         };
         if let Some(usual) = OTHERS.iter().find(is_usual) {
             name[..usual.len()].copy_from_slice(usual);
@@ -207,7 +217,9 @@ pub(crate) fn chunk(out: &mut Vec<u8>, length: usize) {
 /// Writes the last chunk and the trailers.
 pub(crate) fn trailers(out: &mut Vec<u8>, trailers: &HeaderMap) {
     out.extend_from_slice(b"0\r\n");
-    trailers.iter().for_each(|(name, value)| field(out, name, value.as_bytes()));
+    trailers
+        .iter()
+        .for_each(|(name, value)| field(out, name, value.as_bytes()));
     out.extend_from_slice(b"\r\n");
 }
 
@@ -220,15 +232,24 @@ mod tests {
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
         lines
             .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .map(|(name, value)| {
+                (
+                    HeaderName::from_static(name),
+                    HeaderValue::from_static(value),
+                )
+            })
             .collect()
     }
 
     #[test]
     fn a_response_has_only_the_headers_of_its_actual_framing() {
         let encode = |status, framing, persistence| {
-            let lines =
-                headers(&[("content-length", "9"), ("transfer-encoding", "x"), ("date", "d"), ("a", "b")]);
+            let lines = headers(&[
+                ("content-length", "9"),
+                ("transfer-encoding", "x"),
+                ("date", "d"),
+                ("a", "b"),
+            ]);
             let mut out = Vec::new();
             response(&mut out, status, &lines, framing, persistence, None);
             String::from_utf8(out).unwrap()
@@ -243,15 +264,26 @@ mod tests {
             "HTTP/1.1 200 OK\r\ndate: d\r\na: b\r\ntransfer-encoding: chunked\r\nconnection: close\r\n\r\n"
         );
         assert_eq!(
-            encode(StatusCode::NOT_MODIFIED, Framing::None, Persistence::KeepAlive),
+            encode(
+                StatusCode::NOT_MODIFIED,
+                Framing::None,
+                Persistence::KeepAlive
+            ),
             "HTTP/1.1 304 Not Modified\r\ncontent-length: 9\r\ndate: d\r\na: b\r\nconnection: keep-alive\r\n\r\n"
         );
         for bare in [StatusCode::NO_CONTENT, StatusCode::SWITCHING_PROTOCOLS] {
-            assert!(!encode(bare, Framing::None, Persistence::Implied).contains("content-length"), "{bare}");
+            assert!(
+                !encode(bare, Framing::None, Persistence::Implied).contains("content-length"),
+                "{bare}"
+            );
         }
         assert!(
-            encode(StatusCode::from_u16(299).unwrap(), Framing::None, Persistence::Implied)
-                .starts_with("HTTP/1.1 299 \r\n")
+            encode(
+                StatusCode::from_u16(299).unwrap(),
+                Framing::None,
+                Persistence::Implied
+            )
+            .starts_with("HTTP/1.1 299 \r\n")
         );
     }
 
@@ -269,20 +301,41 @@ mod tests {
 
     #[test]
     fn an_interim_response_has_no_framing_headers() {
-        let lines = headers(&[("link", "</a>"), ("content-length", "9"), ("transfer-encoding", "x")]);
+        let lines = headers(&[
+            ("link", "</a>"),
+            ("content-length", "9"),
+            ("transfer-encoding", "x"),
+        ]);
         let mut out = Vec::new();
         interim(&mut out, StatusCode::from_u16(103).unwrap(), &lines);
-        interim(&mut out, StatusCode::from_u16(199).unwrap(), &HeaderMap::new());
+        interim(
+            &mut out,
+            StatusCode::from_u16(199).unwrap(),
+            &HeaderMap::new(),
+        );
         let text = String::from_utf8(out).unwrap();
-        assert_eq!(text, "HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 199 \r\n\r\n");
+        assert_eq!(
+            text,
+            "HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 199 \r\n\r\n"
+        );
     }
 
     #[test]
     fn a_missing_date_is_added() {
         let mut out = Vec::new();
-        response(&mut out, StatusCode::OK, &HeaderMap::new(), Framing::Length(0), Persistence::Implied, None);
+        response(
+            &mut out,
+            StatusCode::OK,
+            &HeaderMap::new(),
+            Framing::Length(0),
+            Persistence::Implied,
+            None,
+        );
         let text = String::from_utf8(out).unwrap();
-        let date = text.lines().find_map(|line| line.strip_prefix("date: ")).unwrap();
+        let date = text
+            .lines()
+            .find_map(|line| line.strip_prefix("date: "))
+            .unwrap();
         assert!(httpdate::parse_http_date(date).is_ok(), "{date}");
     }
 

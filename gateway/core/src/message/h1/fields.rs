@@ -60,7 +60,10 @@ pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap
 }
 
 /// Parses the name and the value of a line.
-fn line(head: &Bytes, (begin, end): (usize, usize)) -> Result<(HeaderName, HeaderValue), ParseError> {
+fn line(
+    head: &Bytes,
+    (begin, end): (usize, usize),
+) -> Result<(HeaderName, HeaderValue), ParseError> {
     let line = &head[begin..end];
     let colon = memchr(b':', line).ok_or_else(|| invalid_name_error(line))?;
     let name = header_name(&line[..colon])?;
@@ -89,7 +92,11 @@ fn header_name(text: &[u8]) -> Result<HeaderName, ParseError> {
 /// Returns the error for an invalid header name.
 fn invalid_name_error(name: &[u8]) -> ParseError {
     let space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
-    if space(name.first()) || space(name.last()) { ParseError::WhiteSpace } else { ParseError::Syntax }
+    if space(name.first()) || space(name.last()) {
+        ParseError::WhiteSpace
+    } else {
+        ParseError::Syntax
+    }
 }
 
 /// Returns the bounds of a value without the optional white space at both ends: spaces and tabs
@@ -121,13 +128,20 @@ fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Resul
             framing.chunked = true;
         }
         header::CONNECTION => {
-            for option in value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+            for option in value
+                .as_bytes()
+                .split(|byte| *byte == b',')
+                .map(<[u8]>::trim_ascii)
+            {
                 framing.close |= option.eq_ignore_ascii_case(b"close");
                 framing.keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
             }
         }
         header::TE => {
-            let mut codings = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+            let mut codings = value
+                .as_bytes()
+                .split(|byte| *byte == b',')
+                .map(<[u8]>::trim_ascii);
             framing.trailers |= codings.any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
         }
         header::EXPECT => framing.expects |= value.as_bytes().eq_ignore_ascii_case(b"100-continue"),
@@ -138,12 +152,17 @@ fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Resul
 
 /// Parses one or more digits and nothing else (RFC 9112, section 6.3).
 fn content_length(value: &[u8]) -> Option<u64> {
-    let is_valid =
-        !value.is_empty() && value.len() <= LENGTH_DIGITS_MAX && value.iter().all(u8::is_ascii_digit);
+    let is_valid = !value.is_empty()
+        && value.len() <= LENGTH_DIGITS_MAX
+        && value.iter().all(u8::is_ascii_digit);
     if !is_valid {
         return None;
     }
-    Some(value.iter().fold(0, |length, digit| length * 10 + u64::from(digit - b'0')))
+    Some(
+        value
+            .iter()
+            .fold(0, |length, digit| length * 10 + u64::from(digit - b'0')),
+    )
 }
 
 #[cfg(test)]
@@ -152,7 +171,10 @@ mod tests {
 
     fn fields(text: &'static str) -> Result<(HeaderMap, Framing), ParseError> {
         let mut lines = Lines::default();
-        lines.scan(text.as_bytes(), usize::MAX, usize::MAX).unwrap().unwrap();
+        lines
+            .scan(text.as_bytes(), usize::MAX, usize::MAX)
+            .unwrap()
+            .unwrap();
         read(&Bytes::from_static(text.as_bytes()), &lines, 0, 0)
     }
 
@@ -160,17 +182,22 @@ mod tests {
     fn names_and_values_are_parsed() {
         let (headers, framing) = fields("Host: a\r\nX-A:\t b c \r\nx-a:\r\n\r\n").unwrap();
         assert_eq!(headers["host"], "a");
-        assert_eq!(headers.get_all("x-a").iter().collect::<Vec<_>>(), ["b c", ""]);
+        assert_eq!(
+            headers.get_all("x-a").iter().collect::<Vec<_>>(),
+            ["b c", ""]
+        );
         assert_eq!(framing, Framing::default());
     }
 
     #[test]
     fn common_names_are_parsed_like_all_others() {
-        let names =
-            "Accept Accept-Encoding Connection Content-Length Content-Type Date Host Server User-Agent";
+        let names = "Accept Accept-Encoding Connection Content-Length Content-Type Date Host Server User-Agent";
         for name in names.split(' ') {
             for text in [name.to_owned(), name.to_uppercase(), format!("{name}s")] {
-                assert_eq!(header_name(text.as_bytes()).unwrap().as_str(), text.to_lowercase());
+                assert_eq!(
+                    header_name(text.as_bytes()).unwrap().as_str(),
+                    text.to_lowercase()
+                );
             }
         }
     }
@@ -183,13 +210,31 @@ mod tests {
             let text = format!("content-length: {bad}\r\n\r\n").leak();
             assert_eq!(length(text), Err(ParseError::ContentLength), "{bad}");
         }
-        assert_eq!(length("content-length: 1\r\ncontent-length: 1\r\n\r\n"), Err(ParseError::ContentLength));
-        assert!(fields("transfer-encoding: Chunked\r\n\r\n").unwrap().1.chunked);
-        for bad in
-            ["gzip, chunked", "chunked, chunked", "chunked;q=1", "identity", "", "xchunked", "\"chunked\""]
-        {
+        assert_eq!(
+            length("content-length: 1\r\ncontent-length: 1\r\n\r\n"),
+            Err(ParseError::ContentLength)
+        );
+        assert!(
+            fields("transfer-encoding: Chunked\r\n\r\n")
+                .unwrap()
+                .1
+                .chunked
+        );
+        for bad in [
+            "gzip, chunked",
+            "chunked, chunked",
+            "chunked;q=1",
+            "identity",
+            "",
+            "xchunked",
+            "\"chunked\"",
+        ] {
             let text = format!("transfer-encoding: {bad}\r\n\r\n").leak();
-            assert_eq!(fields(text).map(drop), Err(ParseError::TransferEncoding), "{bad}");
+            assert_eq!(
+                fields(text).map(drop),
+                Err(ParseError::TransferEncoding),
+                "{bad}"
+            );
         }
         let both = "content-length: 1\r\ntransfer-encoding: chunked\r\n\r\n";
         assert_eq!(fields(both).map(drop), Err(ParseError::LengthAndEncoding));
@@ -213,7 +258,9 @@ mod tests {
 
     #[test]
     fn connection_options_are_recognised_in_lists() {
-        let framing = fields("connection: X-A , CLOSE\r\nconnection: keep-alive\r\n\r\n").unwrap().1;
+        let framing = fields("connection: X-A , CLOSE\r\nconnection: keep-alive\r\n\r\n")
+            .unwrap()
+            .1;
         assert!(framing.close && framing.keep_alive);
         assert!(!fields("connection: closed\r\n\r\n").unwrap().1.close);
     }

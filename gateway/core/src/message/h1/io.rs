@@ -40,12 +40,20 @@ pub enum Io {
 impl Io {
     /// Reads into the free capacity of `buf`. Returns 0 at the end of the stream. Needs no system
     /// call while no data has arrived.
-    pub fn poll_read_into(&mut self, cx: &mut Context<'_>, buf: &mut BytesMut) -> Poll<io::Result<usize>> {
+    pub fn poll_read_into(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut BytesMut,
+    ) -> Poll<io::Result<usize>> {
         tokio_util::io::poll_read_buf(Pin::new(self), cx, buf)
     }
 
     /// Writes the final data. Without TLS, the FIN leaves in the same packet.
-    pub(crate) fn poll_write_last(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_write_last(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self {
             Self::Tcp(io) => io.poll_write_last(cx, bytes),
             Self::Layered(io) => Pin::new(io).poll_write(cx, bytes),
@@ -87,7 +95,11 @@ impl std::fmt::Debug for Io {
 }
 
 impl AsyncRead for Io {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(io) => Pin::new(io).poll_read(cx, buf),
             Self::Layered(io) => Pin::new(io).poll_read(cx, buf),
@@ -96,7 +108,11 @@ impl AsyncRead for Io {
 }
 
 impl AsyncWrite for Io {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Tcp(io) => Pin::new(io).poll_write(cx, bytes),
             Self::Layered(io) => Pin::new(io).poll_write(cx, bytes),
@@ -156,7 +172,11 @@ impl Drop for WithFirstBytes {
 impl WithFirstBytes {
     /// Creates a stream that returns `first` before it reads from `io`.
     pub fn new(first: BytesMut, io: Io) -> Self {
-        let mut rewound = Self { first, io, is_shut_down: false };
+        let mut rewound = Self {
+            first,
+            io,
+            is_shut_down: false,
+        };
         rewound.release_buffer();
         rewound
     }
@@ -186,7 +206,11 @@ impl AsyncRead for WithFirstBytes {
 }
 
 impl AsyncWrite for WithFirstBytes {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 

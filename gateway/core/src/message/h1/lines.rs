@@ -33,11 +33,18 @@ impl Lines {
     ) -> Result<Option<usize>, ParseError> {
         let head = &head[..head.len().min(bytes_max.saturating_add(1))];
         let end = self.find_end(head, lines_max)?;
-        if end.unwrap_or(head.len()) > bytes_max { Err(ParseError::HeadTooLarge) } else { Ok(end) }
+        if end.unwrap_or(head.len()) > bytes_max {
+            Err(ParseError::HeadTooLarge)
+        } else {
+            Ok(end)
+        }
     }
 
     fn find_end(&mut self, head: &[u8], lines_max: usize) -> Result<Option<usize>, ParseError> {
-        while let Some(found) = head.get(self.at..).and_then(|rest| memchr2(b'\r', b'\n', rest)) {
+        while let Some(found) = head
+            .get(self.at..)
+            .and_then(|rest| memchr2(b'\r', b'\n', rest))
+        {
             let cr = self.at + found;
             if head[cr] == b'\n' {
                 return Err(ParseError::LineEnd);
@@ -57,7 +64,8 @@ impl Lines {
             if self.ends.len() >= lines_max {
                 return Err(ParseError::HeadersTooMany);
             }
-            self.ends.push(u32::try_from(cr).map_err(|_| ParseError::HeadTooLarge)?);
+            self.ends
+                .push(u32::try_from(cr).map_err(|_| ParseError::HeadTooLarge)?);
             self.begin = self.at;
         }
         self.at = head.len();
@@ -98,14 +106,32 @@ mod tests {
     fn lines(text: &[u8]) -> Result<Parsed<'_>, ParseError> {
         let mut lines = Lines::default();
         let end = lines.scan(text, 100, 10)?;
-        Ok(end.map(|end| (end, lines.bounds().map(|(begin, end)| &text[begin..end]).collect())))
+        Ok(end.map(|end| {
+            (
+                end,
+                lines
+                    .bounds()
+                    .map(|(begin, end)| &text[begin..end])
+                    .collect(),
+            )
+        }))
     }
 
     #[test]
     fn a_head_ends_with_an_empty_line() {
-        assert_eq!(lines(b"a\r\nbc\r\n\r\nrest").unwrap(), Some((9, vec![&b"a"[..], b"bc"])));
+        assert_eq!(
+            lines(b"a\r\nbc\r\n\r\nrest").unwrap(),
+            Some((9, vec![&b"a"[..], b"bc"]))
+        );
         assert_eq!(lines(b"\r\n").unwrap(), Some((2, vec![])));
-        for part in [&b""[..], b"a", b"a\r", b"a\r\n", b"a\r\nb\r\n", b"a\r\nb\r\n\r"] {
+        for part in [
+            &b""[..],
+            b"a",
+            b"a\r",
+            b"a\r\n",
+            b"a\r\nb\r\n",
+            b"a\r\nb\r\n\r",
+        ] {
             assert_eq!(lines(part).unwrap(), None, "{part:?}");
         }
     }
@@ -123,7 +149,10 @@ mod tests {
         assert_eq!(scan(b"a\r\nb\r\nc\r\nd\n"), Err(ParseError::HeadersTooMany));
         assert_eq!(scan(b"a\r\nb\r\nc\nd\r\ne\r\n"), Err(ParseError::LineEnd));
         assert_eq!(scan(b"a long first line\n"), Err(ParseError::HeadTooLarge));
-        assert_eq!(scan(b"a long line\r\nb\r\nc\r\n"), Err(ParseError::HeadTooLarge));
+        assert_eq!(
+            scan(b"a long line\r\nb\r\nc\r\n"),
+            Err(ParseError::HeadTooLarge)
+        );
     }
 
     proptest! {

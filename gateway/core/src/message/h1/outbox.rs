@@ -106,14 +106,20 @@ impl Outbox {
         match &mut self.framing {
             Framing::None => return Ok(()),
             Framing::Length(left) => {
-                *left = left.checked_sub(data.len() as u64).ok_or(SendError::Length)?;
+                *left = left
+                    .checked_sub(data.len() as u64)
+                    .ok_or(SendError::Length)?;
                 self.is_complete = *left == 0;
             }
             Framing::Chunked if data.is_empty() => return Ok(()),
             Framing::Chunked => encode::chunk(&mut self.out, data.len()),
             Framing::Close => {}
         }
-        let after: &[u8] = if self.framing == Framing::Chunked { b"\r\n" } else { b"" };
+        let after: &[u8] = if self.framing == Framing::Chunked {
+            b"\r\n"
+        } else {
+            b""
+        };
         if !self.out.is_empty() && data.len() <= COPIED_BYTES_MAX {
             self.out.extend_from_slice(&data);
             self.out.extend_from_slice(after);
@@ -142,7 +148,11 @@ impl Outbox {
     }
 
     /// Writes all available data.
-    fn poll_write(&mut self, io: &RefCell<Io>, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+    fn poll_write(
+        &mut self,
+        io: &RefCell<Io>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), SendError>> {
         let io = &mut *io.borrow_mut();
         while !self.is_empty() {
             let first = &self.out[self.at..];
@@ -153,7 +163,11 @@ impl Outbox {
                     Pin::new(&mut *io).poll_write(cx, first)
                 }
             } else {
-                let slices = [IoSlice::new(first), IoSlice::new(&self.data), IoSlice::new(self.after)];
+                let slices = [
+                    IoSlice::new(first),
+                    IoSlice::new(&self.data),
+                    IoSlice::new(self.after),
+                ];
                 let begin = slices.iter().take_while(|slice| slice.is_empty()).count();
                 Pin::new(&mut *io).poll_write_vectored(cx, &slices[begin..])
             };

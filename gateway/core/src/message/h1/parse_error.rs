@@ -64,9 +64,15 @@ impl ParseError {
     pub fn detail(self) -> &'static str {
         match self {
             Self::LineEnd => "A line of the head does not end with CR LF, or contains a CR",
-            Self::WhiteSpace => "A header line begins with white space, or has white space before its colon",
-            Self::ContentLength => "Content-Length is not a plain number, or appears more than once",
-            Self::TransferEncoding => "Transfer-Encoding is not exactly chunked, or is used in HTTP/1.0",
+            Self::WhiteSpace => {
+                "A header line begins with white space, or has white space before its colon"
+            }
+            Self::ContentLength => {
+                "Content-Length is not a plain number, or appears more than once"
+            }
+            Self::TransferEncoding => {
+                "Transfer-Encoding is not exactly chunked, or is used in HTTP/1.0"
+            }
             Self::LengthAndEncoding => "The message has both Content-Length and Transfer-Encoding",
             Self::Chunk => "The framing of the body is not valid",
             Self::Fragment => "The request target contains a #",
@@ -81,7 +87,9 @@ impl ParseError {
             Self::HeadTooLarge => "The head is too large",
             Self::Http2 => "The response is HTTP/2",
             Self::Tls => "The response is TLS",
-            Self::DataBeforeUpgrade => "The client sent data before the response to its upgrade request",
+            Self::DataBeforeUpgrade => {
+                "The client sent data before the response to its upgrade request"
+            }
         }
     }
 }

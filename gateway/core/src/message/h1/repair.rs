@@ -19,7 +19,11 @@ pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
     let begin = status_end.map_or(0, |at| at + 1);
     let end = memmem::find(&head[begin..], b"\n\n").map(|at| begin + at + 2);
     let is_mixed = memchr(b'\r', &head[begin..end.unwrap_or(head.len())]).is_some();
-    if is_mixed { Err(ParseError::LineEnd) } else { Ok(end) }
+    if is_mixed {
+        Err(ParseError::LineEnd)
+    } else {
+        Ok(end)
+    }
 }
 
 /// Returns a complete head in which each line ends with CR LF. Also unfolds continuation lines (RFC
@@ -39,7 +43,8 @@ pub(super) fn repair(head: &[u8]) -> Vec<u8> {
             repaired.extend_from_slice(line.trim_ascii());
         } else if let Some(colon) = memchr(b':', line).filter(|_| at > 0) {
             let (name, value) = (line[..colon].trim_ascii_end(), &line[colon..]);
-            if name.eq_ignore_ascii_case(b"content-length") && length.replace(value) == Some(value) {
+            if name.eq_ignore_ascii_case(b"content-length") && length.replace(value) == Some(value)
+            {
                 continue;
             }
             repaired.extend_from_slice(name);
@@ -74,16 +79,26 @@ mod tests {
     #[test]
     fn common_mistakes_are_repaired() {
         for (head, repaired) in [
-            ("HTTP/1.1 200 OK\nA: 1\n\n", "HTTP/1.1 200 OK\r\nA: 1\r\n\r\n"),
+            (
+                "HTTP/1.1 200 OK\nA: 1\n\n",
+                "HTTP/1.1 200 OK\r\nA: 1\r\n\r\n",
+            ),
             ("s\r\na : 1\r\n\r\n", "s\r\na: 1\r\n\r\n"),
             ("s\r\na: 1\r\n\t 2 \r\n\r\n", "s\r\na: 1 2\r\n\r\n"),
-            ("s\ncontent-length: 1\nContent-Length: 1\n\n", "s\r\ncontent-length: 1\r\n\r\n"),
+            (
+                "s\ncontent-length: 1\nContent-Length: 1\n\n",
+                "s\r\ncontent-length: 1\r\n\r\n",
+            ),
             (
                 "s\ncontent-length: 1\ncontent-length: 2\n\n",
                 "s\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n",
             ),
         ] {
-            assert_eq!(String::from_utf8(repair(head.as_bytes())).unwrap(), repaired, "{head:?}");
+            assert_eq!(
+                String::from_utf8(repair(head.as_bytes())).unwrap(),
+                repaired,
+                "{head:?}"
+            );
         }
     }
 }

@@ -40,7 +40,11 @@ pub struct Reader {
 
 impl Reader {
     /// Removes a head from `buf`, or returns `None` if it is incomplete.
-    pub fn read(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Head>, ParseError> {
+    pub fn read(
+        &mut self,
+        buf: &mut BytesMut,
+        limits: &Limits,
+    ) -> Result<Option<Head>, ParseError> {
         while self.lines.count() == 0 && buf.starts_with(b"\r\n") {
             self.empty_lines += 1;
             if self.empty_lines > EMPTY_LINES_MAX {
@@ -52,7 +56,10 @@ impl Reader {
         if buf.is_empty() {
             return Ok(None);
         }
-        let end = match self.lines.scan(buf, limits.head_bytes_max, limits.headers_max + 1) {
+        let end = match self
+            .lines
+            .scan(buf, limits.head_bytes_max, limits.headers_max + 1)
+        {
             Err(ParseError::HeadTooLarge) => return Err(self.size_limit_error(buf, limits)),
             end => end?,
         };
@@ -65,7 +72,11 @@ impl Reader {
 
     /// Returns the error for a head that exceeds the size limit.
     fn size_limit_error(&self, head: &[u8], limits: &Limits) -> ParseError {
-        let first = self.lines.bounds().next().map_or(limits.head_bytes_max + 1, |(_, end)| end);
+        let first = self
+            .lines
+            .bounds()
+            .next()
+            .map_or(limits.head_bytes_max + 1, |(_, end)| end);
         if first > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
             ParseError::MethodTooLong
         } else if first > limits.head_bytes_max {
@@ -84,7 +95,9 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     }
     // There is exactly one space before and after the target. The URI parser rejects spaces in the
     // target.
-    let (method_end, target_end) = memchr(b' ', line).zip(memrchr(b' ', line)).ok_or(ParseError::Syntax)?;
+    let (method_end, target_end) = memchr(b' ', line)
+        .zip(memrchr(b' ', line))
+        .ok_or(ParseError::Syntax)?;
     if target_end <= method_end + 1 {
         return Err(ParseError::Syntax);
     }
@@ -114,7 +127,13 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     let expects = framing.expects && version == Version::HTTP_11 && !decoder.is_done();
     let (mut parts, ()) = Request::new(()).into_parts();
     (parts.method, parts.uri, parts.version, parts.headers) = (method, uri, version, headers);
-    Ok(Head { parts: Box::new(parts), decoder, keep_alive, expects, trailers: framing.trailers })
+    Ok(Head {
+        parts: Box::new(parts),
+        decoder,
+        keep_alive,
+        expects,
+        trailers: framing.trailers,
+    })
 }
 
 /// Percent-encodes quotes and similar characters, which are not valid in a URL, but which scripts
@@ -125,7 +144,9 @@ fn encode_target(target: &[u8]) -> Result<Uri, ParseError> {
     let mut encoded = Vec::with_capacity(target.len() + 32);
     for &byte in target {
         match byte {
-            b'"' | b'<' | b'>' | b'`' => encoded.extend_from_slice(percent_encode_byte(byte).as_bytes()),
+            b'"' | b'<' | b'>' | b'`' => {
+                encoded.extend_from_slice(percent_encode_byte(byte).as_bytes())
+            }
             b' ' => return Err(ParseError::TargetSpace),
             byte if byte.is_ascii_control() => return Err(ParseError::TargetControl),
             byte => encoded.push(byte),
@@ -155,8 +176,12 @@ mod tests {
     use super::*;
 
     fn read(text: &[u8]) -> Result<Option<Head>, ParseError> {
-        let limits =
-            Limits { head_bytes_max: 8192, target_bytes_max: 64, headers_max: 4, ..Limits::default() };
+        let limits = Limits {
+            head_bytes_max: 8192,
+            target_bytes_max: 64,
+            headers_max: 4,
+            ..Limits::default()
+        };
         Reader::default().read(&mut BytesMut::from(text), &limits)
     }
 
@@ -166,9 +191,16 @@ mod tests {
 
     #[test]
     fn a_head_is_parsed_with_its_connection_options() {
-        let parsed =
-            head("POST /a?b=c HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
-        assert_eq!((parsed.parts.method.as_str(), parsed.parts.uri.to_string().as_str()), ("POST", "/a?b=c"));
+        let parsed = head(
+            "POST /a?b=c HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n",
+        );
+        assert_eq!(
+            (
+                parsed.parts.method.as_str(),
+                parsed.parts.uri.to_string().as_str()
+            ),
+            ("POST", "/a?b=c")
+        );
         assert_eq!(parsed.parts.headers[header::HOST], "a");
         assert!(parsed.keep_alive && parsed.expects && !parsed.decoder.is_done());
         assert!(!head("GET / HTTP/1.1\r\nConnection: close\r\n\r\n").keep_alive);
@@ -194,9 +226,13 @@ mod tests {
 
     #[test]
     fn each_character_in_a_target_passes_or_is_named() {
-        for char in (0..128).map(char::from).filter(|char| !matches!(char, '\r' | '\n')) {
+        for char in (0..128)
+            .map(char::from)
+            .filter(|char| !matches!(char, '\r' | '\n'))
+        {
             for start in ["/a", "/a?b"] {
-                let outcome = read(format!("GET {start}{char}c HTTP/1.1\r\n\r\n").as_bytes()).map(drop);
+                let outcome =
+                    read(format!("GET {start}{char}c HTTP/1.1\r\n\r\n").as_bytes()).map(drop);
                 assert_ne!(outcome, Err(ParseError::Syntax), "{start}{char:?}");
             }
         }
@@ -221,7 +257,10 @@ mod tests {
             ("PRI * HTTP/2.0\r\n\r\n", ParseError::Version),
             ("GET /a#b HTTP/1.1\r\n\r\n", ParseError::Fragment),
             ("GET / HTTP/1.1\n\r\n", ParseError::LineEnd),
-            ("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", ParseError::TransferEncoding),
+            (
+                "POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n",
+                ParseError::TransferEncoding,
+            ),
         ] {
             assert_eq!(read(bad.as_bytes()).map(drop), Err(error), "{bad:?}");
         }
@@ -231,27 +270,48 @@ mod tests {
     fn each_exceeded_limit_has_its_own_error() {
         let long = |target: usize| format!("GET /{} HTTP/1.1\r\n\r\n", "a".repeat(target));
         assert!(read(long(63).as_bytes()).is_ok());
-        assert_eq!(read(long(64).as_bytes()).map(drop), Err(ParseError::TargetTooLong));
-        assert_eq!(read(&[b'a'; 8193]).map(drop), Err(ParseError::MethodTooLong));
+        assert_eq!(
+            read(long(64).as_bytes()).map(drop),
+            Err(ParseError::TargetTooLong)
+        );
+        assert_eq!(
+            read(&[b'a'; 8193]).map(drop),
+            Err(ParseError::MethodTooLong)
+        );
         assert_eq!(
             read(format!("GET /{}", "a".repeat(8192)).as_bytes()).map(drop),
             Err(ParseError::TargetTooLong)
         );
         // The error does not depend on how much of the head has arrived.
-        assert_eq!(read(long(8192).as_bytes()).map(drop), Err(ParseError::TargetTooLong));
+        assert_eq!(
+            read(long(8192).as_bytes()).map(drop),
+            Err(ParseError::TargetTooLong)
+        );
         let method = format!("{} / HTTP/1.1\r\nHost: a\r\n\r\n", "A".repeat(8192));
-        assert_eq!(read(method.as_bytes()).map(drop), Err(ParseError::MethodTooLong));
+        assert_eq!(
+            read(method.as_bytes()).map(drop),
+            Err(ParseError::MethodTooLong)
+        );
         let lines = |count| format!("GET / HTTP/1.1\r\n{}\r\n", "a: 1\r\n".repeat(count));
         assert!(read(lines(4).as_bytes()).is_ok());
-        assert_eq!(read(lines(5).as_bytes()).map(drop), Err(ParseError::HeadersTooMany));
+        assert_eq!(
+            read(lines(5).as_bytes()).map(drop),
+            Err(ParseError::HeadersTooMany)
+        );
         let large = format!("GET / HTTP/1.1\r\na: {}", "b".repeat(8192));
-        assert_eq!(read(large.as_bytes()).map(drop), Err(ParseError::HeadTooLarge));
+        assert_eq!(
+            read(large.as_bytes()).map(drop),
+            Err(ParseError::HeadTooLarge)
+        );
     }
 
     #[test]
     fn a_few_empty_lines_before_a_request_are_ignored() {
         assert!(read(b"\r\n\r\nGET / HTTP/1.1\r\n\r\n").unwrap().is_some());
-        assert_eq!(read(&b"\r\n".repeat(5)).map(drop), Err(ParseError::HeadTooLarge));
+        assert_eq!(
+            read(&b"\r\n".repeat(5)).map(drop),
+            Err(ParseError::HeadTooLarge)
+        );
     }
 
     proptest! {

@@ -41,7 +41,10 @@ pub fn read(
         reject_other_protocols(buf)?;
     }
     let (end, is_valid) = match lines.scan(buf, bytes_max, HEADERS_MAX + 1) {
-        Err(ParseError::LineEnd) => (repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?, false),
+        Err(ParseError::LineEnd) => (
+            repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?,
+            false,
+        ),
         end => (end?, true),
     };
     if end.unwrap_or(buf.len()) > bytes_max {
@@ -49,7 +52,11 @@ pub fn read(
     }
     let Some(end) = end else { return Ok(None) };
     let head = buf.split_to(end).freeze();
-    let parsed = if is_valid { parse(&head, lines, method, bytes_max) } else { Err(ParseError::LineEnd) };
+    let parsed = if is_valid {
+        parse(&head, lines, method, bytes_max)
+    } else {
+        Err(ParseError::LineEnd)
+    };
     lines.clear();
     match parsed {
         Err(ParseError::LineEnd | ParseError::WhiteSpace | ParseError::ContentLength) => {
@@ -80,7 +87,12 @@ fn reject_other_protocols(bytes: &[u8]) -> Result<(), ParseError> {
     }
 }
 
-fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Result<Head, ParseError> {
+fn parse(
+    head: &Bytes,
+    lines: &Lines,
+    method: &Method,
+    bytes_max: usize,
+) -> Result<Head, ParseError> {
     let (_, end) = lines.bounds().next().ok_or(ParseError::Syntax)?;
     let (version, status) = status_line(&head[..end])?;
     let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
@@ -107,7 +119,11 @@ fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Resu
         && (version == Version::HTTP_11 || framing.keep_alive);
     let (mut parts, ()) = Response::new(()).into_parts();
     (parts.status, parts.headers) = (status, headers);
-    Ok(Head { parts, decoder, keep_alive })
+    Ok(Head {
+        parts,
+        decoder,
+        keep_alive,
+    })
 }
 
 /// Parses version and status. The reason phrase is ignored (RFC 9112, section 4). It may be
@@ -133,7 +149,12 @@ mod tests {
     use super::*;
 
     fn read_to(method: Method, text: &str) -> Result<Option<Head>, ParseError> {
-        read(&mut Lines::default(), &mut BytesMut::from(text), &method, 8192)
+        read(
+            &mut Lines::default(),
+            &mut BytesMut::from(text),
+            &method,
+            8192,
+        )
     }
 
     fn head(text: &str) -> Head {
@@ -142,9 +163,22 @@ mod tests {
 
     #[test]
     fn targets_that_speak_another_protocol_are_recognised() {
-        let read = |bytes: &[u8]| read(&mut Lines::default(), &mut BytesMut::from(bytes), &Method::GET, 8192);
-        assert_eq!(read(b"\0\0\x12\x04\0\0\0\0\0").unwrap_err(), ParseError::Http2);
-        assert_eq!(read(b"\x15\x03\x01\0\x02\x02\x46").unwrap_err(), ParseError::Tls);
+        let read = |bytes: &[u8]| {
+            read(
+                &mut Lines::default(),
+                &mut BytesMut::from(bytes),
+                &Method::GET,
+                8192,
+            )
+        };
+        assert_eq!(
+            read(b"\0\0\x12\x04\0\0\0\0\0").unwrap_err(),
+            ParseError::Http2
+        );
+        assert_eq!(
+            read(b"\x15\x03\x01\0\x02\x02\x46").unwrap_err(),
+            ParseError::Tls
+        );
         assert!(read(b"\0\0").unwrap().is_none());
     }
 
@@ -152,11 +186,30 @@ mod tests {
     fn the_number_of_lines_is_limited_whatever_their_ends() {
         for (first, end) in [("\r\n", "\r\n"), ("\r\n", "\n"), ("\n", "\n")] {
             let read = |line: &str, count| {
-                let text = format!("HTTP/1.1 200 OK{first}{}{end}", format!("{line}{end}").repeat(count));
-                read(&mut Lines::default(), &mut BytesMut::from(&*text), &Method::GET, 1 << 20)
+                let text = format!(
+                    "HTTP/1.1 200 OK{first}{}{end}",
+                    format!("{line}{end}").repeat(count)
+                );
+                read(
+                    &mut Lines::default(),
+                    &mut BytesMut::from(&*text),
+                    &Method::GET,
+                    1 << 20,
+                )
             };
-            assert_eq!(read("a: 1", HEADERS_MAX).unwrap().unwrap().parts.headers.len(), HEADERS_MAX);
-            assert_eq!(read("a: 1", HEADERS_MAX + 1).unwrap_err(), ParseError::HeadersTooMany);
+            assert_eq!(
+                read("a: 1", HEADERS_MAX)
+                    .unwrap()
+                    .unwrap()
+                    .parts
+                    .headers
+                    .len(),
+                HEADERS_MAX
+            );
+            assert_eq!(
+                read("a: 1", HEADERS_MAX + 1).unwrap_err(),
+                ParseError::HeadersTooMany
+            );
             // A `HeaderMap` with room for 30,000 headers would panic.
             assert_eq!(read("a", 30_000).unwrap_err(), ParseError::HeadersTooMany);
         }
@@ -165,27 +218,50 @@ mod tests {
     #[test]
     fn the_head_determines_the_framing_of_the_body() {
         let decoder = |text| head(text).decoder;
-        assert!(matches!(decoder("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n"), Decoder::Length(5)));
-        assert!(matches!(decoder("HTTP/1.1 200\r\ntransfer-encoding: chunked\r\n\r\n"), Decoder::Chunked(_)));
+        assert!(matches!(
+            decoder("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n"),
+            Decoder::Length(5)
+        ));
+        assert!(matches!(
+            decoder("HTTP/1.1 200\r\ntransfer-encoding: chunked\r\n\r\n"),
+            Decoder::Chunked(_)
+        ));
         assert!(matches!(decoder("HTTP/1.1 200 OK\r\n\r\n"), Decoder::Close));
-        for text in ["HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 304 \r\ncontent-length: 5\r\n\r\n"] {
+        for text in [
+            "HTTP/1.1 204 No Content\r\n\r\n",
+            "HTTP/1.1 304 \r\ncontent-length: 5\r\n\r\n",
+        ] {
             assert!(decoder(text).is_done(), "{text}");
         }
         let text = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n";
-        assert!(read_to(Method::HEAD, text).unwrap().unwrap().decoder.is_done());
+        assert!(
+            read_to(Method::HEAD, text)
+                .unwrap()
+                .unwrap()
+                .decoder
+                .is_done()
+        );
     }
 
     #[test]
     fn connections_are_kept_alive_when_possible() {
         let keep = |text| head(text).keep_alive;
         assert!(keep("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"));
-        assert!(!keep("HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"));
+        assert!(!keep(
+            "HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+        ));
         assert!(!keep("HTTP/1.1 200 OK\r\n\r\n"));
         assert!(!keep("HTTP/1.0 200 OK\r\ncontent-length: 0\r\n\r\n"));
-        assert!(keep("HTTP/1.0 200 OK\r\ncontent-length: 0\r\nconnection: keep-alive\r\n\r\n"));
+        assert!(keep(
+            "HTTP/1.0 200 OK\r\ncontent-length: 0\r\nconnection: keep-alive\r\n\r\n"
+        ));
         assert!(keep("HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n"));
-        assert!(!keep("HTTP/1.1 204 No Content\r\ncontent-length: 1\r\n\r\n"));
-        assert!(!keep("HTTP/1.1 204 No Content\r\ntransfer-encoding: chunked\r\n\r\n"));
+        assert!(!keep(
+            "HTTP/1.1 204 No Content\r\ncontent-length: 1\r\n\r\n"
+        ));
+        assert!(!keep(
+            "HTTP/1.1 204 No Content\r\ntransfer-encoding: chunked\r\n\r\n"
+        ));
     }
 
     #[test]
@@ -197,7 +273,10 @@ mod tests {
             "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 2\r\n\r\n",
         ] {
             let read = head(text);
-            assert!(matches!(read.decoder, Decoder::Length(2)) && !read.keep_alive, "{text:?}");
+            assert!(
+                matches!(read.decoder, Decoder::Length(2)) && !read.keep_alive,
+                "{text:?}"
+            );
             for end in 0..text.len() {
                 let part = read_to(Method::GET, &text[..end]);
                 assert!(part.is_ok_and(|head| head.is_none()), "{:?}", &text[..end]);

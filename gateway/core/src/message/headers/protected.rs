@@ -1,7 +1,9 @@
 //! Protected headers: they state the client's identity or address. Only trusted peers may send
 //! them, because other clients could use them to pretend to be someone else.
 
-use super::spelling::{has_prefix_in_any_spelling, has_punctuation, is_same_for_some, resembles_hyphen};
+use super::spelling::{
+    has_prefix_in_any_spelling, has_punctuation, is_same_for_some, resembles_hyphen,
+};
 
 /// Prefixes of protected headers: the gateway's own, and those in which common proxies send the
 /// authenticated user.
@@ -30,7 +32,12 @@ const PROTECTED_PREFIXES: [&str; 20] = [
 /// How many of the first [`PROTECTED_PREFIXES`] are the gateway's own.
 const OWN_PREFIXES: usize = 4;
 /// Protected headers for the client's identity or permitted path that no prefix covers.
-const IDENTITY_HEADERS: [&str; 4] = ["client-cert", "client-cert-chain", "x-original-url", "x-rewrite-url"];
+const IDENTITY_HEADERS: [&str; 4] = [
+    "client-cert",
+    "client-cert-chain",
+    "x-original-url",
+    "x-rewrite-url",
+];
 /// Protected headers in which a proxy reports the client's address and connection. All other
 /// protected headers state the client's identity or permitted path, for example `X-Forwarded-User`
 /// and `X-Original-Url`.
@@ -64,8 +71,14 @@ const OF_CLIENT_CONNECTION: [&str; 26] = [
 ];
 /// Headers for framing, routing and the format of the body. They are valid, but their other
 /// spellings, such as `content_length`, are dangerous.
-pub(super) const ALIASED: [&str; 6] =
-    ["content-encoding", "content-type", "content-length", "transfer-encoding", "host", "connection"];
+pub(super) const ALIASED: [&str; 6] = [
+    "content-encoding",
+    "content-type",
+    "content-length",
+    "transfer-encoding",
+    "host",
+    "connection",
+];
 /// Standard headers that policies replace, remove or check. Their other spellings are never forwarded,
 /// so these policies need not look for them.
 const MANAGED: [&str; 8] = [
@@ -93,15 +106,21 @@ pub struct Trust {
 pub(super) fn is_protected(name: &str) -> bool {
     OF_CLIENT_CONNECTION.contains(&name)
         || IDENTITY_HEADERS.contains(&name)
-        || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || PROTECTED_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
 }
 
 /// True for a header in which the gateway itself describes the client to targets, in any spelling. The
 /// identity headers of other proxies, such as `Remote-User`, are no such headers.
 pub fn is_reserved(name: &str) -> bool {
-    ["forwarded", "via", "x-real-ip", "x-request-id"].iter().any(|own| is_same_for_some(name, own))
+    ["forwarded", "via", "x-real-ip", "x-request-id"]
+        .iter()
+        .any(|own| is_same_for_some(name, own))
         || has_prefix_in_any_spelling(name, "client-cert")
-        || PROTECTED_PREFIXES[..OWN_PREFIXES].iter().any(|prefix| has_prefix_in_any_spelling(name, prefix))
+        || PROTECTED_PREFIXES[..OWN_PREFIXES]
+            .iter()
+            .any(|prefix| has_prefix_in_any_spelling(name, prefix))
 }
 
 /// True for a protected header that states the client's identity.
@@ -114,15 +133,23 @@ pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
     if !has_punctuation(name) {
         // All protected names begin with a letter from this list. Most headers need no further
         // check.
-        return matches!(name.as_bytes().first(), Some(b'x' | b'f' | b't' | b'c' | b'r' | b's'))
-            && is_protected(name)
-            && !if OF_CLIENT_CONNECTION.contains(&name) { trust.addresses } else { trust.identity };
+        return matches!(
+            name.as_bytes().first(),
+            Some(b'x' | b'f' | b't' | b'c' | b'r' | b's')
+        ) && is_protected(name)
+            && !if OF_CLIENT_CONNECTION.contains(&name) {
+                trust.addresses
+            } else {
+                trust.identity
+            };
     }
     // Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter or
     // digit like `-` (RFC 3875, section 4.1.18).
     let mut normalised = [0; NAME_BYTES_MAX];
     let Some(normalised) = normalised.get_mut(..name.len()) else {
-        return PROTECTED_PREFIXES.iter().any(|prefix| has_prefix_in_any_spelling(name, prefix));
+        return PROTECTED_PREFIXES
+            .iter()
+            .any(|prefix| has_prefix_in_any_spelling(name, prefix));
     };
     for (to, from) in normalised.iter_mut().zip(name.bytes()) {
         *to = if resembles_hyphen(from) { b'-' } else { from };
@@ -138,10 +165,38 @@ mod tests {
     #[test]
     fn trust_in_addresses_and_in_identities_is_separate() {
         for (trust, names, is_removed) in [
-            (Trust { addresses: true, identity: false }, &OF_CLIENT_CONNECTION[..], false),
-            (Trust { addresses: true, identity: false }, &IDENTITY, true),
-            (Trust { addresses: false, identity: true }, &OF_CLIENT_CONNECTION, true),
-            (Trust { addresses: false, identity: true }, &IDENTITY, false),
+            (
+                Trust {
+                    addresses: true,
+                    identity: false,
+                },
+                &OF_CLIENT_CONNECTION[..],
+                false,
+            ),
+            (
+                Trust {
+                    addresses: true,
+                    identity: false,
+                },
+                &IDENTITY,
+                true,
+            ),
+            (
+                Trust {
+                    addresses: false,
+                    identity: true,
+                },
+                &OF_CLIENT_CONNECTION,
+                true,
+            ),
+            (
+                Trust {
+                    addresses: false,
+                    identity: true,
+                },
+                &IDENTITY,
+                false,
+            ),
             (Trust::default(), &OF_CLIENT_CONNECTION, true),
             (Trust::default(), &IDENTITY, true),
         ] {
@@ -155,7 +210,16 @@ mod tests {
     fn headers_with_the_address_of_a_client_need_a_trusted_proxy() {
         for name in crate::client::client_address::IGNORED_HEADERS {
             assert!(must_not_send(name.as_str(), Trust::default()), "{name}");
-            assert!(!must_not_send(name.as_str(), Trust { addresses: true, identity: false }), "{name}");
+            assert!(
+                !must_not_send(
+                    name.as_str(),
+                    Trust {
+                        addresses: true,
+                        identity: false
+                    }
+                ),
+                "{name}"
+            );
         }
     }
 

@@ -17,13 +17,15 @@ pub fn has_punctuation(name: &str) -> bool {
 /// lower case.
 pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
     let (name, other) = (name.as_ref(), other.as_ref());
-    let is_same = |(a, b): (u8, u8)| a == b || !(a.is_ascii_alphanumeric() || b.is_ascii_alphanumeric());
+    let is_same =
+        |(a, b): (u8, u8)| a == b || !(a.is_ascii_alphanumeric() || b.is_ascii_alphanumeric());
     name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)
 }
 
 /// True if some servers treat the name as if it began with `prefix`.
 pub fn has_prefix_in_any_spelling(name: &str, prefix: &str) -> bool {
-    name.get(..prefix.len()).is_some_and(|beginning| is_same_for_some(beginning, prefix))
+    name.get(..prefix.len())
+        .is_some_and(|beginning| is_same_for_some(beginning, prefix))
 }
 
 /// Returns the headers that are not in `names`, but that some servers confuse with a listed name.
@@ -39,7 +41,9 @@ pub fn other_spellings<'h>(
 
 /// Removes the headers with these names, in every spelling.
 pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
-    super::remove_where(headers, |header| names.iter().any(|name| is_same_for_some(header, name)));
+    super::remove_where(headers, |header| {
+        names.iter().any(|name| is_same_for_some(header, name))
+    });
 }
 
 #[cfg(test)]

@@ -36,7 +36,11 @@ pub(super) struct FrameScanner {
 impl FrameScanner {
     /// Creates a scanner for frames that follow a preface of this size.
     pub(super) fn after_preface(bytes: usize) -> Self {
-        Self { rest: bytes, is_continued: true, ..Self::default() }
+        Self {
+            rest: bytes,
+            is_continued: true,
+            ..Self::default()
+        }
     }
 
     /// True until the preface has arrived, and while a part of a head is missing.
@@ -53,7 +57,9 @@ impl FrameScanner {
         loop {
             let skipped = self.rest.min(bytes.len() - at);
             (at, self.rest) = (at + skipped, self.rest - skipped);
-            let Some(byte) = bytes.get(at) else { return frames };
+            let Some(byte) = bytes.get(at) else {
+                return frames;
+            };
             self.start[self.start_bytes] = *byte;
             self.start_bytes += 1;
             if self.start_bytes == self.start.len() {
@@ -117,7 +123,11 @@ mod tests {
         };
         assert!(is_in_head(b"PRI") && !is_in_head(&frame(4, 0, b"")));
         let last = frame(CONTINUATION, END_HEADERS, b"ab");
-        assert!(is_in_head(&frame(HEADERS, 0, b"a")) && is_in_head(&last[..10]) && !is_in_head(&last[10..]));
+        assert!(
+            is_in_head(&frame(HEADERS, 0, b"a"))
+                && is_in_head(&last[..10])
+                && !is_in_head(&last[10..])
+        );
         assert!(!is_in_head(&frame(DATA, 0, b"ab")[..10]));
     }
 

@@ -53,21 +53,38 @@ pub struct Inboxes(Rc<RefCell<Vec<Weak<RefCell<Inbox>>>>>);
 impl Inboxes {
     /// Moves all unread data out of h2.
     pub(super) fn fill(&self) {
-        self.0
-            .borrow_mut()
-            .retain(|inbox| inbox.upgrade().inspect(|inbox| inbox.borrow_mut().fill()).is_some());
+        self.0.borrow_mut().retain(|inbox| {
+            inbox
+                .upgrade()
+                .inspect(|inbox| inbox.borrow_mut().fill())
+                .is_some()
+        });
     }
 }
 
 /// Returns the `Content-Length` of a message. h2 has checked it, and compares it with the body.
 pub fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+    headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }
 
 impl ReceivedBody {
     /// Reads the body of a stream on the connection with these inboxes. Its unread data is charged to `account`.
-    pub fn new(stream: RecvStream, length: Option<u64>, inboxes: &Inboxes, account: Account) -> Self {
-        let remaining = if stream.is_end_stream() { Some(0) } else { length };
+    pub fn new(
+        stream: RecvStream,
+        length: Option<u64>,
+        inboxes: &Inboxes,
+        account: Account,
+    ) -> Self {
+        let remaining = if stream.is_end_stream() {
+            Some(0)
+        } else {
+            length
+        };
         let inbox = Rc::new(RefCell::new(Inbox {
             stream: Some(stream),
             blocks: VecDeque::new(),
@@ -82,11 +99,17 @@ impl ReceivedBody {
 impl Inbox {
     /// Takes the data that h2 holds. The end of the stream and errors stay in h2.
     fn fill(&mut self) {
-        let Some(stream) = &mut self.stream else { return };
+        let Some(stream) = &mut self.stream else {
+            return;
+        };
         // h2 keeps only the latest waker.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = stream.poll_data(&mut cx) {
-            match self.blocks.back_mut().filter(|last| last.capacity() - last.len() >= data.len()) {
+            match self
+                .blocks
+                .back_mut()
+                .filter(|last| last.capacity() - last.len() >= data.len())
+            {
                 Some(last) => last.extend_from_slice(&data),
                 None => {
                     let mut block = BytesMut::with_capacity(data.len().max(BLOCK_BYTES));
@@ -95,7 +118,11 @@ impl Inbox {
                 }
             }
         }
-        if self.charge.cover(self.blocks.iter().map(BytesMut::capacity).sum()).is_err() {
+        if self
+            .charge
+            .cover(self.blocks.iter().map(BytesMut::capacity).sum())
+            .is_err()
+        {
             (self.stream, self.blocks) = (None, VecDeque::new());
             self.charge.release();
             self.reader.wake_by_ref();
@@ -104,7 +131,9 @@ impl Inbox {
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let Some(stream) = &mut self.stream else {
-            return Poll::Ready(Some(Err(BodyError::Gateway(Box::new(ErrorResponse::OVER_BUDGET)))));
+            return Poll::Ready(Some(Err(BodyError::Gateway(Box::new(
+                ErrorResponse::OVER_BUDGET,
+            )))));
         };
         let data = match self.blocks.pop_front() {
             Some(block) => block.freeze(),
@@ -112,7 +141,11 @@ impl Inbox {
                 self.charge.release();
                 match ready!(stream.poll_data(cx)?) {
                     Some(data) => data,
-                    None => return stream.poll_trailers(cx)?.map(|all| all.map(Frame::trailers).map(Ok)),
+                    None => {
+                        return stream
+                            .poll_trailers(cx)?
+                            .map(|all| all.map(Frame::trailers).map(Ok));
+                    }
                 }
             }
         };
@@ -147,6 +180,7 @@ impl Body for ReceivedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.remaining.map_or_else(SizeHint::default, SizeHint::with_exact)
+        self.remaining
+            .map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

@@ -89,7 +89,9 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.data.advance(count);
-        self.backlog.lag.record_bytes(timer::now_ms(), count, self.backlog.rate_min);
+        self.backlog
+            .lag
+            .record_bytes(timer::now_ms(), count, self.backlog.rate_min);
         self.backlog.lag.start_waiting(timer::now_ms());
     }
 }
@@ -97,10 +99,14 @@ impl Buf for Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let backlog = &self.backlog;
-        backlog.is_discarded.update(|is_discarded| is_discarded || !self.data.is_empty());
+        backlog
+            .is_discarded
+            .update(|is_discarded| is_discarded || !self.data.is_empty());
         backlog.bytes.update(|bytes| bytes - self.bytes);
         if backlog.bytes.get() == 0 {
-            backlog.lag.record_bytes(timer::now_ms(), 0, backlog.rate_min);
+            backlog
+                .lag
+                .record_bytes(timer::now_ms(), 0, backlog.rate_min);
             backlog.charge.borrow_mut().release();
         }
         if let Some(sender) = backlog.sender.take() {
@@ -129,7 +135,11 @@ impl BodySender {
             rate_min,
             sender: RefCell::new(None),
         };
-        Self { stream: RefCell::new(stream), backlog: Rc::new(backlog), has_ended: Cell::new(false) }
+        Self {
+            stream: RefCell::new(stream),
+            backlog: Rc::new(backlog),
+            has_ended: Cell::new(false),
+        }
     }
 
     /// Returns the data that h2 has not written yet.
@@ -147,12 +157,19 @@ impl BodySender {
             let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
                 return self.poll_reset(cx).map(|()| Err(SendError::Closed));
             };
-            match frame.transpose().map_err(SendError::Body)?.map(Frame::into_data) {
+            match frame
+                .transpose()
+                .map_err(SendError::Body)?
+                .map(Frame::into_data)
+            {
                 Some(Ok(data)) => self.push(data, body.is_end_stream())?,
                 Some(Err(frame)) => {
                     let mut trailers = frame.into_trailers().unwrap_or_default();
                     remove_connection_headers(&mut trailers);
-                    self.stream.borrow_mut().send_trailers(trailers).map_err(|_| SendError::Closed)?;
+                    self.stream
+                        .borrow_mut()
+                        .send_trailers(trailers)
+                        .map_err(|_| SendError::Closed)?;
                     self.has_ended.set(true);
                 }
                 None => self.push(Bytes::new(), true)?,
@@ -171,11 +188,22 @@ impl BodySender {
             data = Bytes::copy_from_slice(&data);
         }
         let bytes = data.len().min(CHARGED_BYTES_MAX) + FRAME_BYTES;
-        backlog.charge.borrow_mut().cover(backlog.bytes.get() + bytes).map_err(|_| SendError::OverBudget)?;
+        backlog
+            .charge
+            .borrow_mut()
+            .cover(backlog.bytes.get() + bytes)
+            .map_err(|_| SendError::OverBudget)?;
         backlog.bytes.update(|before| before + bytes);
         backlog.lag.start_waiting(timer::now_ms());
-        let chunk = Chunk { data, bytes, backlog: backlog.clone() };
-        self.stream.borrow_mut().send_data(chunk, is_last).map_err(|_| SendError::Closed)?;
+        let chunk = Chunk {
+            data,
+            bytes,
+            backlog: backlog.clone(),
+        };
+        self.stream
+            .borrow_mut()
+            .send_data(chunk, is_last)
+            .map_err(|_| SendError::Closed)?;
         self.has_ended.set(is_last);
         Ok(())
     }

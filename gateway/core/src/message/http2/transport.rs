@@ -117,14 +117,19 @@ impl Transport {
         timeout: Duration,
         is_needed: impl Fn() -> bool,
     ) {
-        let Some((mut pings, interval)) = pings else { return std::future::pending().await };
+        let Some((mut pings, interval)) = pings else {
+            return std::future::pending().await;
+        };
         loop {
             timer::refresh();
-            let silence = Duration::from_millis(timer::now_ms().saturating_sub(self.0.borrow().read_at_ms));
+            let silence =
+                Duration::from_millis(timer::now_ms().saturating_sub(self.0.borrow().read_at_ms));
             let left = interval.checked_sub(silence).filter(|left| !left.is_zero());
             if left.is_none()
                 && is_needed()
-                && tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await.is_err()
+                && tokio::time::timeout(timeout, pings.ping(Ping::opaque()))
+                    .await
+                    .is_err()
             {
                 return;
             }
@@ -178,7 +183,11 @@ impl State {
 }
 
 impl AsyncRead for Transport {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let state = &mut *self.0.borrow_mut();
         if state.has_read_all || state.unanswered > state.unanswered_max {
             return Poll::Pending;
@@ -201,7 +210,11 @@ impl AsyncRead for Transport {
 }
 
 impl AsyncWrite for Transport {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 

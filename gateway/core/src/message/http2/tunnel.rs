@@ -24,7 +24,11 @@ pub struct TunnelStream {
 impl TunnelStream {
     /// Joins the halves of one stream.
     pub fn new(body: ReceivedBody, sender: Rc<BodySender>) -> Self {
-        Self { body, unread: Bytes::new(), sender }
+        Self {
+            body,
+            unread: Bytes::new(),
+            sender,
+        }
     }
 }
 
@@ -35,8 +39,13 @@ impl AsyncRead for TunnelStream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.unread.is_empty() {
-            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else { break };
-            self.unread = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+                break;
+            };
+            self.unread = frame
+                .map_err(io::Error::other)?
+                .into_data()
+                .unwrap_or_default();
         }
         let count = self.unread.len().min(buf.remaining());
         buf.put_slice(&self.unread.split_to(count));
@@ -45,7 +54,11 @@ impl AsyncRead for TunnelStream {
 }
 
 impl AsyncWrite for TunnelStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let room = ready!(self.sender.poll_room(cx));
         let pushed = room.and_then(|()| self.sender.push(Bytes::copy_from_slice(bytes), false));
         Poll::Ready(pushed.map(|()| bytes.len()).map_err(io::Error::other))
@@ -57,7 +70,9 @@ impl AsyncWrite for TunnelStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.sender.push(Bytes::new(), true).map_err(io::Error::other)?;
+        self.sender
+            .push(Bytes::new(), true)
+            .map_err(io::Error::other)?;
         self.sender.poll_written(cx).map_err(io::Error::other)
     }
 }

@@ -6,7 +6,9 @@
 
 use std::borrow::Cow;
 
-use super::{BadPath, decode_hex, is_forbidden, is_overlong, is_unreserved, merge_slashes, push_escape};
+use super::{
+    BadPath, decode_hex, is_forbidden, is_overlong, is_unreserved, merge_slashes, push_escape,
+};
 
 /// The maximum number of readings of a path. Each one costs a look-up of its route.
 const READINGS_MAX: usize = 32;
@@ -63,7 +65,10 @@ impl RawPath {
         if readings.iter().any(has_dots) {
             return Err(BadPath::Dots);
         }
-        Ok(Self { equivalent, readings })
+        Ok(Self {
+            equivalent,
+            readings,
+        })
     }
 
     /// Returns the path as targets may read it, in the form that the patterns of routes have.
@@ -80,7 +85,10 @@ pub fn has_readings(path: &str) -> bool {
 /// Returns the path with all transformations applied, which is the same for all its spellings.
 pub fn plainest(path: &str) -> Cow<'_, str> {
     match has_readings(path).then(|| equivalent(path)) {
-        Some(Ok(equivalent)) => STEPS.iter().fold(equivalent, |path, step| step(&path)).into(),
+        Some(Ok(equivalent)) => STEPS
+            .iter()
+            .fold(equivalent, |path, step| step(&path))
+            .into(),
         _ => path.into(),
     }
 }
@@ -123,14 +131,20 @@ pub fn original_position(path: &str, position: usize) -> usize {
 
 /// True if the path has a character that targets read alike with and without an escape, such as `%40` or `[`.
 pub fn has_other_spelling(path: &str) -> bool {
-    let mut escaped = path.split('%').skip(1).filter_map(|rest| leading_hex(rest.as_bytes()));
+    let mut escaped = path
+        .split('%')
+        .skip(1)
+        .filter_map(|rest| leading_hex(rest.as_bytes()));
     escaped.any(|byte| DELIMITERS.contains(&byte) || is_sign(byte)) || path.bytes().any(is_sign)
 }
 
 /// True for the characters that need an escape in a path (RFC 3986, section 3.3), but that clients also send without
 /// one.
 pub(super) const fn is_sign(byte: u8) -> bool {
-    matches!(byte, b'[' | b']' | b'{' | b'}' | b'|' | b'^' | b'"' | b'<' | b'>' | b'`')
+    matches!(
+        byte,
+        b'[' | b']' | b'{' | b'}' | b'|' | b'^' | b'"' | b'<' | b'>' | b'`'
+    )
 }
 
 /// Returns a path with escapes for its brackets and similar characters, or `None` if it has none.
@@ -138,7 +152,11 @@ pub fn encode_signs(path: &str) -> Option<String> {
     path.bytes().any(is_sign).then(|| {
         let mut encoded = String::with_capacity(path.len() + 16);
         for byte in path.bytes() {
-            if is_sign(byte) { push_escape(&mut encoded, byte) } else { encoded.push(char::from(byte)) }
+            if is_sign(byte) {
+                push_escape(&mut encoded, byte)
+            } else {
+                encoded.push(char::from(byte))
+            }
         }
         encoded
     })
@@ -151,7 +169,11 @@ fn leading_hex(text: &[u8]) -> Option<u8> {
 
 /// Appends a byte in the encoding that equivalent paths use.
 fn push_byte(path: &mut String, byte: u8) {
-    if is_unreserved(byte) { path.push(char::from(byte)) } else { push_escape(path, byte) }
+    if is_unreserved(byte) {
+        path.push(char::from(byte))
+    } else {
+        push_escape(path, byte)
+    }
 }
 
 /// Calls `push` for each byte that is written as `prefix` and two hexadecimal digits, and copies the
@@ -197,7 +219,10 @@ fn decode_backslashes(path: &str) -> String {
 
 /// Removes parameters such as `;v=1`, as servlet containers do.
 fn remove_parameters(path: &str) -> String {
-    let names: Vec<&str> = path.split('/').filter_map(|segment| segment.split(';').next()).collect();
+    let names: Vec<&str> = path
+        .split('/')
+        .filter_map(|segment| segment.split(';').next())
+        .collect();
     names.join("/")
 }
 
@@ -211,17 +236,27 @@ mod tests {
     #[test]
     fn valid_paths_keep_their_segments() {
         for (path, equivalent) in [
-            ("/api/v4/projects/group%2fproject", "/api/v4/projects/group%2Fproject"),
+            (
+                "/api/v4/projects/group%2fproject",
+                "/api/v4/projects/group%2Fproject",
+            ),
             ("/@scope%2Fname", "/@scope%2Fname"),
             ("/bucket/a%2520b.txt", "/bucket/a%2520b.txt"),
             ("/bucket/dir//two.txt", "/bucket/dir//two.txt"),
-            ("/unsafe/300x200/https://example.com/a.png", "/unsafe/300x200/https://example.com/a.png"),
+            (
+                "/unsafe/300x200/https://example.com/a.png",
+                "/unsafe/300x200/https://example.com/a.png",
+            ),
             ("/lib%2Fclass%2Erb", "/lib%2Fclass.rb"),
             ("/Icon%0D", "/Icon%0D"),
             ("/a%5Cb;c/", "/a%5Cb;c/"),
             ("//", "//"),
         ] {
-            assert_eq!(RawPath::read(path).unwrap().equivalent, equivalent, "{path}");
+            assert_eq!(
+                RawPath::read(path).unwrap().equivalent,
+                equivalent,
+                "{path}"
+            );
         }
     }
 
@@ -244,7 +279,10 @@ mod tests {
             ("/a/%252e%252e/b", BadPath::Dots),
             ("/a%252F..%252Fb", BadPath::Dots),
             ("/a/%252e%252e/b/%FF", BadPath::Dots),
-            ("/a;b%2Fc/%3Bd%2Fe//%40%5C%252F%2540%253Bf", BadPath::Intricate),
+            (
+                "/a;b%2Fc/%3Bd%2Fe//%40%5C%252F%2540%253Bf",
+                BadPath::Intricate,
+            ),
         ] {
             assert_eq!(RawPath::read(path), Err(why), "{path}");
         }
@@ -263,7 +301,13 @@ mod tests {
             ("/a%2F%2Fb", "/a//b"),
             ("/a%252Fb", "/a%2Fb"),
         ] {
-            assert!(RawPath::read(path).unwrap().readings().any(|one| one == reading), "{path}");
+            assert!(
+                RawPath::read(path)
+                    .unwrap()
+                    .readings()
+                    .any(|one| one == reading),
+                "{path}"
+            );
         }
     }
 

@@ -44,7 +44,11 @@ impl PathPattern {
                 let mut pairs = own.segments.iter().zip(&theirs.segments);
                 pairs.all(|(a, b)| a == b || a.literal().is_none() || b.literal().is_none())
             }
-            _ => self.start().bytes().zip(other.start().bytes()).all(|(a, b)| a.eq_ignore_ascii_case(&b)),
+            _ => self
+                .start()
+                .bytes()
+                .zip(other.start().bytes())
+                .all(|(a, b)| a.eq_ignore_ascii_case(&b)),
         }
     }
 
@@ -52,7 +56,10 @@ impl PathPattern {
     /// [`Address::paths`].
     pub fn coverage(&self, paths: &str) -> Coverage {
         let literals = |text: &str| -> Vec<Segment> {
-            text.split('/').skip(1).map(|text| Segment::Literal(text.into())).collect()
+            text.split('/')
+                .skip(1)
+                .map(|text| Segment::Literal(text.into()))
+                .collect()
         };
         match self {
             Self::Exact(text) => compare(&literals(text), false, paths),
@@ -68,10 +75,15 @@ impl PathPattern {
 
 /// True if `paths` have a wildcard, and the text before it does not contradict `prefix`.
 fn may_begin_with(paths: &str, prefix: &str) -> bool {
-    let Some((start, _)) = paths.split_once('*') else { return false };
+    let Some((start, _)) = paths.split_once('*') else {
+        return false;
+    };
     // `paths` have no escapes.
     let prefix = prefix.bytes().take_while(|byte| *byte != b'%');
-    start.bytes().zip(prefix).all(|(have, want)| have.eq_ignore_ascii_case(&want))
+    start
+        .bytes()
+        .zip(prefix)
+        .all(|(have, want)| have.eq_ignore_ascii_case(&want))
 }
 
 fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {

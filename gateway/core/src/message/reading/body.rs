@@ -6,34 +6,56 @@ use http::{HeaderMap, header};
 use crate::message::changed_body::ContentKind;
 
 /// The words by which servers choose a parser. Some search the whole `Content-Type` for them.
-const FORMATS: [&str; 8] = ["json", "urlencoded", "multipart", "form-data", "xml", "yaml", "msgpack", "cbor"];
+const FORMATS: [&str; 8] = [
+    "json",
+    "urlencoded",
+    "multipart",
+    "form-data",
+    "xml",
+    "yaml",
+    "msgpack",
+    "cbor",
+];
 /// The beginnings of other types that targets read as JSON, or don't parse at all.
-const NEUTRAL_TYPES: [&str; 4] =
-    ["text/plain", "application/octet-stream", "application/json-rpc", "application/x-amz-json-"];
+const NEUTRAL_TYPES: [&str; 4] = [
+    "text/plain",
+    "application/octet-stream",
+    "application/json-rpc",
+    "application/x-amz-json-",
+];
 
 /// True if targets agree on the format and the charset of a request body. `body` is not decoded.
 pub fn has_one_format(headers: &HeaderMap, body: &[u8]) -> bool {
     let mut values = headers.get_all(header::CONTENT_TYPE).iter();
     // Without a type, Rack and others read a form, and a JSON string can smuggle its fields.
-    let Some(first) = values.next() else { return !body.contains(&b'&') && !body.contains(&b';') };
+    let Some(first) = values.next() else {
+        return !body.contains(&b'&') && !body.contains(&b';');
+    };
     let (Ok(value), None) = (first.to_str().map(str::to_ascii_lowercase), values.next()) else {
         return false;
     };
     let essence = media_type::lowercase_essence(&value);
     let mut named = FORMATS.into_iter().filter(|format| value.contains(format));
-    let is_one_type = named.next().is_none_or(|format| essence.contains(format)) && named.next().is_none();
+    let is_one_type =
+        named.next().is_none_or(|format| essence.contains(format)) && named.next().is_none();
     // Servers take the first or the last item of a list, and some decode `charset*` (RFC 2231).
     let is_plain = !value.contains([',', '*']) && value.matches("charset").count() <= 1;
     // A target that ignores the compression finds fields in a comment of the gzip header.
-    let is_compressed_form = essence.contains("urlencoded") && headers.contains_key(header::CONTENT_ENCODING);
+    let is_compressed_form =
+        essence.contains("urlencoded") && headers.contains_key(header::CONTENT_ENCODING);
     is_one_type && is_plain && !is_compressed_form
 }
 
 /// True if no target parses a request body in another format than JSON. `body` is not decoded.
 pub fn is_json_only(headers: &HeaderMap, body: &[u8]) -> bool {
-    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let is_neutral =
-        |value: &str| NEUTRAL_TYPES.iter().any(|kind| value.to_ascii_lowercase().starts_with(kind));
+    let value = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let is_neutral = |value: &str| {
+        NEUTRAL_TYPES
+            .iter()
+            .any(|kind| value.to_ascii_lowercase().starts_with(kind))
+    };
     has_one_format(headers, body)
         && (ContentKind::from_headers(headers) == ContentKind::Json || value.is_none_or(is_neutral))
 }
@@ -48,7 +70,12 @@ mod tests {
     const SMUGGLER: &[u8] = br#"{"note":"&role=admin&"}"#;
 
     fn typed(values: &[&str]) -> HeaderMap {
-        let line = |value: &&str| (header::CONTENT_TYPE, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+        let line = |value: &&str| {
+            (
+                header::CONTENT_TYPE,
+                HeaderValue::from_bytes(value.as_bytes()).unwrap(),
+            )
+        };
         values.iter().map(line).collect()
     }
 
@@ -110,6 +137,9 @@ mod tests {
         assert!(has_one_format(&headers, b"a=1&b=2"));
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         assert!(!has_one_format(&headers, b""));
-        assert!(!has_one_format(&typed(&["application/x-www-form-urlencoded; a=/json"]), b"a=1"));
+        assert!(!has_one_format(
+            &typed(&["application/x-www-form-urlencoded; a=/json"]),
+            b"a=1"
+        ));
     }
 }

@@ -6,14 +6,18 @@ use super::*;
 
 /// Shows values as `a|b`, with `-` for a missing value.
 fn show(values: &Values<'_>) -> String {
-    let texts =
-        values.iter().map(|value| value.map_or("-".to_owned(), |bytes| bytes.escape_ascii().to_string()));
+    let texts = values
+        .iter()
+        .map(|value| value.map_or("-".to_owned(), |bytes| bytes.escape_ascii().to_string()));
     texts.collect::<Vec<_>>().join("|")
 }
 
 fn map(lines: &[(&'static str, &str)]) -> HeaderMap {
     let line = |(name, value): &(&'static str, &str)| {
-        (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
+        (
+            HeaderName::from_static(name),
+            HeaderValue::from_str(value).unwrap(),
+        )
     };
     lines.iter().map(line).collect()
 }
@@ -68,7 +72,10 @@ fn a_header_has_the_values_that_any_target_reads() {
         assert_eq!(show(&header(&map(lines), "x-a")), want, "{lines:?}");
     }
     let cookies = map(&[("cookie", "a=1"), ("cookie", "b=2")]);
-    assert_eq!(show(&header(&cookies, "cookie")), "a=1, b=2|a=1|b=2|a=1; b=2");
+    assert_eq!(
+        show(&header(&cookies, "cookie")),
+        "a=1, b=2|a=1|b=2|a=1; b=2"
+    );
 }
 
 #[test]
@@ -82,7 +89,11 @@ fn overrides_are_readings_of_the_method() {
         (Some("a=1&%5Fmethod=put"), ("x-a", ""), "POST|PUT"),
         (Some(".method=DELETE"), ("x-http-method", ""), "POST|DELETE"),
     ] {
-        assert_eq!(show(&methods("POST", query, &map(&[line]))), want, "{query:?} {line:?}");
+        assert_eq!(
+            show(&methods("POST", query, &map(&[line]))),
+            want,
+            "{query:?} {line:?}"
+        );
     }
 }
 
@@ -102,7 +113,12 @@ fn only_the_named_parts_of_a_path_have_other_cases() {
 
 #[test]
 fn path_variables_lose_their_parameters() {
-    for (encoded, want) in [("a%3Ab", "a:b"), ("a;x", "a;x|a"), ("a%3Bx", "a;x|a"), ("%2561", "%61|a")] {
+    for (encoded, want) in [
+        ("a%3Ab", "a:b"),
+        ("a;x", "a;x|a"),
+        ("a%3Bx", "a;x|a"),
+        ("%2561", "%61|a"),
+    ] {
         assert_eq!(show(&values::variable(encoded)), want, "{encoded}");
     }
 }
@@ -126,7 +142,10 @@ fn all_combinations_are_visited_also_of_parts_that_only_some_readings_ask_for() 
 fn too_many_readings_are_an_error() {
     let query: String = (0..1_000).map(|number| format!("a={number}&")).collect();
     let mut reading = Reading::default();
-    assert_eq!(reading.parameter(Some(&query), "a").as_deref(), Some(&b"0"[..]));
+    assert_eq!(
+        reading.parameter(Some(&query), "a").as_deref(),
+        Some(&b"0"[..])
+    );
     assert!(reading.advance().unwrap_err().to_string().contains("`a`"));
 }
 
@@ -141,6 +160,10 @@ fn a_cookie_has_the_values_that_any_target_reads() {
         ("a=1 x=2", "1 x=2|1"),
         (r#"x="1; a=2; y=""#, "2|-"),
     ] {
-        assert_eq!(show(&values::cookie(&map(&[("cookie", line)]), "a")), want, "{line}");
+        assert_eq!(
+            show(&values::cookie(&map(&[("cookie", line)]), "a")),
+            want,
+            "{line}"
+        );
     }
 }

@@ -16,7 +16,11 @@ use crate::message::{
 };
 
 /// Headers that override the request method in many frameworks.
-const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
+const METHOD_OVERRIDES: [&str; 3] = [
+    "x-http-method-override",
+    "x-http-method",
+    "x-method-override",
+];
 /// The query parameter with the same effect.
 const METHOD_PARAMETER: &str = "_method";
 /// Node.js and PHP ignore the parameters of a query after this many.
@@ -35,7 +39,10 @@ pub struct Values<'r> {
 
 impl<'r> Values<'r> {
     fn new(first: Option<Cow<'r, [u8]>>) -> Self {
-        Self { first, others: Vec::new() }
+        Self {
+            first,
+            others: Vec::new(),
+        }
     }
 
     /// Returns the number of values.
@@ -45,7 +52,10 @@ impl<'r> Values<'r> {
 
     /// Returns the values, beginning with the value of the first reading.
     pub fn iter(&self) -> impl Iterator<Item = Option<&[u8]>> {
-        [&self.first].into_iter().chain(&self.others).map(|value| value.as_deref())
+        [&self.first]
+            .into_iter()
+            .chain(&self.others)
+            .map(|value| value.as_deref())
     }
 
     /// Returns the value of the first reading.
@@ -62,10 +72,16 @@ impl<'r> Values<'r> {
     /// Adds the strings that targets decode from invalid UTF-8: with replacement characters, or as
     /// Latin-1.
     fn with_lossy_decodings(mut self) -> Self {
-        let broken = self.iter().flatten().filter(|bytes| str::from_utf8(bytes).is_err());
+        let broken = self
+            .iter()
+            .flatten()
+            .filter(|bytes| str::from_utf8(bytes).is_err());
         let repairs: Vec<[String; 2]> = broken
             .map(|bytes| {
-                [String::from_utf8_lossy(bytes).into(), bytes.iter().copied().map(char::from).collect()]
+                [
+                    String::from_utf8_lossy(bytes).into(),
+                    bytes.iter().copied().map(char::from).collect(),
+                ]
             })
             .collect();
         for text in repairs.into_iter().flatten() {
@@ -77,14 +93,20 @@ impl<'r> Values<'r> {
 
 /// True for a header that overrides the method, in any spelling.
 pub fn is_method_override(name: &HeaderName) -> bool {
-    name.as_str().starts_with('x') && METHOD_OVERRIDES.iter().any(|known| is_same_for_some(name, known))
+    name.as_str().starts_with('x')
+        && METHOD_OVERRIDES
+            .iter()
+            .any(|known| is_same_for_some(name, known))
 }
 
 /// Returns the method that was `sent`, and its overrides in upper case.
 pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Values<'r> {
     let mut values = Values::new(Some(sent.as_bytes().into()));
     let mut add = |list: &[u8]| {
-        for method in String::from_utf8_lossy(list).split(',').map(str::trim).filter(|text| !text.is_empty())
+        for method in String::from_utf8_lossy(list)
+            .split(',')
+            .map(str::trim)
+            .filter(|text| !text.is_empty())
         {
             let method = method.to_uppercase();
             if method == "HEAD" && sent != "HEAD" {
@@ -100,7 +122,10 @@ pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> V
         }
     }
     if query.is_some() {
-        parameter(query, METHOD_PARAMETER).iter().flatten().for_each(add);
+        parameter(query, METHOD_PARAMETER)
+            .iter()
+            .flatten()
+            .for_each(add);
     }
     values
 }
@@ -110,19 +135,30 @@ pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> V
 pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     let mut values = Values::new(Some(path.as_bytes().into()));
     let mut add = |other: String| values.add(Some(other.into_bytes().into()));
-    respell_named_parts(path, named).into_iter().for_each(&mut add);
+    respell_named_parts(path, named)
+        .into_iter()
+        .for_each(&mut add);
     if !path::has_readings(path) {
         return values;
     }
     // A configured `/group%2Fproject` means exactly this spelling, so it is not decoded.
-    let kept = named.iter().filter(|text| text.contains('/') && text.contains(['%', ';']));
+    let kept = named
+        .iter()
+        .filter(|text| text.contains('/') && text.contains(['%', ';']));
     let mask = |text: &str| text.replace('%', PERCENT_MASK).replace(';', SEMICOLON_MASK);
-    let masked = kept.fold(path.to_owned(), |path, text| path.replace(*text, &mask(text)));
+    let masked = kept.fold(path.to_owned(), |path, text| {
+        path.replace(*text, &mask(text))
+    });
     // The router has refused the paths whose readings can't be listed.
     if let Ok(raw) = RawPath::read(&masked).or_else(|_| RawPath::read(path)) {
         for other in raw.readings() {
-            let other = other.replace(PERCENT_MASK, "%").replace(SEMICOLON_MASK, ";");
-            respell_named_parts(&other, named).into_iter().chain([other]).for_each(&mut add);
+            let other = other
+                .replace(PERCENT_MASK, "%")
+                .replace(SEMICOLON_MASK, ";");
+            respell_named_parts(&other, named)
+                .into_iter()
+                .chain([other])
+                .for_each(&mut add);
         }
     }
     values
@@ -140,7 +176,10 @@ fn respell_named_parts(path: &str, named: &[&str]) -> Option<String> {
             other.replace_range(at..at + found.len(), text);
         }
     }
-    if other.strip_suffix('/').is_some_and(|rest| named.iter().any(|text| rest.ends_with(*text))) {
+    if other
+        .strip_suffix('/')
+        .is_some_and(|rest| named.iter().any(|text| rest.ends_with(*text)))
+    {
         other.pop();
     }
     (other != path).then_some(other)
@@ -168,13 +207,18 @@ pub(super) fn variable(encoded: &str) -> Values<'_> {
 /// `Host` has its normal form, because targets ignore its case, its port and a final dot.
 pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
     if name == "host"
-        && let Some(host) = headers.get(name).and_then(|value| host::canonical(value.to_str().ok()?))
+        && let Some(host) = headers
+            .get(name)
+            .and_then(|value| host::canonical(value.to_str().ok()?))
     {
         return Values::new(Some(host.into_owned().into_bytes().into()));
     }
     let mut exact = SmallVec::<[&[u8]; 2]>::new();
     let mut all = SmallVec::<[&[u8]; 2]>::new();
-    for (key, value) in headers.iter().filter(|(key, _)| is_same_for_some(key.as_str(), name)) {
+    for (key, value) in headers
+        .iter()
+        .filter(|(key, _)| is_same_for_some(key.as_str(), name))
+    {
         all.push(value.as_bytes());
         if key.as_str() == name {
             exact.push(value.as_bytes());
@@ -211,7 +255,11 @@ pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
                 values.add(None);
             }
         }
-        is_in_quotes ^= !pair.iter().filter(|byte| **byte == b'"').count().is_multiple_of(2);
+        is_in_quotes ^= !pair
+            .iter()
+            .filter(|byte| **byte == b'"')
+            .count()
+            .is_multiple_of(2);
         // Older libraries also separate cookies by commas or spaces.
         let parts = pair.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
         if parts.clone().skip(1).any(|part| part.contains(&b'=')) {
@@ -227,13 +275,16 @@ pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
 fn find_cookie<'p>(pair: &'p [u8], name: &str) -> Option<Cow<'p, [u8]>> {
     let at = pair.iter().position(|byte| *byte == b'=')?;
     let key = decode_cookie(pair[..at].trim_ascii());
-    let is_named =
-        *key == *name.as_bytes() || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name);
+    let is_named = *key == *name.as_bytes()
+        || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name);
     is_named.then(|| decode_cookie(pair[at + 1..].trim_ascii()))
 }
 
 fn decode_cookie(value: &[u8]) -> Cow<'_, [u8]> {
-    let value = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value);
+    let value = value
+        .strip_prefix(b"\"")
+        .and_then(|rest| rest.strip_suffix(b"\""))
+        .unwrap_or(value);
     str::from_utf8(value).map_or(Cow::Borrowed(value), path::decode_segment)
 }
 
@@ -246,11 +297,14 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     let mut may_be_missing = false;
     let mut all = SmallVec::<[Cow<'r, [u8]>; 2]>::new();
     for (position, pair) in query.split('&').enumerate() {
-        let Some((is_exact, value)) = find_value(pair, name) else { continue };
+        let Some((is_exact, value)) = find_value(pair, name) else {
+            continue;
+        };
         if is_exact && first.is_none() {
             first = Some(percent::decode_form(value));
             // Go ignores a pair with a semicolon. Go and Tomcat ignore a pair with an invalid escape.
-            may_be_missing = position >= PARAMETERS_READ || pair.contains(';') || has_invalid_escape(value);
+            may_be_missing =
+                position >= PARAMETERS_READ || pair.contains(';') || has_invalid_escape(value);
         }
         all.push(percent::decode_form(value));
     }
@@ -266,7 +320,10 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     }
     if has_semicolon {
         // Older libraries also separate parameters by semicolons.
-        for (_, value) in query.split(['&', ';']).filter_map(|pair| find_value(pair, name)) {
+        for (_, value) in query
+            .split(['&', ';'])
+            .filter_map(|pair| find_value(pair, name))
+        {
             values.add(Some(percent::decode_form(value)));
         }
     }
@@ -287,7 +344,10 @@ fn find_value<'p>(pair: &'p str, name: &str) -> Option<(bool, &'p str)> {
 }
 
 fn has_invalid_escape(value: &str) -> bool {
-    let is_hex =
-        |rest: &str| rest.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+    let is_hex = |rest: &str| {
+        rest.as_bytes()
+            .get(..2)
+            .is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit))
+    };
     !value.split('%').skip(1).all(is_hex)
 }

@@ -29,7 +29,11 @@ impl Line<'_> {
         );
         let mut count = 0;
         for (name, value) in self.headers(headers) {
-            to.extend_from_slice(if count == 0 { &b",\"headers\":{"[..] } else { b"," });
+            to.extend_from_slice(if count == 0 {
+                &b",\"headers\":{"[..]
+            } else {
+                b","
+            });
             write_json_string(name, to);
             to.push(b':');
             write_json_string(truncate(value, text_bytes_max), to);
@@ -44,8 +48,9 @@ impl Line<'_> {
     /// Writes the line as text.
     pub(super) fn write_text(&self, to: &mut Vec<u8>) {
         use Field::{
-            Auth, BytesIn, BytesOut, Client, Consumer, Cost, DurationMs, Hedges, Host, Method, Path, Policy,
-            Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId, Upstream,
+            Auth, BytesIn, BytesOut, Client, Consumer, Cost, DurationMs, Hedges, Host, Method,
+            Path, Policy, Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId,
+            Upstream,
         };
         plain(Item::Time(self.unix_us()), to);
         for field in [Client, Method, Host, Path, Status] {
@@ -58,7 +63,10 @@ impl Line<'_> {
         for field in [Reason, Policy, Route, Consumer, Auth, Upstream, Target] {
             self.write_pair(field.name(), field, to);
         }
-        self.details.policy_fields.texts().for_each(|(name, item)| pair(name, item, to));
+        self.details
+            .policy_fields
+            .texts()
+            .for_each(|(name, item)| pair(name, item, to));
         for field in [TargetMs, Retries, Hedges] {
             self.write_pair(field.name(), field, to);
         }
@@ -67,7 +75,10 @@ impl Line<'_> {
             let _ = write!(to, " hedge_won={}", self.trail.hedge_won);
         }
         self.write_pair(Cost.name(), Cost, to);
-        self.details.policy_fields.numbers().for_each(|(name, item)| pair(name, item, to));
+        self.details
+            .policy_fields
+            .numbers()
+            .for_each(|(name, item)| pair(name, item, to));
         for (at, step) in self.trail.steps.iter().enumerate() {
             let status = step.status.map(|status| status.to_string());
             let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);
@@ -197,7 +208,10 @@ fn millis(duration: Duration, to: &mut Vec<u8>) {
     number(crate::support::timer::millis(duration), to);
     to.push(b'.');
     let decimals = digits::<3>(duration.subsec_micros().into());
-    let last = decimals.iter().rposition(|digit| *digit != b'0').unwrap_or(0);
+    let last = decimals
+        .iter()
+        .rposition(|digit| *digit != b'0')
+        .unwrap_or(0);
     to.extend_from_slice(&decimals[..=last]);
 }
 
@@ -221,9 +235,13 @@ fn timestamp(unix_us: u64, to: &mut Vec<u8>) {
     let (year, month, day) = date(seconds / 86_400);
     let mut text = *b"0000-00-00T00:00:00.000Z";
     text[..4].copy_from_slice(&digits::<4>(year));
-    for (at, part) in
-        [(5, month), (8, day), (11, seconds / 3_600 % 24), (14, seconds / 60 % 60), (17, seconds % 60)]
-    {
+    for (at, part) in [
+        (5, month),
+        (8, day),
+        (11, seconds / 3_600 % 24),
+        (14, seconds / 60 % 60),
+        (17, seconds % 60),
+    ] {
         text[at..at + 2].copy_from_slice(&digits::<2>(part));
     }
     text[20..23].copy_from_slice(&digits::<3>(unix_us / 1_000));
@@ -243,6 +261,10 @@ fn date(days: u64) -> (u64, u64, u64) {
     // Counted from March, every five months have 153 days.
     let month = (5 * day + 2) / 153;
     let day = day - (153 * month + 2) / 5 + 1;
-    let (month, later) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
+    let (month, later) = if month < 10 {
+        (month + 3, 0)
+    } else {
+        (month - 9, 1)
+    };
     (era * 400 + year + later, month, day)
 }

@@ -103,7 +103,10 @@ pub struct Fields<'a> {
 
 impl Fields<'static> {
     /// All fields of the proxy and of policies.
-    pub const ALL: Self = Self { bits: u64::MAX, omitted: &[] };
+    pub const ALL: Self = Self {
+        bits: u64::MAX,
+        omitted: &[],
+    };
     /// The fields in the access log of a node.
     pub(super) const ACCESS_LOG: Self = Self::ALL.without(Field::Code).without(Field::Revision);
 }
@@ -111,12 +114,18 @@ impl Fields<'static> {
 impl Fields<'_> {
     /// Returns the set without this field.
     pub const fn without(self, field: Field) -> Self {
-        Self { bits: self.bits & !(1 << field as u32), ..self }
+        Self {
+            bits: self.bits & !(1 << field as u32),
+            ..self
+        }
     }
 
     /// Returns the set without the fields of policies that have these names.
     pub(super) fn omitting<'o>(self, omitted: &'o [&'static str]) -> Fields<'o> {
-        Fields { bits: self.bits, omitted }
+        Fields {
+            bits: self.bits,
+            omitted,
+        }
     }
 
     pub(super) const fn has(self, field: Field) -> bool {
@@ -153,13 +162,21 @@ impl<'e> Line<'e> {
     /// Combines the record of a request with its outcome. Returns `None` if it has no details.
     pub fn new(record: &'e ExchangeRecord, outcome: &'e Outcome) -> Option<Self> {
         let details = record.details.as_deref()?;
-        Some(Self { trail: &record.trail, details, outcome, unix_us: OnceCell::new() })
+        Some(Self {
+            trail: &record.trail,
+            details,
+            outcome,
+            unix_us: OnceCell::new(),
+        })
     }
 
     /// Creates the line of a request that ended at the Unix epoch.
     #[cfg(test)]
     pub(super) fn at_epoch(record: &'e ExchangeRecord, outcome: &'e Outcome) -> Self {
-        Self { unix_us: OnceCell::from(0), ..Self::new(record, outcome).unwrap() }
+        Self {
+            unix_us: OnceCell::from(0),
+            ..Self::new(record, outcome).unwrap()
+        }
     }
 
     /// Returns the end of the request, in microseconds since 1970.
@@ -192,11 +209,17 @@ impl<'e> Line<'e> {
             Field::Route => trail.route().map(Item::Text),
             Field::Consumer => trail.get(&trail.consumer).map(Item::Text),
             Field::Auth => details.auth.as_deref().map(Item::Text),
-            Field::Upstream => trail.attempts.first().and(trail.get(&trail.upstream)).map(Item::Text),
+            Field::Upstream => trail
+                .attempts
+                .first()
+                .and(trail.get(&trail.upstream))
+                .map(Item::Text),
             Field::Target => Some(Item::Text(trail.text(&trail.last_attempt()?.target))),
             Field::TargetMs => Some(Item::Millis(trail.last_attempt()?.time())),
             Field::Retries => Some(Item::Number(trail.retries().into())),
-            Field::Hedges => Some(trail.hedges() as u64).filter(|hedges| *hedges > 0).map(Item::Number),
+            Field::Hedges => Some(trail.hedges() as u64)
+                .filter(|hedges| *hedges > 0)
+                .map(Item::Number),
             Field::HedgeWon => trail.hedge_won.then_some(Item::True),
             Field::Cost => outcome.cost.map(Item::Number),
             Field::Steps => (!trail.steps.is_empty()).then_some(Item::Steps(&trail.steps)),
@@ -209,12 +232,23 @@ impl<'e> Line<'e> {
     /// Returns the value of a string field.
     #[inline]
     pub(super) fn text(&self, field: Field) -> Option<&'e str> {
-        if let Item::Text(text) = self.get(field)? { Some(text) } else { None }
+        if let Item::Text(text) = self.get(field)? {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// Returns the names and values of the `wanted` headers that the request has.
-    pub(super) fn headers(&self, wanted: &[HeaderName]) -> impl Iterator<Item = (&'e str, &'e str)> {
-        let headers = self.details.headers.iter().filter(move |(name, _)| wanted.contains(name));
+    pub(super) fn headers(
+        &self,
+        wanted: &[HeaderName],
+    ) -> impl Iterator<Item = (&'e str, &'e str)> {
+        let headers = self
+            .details
+            .headers
+            .iter()
+            .filter(move |(name, _)| wanted.contains(name));
         headers.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }

@@ -22,14 +22,21 @@ use crate::{
 /// Returns the body of an OTLP export request with the spans or log records in these buffers.
 pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
     let version = env!("CARGO_PKG_VERSION");
-    let service = [("service.name", "phalanx"), ("service.version", version), ("service.instance.id", node)];
+    let service = [
+        ("service.name", "phalanx"),
+        ("service.version", version),
+        ("service.instance.id", node),
+    ];
     otlp::export(&service, ("phalanx", version), buffers)
 }
 
 /// Appends the spans for a request, for its attempts at targets, and for the steps of a composition.
 /// Returns their number.
 pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> usize {
-    let now = Now { instant: timer::last(), unix_ns: line.unix_us().saturating_mul(1_000) };
+    let now = Now {
+        instant: timer::last(),
+        unix_ns: line.unix_us().saturating_mul(1_000),
+    };
     write_request(line, trace, &now, to);
     let mut count = 1;
     for (number, (first, deciding)) in line.trail.rounds().enumerate() {
@@ -47,7 +54,8 @@ struct Now {
 
 impl Now {
     fn ago(&self, passed: Duration) -> u64 {
-        self.unix_ns.saturating_sub(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
+        self.unix_ns
+            .saturating_sub(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
     }
 
     /// Returns a span of a trace with these times. Work that was dropped has no end, so its span ends with
@@ -55,7 +63,13 @@ impl Now {
     fn span<'t>(&self, trace: &'t Trace, began: Instant, ended: Option<Instant>) -> Span<'t> {
         let unix_ns = |instant| self.ago(self.instant.saturating_duration_since(instant));
         let (start_ns, end_ns) = (unix_ns(began), ended.map_or(self.unix_ns, unix_ns));
-        Span { trace_id: trace.id, trace_state: trace.state(), start_ns, end_ns, ..Span::default() }
+        Span {
+            trace_id: trace.id,
+            trace_state: trace.state(),
+            start_ns,
+            end_ns,
+            ..Span::default()
+        }
     }
 }
 
@@ -64,8 +78,8 @@ impl Now {
 fn method_names(method: Option<&str>) -> (&str, &str) {
     match method {
         Some(
-            known @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "QUERY" | "TRACE"
-            | "CONNECT"),
+            known @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "QUERY"
+            | "TRACE" | "CONNECT"),
         ) => (known, known),
         _ => ("HTTP", "_OTHER"),
     }
@@ -73,8 +87,15 @@ fn method_names(method: Option<&str>) -> (&str, &str) {
 
 /// Adds `server.address` and `server.port` for `HOST` or `HOST:PORT`.
 fn add_server(attributes: &mut Attributes<'_>, authority: &str) {
-    let split = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    attributes.text("server.address", split.map_or(authority, |(host, _)| host).trim_matches(['[', ']']));
+    let split = authority
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    attributes.text(
+        "server.address",
+        split
+            .map_or(authority, |(host, _)| host)
+            .trim_matches(['[', ']']),
+    );
     if let Some((_, port)) = split {
         attributes.whole("server.port", port.into());
     }
@@ -148,7 +169,9 @@ fn write_attempt(
     let ending = line.outcome.reason.unwrap_or(Reason::ClientGone);
     let outcome = attempt.outcome.unwrap_or(Err(ending));
     let error = match &outcome {
-        Ok(status) => Some(status).filter(|status| status.as_u16() >= 500).map(StatusCode::as_str),
+        Ok(status) => Some(status)
+            .filter(|status| status.as_u16() >= 500)
+            .map(StatusCode::as_str),
         Err(reason) => Some(reason.as_str()),
     };
     let span = Span {
@@ -174,10 +197,27 @@ fn write_attempt(
 }
 
 /// Appends a log line, with these fields and request headers as attributes.
-pub(super) fn write_line(line: &Line<'_>, fields: Fields<'_>, headers: &[HeaderName], to: &mut Vec<u8>) {
-    let word = |field| line.text(field).filter(|_| fields.has(field)).unwrap_or("-");
-    let status = if fields.has(Field::Status) { line.outcome.status.as_str() } else { "-" };
-    let trace = line.details.trace.as_ref().filter(|_| fields.has(Field::TraceId));
+pub(super) fn write_line(
+    line: &Line<'_>,
+    fields: Fields<'_>,
+    headers: &[HeaderName],
+    to: &mut Vec<u8>,
+) {
+    let word = |field| {
+        line.text(field)
+            .filter(|_| fields.has(field))
+            .unwrap_or("-")
+    };
+    let status = if fields.has(Field::Status) {
+        line.outcome.status.as_str()
+    } else {
+        "-"
+    };
+    let trace = line
+        .details
+        .trace
+        .as_ref()
+        .filter(|_| fields.has(Field::TraceId));
     let record = LogRecord {
         time_ns: line.unix_us().saturating_mul(1_000),
         is_error: line.is_error(),
@@ -187,13 +227,16 @@ pub(super) fn write_line(line: &Line<'_>, fields: Fields<'_>, headers: &[HeaderN
     };
     record.write(to, |attributes| {
         // The record itself has the time and the trace.
-        line.each(fields.without(Field::Timestamp).without(Field::TraceId), |name, item| match item {
-            Item::Text(text) => attributes.text(name, text),
-            Item::Number(number) => attributes.whole(name, number),
-            Item::Millis(duration) => attributes.double(name, millis(duration)),
-            Item::True => attributes.boolean(name, true),
-            other => add_plain(attributes, name, other),
-        });
+        line.each(
+            fields.without(Field::Timestamp).without(Field::TraceId),
+            |name, item| match item {
+                Item::Text(text) => attributes.text(name, text),
+                Item::Number(number) => attributes.whole(name, number),
+                Item::Millis(duration) => attributes.double(name, millis(duration)),
+                Item::True => attributes.boolean(name, true),
+                other => add_plain(attributes, name, other),
+            },
+        );
         for (name, value) in line.headers(headers) {
             attributes.text(&["headers.", name].concat(), value);
         }

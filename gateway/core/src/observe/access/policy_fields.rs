@@ -43,20 +43,30 @@ impl PolicyFields {
 
     /// Sets a [`LogField::Number`].
     pub fn set_number(&mut self, field: LogField, number: u64) {
-        debug_assert!(matches!(field, LogField::Number(_)), "{field:?} has no number");
+        debug_assert!(
+            matches!(field, LogField::Number(_)),
+            "{field:?} has no number"
+        );
         self.set(field.name(), LogValue::Number(number));
     }
 
     /// Returns the number that a policy has set for this field.
     pub fn number(&self, field: LogField) -> Option<u64> {
-        if let Item::Number(number) = self.get(field)? { Some(number) } else { None }
+        if let Item::Number(number) = self.get(field)? {
+            Some(number)
+        } else {
+            None
+        }
     }
 
     /// Takes all values of `newer`. They replace the values of the same fields.
     #[inline]
     pub fn take_from(&mut self, newer: &mut Self) {
         if !newer.0.is_empty() {
-            newer.0.drain(..).for_each(|(name, value)| self.set(name, value));
+            newer
+                .0
+                .drain(..)
+                .for_each(|(name, value)| self.set(name, value));
         }
     }
 
@@ -68,7 +78,10 @@ impl PolicyFields {
     }
 
     pub(super) fn get(&self, field: LogField) -> Option<Item<'_>> {
-        self.texts().chain(self.numbers()).find(|(name, _)| *name == field.name()).map(|(_, item)| item)
+        self.texts()
+            .chain(self.numbers())
+            .find(|(name, _)| *name == field.name())
+            .map(|(_, item)| item)
     }
 
     pub(super) fn texts(&self) -> impl Iterator<Item = (&'static str, Item<'_>)> {

@@ -57,15 +57,31 @@ pub struct Condition {
 impl Condition {
     /// Compiles an expression. A run may cost `cost_max`, as for [`Program::run`]. The expression
     /// can read `policy_fields` and the fields of the proxy.
-    pub(crate) fn new(text: &str, policy_fields: &[LogField], cost_max: u64) -> Result<Self, Vec<Problem>> {
-        let fields = Field::ALL.iter().filter(|field| !matches!(field, Field::Timestamp | Field::Steps));
+    pub(crate) fn new(
+        text: &str,
+        policy_fields: &[LogField],
+        cost_max: u64,
+    ) -> Result<Self, Vec<Problem>> {
+        let fields = Field::ALL
+            .iter()
+            .filter(|field| !matches!(field, Field::Timestamp | Field::Steps));
         let scope = fields.fold(Scope::new(), |scope, field| scope.value(field.name()));
-        let scope = policy_fields.iter().fold(scope, |scope, field| scope.value(field.name()));
+        let scope = policy_fields
+            .iter()
+            .fold(scope, |scope, field| scope.value(field.name()));
         let program = Program::compile(text, &scope)?;
-        let is_by_status = program.names().iter().all(|name| name.as_str() == Field::Status.name());
+        let is_by_status = program
+            .names()
+            .iter()
+            .all(|name| name.as_str() == Field::Status.name());
         let statuses = if is_by_status { STATUS_END } else { 0 };
         let by_status = (0..statuses).map(|_| AtomicU8::new(UNKNOWN)).collect();
-        Ok(Self { program, cost_max, policy_fields: policy_fields.into(), by_status })
+        Ok(Self {
+            program,
+            cost_max,
+            policy_fields: policy_fields.into(),
+            by_status,
+        })
     }
 
     /// Compiles the expression at this path of the config.
@@ -82,11 +98,19 @@ impl Condition {
 
     /// True if a line meets the condition. An evaluation error counts as false.
     pub(crate) fn takes(&self, line: &Line<'_>) -> bool {
-        let known = self.by_status.get(usize::from(line.outcome.status.as_u16()));
+        let known = self
+            .by_status
+            .get(usize::from(line.outcome.status.as_u16()));
         match known.map(|known| known.load(Relaxed)) {
             Some(UNKNOWN) | None => {
-                let facts = LineFacts { line, policy_fields: &self.policy_fields };
-                let result = self.program.run_condition(&facts, self.cost_max).unwrap_or(false);
+                let facts = LineFacts {
+                    line,
+                    policy_fields: &self.policy_fields,
+                };
+                let result = self
+                    .program
+                    .run_condition(&facts, self.cost_max)
+                    .unwrap_or(false);
                 if let Some(known) = known {
                     known.store(result.into(), Relaxed);
                 }
@@ -104,7 +128,9 @@ pub fn condition(
     path: &str,
     violations: &mut Violations,
 ) -> Option<Arc<Condition>> {
-    let Some(AccessLog::When(text)) = spec else { return None };
+    let Some(AccessLog::When(text)) = spec else {
+        return None;
+    };
     Condition::compile(text, policy_fields, path, violations).map(Arc::new)
 }
 
@@ -117,12 +143,19 @@ struct LineFacts<'a, 'e> {
 impl Facts for LineFacts<'_, '_> {
     fn value(&self, name: &Name) -> Option<Value> {
         let (item, default) = match Field::from_name(name.as_str()) {
-            Some(field @ Field::TargetMs) => (self.line.get(field), Some(Item::Millis(Duration::ZERO))),
-            Some(field @ (Field::Hedges | Field::Cost)) => (self.line.get(field), Some(Item::Number(0))),
+            Some(field @ Field::TargetMs) => {
+                (self.line.get(field), Some(Item::Millis(Duration::ZERO)))
+            }
+            Some(field @ (Field::Hedges | Field::Cost)) => {
+                (self.line.get(field), Some(Item::Number(0)))
+            }
             Some(field @ Field::HedgeWon) => return Some(self.line.get(field).is_some().into()),
             Some(field) => (self.line.get(field), None),
             None => {
-                let field = *self.policy_fields.iter().find(|field| field.name() == name.as_str())?;
+                let field = *self
+                    .policy_fields
+                    .iter()
+                    .find(|field| field.name() == name.as_str())?;
                 let zero = matches!(field, LogField::Number(_)).then_some(Item::Number(0));
                 (self.line.details.policy_fields.get(field), zero)
             }
@@ -166,7 +199,10 @@ mod tests {
         let uploads = Condition::new("status >= 500 && bytes_in > 0", &[], 100).unwrap();
         for (status, bytes_in) in [(200, 0), (502, 0), (502, 1), (200, 1), (999, 1), (502, 0)] {
             assert_eq!(takes(&errors, status, bytes_in), status >= 500);
-            assert_eq!(takes(&uploads, status, bytes_in), status >= 500 && bytes_in > 0);
+            assert_eq!(
+                takes(&uploads, status, bytes_in),
+                status >= 500 && bytes_in > 0
+            );
         }
     }
 

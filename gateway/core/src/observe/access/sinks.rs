@@ -56,13 +56,23 @@ impl SinkRules {
     /// Appends the log line of a request of this node if the sink wants it. Returns 1 in that case, and
     /// 0 otherwise.
     pub fn write_line(&self, node: &str, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
-        let Some(LineRule { when, fields, omitted, headers }) = &self.logs else { return 0 };
+        let Some(LineRule {
+            when,
+            fields,
+            omitted,
+            headers,
+        }) = &self.logs
+        else {
+            return 0;
+        };
         if when.as_ref().is_some_and(|when| !when.takes(line)) {
             return 0;
         }
         match self.kind {
             SinkType::Otlp => otlp::write_line(line, fields.omitting(omitted), headers, to),
-            SinkType::Syslog => syslog::write_line(node, line, fields.omitting(omitted), headers, to),
+            SinkType::Syslog => {
+                syslog::write_line(node, line, fields.omitting(omitted), headers, to)
+            }
             SinkType::Webhook => return 0,
         }
         1

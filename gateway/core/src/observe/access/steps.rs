@@ -44,7 +44,10 @@ pub struct StepLine {
 impl StepLine {
     /// Returns the memory that the record needs, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let failure = self.trace.as_ref().and_then(|trace| trace.failure.as_deref());
+        let failure = self
+            .trace
+            .as_ref()
+            .and_then(|trace| trace.failure.as_deref());
         size_of::<Self>() + self.step.len() + failure.map_or(0, str::len)
     }
 }
@@ -85,27 +88,53 @@ pub(super) struct RequestEnd {
 impl ExchangeRecord {
     /// Begins the span of a step's request, and propagates it in `headers`. Returns the number for
     /// [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
-    pub fn begin_step_request(&self, step: usize, method: &Method, headers: &mut HeaderMap) -> Option<usize> {
+    pub fn begin_step_request(
+        &self,
+        step: usize,
+        method: &Method,
+        headers: &mut HeaderMap,
+    ) -> Option<usize> {
         let details = self.details.as_ref()?;
         let trace = details.trace.as_ref()?;
         let mut requests = details.step_requests.borrow_mut();
-        let count = requests.iter().filter(|request| request.step == step).count();
+        let count = requests
+            .iter()
+            .filter(|request| request.step == step)
+            .count();
         let has_span = count < SPANS_MAX;
         let span = trace.span_of_step(step, has_span.then_some(count));
         trace.replace_parent(span, headers);
         has_span.then(|| {
             let (method, began) = (method.clone(), Instant::now());
-            requests.push(StepRequest { span, step, method, began, end: None });
+            requests.push(StepRequest {
+                span,
+                step,
+                method,
+                began,
+                end: None,
+            });
             requests.len() - 1
         })
     }
 
     /// Ends the span of a request of a step. `sent` is the trail of that request.
-    pub fn end_step_request(&self, number: usize, sent: &Trail, outcome: Result<u16, &'static str>) {
+    pub fn end_step_request(
+        &self,
+        number: usize,
+        sent: &Trail,
+        outcome: Result<u16, &'static str>,
+    ) {
         let Some(details) = &self.details else { return };
         if let Some(request) = details.step_requests.borrow_mut().get_mut(number) {
-            let target = sent.last_attempt().map(|attempt| sent.text(&attempt.target).into());
-            request.end = Some(RequestEnd { at: Instant::now(), outcome, target, retries: sent.retries() });
+            let target = sent
+                .last_attempt()
+                .map(|attempt| sent.text(&attempt.target).into());
+            request.end = Some(RequestEnd {
+                at: Instant::now(),
+                outcome,
+                target,
+                retries: sent.retries(),
+            });
         }
     }
 }

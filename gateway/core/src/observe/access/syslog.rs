@@ -29,12 +29,22 @@ pub(super) fn write_line(
     headers: &[HeaderName],
     to: &mut Vec<u8>,
 ) {
-    let mut message =
-        Message::begin(if line.is_error() { ERROR } else { INFO }, line.unix_us(), node, "access", to);
+    let mut message = Message::begin(
+        if line.is_error() { ERROR } else { INFO },
+        line.unix_us(),
+        node,
+        "access",
+        to,
+    );
     line.write_json(fields, headers, usize::MAX, message.to);
     for text_bytes_max in SHORT_TEXT_BYTES {
         if message.clear_if_too_long() {
-            line.write_json(fields.without(Field::Steps), headers, text_bytes_max, message.to);
+            line.write_json(
+                fields.without(Field::Steps),
+                headers,
+                text_bytes_max,
+                message.to,
+            );
         }
     }
     message.end();
@@ -69,14 +79,22 @@ impl<'b> Message<'b> {
         format::plain(Item::Time(unix_us), to);
         to.push(b' ');
         let host = to.len();
-        to.extend(node.bytes().filter(u8::is_ascii_graphic).take(HOST_BYTES_MAX));
+        to.extend(
+            node.bytes()
+                .filter(u8::is_ascii_graphic)
+                .take(HOST_BYTES_MAX),
+        );
         if to.len() == host {
             to.push(b'-');
         }
         for part in [" phalanx - ", kind, " - "] {
             to.extend_from_slice(part.as_bytes());
         }
-        Self { start, content: to.len(), to }
+        Self {
+            start,
+            content: to.len(),
+            to,
+        }
     }
 
     /// Removes the content and returns true if the message is too long.
@@ -92,7 +110,8 @@ impl<'b> Message<'b> {
     fn end(self) {
         let mut length = itoa::Buffer::new();
         let length = length.format(self.to.len() - self.start);
-        self.to.splice(self.start - LENGTH_BYTES..self.start - 1, length.bytes());
+        self.to
+            .splice(self.start - LENGTH_BYTES..self.start - 1, length.bytes());
     }
 }
 
@@ -109,24 +128,50 @@ mod tests {
 
     /// Checks the length and the header of a message, and returns its JSON.
     fn read(message: &[u8], header: &str) -> Value {
-        let (length, rest) = std::str::from_utf8(message).unwrap().split_once(' ').unwrap();
-        assert!(length.parse::<usize>() == Ok(rest.len()) && rest.len() <= BYTES_MAX, "{length}");
+        let (length, rest) = std::str::from_utf8(message)
+            .unwrap()
+            .split_once(' ')
+            .unwrap();
+        assert!(
+            length.parse::<usize>() == Ok(rest.len()) && rest.len() <= BYTES_MAX,
+            "{length}"
+        );
         serde_json::from_str(rest.strip_prefix(header).unwrap()).unwrap()
     }
 
     #[test]
     fn messages_are_framed_by_length_and_never_too_long() {
         let status = StatusCode::BAD_GATEWAY;
-        let outcome =
-            Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
-        let names: Vec<HeaderName> = (0..16).map(|at| format!("{at:064}").parse().unwrap()).collect();
+        let outcome = Outcome {
+            status,
+            reason: None,
+            bytes_in: 0,
+            bytes_out: 0,
+            duration: Duration::ZERO,
+            cost: None,
+        };
+        let names: Vec<HeaderName> = (0..16)
+            .map(|at| format!("{at:064}").parse().unwrap())
+            .collect();
         // A control character needs six bytes in JSON.
         for text in ["/a".to_owned(), "a".repeat(600), "\u{1}".repeat(2_048)] {
             let (mut record, mut message) = (ExchangeRecord::example(), Vec::new());
             record.trail.set_head("GET", &text, &text);
-            record.details_mut().headers = names.iter().map(|name| (name.clone(), text.clone())).collect();
-            write_line("gw 1\n", &Line::at_epoch(&record, &outcome), Fields::ALL, &names, &mut message);
-            let fields = read(&message, "<131>1 1970-01-01T00:00:00.000Z gw1 phalanx - access - ");
+            record.details_mut().headers = names
+                .iter()
+                .map(|name| (name.clone(), text.clone()))
+                .collect();
+            write_line(
+                "gw 1\n",
+                &Line::at_epoch(&record, &outcome),
+                Fields::ALL,
+                &names,
+                &mut message,
+            );
+            let fields = read(
+                &message,
+                "<131>1 1970-01-01T00:00:00.000Z gw1 phalanx - access - ",
+            );
             assert!(fields["status"] == 502 && text.starts_with(fields["path"].as_str().unwrap()));
         }
     }
@@ -138,14 +183,27 @@ mod tests {
             at_ms: 1,
             author: "ana".into(),
             action: Action::of_cluster("POST /v1/apply", "ü".repeat(512)),
-            objects: vec![Subject { kind: "route".into(), name: "r".repeat(253), verb: None }; 100],
+            objects: vec![
+                Subject {
+                    kind: "route".into(),
+                    name: "r".repeat(253),
+                    verb: None
+                };
+                100
+            ],
             objects_total: 100,
             revision: None,
         };
         let mut message = Vec::new();
         write_event("", &event, &mut message);
-        let read = read(&message, "<133>1 1970-01-01T00:00:00.001Z - phalanx - audit - ");
+        let read = read(
+            &message,
+            "<133>1 1970-01-01T00:00:00.001Z - phalanx - audit - ",
+        );
         let objects = event.objects[..12].to_vec();
-        assert_eq!(serde_json::from_value::<Event>(read).unwrap(), Event { objects, ..event });
+        assert_eq!(
+            serde_json::from_value::<Event>(read).unwrap(),
+            Event { objects, ..event }
+        );
     }
 }

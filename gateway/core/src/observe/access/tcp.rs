@@ -44,7 +44,11 @@ impl TcpLine<'_> {
             ("sni", self.sni.map(Item::Text)),
             ("end", Some(Item::Text(self.end))),
         ];
-        for (name, item) in first.into_iter().chain(self.fields(["bytes_in", "bytes_out", "duration_ms"])) {
+        for (name, item) in
+            first
+                .into_iter()
+                .chain(self.fields(["bytes_in", "bytes_out", "duration_ms"]))
+        {
             if let Some(item) = item {
                 format::member(name, item, usize::MAX, to);
             }
@@ -80,7 +84,10 @@ impl TcpLine<'_> {
             ("upstream", self.upstream.map(Item::Text)),
             ("target", self.target.map(Item::Text)),
             ("target_ms", self.target_took.map(Item::Millis)),
-            ("retries", Some(Item::Number(self.attempts.saturating_sub(1).into()))),
+            (
+                "retries",
+                Some(Item::Number(self.attempts.saturating_sub(1).into())),
+            ),
         ]
     }
 }
@@ -112,7 +119,12 @@ mod tests {
             "1970-01-01T00:00:00.000Z 192.0.2.1 TCP postgres - closed in=7 out=8 ms=1.5 tcp_route=db upstream=pool \
              target=10.0.0.1:5432 target_ms=0.25 retries=1"
         );
-        TcpLine { sni: Some("a b\n"), route: None, ..line }.json(0, &mut json);
+        TcpLine {
+            sni: Some("a b\n"),
+            route: None,
+            ..line
+        }
+        .json(0, &mut json);
         let read: serde_json::Value = serde_json::from_slice(&json).unwrap();
         assert_eq!(
             (&read["sni"], &read["retries"], read.get("tcp_route")),

@@ -31,10 +31,15 @@ pub struct LogFile {
 impl LogFile {
     /// Opens the file. If that takes too long, it continues in the background.
     fn open(path: PathBuf) -> Result<Arc<Self>, Error> {
-        let file = Arc::new(Self { path, file: ArcSwapOption::empty() });
+        let file = Arc::new(Self {
+            path,
+            file: ArcSwapOption::empty(),
+        });
         let (opening, (done, result)) = (file.clone(), mpsc::channel());
         let thread = std::thread::Builder::new().name("access-log-open".into());
-        thread.spawn(move || drop(done.send(opening.reopen()))).map_err(Error::Worker)?;
+        thread
+            .spawn(move || drop(done.send(opening.reopen())))
+            .map_err(Error::Worker)?;
         match result.recv_timeout(OPEN_TIMEOUT) {
             Ok(opened) => opened?,
             Err(_) => {
@@ -47,14 +52,23 @@ impl LogFile {
 
     /// Opens the file at the same path again. Later lines go there, and no line is split or lost.
     pub fn reopen(&self) -> Result<(), Error> {
-        let file = OpenOptions::new().create(true).append(true).open(&self.path);
-        let file = file.map_err(|error| Error::AccessLog { path: self.path.clone(), error })?;
+        let file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.path);
+        let file = file.map_err(|error| Error::AccessLog {
+            path: self.path.clone(),
+            error,
+        })?;
         self.file.store(Some(Arc::new(file)));
         Ok(())
     }
 
     fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        let file = self.file.load_full().ok_or_else(|| io::Error::other("the file is not open"))?;
+        let file = self
+            .file
+            .load_full()
+            .ok_or_else(|| io::Error::other("the file is not open"))?;
         (&*file).write_all(bytes)
     }
 }
@@ -68,7 +82,9 @@ pub fn start(log: &AccessLog) -> Result<(LogWriter, Option<Arc<LogFile>>), Error
     let (written, is_stdout) = (file.clone(), log.to == Destination::Stdout);
     let write = move |bytes: &[u8]| match &written {
         Some(file) => file.write(bytes),
-        None if is_stdout => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
+        None if is_stdout => io::stdout()
+            .write_all(bytes)
+            .and_then(|()| io::stdout().flush()),
         None => io::stderr().write_all(bytes),
     };
     let writer = LogWriter::start("access-log", WAITING_BYTES_MAX, write).map_err(Error::Worker)?;

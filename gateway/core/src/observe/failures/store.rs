@@ -48,7 +48,12 @@ pub(super) struct Failure {
 impl Failure {
     /// Creates the record of a request that has just ended.
     pub(super) fn new(trail: Trail, outcome: Outcome) -> Self {
-        Self { trail, outcome, ended: timer::last(), at_ms: clock::unix_ms() }
+        Self {
+            trail,
+            outcome,
+            ended: timer::last(),
+            at_ms: clock::unix_ms(),
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -58,15 +63,25 @@ impl Failure {
     /// Returns the route, the consumer and the reason, as traffic statistics name them.
     fn names(&self) -> [&str; 3] {
         let trail = &self.trail;
-        let [route, consumer] = [&trail.route, &trail.consumer].map(|span| trail.get(span).unwrap_or(NONE));
-        [route, consumer, self.outcome.reason.map_or(TARGET_ERROR, Reason::as_str)]
+        let [route, consumer] =
+            [&trail.route, &trail.consumer].map(|span| trail.get(span).unwrap_or(NONE));
+        [
+            route,
+            consumer,
+            self.outcome.reason.map_or(TARGET_ERROR, Reason::as_str),
+        ]
     }
 
     /// True if the request's group matches the filter.
     fn is_selected(&self, filter: &ListFailedRequests) -> bool {
-        let mut names = [&filter.route, &filter.consumer, &filter.reason].into_iter().zip(self.names());
+        let mut names = [&filter.route, &filter.consumer, &filter.reason]
+            .into_iter()
+            .zip(self.names());
         names.all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == name))
-            && filter.status.as_deref().is_none_or(|wanted| self.has_status(wanted))
+            && filter
+                .status
+                .as_deref()
+                .is_none_or(|wanted| self.has_status(wanted))
     }
 
     fn has_status(&self, pattern: &str) -> bool {
@@ -103,7 +118,10 @@ impl Failure {
             at_ms: self.at_ms,
             duration_ms: millis(outcome.duration),
             revision: trail.revision,
-            client: trail.client.map(|client| client.to_string()).unwrap_or_default(),
+            client: trail
+                .client
+                .map(|client| client.to_string())
+                .unwrap_or_default(),
             method: text(&trail.method),
             url,
             route: text(&trail.route),
@@ -125,14 +143,21 @@ impl Failure {
         let trail = &self.trail;
         let timed = |upstream: &str, began: Instant, ended: Option<Instant>| RequestAttempt {
             upstream: upstream.to_owned(),
-            start_ms: millis(self.outcome.duration.saturating_sub(self.ended.duration_since(began))),
+            start_ms: millis(
+                self.outcome
+                    .duration
+                    .saturating_sub(self.ended.duration_since(began)),
+            ),
             duration_ms: millis(ended.unwrap_or(self.ended).duration_since(began)),
             ..RequestAttempt::default()
         };
         let attempts = trail.attempts.iter().map(|attempt| RequestAttempt {
             target: Some(trail.text(&attempt.target).to_owned()),
             status: attempt.outcome.and_then(Result::ok).map(u16::from),
-            reason: attempt.outcome.and_then(Result::err).map(|reason| reason.as_str().to_owned()),
+            reason: attempt
+                .outcome
+                .and_then(Result::err)
+                .map(|reason| reason.as_str().to_owned()),
             ..timed(trail.text(&trail.upstream), attempt.began, attempt.ended)
         });
         let steps = trail.steps.iter().filter_map(|step| {
@@ -167,7 +192,10 @@ struct Group {
 impl Group {
     /// Removes the oldest request, and returns its size.
     fn pop(&mut self) -> usize {
-        let bytes = self.failures.pop_front().map_or(0, |failure| failure.bytes());
+        let bytes = self
+            .failures
+            .pop_front()
+            .map_or(0, |failure| failure.bytes());
         self.bytes -= bytes;
         bytes
     }
@@ -180,8 +208,16 @@ impl Group {
 
 impl FailureStore {
     pub(super) fn add(&mut self, failure: Arc<Failure>) {
-        let key = self.hasher.hash_one((failure.names(), failure.outcome.status, failure.trail.grpc_status));
-        let (group, bytes, now) = (self.groups.entry(key).or_default(), failure.bytes(), failure.ended);
+        let key = self.hasher.hash_one((
+            failure.names(),
+            failure.outcome.status,
+            failure.trail.grpc_status,
+        ));
+        let (group, bytes, now) = (
+            self.groups.entry(key).or_default(),
+            failure.bytes(),
+            failure.ended,
+        );
         group.failures.push_back(failure);
         group.bytes += bytes;
         self.bytes += bytes;
@@ -192,12 +228,19 @@ impl FailureStore {
 
     fn evict(&mut self, now: Instant) {
         for group in self.groups.values_mut() {
-            while group.failures.front().is_some_and(|oldest| oldest.ended + STALE_AFTER < now) {
+            while group
+                .failures
+                .front()
+                .is_some_and(|oldest| oldest.ended + STALE_AFTER < now)
+            {
                 self.bytes -= group.pop();
             }
         }
-        let mut ranks: BinaryHeap<_> =
-            self.groups.iter().filter_map(|(key, group)| group.rank(*key)).collect();
+        let mut ranks: BinaryHeap<_> = self
+            .groups
+            .iter()
+            .filter_map(|(key, group)| group.rank(*key))
+            .collect();
         while self.bytes > MEMORY_BYTES - EVICTED_BYTES
             && let Some((.., key)) = ranks.pop()
             && let Some(group) = self.groups.get_mut(&key)
@@ -215,7 +258,10 @@ impl FailureStore {
     pub(super) fn find(&self, filter: &ListFailedRequests) -> Vec<Arc<Failure>> {
         let mut found = Vec::new();
         for Group { failures, .. } in self.groups.values() {
-            if failures.front().is_some_and(|failure| failure.is_selected(filter)) {
+            if failures
+                .front()
+                .is_some_and(|failure| failure.is_selected(filter))
+            {
                 let matching = failures
                     .iter()
                     .rev()

@@ -16,9 +16,20 @@ pub struct Family {
 }
 
 impl Family {
-    pub(super) fn new(kind: MetricType, name: &'static str, labels: &[&str], help: &'static str) -> Self {
+    pub(super) fn new(
+        kind: MetricType,
+        name: &'static str,
+        labels: &[&str],
+        help: &'static str,
+    ) -> Self {
         let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-        Self { kind, name, labels, help, values: Vec::new() }
+        Self {
+            kind,
+            name,
+            labels,
+            help,
+            values: Vec::new(),
+        }
     }
 
     /// Creates a counter without values.
@@ -46,20 +57,33 @@ impl Family {
     /// Adds a value of a counter or gauge. `label_values` has the order of the labels.
     pub fn add(&mut self, label_values: &[&str], value: u64) {
         let is_gauge = self.kind == MetricType::GAUGE;
-        self.push(label_values, if is_gauge { gauge(&[], value as f64) } else { counter(&[], value) });
+        self.push(
+            label_values,
+            if is_gauge {
+                gauge(&[], value as f64)
+            } else {
+                counter(&[], value)
+            },
+        );
     }
 
     /// Like [`add`](Self::add), for a fraction or a histogram.
     pub fn push(&mut self, label_values: &[&str], mut value: Metric) {
-        let pairs: Vec<_> =
-            self.labels.iter().map(String::as_str).zip(label_values.iter().copied()).collect();
+        let pairs: Vec<_> = self
+            .labels
+            .iter()
+            .map(String::as_str)
+            .zip(label_values.iter().copied())
+            .collect();
         value.set_label(labels(&pairs));
         self.values.push(value);
     }
 
     /// Adds the responses of a route or upstream to this counter, and their times to `durations`.
     pub fn add_responses(&mut self, durations: &mut Self, name: &str, responses: &Responses) {
-        responses.by_class().for_each(|(class, count)| self.add(&[name, class], count));
+        responses
+            .by_class()
+            .for_each(|(class, count)| self.add(&[name, class], count));
         durations.push(&[name], responses.durations());
     }
 

@@ -67,7 +67,10 @@ impl Registry {
             .into_iter()
             .map(|one| Desc::new(one.name.into(), one.help.into(), one.labels, HashMap::new()));
         let descs = descs.collect::<Result<_, _>>()?;
-        self.register(Box::new(ReadOnScrape { descs, read: Box::new(read) }))
+        self.register(Box::new(ReadOnScrape {
+            descs,
+            read: Box::new(read),
+        }))
     }
 
     /// Returns the current values. Metrics without values are left out.

@@ -10,7 +10,9 @@ use crate::support::timer;
 
 /// The upper bounds of the duration histogram, in microseconds. There are few, because each route
 /// has its own histogram.
-pub const BOUNDS_US: [u64; 7] = [1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000];
+pub const BOUNDS_US: [u64; 7] = [
+    1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000,
+];
 
 /// The indexes in [`ResponseCounts`]: responses by class, responses by duration, and the sum of the
 /// durations.
@@ -47,7 +49,11 @@ impl CountedResponse<'_> {
     /// Creates the guard for a request that started at `began`. `status` is counted unless it is
     /// overwritten.
     pub fn new(began: Instant, status: StatusCode) -> Self {
-        Self { counts: None, began, status }
+        Self {
+            counts: None,
+            began,
+            status,
+        }
     }
 }
 
@@ -55,7 +61,10 @@ impl Drop for CountedResponse<'_> {
     fn drop(&mut self) {
         if let Some(counts) = self.counts {
             // The clock was read just before, while forwarding the response.
-            counts.add(self.status, timer::last().saturating_duration_since(self.began));
+            counts.add(
+                self.status,
+                timer::last().saturating_duration_since(self.began),
+            );
         }
     }
 }

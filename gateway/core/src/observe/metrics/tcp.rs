@@ -81,7 +81,10 @@ impl Counts {
     pub fn count_end(&self, end: End, took: Duration) {
         self.ends[end as usize].add(1);
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US.iter().position(|bound| us <= *bound).unwrap_or(BOUNDS_US.len());
+        let bucket = BOUNDS_US
+            .iter()
+            .position(|bound| us <= *bound)
+            .unwrap_or(BOUNDS_US.len());
         self.buckets[bucket].add(1);
         self.duration_us.add(us);
     }
@@ -89,12 +92,19 @@ impl Counts {
 
 /// Returns the metrics with the sums of all workers.
 pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
-    let mut open = Family::gauge("phalanx_tcp_connections", &[], "Open connections to TCP routes.");
+    let mut open = Family::gauge(
+        "phalanx_tcp_connections",
+        &[],
+        "Open connections to TCP routes.",
+    );
     open.add(&[], Count::sum(all, |worker| &worker.tcp.open));
     let help = "Ended connections to TCP routes, by how they ended.";
     let mut ends = Family::counter("phalanx_tcp_connections_closed_total", &["end"], help);
     for end in End::VARIANTS {
-        ends.add(&[end.as_str()], Count::sum(all, |worker| &worker.tcp.ends[*end as usize]));
+        ends.add(
+            &[end.as_str()],
+            Count::sum(all, |worker| &worker.tcp.ends[*end as usize]),
+        );
     }
     let help = "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.";
     let mut bytes = Family::counter("phalanx_tcp_bytes_total", &["direction"], help);
@@ -103,6 +113,13 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
     let help = "Histogram of the duration of connections to TCP routes.";
     let mut duration = Family::histogram("phalanx_tcp_duration_seconds", &[], help);
     let counts = |at: usize| Count::sum(all, |worker| &worker.tcp.buckets[at]);
-    duration.push(&[], histogram(&BOUNDS_US, counts, Count::sum(all, |worker| &worker.tcp.duration_us)));
+    duration.push(
+        &[],
+        histogram(
+            &BOUNDS_US,
+            counts,
+            Count::sum(all, |worker| &worker.tcp.duration_us),
+        ),
+    );
     [open, ends, bytes, duration]
 }

@@ -95,14 +95,20 @@ pub(crate) struct Attempt {
 impl Attempt {
     /// Returns the time until the response began, or until now.
     pub(crate) fn time(&self) -> Duration {
-        self.ended.unwrap_or_else(timer::last).saturating_duration_since(self.began)
+        self.ended
+            .unwrap_or_else(timer::last)
+            .saturating_duration_since(self.began)
     }
 
     fn end(&mut self, outcome: Result<StatusCode, Reason>) {
         self.outcome = Some(outcome);
         // The statistics of the target have just read the clock.
         let is_success = outcome.is_ok_and(|status| status.as_u16() < 400);
-        self.ended = Some(if is_success { timer::last() } else { timer::refresh() });
+        self.ended = Some(if is_success {
+            timer::last()
+        } else {
+            timer::refresh()
+        });
     }
 }
 
@@ -168,7 +174,8 @@ impl Trail {
     /// Replaces a text by a shorter one. The other texts stay in their positions.
     fn overwrite(&mut self, span: Span, text: &str) -> Span {
         let padding = " ".repeat(span.len() - text.len());
-        self.texts.replace_range(span.clone(), &[text, padding.as_str()].concat());
+        self.texts
+            .replace_range(span.clone(), &[text, padding.as_str()].concat());
         span.start..span.start + text.len()
     }
 
@@ -270,7 +277,8 @@ impl Trail {
         if self.has_failed(outcome) {
             return self.get(&self.policy);
         }
-        self.get(&self.slowest_policy).filter(|_| self.policy_wait > latency / 2)
+        self.get(&self.slowest_policy)
+            .filter(|_| self.policy_wait > latency / 2)
     }
 
     /// Records the upstream that the route has chosen.
@@ -291,7 +299,14 @@ impl Trail {
     #[inline]
     pub(super) fn add_attempt(&mut self, target: &str, is_hedge: bool, began: Instant) {
         let target = self.push(target);
-        self.attempts.push(Attempt { target, is_hedge, ends_race: false, began, ended: None, outcome: None });
+        self.attempts.push(Attempt {
+            target,
+            is_hedge,
+            ends_race: false,
+            began,
+            ended: None,
+            outcome: None,
+        });
     }
 
     /// Records an additional attempt that began while another one was running.
@@ -303,13 +318,20 @@ impl Trail {
     /// nothing after a race of hedges.
     #[inline]
     pub fn end_attempt(&mut self, outcome: Result<StatusCode, Reason>) {
-        if let Some(attempt) = self.attempts.last_mut().filter(|attempt| attempt.ended.is_none()) {
+        if let Some(attempt) = self
+            .attempts
+            .last_mut()
+            .filter(|attempt| attempt.ended.is_none())
+        {
             attempt.end(outcome);
         }
     }
 
     fn latest_attempt_at(&mut self, target: &str) -> Option<&mut Attempt> {
-        let index = self.attempts.iter().rposition(|attempt| self.text(&attempt.target) == target)?;
+        let index = self
+            .attempts
+            .iter()
+            .rposition(|attempt| self.text(&attempt.target) == target)?;
         self.attempts.get_mut(index)
     }
 
@@ -335,10 +357,17 @@ impl Trail {
     /// Returns the first attempt and each retry. Each comes with the attempt that has decided its
     /// result, which is the same one unless a hedge has.
     pub(crate) fn rounds(&self) -> impl DoubleEndedIterator<Item = (&Attempt, &Attempt)> {
-        self.attempts.chunk_by(|_, next| next.is_hedge).filter_map(|race| {
-            let first = race.first()?;
-            Some((first, race.iter().find(|attempt| attempt.ends_race).unwrap_or(first)))
-        })
+        self.attempts
+            .chunk_by(|_, next| next.is_hedge)
+            .filter_map(|race| {
+                let first = race.first()?;
+                Some((
+                    first,
+                    race.iter()
+                        .find(|attempt| attempt.ends_race)
+                        .unwrap_or(first),
+                ))
+            })
     }
 
     /// Returns the attempt that has responded, or else the last one.
@@ -348,11 +377,18 @@ impl Trail {
 
     /// Returns the number of hedges.
     pub(crate) fn hedges(&self) -> usize {
-        self.attempts.iter().filter(|attempt| attempt.is_hedge).count()
+        self.attempts
+            .iter()
+            .filter(|attempt| attempt.is_hedge)
+            .count()
     }
 
     /// Returns the number of attempts after the first one, without hedges.
     pub fn retries(&self) -> u32 {
-        self.attempts.iter().skip(1).map(|attempt| u32::from(!attempt.is_hedge)).sum()
+        self.attempts
+            .iter()
+            .skip(1)
+            .map(|attempt| u32::from(!attempt.is_hedge))
+            .sum()
     }
 }

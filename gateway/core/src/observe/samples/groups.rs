@@ -29,7 +29,12 @@ pub(super) struct PendingGroups {
 
 impl PendingGroups {
     pub(super) fn new(hasher: RandomState) -> Self {
-        Self { hasher, copies: Vec::new(), counts: HashMap::default(), copied: HashSet::default() }
+        Self {
+            hasher,
+            copies: Vec::new(),
+            counts: HashMap::default(),
+            copied: HashSet::default(),
+        }
     }
 
     fn key(&self, head: &Head<'_>, route: Option<&Name>) -> u64 {
@@ -43,14 +48,18 @@ impl PendingGroups {
     pub(super) fn copy(&mut self, head: &Head<'_>, route: Option<&Name>) {
         let key = self.key(head, route);
         self.copied.insert(key);
-        self.copies.extend(RecentRequest::new(head).map(|request| (route.cloned(), key, request)));
+        self.copies
+            .extend(RecentRequest::new(head).map(|request| (route.cloned(), key, request)));
     }
 
     /// Counts a sample that stands for this number of requests. Also copies the first request of a
     /// group, because a plan can't route a count without a copy.
     pub(super) fn count(&mut self, head: &Head<'_>, route: Option<&Name>, requests: u64) {
         let key = self.key(head, route);
-        self.counts.entry(key).or_insert_with(|| (route.cloned(), 0)).1 += requests;
+        self.counts
+            .entry(key)
+            .or_insert_with(|| (route.cloned(), 0))
+            .1 += requests;
         if self.copied.len() < COPIED_GROUPS_MAX && !self.copied.contains(&key) {
             self.copy(head, route);
         }

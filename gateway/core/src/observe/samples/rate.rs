@@ -56,10 +56,15 @@ impl SamplingRate {
     pub(super) fn take(&self) -> u64 {
         let stride = self.stride.get();
         self.samples.set(self.samples.get() + 1);
-        self.requests.set(self.requests.get().saturating_add(stride));
+        self.requests
+            .set(self.requests.get().saturating_add(stride));
         // A sudden flood must not be sampled at the rate of the quiet second before.
         let is_flooded = self.samples.get().is_multiple_of(2 * self.samples_per_s);
-        self.set_stride(if is_flooded { stride.saturating_mul(2) } else { stride });
+        self.set_stride(if is_flooded {
+            stride.saturating_mul(2)
+        } else {
+            stride
+        });
         stride
     }
 
@@ -75,7 +80,10 @@ impl SamplingRate {
     fn set_stride(&self, stride: u64) {
         self.stride.set(stride);
         let chance = ((random::number() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
-        #[expect(clippy::cast_possible_truncation, reason = "the distance is rounded down")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the distance is rounded down"
+        )]
         let skipped = (chance.ln() / (-1.0 / stride as f64).ln_1p()) as u64;
         self.left.set(skipped.saturating_add(1));
     }

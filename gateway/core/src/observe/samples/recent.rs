@@ -58,7 +58,9 @@ impl MatchedNames {
         names.headers.insert(X_FORWARDED_PROTO.as_str().to_owned());
         let routes = configs.iter().flat_map(|config| config.routes.values());
         for matcher in routes.flat_map(|route| &route.spec.matches) {
-            names.headers.extend(matcher.headers.keys().map(|name| name.to_ascii_lowercase()));
+            names
+                .headers
+                .extend(matcher.headers.keys().map(|name| name.to_ascii_lowercase()));
             names.parameters.extend(matcher.query.keys().cloned());
         }
         names
@@ -68,38 +70,64 @@ impl MatchedNames {
 /// Returns the raw and the decoded name of a query parameter (`name=value`).
 fn parameter_name(pair: &str) -> (&str, String) {
     let name = pair.split_once('=').map_or(pair, |(name, _)| name);
-    (name, String::from_utf8_lossy(&percent::decode_form(name)).into_owned())
+    (
+        name,
+        String::from_utf8_lossy(&percent::decode_form(name)).into_owned(),
+    )
 }
 
 impl RecentRequest {
     /// Copies a request. Returns `None` if it is too large.
     pub(super) fn new(head: &Head<'_>) -> Option<Self> {
         let query = head.query.unwrap_or_default();
-        let mut room = REQUEST_BYTES_MAX.checked_sub(head.host.len() + head.path.len() + query.len())?;
+        let mut room =
+            REQUEST_BYTES_MAX.checked_sub(head.host.len() + head.path.len() + query.len())?;
         room = room.checked_sub(head.method.as_str().len())?;
         let mut headers = Vec::new();
         for (name, value) in head.headers {
-            let value = if is_credential(name.as_str()) { &b""[..] } else { value.as_bytes() };
+            let value = if is_credential(name.as_str()) {
+                &b""[..]
+            } else {
+                value.as_bytes()
+            };
             room = room.checked_sub(HEADER_BYTES + name.as_str().len() + value.len())?;
-            headers.push((name.as_str().to_owned(), String::from_utf8_lossy(value).into_owned()));
+            headers.push((
+                name.as_str().to_owned(),
+                String::from_utf8_lossy(value).into_owned(),
+            ));
         }
         let pairs = query.split('&').map(|pair| match parameter_name(pair) {
             (name, decoded) if is_credential(&decoded) => name,
             _ => pair,
         });
-        Some(Self::from_parts(head, pairs.collect::<Vec<_>>().join("&"), headers))
+        Some(Self::from_parts(
+            head,
+            pairs.collect::<Vec<_>>().join("&"),
+            headers,
+        ))
     }
 
     /// Creates a request that no client has sent, so it keeps all values. Its weight is 0.
     pub fn invented(head: &Head<'_>) -> Self {
         let headers = head.headers.iter().map(|(name, value)| {
-            (name.as_str().to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned())
+            (
+                name.as_str().to_owned(),
+                String::from_utf8_lossy(value.as_bytes()).into_owned(),
+            )
         });
-        Self::from_parts(head, head.query.unwrap_or_default().to_owned(), headers.collect())
+        Self::from_parts(
+            head,
+            head.query.unwrap_or_default().to_owned(),
+            headers.collect(),
+        )
     }
 
     fn from_parts(head: &Head<'_>, query: String, headers: Vec<(String, String)>) -> Self {
-        let Arrival { listener, port, is_trusted } = head.arrival;
+        let Arrival {
+            listener,
+            port,
+            is_trusted,
+        } = head.arrival;
         Self {
             method: head.method.as_str().to_owned(),
             host: head.host.to_owned(),
@@ -117,8 +145,18 @@ impl RecentRequest {
     /// is never routed, and only adds to the total weight.
     fn placeholder() -> Self {
         let (headers, arrival) = (&HeaderMap::new(), Arrival::PLAIN);
-        let head = Head { method: &Method::GET, host: "", path: "", query: None, headers, arrival };
-        Self { method: String::new(), ..Self::invented(&head) }
+        let head = Head {
+            method: &Method::GET,
+            host: "",
+            path: "",
+            query: None,
+            headers,
+            arrival,
+        };
+        Self {
+            method: String::new(),
+            ..Self::invented(&head)
+        }
     }
 
     /// Returns the number of requests of this hour and the last that the copy stands for.
@@ -128,9 +166,17 @@ impl RecentRequest {
 
     /// Returns the request with only these headers and query parameters, and with this weight.
     pub(super) fn only(&self, names: &MatchedNames, weight: f64) -> Self {
-        let mut request = Self { weight, ..self.clone() };
-        request.headers.retain(|(name, _)| names.headers.contains(name));
-        let pairs = self.query.split('&').filter(|pair| names.parameters.contains(&parameter_name(pair).1));
+        let mut request = Self {
+            weight,
+            ..self.clone()
+        };
+        request
+            .headers
+            .retain(|(name, _)| names.headers.contains(name));
+        let pairs = self
+            .query
+            .split('&')
+            .filter(|pair| names.parameters.contains(&parameter_name(pair).1));
         request.query = pairs.collect::<Vec<_>>().join("&");
         request
     }
@@ -145,9 +191,10 @@ impl RecentRequest {
         let method = Method::from_bytes(self.method.as_bytes()).ok()?;
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {
-            if let (Ok(name), Ok(value)) =
-                (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes()))
-            {
+            if let (Ok(name), Ok(value)) = (
+                HeaderName::from_bytes(name.as_bytes()),
+                HeaderValue::from_bytes(value.as_bytes()),
+            ) {
                 headers.try_append(name, value).ok()?;
             }
         }
@@ -157,7 +204,11 @@ impl RecentRequest {
             path: &self.path,
             query: Some(&self.query),
             headers: &headers,
-            arrival: Arrival { listener: self.listener, port: self.port, is_trusted: self.is_trusted },
+            arrival: Arrival {
+                listener: self.listener,
+                port: self.port,
+                is_trusted: self.is_trusted,
+            },
         }))
     }
 }
@@ -183,7 +234,11 @@ impl HourlyCounter {
 
     fn add(&mut self, requests: u64, now_s: u64) {
         let (current, previous) = self.hours(now_s);
-        *self = Self { hour: now_s / HOUR_S, current: current.saturating_add(requests), previous };
+        *self = Self {
+            hour: now_s / HOUR_S,
+            current: current.saturating_add(requests),
+            previous,
+        };
     }
 
     fn total(&self, now_s: u64) -> u64 {
@@ -214,14 +269,30 @@ impl RouteRequests {
     /// Returns the copies of the last day with their weights. The copies of a group share its count.
     /// All copies share the requests of the groups that have no copy.
     fn weigh(&self, now_s: u64) -> Vec<(Arc<RecentRequest>, f64)> {
-        let recent: Vec<_> = self.copies.iter().filter(|kept| kept.at_s + RECENT_S > now_s).collect();
+        let recent: Vec<_> = self
+            .copies
+            .iter()
+            .filter(|kept| kept.at_s + RECENT_S > now_s)
+            .collect();
         let mut sizes = BTreeMap::<u64, u32>::new();
-        recent.iter().for_each(|kept| *sizes.entry(kept.group).or_default() += 1);
-        let requests = |group: &u64| self.groups.get(group).map_or(0, |counter| counter.total(now_s));
-        let rest = self.all.total(now_s).saturating_sub(sizes.keys().map(requests).sum());
+        recent
+            .iter()
+            .for_each(|kept| *sizes.entry(kept.group).or_default() += 1);
+        let requests = |group: &u64| {
+            self.groups
+                .get(group)
+                .map_or(0, |counter| counter.total(now_s))
+        };
+        let rest = self
+            .all
+            .total(now_s)
+            .saturating_sub(sizes.keys().map(requests).sum());
         let weighted = recent.iter().map(|kept| {
             let own = requests(&kept.group) as f64 / f64::from(sizes[&kept.group]);
-            (kept.request.clone(), own + rest as f64 / recent.len() as f64)
+            (
+                kept.request.clone(),
+                own + rest as f64 / recent.len() as f64,
+            )
         });
         weighted.collect()
     }
@@ -239,7 +310,13 @@ pub(super) struct RecentRequests {
 
 impl RecentRequests {
     /// Adds a copy. `group` is the key of its group of similar requests.
-    pub(super) fn add(&mut self, route: Option<Name>, group: u64, request: RecentRequest, now_s: u64) {
+    pub(super) fn add(
+        &mut self,
+        route: Option<Name>,
+        group: u64,
+        request: RecentRequest,
+        now_s: u64,
+    ) {
         let RouteRequests { copies, groups, .. } = self.by_route.entry(route).or_default();
         if copies.iter().filter(|kept| kept.group == group).count() >= SIMILAR_MAX
             && let Some(oldest) = copies.iter().position(|kept| kept.group == group)
@@ -247,7 +324,11 @@ impl RecentRequests {
             copies.remove(oldest);
             self.copies -= 1;
         }
-        copies.push_back(StoredRequest { at_s: now_s, group, request: Arc::new(request) });
+        copies.push_back(StoredRequest {
+            at_s: now_s,
+            group,
+            request: Arc::new(request),
+        });
         groups.entry(group).or_default();
         self.copies += 1;
         if self.copies > REQUESTS_MAX {
@@ -258,7 +339,9 @@ impl RecentRequests {
     /// Counts requests of a group.
     pub(super) fn count(&mut self, route: &Option<Name>, group: u64, requests: u64, now_s: u64) {
         self.all.add(requests, now_s);
-        let Some(route) = self.by_route.get_mut(route) else { return };
+        let Some(route) = self.by_route.get_mut(route) else {
+            return;
+        };
         route.all.add(requests, now_s);
         if let Some(counter) = route.groups.get_mut(&group) {
             counter.add(requests, now_s);
@@ -269,14 +352,30 @@ impl RecentRequests {
     /// requests. So invented paths don't displace real traffic.
     fn evict_one(&mut self, now_s: u64) {
         let longest = self.by_route.iter_mut().max_by_key(|(_, route)| {
-            (route.copies.len(), std::cmp::Reverse(route.copies.front().map(|kept| kept.at_s)))
+            (
+                route.copies.len(),
+                std::cmp::Reverse(route.copies.front().map(|kept| kept.at_s)),
+            )
         });
         let Some((name, route)) = longest else { return };
-        let requests = |kept: &StoredRequest| route.groups.get(&kept.group).map_or(0, |one| one.total(now_s));
+        let requests = |kept: &StoredRequest| {
+            route
+                .groups
+                .get(&kept.group)
+                .map_or(0, |one| one.total(now_s))
+        };
         // The newest copy has not been counted yet.
-        let older = route.copies.iter().enumerate().take((route.copies.len() - 1).max(1));
-        let chosen = older.min_by_key(|(_, kept)| requests(kept)).map(|(index, _)| index);
-        let Some(evicted) = chosen.and_then(|index| route.copies.remove(index)) else { return };
+        let older = route
+            .copies
+            .iter()
+            .enumerate()
+            .take((route.copies.len() - 1).max(1));
+        let chosen = older
+            .min_by_key(|(_, kept)| requests(kept))
+            .map(|(index, _)| index);
+        let Some(evicted) = chosen.and_then(|index| route.copies.remove(index)) else {
+            return;
+        };
         self.copies -= 1;
         if route.copies.is_empty() {
             let name = name.clone();
@@ -288,8 +387,13 @@ impl RecentRequests {
 
     /// Returns the requests of the last day, each with its weight.
     pub(super) fn list(&self, now_s: u64) -> Vec<(Arc<RecentRequest>, f64)> {
-        let mut list: Vec<_> = self.by_route.values().flat_map(|route| route.weigh(now_s)).collect();
-        let rest = self.all.total(now_s) as f64 - list.iter().map(|(_, weight)| weight).sum::<f64>();
+        let mut list: Vec<_> = self
+            .by_route
+            .values()
+            .flat_map(|route| route.weigh(now_s))
+            .collect();
+        let rest =
+            self.all.total(now_s) as f64 - list.iter().map(|(_, weight)| weight).sum::<f64>();
         // A smaller rest is a rounding error.
         if rest > 0.5 {
             list.push((Arc::new(RecentRequest::placeholder()), rest));
@@ -305,16 +409,31 @@ mod tests {
     fn copy(target: &str, headers: &[(&'static str, &str)]) -> Option<RecentRequest> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let header = |(name, value): &(&'static str, &str)| {
-            (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_str(value).unwrap(),
+            )
         };
         let headers: HeaderMap = headers.iter().map(header).collect();
         let (method, query, arrival) = (&Method::GET, Some(query), Arrival::PLAIN);
-        let head = Head { method, host: "a", path, query, headers: &headers, arrival };
+        let head = Head {
+            method,
+            host: "a",
+            path,
+            query,
+            headers: &headers,
+            arrival,
+        };
         RecentRequest::new(&head)
     }
 
     fn add(recent: &mut RecentRequests, route: &str, group: u64, path: &str, now_s: u64) {
-        recent.add(Name::new(route).ok(), group, copy(path, &[]).unwrap(), now_s);
+        recent.add(
+            Name::new(route).ok(),
+            group,
+            copy(path, &[]).unwrap(),
+            now_s,
+        );
     }
 
     #[test]
@@ -323,7 +442,10 @@ mod tests {
         let request = copy("/?v=2&api%5Fkey=hush&page=3", &headers).unwrap();
         assert_eq!(request.query, "v=2&api%5Fkey&page=3");
         assert!(!format!("{request:?}").contains("hush"), "{request:?}");
-        let names = MatchedNames { headers: ["x-beta".into()].into(), parameters: ["v".into()].into() };
+        let names = MatchedNames {
+            headers: ["x-beta".into()].into(),
+            parameters: ["v".into()].into(),
+        };
         let request = request.only(&names, 1.0);
         assert_eq!(request.query, "v=2");
         assert_eq!(request.headers, [("x-beta".to_owned(), "1".to_owned())]);
@@ -340,9 +462,17 @@ mod tests {
             add(&mut recent, "", 3 + number, "/invented", 1);
         }
         let requests = recent.list(1);
-        let count = |start: &str| requests.iter().filter(|(one, _)| one.path.starts_with(start)).count();
+        let count = |start: &str| {
+            requests
+                .iter()
+                .filter(|(one, _)| one.path.starts_with(start))
+                .count()
+        };
         assert_eq!(requests.len(), REQUESTS_MAX);
-        assert_eq!((count("/yearly"), count("/report"), count("/orders")), (1, 1, SIMILAR_MAX));
+        assert_eq!(
+            (count("/yearly"), count("/report"), count("/orders")),
+            (1, 1, SIMILAR_MAX)
+        );
         assert_eq!(recent.list(RECENT_S).len(), REQUESTS_MAX - 2);
         assert!(recent.by_route[&None].groups.len() < REQUESTS_MAX);
     }
@@ -350,13 +480,22 @@ mod tests {
     #[test]
     fn invented_paths_do_not_displace_the_traffic_of_their_route() {
         let (mut recent, route) = (RecentRequests::default(), Name::new("a").ok());
-        for (group, path, requests) in
-            (0..3_000).map(|group| if group == 0 { (0, "/real", 250) } else { (group, "/invented", 1) })
-        {
+        for (group, path, requests) in (0..3_000).map(|group| {
+            if group == 0 {
+                (0, "/real", 250)
+            } else {
+                (group, "/invented", 1)
+            }
+        }) {
             add(&mut recent, "a", group, path, 0);
             recent.count(&route, group, requests, 0);
         }
-        assert!(recent.list(0).iter().any(|(one, weight)| one.path == "/real" && *weight >= 250.0));
+        assert!(
+            recent
+                .list(0)
+                .iter()
+                .any(|(one, weight)| one.path == "/real" && *weight >= 250.0)
+        );
     }
 
     #[test]
@@ -370,7 +509,13 @@ mod tests {
         // A group and a route without copies.
         recent.count(&route, 2, 3, HOUR_S);
         recent.count(&None, 3, 7, HOUR_S);
-        let weights = |now_s| recent.list(now_s).into_iter().map(|(_, weight)| weight).collect::<Vec<_>>();
+        let weights = |now_s| {
+            recent
+                .list(now_s)
+                .into_iter()
+                .map(|(_, weight)| weight)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(weights(HOUR_S), [51.0, 51.0, 6.0, 7.0]);
         assert_eq!(weights(2 * HOUR_S), [1.0, 1.0, 6.0, 7.0]);
         assert_eq!(weights(3 * HOUR_S), [0.0, 0.0, 0.0]);

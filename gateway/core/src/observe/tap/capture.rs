@@ -36,7 +36,11 @@ impl Capture {
     pub(super) fn new(headers: &HeaderMap, body_bytes: usize, memory: &Arc<Memory>) -> Self {
         let copy = || Rc::new(BodyCopy::new(body_bytes, memory.reserve(None)));
         let bodies = (body_bytes > 0).then(|| [copy(), copy()]);
-        Self { request_headers: headers.clone(), response_headers: HeaderMap::new(), bodies }
+        Self {
+            request_headers: headers.clone(),
+            response_headers: HeaderMap::new(),
+            bodies,
+        }
     }
 
     /// Returns the buffer for the body of the request.
@@ -58,20 +62,27 @@ impl Capture {
 
     /// Returns the parts of the request and the response that a tap shows.
     pub(super) fn messages(&self, filter: &TapFilter) -> [CapturedMessage; 2] {
-        [(0, &self.request_headers), (1, &self.response_headers)].map(|(at, headers): (usize, _)| {
-            let bodies = self.bodies.as_ref().filter(|_| filter.body_bytes > 0);
-            let (body, is_cut) =
-                bodies.map(|bodies| bodies[at].beginning(filter.body_bytes)).unwrap_or_default();
-            let shown = headers.iter().filter(|_| filter.headers);
-            let shown = shown
-                .map(|(name, value)| (name.clone(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
-            CapturedMessage {
-                headers: shown.collect(),
-                encoding: BodyEncoding::from_headers(headers),
-                body,
-                is_cut,
-            }
-        })
+        [(0, &self.request_headers), (1, &self.response_headers)].map(
+            |(at, headers): (usize, _)| {
+                let bodies = self.bodies.as_ref().filter(|_| filter.body_bytes > 0);
+                let (body, is_cut) = bodies
+                    .map(|bodies| bodies[at].beginning(filter.body_bytes))
+                    .unwrap_or_default();
+                let shown = headers.iter().filter(|_| filter.headers);
+                let shown = shown.map(|(name, value)| {
+                    (
+                        name.clone(),
+                        String::from_utf8_lossy(value.as_bytes()).into_owned(),
+                    )
+                });
+                CapturedMessage {
+                    headers: shown.collect(),
+                    encoding: BodyEncoding::from_headers(headers),
+                    body,
+                    is_cut,
+                }
+            },
+        )
     }
 }
 
@@ -84,17 +95,32 @@ impl CapturedMessage {
 
     /// Redacts credentials, including the `credentials` headers, and decodes up to `body_bytes`.
     pub(super) fn show(self, body_bytes: usize, credentials: &[HeaderName]) -> TappedMessage {
-        let mut shown = TappedMessage { body_cut: self.is_cut, ..TappedMessage::default() };
+        let mut shown = TappedMessage {
+            body_cut: self.is_cut,
+            ..TappedMessage::default()
+        };
         for (name, value) in self.headers {
             let value = redact::header(&name, &value, redact::is_credential(&name, credentials));
-            shown.headers.entry(name.as_str().to_owned()).or_default().push(value.into_owned());
+            shown
+                .headers
+                .entry(name.as_str().to_owned())
+                .or_default()
+                .push(value.into_owned());
         }
         if self.body.is_empty() {
             return shown;
         }
-        let decoded = self.encoding.decode(self.body.into(), DECODED_BYTES_MAX).ok();
-        shown.body_cut |= decoded.as_ref().is_some_and(|decoded| decoded.len() > body_bytes);
-        match decoded.as_ref().and_then(|decoded| as_text(&decoded[..decoded.len().min(body_bytes)])) {
+        let decoded = self
+            .encoding
+            .decode(self.body.into(), DECODED_BYTES_MAX)
+            .ok();
+        shown.body_cut |= decoded
+            .as_ref()
+            .is_some_and(|decoded| decoded.len() > body_bytes);
+        match decoded
+            .as_ref()
+            .and_then(|decoded| as_text(&decoded[..decoded.len().min(body_bytes)]))
+        {
             Some(text) => text.clone_into(&mut shown.body),
             None => shown.body_binary = true,
         }
@@ -105,10 +131,15 @@ impl CapturedMessage {
 /// Returns the bytes if they are text. The last character may be incomplete.
 fn as_text(bytes: &[u8]) -> Option<&str> {
     let text = match std::str::from_utf8(bytes) {
-        Err(error) if error.error_len().is_none() => std::str::from_utf8(&bytes[..error.valid_up_to()]),
+        Err(error) if error.error_len().is_none() => {
+            std::str::from_utf8(&bytes[..error.valid_up_to()])
+        }
         other => other,
     };
-    text.ok().filter(|text| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace()))
+    text.ok().filter(|text| {
+        text.bytes()
+            .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
+    })
 }
 
 #[cfg(test)]
@@ -118,6 +149,9 @@ mod tests {
     #[test]
     fn only_text_is_shown() {
         assert_eq!(as_text(b"a\r\n\tb\xc3"), Some("a\r\n\tb"));
-        assert_eq!((as_text(b"a\xffb"), as_text(b"\x1b[2J"), as_text(b"\0")), (None, None, None));
+        assert_eq!(
+            (as_text(b"a\xffb"), as_text(b"\x1b[2J"), as_text(b"\0")),
+            (None, None, None)
+        );
     }
 }

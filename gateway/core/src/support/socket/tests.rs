@@ -37,7 +37,10 @@ fn with_connection(has_io_uring: bool, test: impl AsyncFnOnce(Socket, TcpStream)
         // Otherwise the batch would fall back to `send`, and the test would pass.
         check_io_uring().unwrap();
     }
-    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).unwrap();
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build_local(LocalOptions::default())
+        .unwrap();
     runtime.block_on(async {
         tokio::task::spawn_local(batch_writes(has_io_uring));
         let (server, client) = (TcpSocket::new_v4().unwrap(), TcpSocket::new_v4().unwrap());
@@ -45,7 +48,10 @@ fn with_connection(has_io_uring: bool, test: impl AsyncFnOnce(Socket, TcpStream)
         client.set_send_buffer_size(4_096).unwrap();
         server.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = server.listen(1).unwrap();
-        let stream = client.connect(listener.local_addr().unwrap()).await.unwrap();
+        let stream = client
+            .connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (peer, _) = listener.accept().await.unwrap();
         assert!(BATCH.with_borrow(Option::is_some));
         test(Socket::new(stream), peer).await;
@@ -57,7 +63,10 @@ async fn fill(socket: &mut Socket) -> Vec<u8> {
     let mut written = Vec::new();
     for byte in 0.. {
         socket.unanswered_bytes = 0;
-        socket.write_all(&vec![byte; BATCHED_BYTES_MAX]).await.unwrap();
+        socket
+            .write_all(&vec![byte; BATCHED_BYTES_MAX])
+            .await
+            .unwrap();
         written.extend(vec![byte; BATCHED_BYTES_MAX]);
         if poll_fn(|cx| socket.poll_sent(cx)).now_or_never().is_none() {
             break;
@@ -86,8 +95,14 @@ fn a_write_waits_only_for_the_tasks_that_are_already_runnable(has_io_uring: bool
         let earlier = spawn_observer();
         socket.write_all(b"data").await.unwrap();
         let later = spawn_observer();
-        assert!(earlier.await.unwrap(), "the write has left before the end of the round");
-        assert!(!later.await.unwrap(), "the write has waited for a later task");
+        assert!(
+            earlier.await.unwrap(),
+            "the write has left before the end of the round"
+        );
+        assert!(
+            !later.await.unwrap(),
+            "the write has waited for a later task"
+        );
     });
 }
 
@@ -95,7 +110,10 @@ fn small_and_large_writes_arrive_in_order(has_io_uring: bool) {
     with_connection(has_io_uring, async |mut socket, peer| {
         let receiving = tokio::task::spawn_local(receive(peer));
         let sizes = [1, 900, 20_000, 5, 40_000].into_iter().cycle();
-        let writes: Vec<_> = (0..20).zip(sizes).map(|(byte, size)| vec![byte; size]).collect();
+        let writes: Vec<_> = (0..20)
+            .zip(sizes)
+            .map(|(byte, size)| vec![byte; size])
+            .collect();
         for data in &writes {
             socket.write_all(data).await.unwrap();
         }
@@ -156,7 +174,9 @@ fn a_failed_backlog_fails_the_next_write(has_io_uring: bool) {
 fn a_reset_that_a_write_has_noticed_is_no_clean_end(has_io_uring: bool) {
     for length in [1, BATCHED_BYTES_MAX + 1] {
         with_connection(has_io_uring, async |mut socket, peer| {
-            SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
+            SockRef::from(&peer)
+                .set_linger(Some(Duration::ZERO))
+                .unwrap();
             drop(peer);
             while socket.write(&vec![0; length]).await.is_ok() {}
             assert!(socket.read(&mut [0]).await.is_err());

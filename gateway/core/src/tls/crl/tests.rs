@@ -1,8 +1,8 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use model::certificate::{ClientAuth, ClientMode};
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
-    KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType,
+    IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 use rustls::{CertificateError, Error, server::danger::ClientCertVerifier};
 use rustls_pki_types::UnixTime;
@@ -30,11 +30,16 @@ impl Ca {
             Some(parent) => params.signed_by(&key, &parent.issuer),
             None => params.self_signed(&key),
         };
-        Self { certificate: certificate.unwrap(), issuer: Issuer::new(params, key) }
+        Self {
+            certificate: certificate.unwrap(),
+            issuer: Issuer::new(params, key),
+        }
     }
 
     fn client(&self, serial: u64) -> Certificate {
-        params("client", serial).signed_by(&KeyPair::generate().unwrap(), &self.issuer).unwrap()
+        params("client", serial)
+            .signed_by(&KeyPair::generate().unwrap(), &self.issuer)
+            .unwrap()
     }
 
     /// Returns a list that has expired long ago.
@@ -58,16 +63,35 @@ impl Ca {
 }
 
 fn spec(trusted: &[&Certificate], crl: String) -> ClientAuth {
-    let ca = trusted.iter().map(|certificate| certificate.pem()).collect();
-    ClientAuth { ca, crl, mode: ClientMode::Required, forward_certificate: false }
+    let ca = trusted
+        .iter()
+        .map(|certificate| certificate.pem())
+        .collect();
+    ClientAuth {
+        ca,
+        crl,
+        mode: ClientMode::Required,
+        forward_certificate: false,
+    }
 }
 
 /// True if a handshake refuses this chain as revoked. Fails if it has another fault.
 fn is_revoked(spec: &ClientAuth, chain: &[&Certificate]) -> bool {
     let verifier = ClientVerification::compile(spec).unwrap().verifier;
-    let chain: Vec<_> = chain.iter().map(|certificate| certificate.der().clone()).collect();
-    let error = verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).err();
-    assert!(matches!(error, None | Some(Error::InvalidCertificate(CertificateError::Revoked))), "{error:?}");
+    let chain: Vec<_> = chain
+        .iter()
+        .map(|certificate| certificate.der().clone())
+        .collect();
+    let error = verifier
+        .verify_client_cert(&chain[0], &chain[1..], UnixTime::now())
+        .err();
+    assert!(
+        matches!(
+            error,
+            None | Some(Error::InvalidCertificate(CertificateError::Revoked))
+        ),
+        "{error:?}"
+    );
     error.is_some()
 }
 
@@ -78,11 +102,22 @@ fn all_lists_of_a_ca_count_also_expired_and_large_ones() {
     let spec = spec(&[&ca.certificate, &other.certificate], lists);
     for (serial, expected) in [(1, true), (2, true), (3, false), (200, true)] {
         // The CA has the serial number 1 too.
-        assert_eq!(is_revoked(&spec, &[&ca.client(serial), &ca.certificate]), expected, "{serial}");
+        assert_eq!(
+            is_revoked(&spec, &[&ca.client(serial), &ca.certificate]),
+            expected,
+            "{serial}"
+        );
     }
-    assert!(!is_revoked(&spec, &[&other.client(1)]), "a CA without a list is accepted");
-    let first =
-        CrlInfo { issuer: "CN=a".into(), revoked: 1, this_update_s: 946_684_800, next_update_s: 946_771_200 };
+    assert!(
+        !is_revoked(&spec, &[&other.client(1)]),
+        "a CA without a list is accepted"
+    );
+    let first = CrlInfo {
+        issuer: "CN=a".into(),
+        revoked: 1,
+        this_update_s: 946_684_800,
+        next_update_s: 946_771_200,
+    };
     assert_eq!(describe_crls(&spec)[0], first);
 }
 
@@ -97,7 +132,9 @@ fn a_list_does_not_affect_another_ca_with_the_same_name() {
 #[test]
 fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
     let (ca, namesake) = (Ca::new("a", 1, None), Ca::new("a", 1, None));
-    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], ca.list([7]))).unwrap().verifier;
+    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], ca.list([7])))
+        .unwrap()
+        .verifier;
     let [lost, other] = [&ca, &namesake].map(|ca| ClientChain::new(&[ca.client(7).der().clone()]));
     let mut all = AllLists::default();
     assert!(!all.revokes(&lost));
@@ -105,9 +142,15 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
     all.insert(&verifier.lists);
     assert!(all.revokes(&lost) && !all.revokes(&other));
     other.verdict.set((all.version, true));
-    assert!(all.revokes(&other), "the same version is not searched again");
+    assert!(
+        all.revokes(&other),
+        "the same version is not searched again"
+    );
     all.remove(&verifier.lists);
-    assert!(all.revokes(&lost) && !all.revokes(&other), "one certificate still has the lists");
+    assert!(
+        all.revokes(&lost) && !all.revokes(&other),
+        "one certificate still has the lists"
+    );
     all.remove(&verifier.lists);
     assert!(!all.revokes(&lost));
 }
@@ -115,7 +158,9 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
 #[test]
 fn a_client_may_present_ten_certificates() {
     let ca = Ca::new("a", 1, None);
-    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], String::new())).unwrap().verifier;
+    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], String::new()))
+        .unwrap()
+        .verifier;
     for (count, is_accepted) in [(9, true), (10, false)] {
         let others = vec![ca.client(3).der().clone(); count];
         let verified = verifier.verify_client_cert(ca.client(2).der(), &others, UnixTime::now());
@@ -129,8 +174,19 @@ fn a_revoked_intermediate_or_pinned_certificate_is_refused_even_if_it_is_trusted
     let (middle, pinned) = (Ca::new("middle", 2, Some(&root)), root.client(3));
     let low = Ca::new("low", 4, Some(&middle));
     let only_root = spec(&[&root.certificate], root.list([2]));
-    assert!(is_revoked(&only_root, &[&middle.client(9), &middle.certificate]));
-    let all = spec(&[&low.certificate, &middle.certificate, &root.certificate, &pinned], root.list([2, 3]));
+    assert!(is_revoked(
+        &only_root,
+        &[&middle.client(9), &middle.certificate]
+    ));
+    let all = spec(
+        &[
+            &low.certificate,
+            &middle.certificate,
+            &root.certificate,
+            &pinned,
+        ],
+        root.list([2, 3]),
+    );
     assert!(is_revoked(&all, &[&middle.client(9)]) && is_revoked(&all, &[&low.client(9)]));
     assert!(is_revoked(&all, &[&pinned]) && !is_revoked(&all, &[&root.client(9)]));
 }
@@ -141,14 +197,31 @@ fn lists_that_can_not_be_used_are_refused() {
     let der = CertificateRevocationListDer::from_pem_slice(ca.list([1]).as_bytes()).unwrap();
     let two = STANDARD.encode(der.repeat(2));
     for (crl, expected) in [
-        (format!("-----BEGIN X509 CRL-----\n{two}\n-----END X509 CRL-----\n"), "list 1 is followed by more"),
-        (ca.list([1]) + namesake.list([1]).as_str(), "list 2 has no valid signature"),
+        (
+            format!("-----BEGIN X509 CRL-----\n{two}\n-----END X509 CRL-----\n"),
+            "list 1 is followed by more",
+        ),
+        (
+            ca.list([1]) + namesake.list([1]).as_str(),
+            "list 2 has no valid signature",
+        ),
         (ca.certificate.pem(), "must have 1 to 100 lists"),
-        (ca.certificate.pem().replace("CERTIFICATE", "X509 CRL"), "list 1 is not a revocation list"),
-        (ca.list([1]).replace("-----END X509 CRL-----", ""), "is not valid PEM"),
+        (
+            ca.certificate.pem().replace("CERTIFICATE", "X509 CRL"),
+            "list 1 is not a revocation list",
+        ),
+        (
+            ca.list([1]).replace("-----END X509 CRL-----", ""),
+            "is not valid PEM",
+        ),
     ] {
-        let (field, message) = ClientVerification::compile(&spec(&[&ca.certificate], crl)).err().unwrap();
-        assert!(field == "client.crl" && message.starts_with(expected), "{field}: {message}");
+        let (field, message) = ClientVerification::compile(&spec(&[&ca.certificate], crl))
+            .err()
+            .unwrap();
+        assert!(
+            field == "client.crl" && message.starts_with(expected),
+            "{field}: {message}"
+        );
     }
 }
 

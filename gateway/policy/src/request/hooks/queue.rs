@@ -44,7 +44,9 @@ impl HookQueue {
     /// True if [any hook](ResponseHook::needs_whole_body) needs the whole body.
     #[inline]
     pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
-        self.responses.iter().any(|(hook, _)| hook.needs_whole_body(partial))
+        self.responses
+            .iter()
+            .any(|(hook, _)| hook.needs_whole_body(partial))
     }
 
     /// True if other callers also get the response.
@@ -68,11 +70,17 @@ impl HookQueue {
     /// Takes the next hook. The registered headers are added to the response just before the first
     /// hook that applies only to this caller's copy.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
-        if let Some((hook, owner)) = self.target.as_mut().and_then(|target| target.responses.pop()) {
+        if let Some((hook, owner)) = self
+            .target
+            .as_mut()
+            .and_then(|target| target.responses.pop())
+        {
             self.running = owner;
             return Some(hook);
         }
-        let is_shared = self.per_caller_hooks.is_some_and(|own| own < self.responses.len());
+        let is_shared = self
+            .per_caller_hooks
+            .is_some_and(|own| own < self.responses.len());
         if !is_shared && !self.has_added_headers {
             self.has_added_headers = true;
             self.add_headers(response);

@@ -26,11 +26,14 @@ pub(super) async fn exchange(
 ) -> io::Result<Response<Incoming>> {
     if is_tls {
         // The gateway trusts this peer to have terminated TLS.
-        request.headers_mut().insert(X_FORWARDED_PROTO, HeaderValue::from_static("https"));
+        request
+            .headers_mut()
+            .insert(X_FORWARDED_PROTO, HeaderValue::from_static("https"));
     }
     let stream = TcpStream::connect(address).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(io::Error::other)?;
     // Ends when the response has been read.
     tokio::spawn(panics::contain(panics::Operation::Admin, connection));
     sender.send_request(request).await.map_err(io::Error::other)
@@ -40,8 +43,14 @@ pub(super) async fn exchange(
 /// local client, so the target gets the same headers as from a single gateway.
 pub(super) fn strip_forwarding_entries(headers: &mut HeaderMap) {
     for (name, own) in [(X_FORWARDED_FOR, "127.0.0.1"), (header::VIA, "1.1 phalanx")] {
-        let lines = headers.get_all(&name).iter().filter_map(|line| line.to_str().ok());
-        let mut entries: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
+        let lines = headers
+            .get_all(&name)
+            .iter()
+            .filter_map(|line| line.to_str().ok());
+        let mut entries: Vec<&str> = lines
+            .flat_map(|line| line.split(','))
+            .map(str::trim)
+            .collect();
         entries.pop_if(|last| *last == own);
         match HeaderValue::try_from(entries.join(", ")) {
             Ok(value) if !value.is_empty() => drop(headers.insert(name, value)),
@@ -58,7 +67,8 @@ pub(super) async fn read(body: Incoming) -> io::Result<Bytes> {
 /// Reads a body and its trailers.
 pub(super) async fn collect(body: Incoming) -> io::Result<Collected<Bytes>> {
     let read = Limited::new(body, BODY_BYTES_MAX).collect().await;
-    let error = |_| io::Error::other("a body is incomplete, or has more than the 16 MiB of a trial");
+    let error =
+        |_| io::Error::other("a body is incomplete, or has more than the 16 MiB of a trial");
     read.map_err(error)
 }
 
@@ -66,7 +76,10 @@ pub(super) async fn collect(body: Incoming) -> io::Result<Collected<Bytes>> {
 pub(super) async fn record_response(response: Response<Incoming>) -> io::Result<TrialMessage> {
     let (head, body) = response.into_parts();
     let body = read(body).await?;
-    Ok(TrialMessage { status: Some(head.status.as_u16()), ..record(&head.headers, &body) })
+    Ok(TrialMessage {
+        status: Some(head.status.as_u16()),
+        ..record(&head.headers, &body)
+    })
 }
 
 /// Records a message. Credentials are hidden.
@@ -79,7 +92,9 @@ pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
         (name.to_string(), value)
     };
     // A gRPC message can be valid UTF-8, but it begins with a zero byte.
-    let text = std::str::from_utf8(body).ok().filter(|text| !text.contains('\0'));
+    let text = std::str::from_utf8(body)
+        .ok()
+        .filter(|text| !text.contains('\0'));
     let text = text.map(|text| text.chars().take(SHOWN_CHARS_MAX).collect());
     TrialMessage {
         status: None,

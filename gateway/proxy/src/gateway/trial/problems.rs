@@ -79,7 +79,9 @@ impl Visit for Text {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         match field.name() {
             "message" => self.message = format!("{value:?}"),
-            "failure" | "error" | "reason" | "detail" | "problem" => self.reasons += &format!(": {value:?}"),
+            "failure" | "error" | "reason" | "detail" | "problem" => {
+                self.reasons += &format!(": {value:?}")
+            }
             name => self.location += &format!(" ({name} {value:?})"),
         }
     }
@@ -108,8 +110,11 @@ mod tests {
             tracing::debug!(target: DIAGNOSTIC, policy = "p", problem = "no JSON", "invalid");
             tracing::debug!(target: DIAGNOSTIC, step = "s", header = "h", "dropped");
         });
-        let expected =
-            ["refused (policy p): denied: No.", "invalid (policy p): no JSON", "dropped (step s) (header h)"];
+        let expected = [
+            "refused (policy p): denied: No.",
+            "invalid (policy p): no JSON",
+            "dropped (step s) (header h)",
+        ];
         assert_eq!(problems.take(), expected);
     }
 }

@@ -87,7 +87,11 @@ impl Recorder {
         Ok(address)
     }
 
-    async fn answer(&self, request: Request<Incoming>, address: SocketAddr) -> Response<Full<Bytes>> {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        address: SocketAddr,
+    ) -> Response<Full<Bytes>> {
         let began = Instant::now();
         let (mut head, body) = request.into_parts();
         let body = match message::read(body).await {
@@ -95,7 +99,11 @@ impl Recorder {
             Err(problem) => return error(&problem.to_string()).map(Full::new),
         };
         let is_own = |host: &HeaderValue| host.as_bytes() == address.to_string().as_bytes();
-        if let Some(host) = self.host.clone().filter(|_| head.headers.get(header::HOST).is_some_and(is_own)) {
+        if let Some(host) = self
+            .host
+            .clone()
+            .filter(|_| head.headers.get(header::HOST).is_some_and(is_own))
+        {
             head.headers.insert(header::HOST, host);
         }
         let may_change = self.writes.unwrap_or(!head.method.is_safe());
@@ -104,7 +112,10 @@ impl Recorder {
             None if may_change && !self.write => TrialSource::NotSent,
             None => TrialSource::Target,
         };
-        let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+        let target = head
+            .uri
+            .path_and_query()
+            .map_or("/", |target| target.as_str());
         let index = self.log.begin(TrialCall {
             step: self.step.clone(),
             upstream: self.upstream.clone(),
@@ -139,15 +150,22 @@ impl Recorder {
             of_upstream.add_to(&mut headers, authority.unwrap_or_default());
         }
         if self.has_token {
-            headers.insert(header::AUTHORIZATION, HeaderValue::from_static(message::HIDDEN));
+            headers.insert(
+                header::AUTHORIZATION,
+                HeaderValue::from_static(message::HIDDEN),
+            );
         }
         headers
     }
 
     /// Sends the request to the real upstream.
     async fn forward_to_relay(&self, mut head: Parts, body: Bytes) -> Response<Bytes> {
-        let Some(relay) = self.relay else { return error("There is no upstream.") };
-        if let Ok(upstream) = HeaderValue::from_str(&relay_header_value(&self.secret, &self.upstream)) {
+        let Some(relay) = self.relay else {
+            return error("There is no upstream.");
+        };
+        if let Ok(upstream) =
+            HeaderValue::from_str(&relay_header_value(&self.secret, &self.upstream))
+        {
             head.headers.insert(RELAY_HEADER, upstream);
         }
         message::strip_forwarding_entries(&mut head.headers);
@@ -161,14 +179,18 @@ impl Recorder {
             }
             io::Result::Ok(Response::from_parts(head, body.to_bytes()))
         };
-        passing.await.unwrap_or_else(|problem| error(&problem.to_string()))
+        passing
+            .await
+            .unwrap_or_else(|problem| error(&problem.to_string()))
     }
 }
 
 fn error(text: &str) -> Response<Bytes> {
     let mut response = Response::new(Bytes::copy_from_slice(text.as_bytes()));
     *response.status_mut() = StatusCode::NOT_IMPLEMENTED;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
 }
 
@@ -182,7 +204,10 @@ fn canned_response(spec: &TrialResponse) -> Response<Bytes> {
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::TRANSFER_ENCODING);
     if !headers.contains_key(header::CONTENT_TYPE) {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        );
     }
     response
 }

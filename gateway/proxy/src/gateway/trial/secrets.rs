@@ -15,11 +15,20 @@ pub(super) struct SecretValues(Vec<String>);
 impl SecretValues {
     pub(super) fn new(config: &Config, catalog: &Catalog, route: Option<&Name>) -> Self {
         let mut values = Vec::new();
-        for (kind, name) in Dependencies::new(config, catalog).objects_of(route.map_or("", Name::as_str)) {
-            let Some(entry) = config.secrets.get(&name).filter(|_| kind == Kind::Secret) else { continue };
+        for (kind, name) in
+            Dependencies::new(config, catalog).objects_of(route.map_or("", Name::as_str))
+        {
+            let Some(entry) = config.secrets.get(&name).filter(|_| kind == Kind::Secret) else {
+                continue;
+            };
             let value = &entry.spec.value.0;
             let json = value.replace('\\', r"\\").replace('"', r#"\""#);
-            values.extend([value.clone(), path::encode(value).into_owned(), json.replace('/', r"\/"), json]);
+            values.extend([
+                value.clone(),
+                path::encode(value).into_owned(),
+                json.replace('/', r"\/"),
+                json,
+            ]);
         }
         // One secret can contain another.
         values.sort_by_key(|value| Reverse(value.len()));

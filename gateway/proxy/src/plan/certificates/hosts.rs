@@ -32,11 +32,24 @@ pub(super) struct Hosts<'c> {
 impl<'c> Hosts<'c> {
     pub(super) fn new(config: &'c Config) -> Self {
         let mut by_host = BTreeMap::<String, Vec<_>>::new();
-        for (name, entry) in config.certificates.iter().filter(|(name, _)| !name.belongs_to_controller()) {
+        for (name, entry) in config
+            .certificates
+            .iter()
+            .filter(|(name, _)| !name.belongs_to_controller())
+        {
             let spec = &*entry.spec;
             let mode = spec.client.as_ref().map(|client| client.mode);
-            let authorities = spec.client.as_ref().map(client::authorities).unwrap_or_default();
-            let certificate = Rc::new(HostCertificate { name, spec, mode, authorities });
+            let authorities = spec
+                .client
+                .as_ref()
+                .map(client::authorities)
+                .unwrap_or_default();
+            let certificate = Rc::new(HostCertificate {
+                name,
+                spec,
+                mode,
+                authorities,
+            });
             for host in served_by(spec) {
                 by_host.entry(host).or_default().push(certificate.clone());
             }
@@ -47,13 +60,19 @@ impl<'c> Hosts<'c> {
     /// Returns the certificates among which a handshake for this host chooses.
     pub(super) fn candidates(&self, host: &str) -> &[Rc<HostCertificate<'c>>] {
         let wildcard = || self.by_host.get(&format!("*.{}", host.split_once('.')?.1));
-        let found = self.by_host.get(host).or_else(wildcard).or_else(|| self.by_host.get(DEFAULT_HOST));
+        let found = self
+            .by_host
+            .get(host)
+            .or_else(wildcard)
+            .or_else(|| self.by_host.get(DEFAULT_HOST));
         found.map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns a certificate of this host that requires a client certificate.
     pub(super) fn requiring(&self, host: &str) -> Option<&Rc<HostCertificate<'c>>> {
-        self.candidates(host).iter().find(|one| one.mode == Some(ClientMode::Required))
+        self.candidates(host)
+            .iter()
+            .find(|one| one.mode == Some(ClientMode::Required))
     }
 
     /// Returns the hosts of a route. A wildcard adds the hosts of certificates below it, and the default,
@@ -78,7 +97,9 @@ pub(super) fn names_host(route: &Route, host: &str) -> bool {
 pub(super) fn served_by(spec: &Certificate) -> Vec<String> {
     let mut hosts = spec.hosts.clone();
     if hosts.is_empty() {
-        hosts = CertificateInfo::from_chain(&spec.chain).map(|leaf| leaf.hosts).unwrap_or_default();
+        hosts = CertificateInfo::from_chain(&spec.chain)
+            .map(|leaf| leaf.hosts)
+            .unwrap_or_default();
     }
     if spec.default {
         hosts.push(DEFAULT_HOST.to_owned());

@@ -44,8 +44,14 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Fi
         return findings;
     }
 
-    let old_policies =
-        Affected::new(PolicyKinds { catalog: affected.kinds.catalog, config: before }, &[], None);
+    let old_policies = Affected::new(
+        PolicyKinds {
+            catalog: affected.kinds.catalog,
+            config: before,
+        },
+        &[],
+        None,
+    );
     let old = Side::new(&old_policies);
     let new = Side::new(affected);
     let is_rotation = rotates_ca(before, new.config);
@@ -84,36 +90,68 @@ pub(in crate::plan) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
     }
 
     let side = Side::new(affected);
-    affected.routes.iter().filter_map(|(name, _)| side.describe_wider_route(name)).collect()
+    affected
+        .routes
+        .iter()
+        .filter_map(|(name, _)| side.describe_wider_route(name))
+        .collect()
 }
 
 fn has_mtls(config: &Config) -> bool {
-    config.certificates.values().any(|entry| entry.spec.client.is_some())
+    config
+        .certificates
+        .values()
+        .any(|entry| entry.spec.client.is_some())
 }
 
 /// True if a certificate changes its client CAs, and keeps one of them. Certificates are written one
 /// at a time, so they must be allowed to differ during the rotation of a CA.
 fn rotates_ca(before: &Config, after: &Config) -> bool {
     before.certificates.diff(&after.certificates).any(|diff| {
-        let Diff::Put(_, Some(old), new) = diff else { return false };
-        let old = old.spec.client.as_ref().map(authorities).unwrap_or_default();
-        let new = new.spec.client.as_ref().map(authorities).unwrap_or_default();
+        let Diff::Put(_, Some(old), new) = diff else {
+            return false;
+        };
+        let old = old
+            .spec
+            .client
+            .as_ref()
+            .map(authorities)
+            .unwrap_or_default();
+        let new = new
+            .spec
+            .client
+            .as_ref()
+            .map(authorities)
+            .unwrap_or_default();
         old != new && !old.is_disjoint(&new)
     })
 }
 
 /// Finds certificates of one host whose settings differ. Clients can choose among them.
-fn find_conflicts(old: &Side<'_, '_>, new: &Side<'_, '_>, is_rotation: bool, findings: &mut Findings) {
+fn find_conflicts(
+    old: &Side<'_, '_>,
+    new: &Side<'_, '_>,
+    is_rotation: bool,
+    findings: &mut Findings,
+) {
     let mut reported = BTreeSet::new();
     for (host, candidates) in &new.hosts.by_host {
-        let earlier = |name: &Name| old.hosts.by_host.get(host)?.iter().find(|one| one.name == name);
+        let earlier = |name: &Name| {
+            old.hosts
+                .by_host
+                .get(host)?
+                .iter()
+                .find(|one| one.name == name)
+        };
         for one in candidates {
             if earlier(one.name).is_some_and(|earlier| differing_field(earlier, one).is_none()) {
                 continue;
             }
 
             for other in candidates {
-                let Some(field) = differing_field(one, other) else { continue };
+                let Some(field) = differing_field(one, other) else {
+                    continue;
+                };
                 if !reported.insert([one.name, other.name]) {
                     continue;
                 }
@@ -125,7 +163,11 @@ fn find_conflicts(old: &Side<'_, '_>, new: &Side<'_, '_>, is_rotation: bool, fin
                      {1}: gwctl certificate set {1} --chain FILE --key FILE",
                     one.name, other.name
                 );
-                findings.add(is_refused, format!("certificates.{}.{field}", one.name), message);
+                findings.add(
+                    is_refused,
+                    format!("certificates.{}.{field}", one.name),
+                    message,
+                );
             }
         }
     }
@@ -133,8 +175,12 @@ fn find_conflicts(old: &Side<'_, '_>, new: &Side<'_, '_>, is_rotation: bool, fin
 
 /// Returns the most important setting in which two certificates differ.
 fn differing_field(one: &HostCertificate<'_>, other: &HostCertificate<'_>) -> Option<&'static str> {
-    let forwards =
-        |it: &HostCertificate<'_>| it.spec.client.as_ref().map(|client| client.forward_certificate);
+    let forwards = |it: &HostCertificate<'_>| {
+        it.spec
+            .client
+            .as_ref()
+            .map(|client| client.forward_certificate)
+    };
     if one.mode != other.mode {
         Some("client")
     } else if one.authorities != other.authorities {
@@ -151,18 +197,30 @@ fn differing_field(one: &HostCertificate<'_>, other: &HostCertificate<'_>) -> Op
 /// Finds the hosts that no longer require a client certificate of their CAs. The loss is refused if
 /// it is a side effect, and opens a route.
 fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) {
-    let mut hosts: BTreeSet<&String> = old.hosts.by_host.keys().chain(new.hosts.by_host.keys()).collect();
-    hosts.extend(new.config.routes.values().flat_map(|route| &route.spec.hosts));
+    let mut hosts: BTreeSet<&String> = old
+        .hosts
+        .by_host
+        .keys()
+        .chain(new.hosts.by_host.keys())
+        .collect();
+    hosts.extend(
+        new.config
+            .routes
+            .values()
+            .flat_map(|route| &route.spec.hosts),
+    );
 
     for host in hosts {
-        let Some(former) = old.hosts.requiring(host) else { continue };
+        let Some(former) = old.hosts.requiring(host) else {
+            continue;
+        };
         let name = former.name;
         if let Some(next) = new.hosts.requiring(host) {
             if next.name != name && !next.authorities.is_subset(&former.authorities) {
                 let next = next.name;
-                findings
-                    .warnings
-                    .push(format!("host {host} now trusts client.ca of certificate {next}, not of {name}"));
+                findings.warnings.push(format!(
+                    "host {host} now trusts client.ca of certificate {next}, not of {name}"
+                ));
             }
             continue;
         }
@@ -174,15 +232,20 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) 
             names_host(&route.spec, host) || (route.spec.hosts.is_empty() && !successors.is_empty())
         });
         let Some((route, _)) = opened.filter(|_| !is_explicit) else {
-            findings
-                .warnings
-                .push(format!("host {host} loses mTLS: it no longer requires a client certificate"));
+            findings.warnings.push(format!(
+                "host {host} loses mTLS: it no longer requires a client certificate"
+            ));
             continue;
         };
 
         let cause = match successors.first() {
-            Some(next) => format!("it would get certificate {0}. Give {0} the same --client-ca", next.name),
-            None => "no certificate would cover it. Keep the host, or take it off the route".to_owned(),
+            Some(next) => format!(
+                "it would get certificate {0}. Give {0} the same --client-ca",
+                next.name
+            ),
+            None => {
+                "no certificate would cover it. Keep the host, or take it off the route".to_owned()
+            }
         };
         let message = format!(
             "host {host} of route {route} would lose the mTLS of certificate {name}, because {cause}. To end \
@@ -195,28 +258,47 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) 
 impl<'a, 'c> Side<'a, 'c> {
     fn new(policies: &'a Affected<'c>) -> Self {
         let config = policies.kinds.config;
-        Self { config, policies, hosts: Hosts::new(config) }
+        Self {
+            config,
+            policies,
+            hosts: Hosts::new(config),
+        }
     }
 
     /// Returns the policies that authenticate the requests of a route.
     fn authenticators(&self, route: &'c Route) -> Vec<&'c Name> {
         let names = self.config.all_policies_of(route);
-        names.filter(|name| self.policies.kinds.enforcing_stage(name) == Some(Stage::Authenticate)).collect()
+        names
+            .filter(|name| self.policies.kinds.enforcing_stage(name) == Some(Stage::Authenticate))
+            .collect()
     }
 
     /// Returns one certificate for each set of CAs whose clients the policies of a route accept.
     fn trusted_by(&self, route: &Name) -> Vec<&HostCertificate<'c>> {
-        let Some(entry) = self.config.routes.get(route) else { return Vec::new() };
-        let mut policies =
-            self.authenticators(&entry.spec).into_iter().filter_map(|name| self.policies.policy(name));
-        if !policies.any(|policy| policy.declaration().credentials.contains(&CredentialSource::Certificate)) {
+        let Some(entry) = self.config.routes.get(route) else {
+            return Vec::new();
+        };
+        let mut policies = self
+            .authenticators(&entry.spec)
+            .into_iter()
+            .filter_map(|name| self.policies.policy(name));
+        if !policies.any(|policy| {
+            policy
+                .declaration()
+                .credentials
+                .contains(&CredentialSource::Certificate)
+        }) {
             return Vec::new();
         }
 
         let mut trusted: Vec<&HostCertificate<'c>> = Vec::new();
         for host in self.hosts.of_route(&entry.spec) {
             for one in self.hosts.candidates(host) {
-                if one.mode.is_some() && trusted.iter().all(|known| known.authorities != one.authorities) {
+                if one.mode.is_some()
+                    && trusted
+                        .iter()
+                        .all(|known| known.authorities != one.authorities)
+                {
                     trusted.push(one);
                 }
             }
@@ -237,9 +319,16 @@ impl<'a, 'c> Side<'a, 'c> {
         }
 
         let lists = |route: &Route, host: &str| route.hosts.iter().any(|own| own == host);
-        let mut protected = hosts.into_iter().filter(|host| self.hosts.requiring(host).is_some());
+        let mut protected = hosts
+            .into_iter()
+            .filter(|host| self.hosts.requiring(host).is_some());
         let host = protected.find(|host| {
-            lists(route, host) || !self.config.routes.values().any(|other| lists(&other.spec, host))
+            lists(route, host)
+                || !self
+                    .config
+                    .routes
+                    .values()
+                    .any(|other| lists(&other.spec, host))
         })?;
         Some(format!(
             "host {host} requires a client certificate, but its route {name} also takes host names without \

@@ -35,7 +35,12 @@ impl<'c> Absences<'c> {
     /// `reader` is the step with the expressions, or `None` for the response.
     pub(super) fn new(spec: &'c Compose, sources: &'c [Source], reader: Option<usize>) -> Self {
         let reader = reader.and_then(|step| spec.steps.values().nth(step));
-        Self { spec, sources, reader, known: StepSet::EMPTY }
+        Self {
+            spec,
+            sources,
+            reader,
+            known: StepSet::EMPTY,
+        }
     }
 
     /// Records that the following expressions run only if this condition is true.
@@ -56,7 +61,9 @@ impl<'c> Absences<'c> {
         let is_wrong = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
         let mut messages = Vec::new();
         for at in self.steps(program).iter() {
-            let Some((name, step)) = self.spec.steps.iter().nth(at) else { continue };
+            let Some((name, step)) = self.spec.steps.iter().nth(at) else {
+                continue;
+            };
             if step.each.is_some() && self.reads_response(program, at) {
                 messages.push(format!(
                     "steps.{name} has no status and no headers, because {name} sends several requests"
@@ -94,11 +101,13 @@ impl<'c> Absences<'c> {
 
     /// Returns the steps that an expression references.
     fn steps(&self, program: &Program) -> StepSet {
-        program.names().iter().fold(StepSet::EMPTY, |steps, name| match source(self.sources, name) {
-            Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) => {
-                steps.with(StepSet::of(step))
+        program.names().iter().fold(StepSet::EMPTY, |steps, name| {
+            match source(self.sources, name) {
+                Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) => {
+                    steps.with(StepSet::of(step))
+                }
+                _ => steps,
             }
-            _ => steps,
         })
     }
 
@@ -111,7 +120,9 @@ impl<'c> Absences<'c> {
     fn may_be_absent(&self, step: &Step, program: &Program) -> bool {
         let may_be_skipped = step.when.as_ref().is_some_and(|when| {
             // Two steps with the same condition either both run or are both skipped.
-            let has_same = self.reader.is_some_and(|reader| reader.when.as_ref() == Some(when));
+            let has_same = self
+                .reader
+                .is_some_and(|reader| reader.when.as_ref() == Some(when));
             !has_same && !program.text().contains(when.trim())
         });
         step.optional || may_be_skipped
@@ -119,15 +130,23 @@ impl<'c> Absences<'c> {
 
     /// Returns what happens to an expression if this part of a step is absent.
     fn effect(&self, program: &Program, at: usize, part: Part) -> AbsenceEffect {
-        let Some(step) = self.spec.steps.values().nth(at) else { return AbsenceEffect::default() };
-        let has_default = step.default.as_ref().is_some_and(|value| *value != Value::Null);
-        let has_null_elements = step.optional && step.each.as_ref().is_some_and(|each| each.add.is_none());
+        let Some(step) = self.spec.steps.values().nth(at) else {
+            return AbsenceEffect::default();
+        };
+        let has_default = step
+            .default
+            .as_ref()
+            .is_some_and(|value| *value != Value::Null);
+        let has_null_elements =
+            step.optional && step.each.as_ref().is_some_and(|each| each.add.is_none());
         program.absence_effect(&|name| match (source(self.sources, name), part) {
             (Source::Step(step), Part::All) if step == at && !has_default => Some(Absence::Null),
             (Source::Step(step), Part::Elements) if step == at && has_null_elements => {
                 Some(Absence::NullElements)
             }
-            (source, Part::All | Part::Response) if is_response(source, at) => Some(Absence::Missing),
+            (source, Part::All | Part::Response) if is_response(source, at) => {
+                Some(Absence::Missing)
+            }
             _ => None,
         })
     }

@@ -14,7 +14,10 @@ pub(crate) struct Counts {
 
 impl Counts {
     pub(super) fn new(steps: usize) -> Self {
-        Self { requests: ByWorker::default(), steps: (0..steps).map(|_| ByWorker::default()).collect() }
+        Self {
+            requests: ByWorker::default(),
+            steps: (0..steps).map(|_| ByWorker::default()).collect(),
+        }
     }
 }
 
@@ -28,8 +31,11 @@ pub(crate) enum RequestOutcome {
 }
 
 impl RequestOutcome {
-    pub(crate) const ALL: [(Self, &str); 3] =
-        [(Self::Complete, "complete"), (Self::Incomplete, "incomplete"), (Self::Failed, "failed")];
+    pub(crate) const ALL: [(Self, &str); 3] = [
+        (Self::Complete, "complete"),
+        (Self::Incomplete, "incomplete"),
+        (Self::Failed, "failed"),
+    ];
 }
 
 /// The outcome of a step.

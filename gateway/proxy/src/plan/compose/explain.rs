@@ -7,15 +7,26 @@ use super::{Composition, graph::StepSet};
 impl Composition {
     /// Describes the composition in a few words.
     pub(crate) fn describe(&self) -> String {
-        let requests = self.steps.iter().map(|step| step.each.as_ref().map_or(1, |each| each.calls_max));
-        format!("compose {} steps, with up to {} requests", self.steps.len(), requests.sum::<usize>())
+        let requests = self
+            .steps
+            .iter()
+            .map(|step| step.each.as_ref().map_or(1, |each| each.calls_max));
+        format!(
+            "compose {} steps, with up to {} requests",
+            self.steps.len(),
+            requests.sum::<usize>()
+        )
     }
 
     /// Describes the steps, in an order in which they can run. `spec` is the config of this
     /// composition.
     pub(crate) fn explain(&self, spec: &Compose, role: Role) -> Vec<ExplainedStep> {
         let show = |text: &str, hide: fn(&str) -> String| {
-            if role.may_see_values() { text.to_owned() } else { hide(text) }
+            if role.may_see_values() {
+                text.to_owned()
+            } else {
+                hide(text)
+            }
         };
         let mut explained = Vec::with_capacity(self.steps.len());
         let mut done = StepSet::EMPTY;
@@ -24,7 +35,9 @@ impl Composition {
         {
             done.insert(at);
             let step = &self.steps[at];
-            let Some(spec) = spec.steps.get(&*step.name) else { continue };
+            let Some(spec) = spec.steps.get(&*step.name) else {
+                continue;
+            };
             let path = show(&spec.path, credential::hide_in_path);
             let query = spec.query.iter();
             let query: Vec<String> = query
@@ -42,7 +55,10 @@ impl Composition {
                 name: step.name.to_string(),
                 request: format!("{} {path}{mark}{}", spec.method, query.join("&")),
                 upstream: step.upstream.clone(),
-                waits_for: self.waits[at].iter().map(|at| self.steps[at].name.to_string()).collect(),
+                waits_for: self.waits[at]
+                    .iter()
+                    .map(|at| self.steps[at].name.to_string())
+                    .collect(),
                 requests_max: spec.each.as_ref().map_or(1, |each| each.max_calls),
                 optional: step.optional,
                 writes: step.writes,

@@ -77,8 +77,12 @@ pub(crate) enum OrderError {
 pub(crate) fn order(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
     let ancestors = ancestors(steps)?;
     let writing = || (0..steps.len()).filter(|step| steps[*step].writes);
-    for (first, second) in writing().flat_map(|first| writing().map(move |second| (first, second))) {
-        if first < second && !ancestors[first].contains(second) && !ancestors[second].contains(first) {
+    for (first, second) in writing().flat_map(|first| writing().map(move |second| (first, second)))
+    {
+        if first < second
+            && !ancestors[first].contains(second)
+            && !ancestors[second].contains(first)
+        {
             return Err(OrderError::Writes(first, second));
         }
     }
@@ -88,7 +92,9 @@ pub(crate) fn order(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderErro
         let must_read_first = |other: &usize| {
             !steps[*other].writes && !steps[*other].optional && !ancestors[*other].contains(step)
         };
-        let readers = (0..steps.len()).filter(|_| facts.writes).filter(must_read_first);
+        let readers = (0..steps.len())
+            .filter(|_| facts.writes)
+            .filter(must_read_first);
         readers.fold(facts.needs, |waits, reader| waits.with(StepSet::of(reader)))
     });
     Ok(order.collect())
@@ -100,7 +106,9 @@ fn ancestors(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
     // Each round reaches ancestors at least one step further away.
     for _ in 0..steps.len() {
         for step in 0..steps.len() {
-            let farther = ancestors[step].iter().fold(StepSet::EMPTY, |all, near| all.with(ancestors[near]));
+            let farther = ancestors[step]
+                .iter()
+                .fold(StepSet::EMPTY, |all, near| all.with(ancestors[near]));
             ancestors[step] = ancestors[step].with(farther);
         }
     }
@@ -116,7 +124,9 @@ fn cycle(steps: &[StepConstraints], first: usize) -> Vec<usize> {
     let mut paths = std::collections::VecDeque::from([vec![first]]);
     let mut seen = StepSet::of(first);
     while let Some(path) = paths.pop_front() {
-        let needs = path.last().map_or(StepSet::EMPTY, |last| steps[*last].needs);
+        let needs = path
+            .last()
+            .map_or(StepSet::EMPTY, |last| steps[*last].needs);
         if needs.contains(first) {
             return path;
         }
@@ -137,8 +147,14 @@ mod tests {
     use super::*;
 
     fn step(needs: &[usize], writes: bool, optional: bool) -> StepConstraints {
-        let needs = needs.iter().fold(StepSet::EMPTY, |all, step| all.with(StepSet::of(*step)));
-        StepConstraints { needs, writes, optional }
+        let needs = needs
+            .iter()
+            .fold(StepSet::EMPTY, |all, step| all.with(StepSet::of(*step)));
+        StepConstraints {
+            needs,
+            writes,
+            optional,
+        }
     }
 
     fn reads(needs: &[usize]) -> StepConstraints {
@@ -164,7 +180,10 @@ mod tests {
             step(&[], false, true),
             step(&[0], true, false),
         ];
-        assert_eq!(sets(&order(&facts).unwrap()), [vec![1], vec![], vec![0], vec![], vec![0, 1, 2]]);
+        assert_eq!(
+            sets(&order(&facts).unwrap()),
+            [vec![1], vec![], vec![0], vec![], vec![0, 1, 2]]
+        );
     }
 
     #[test]

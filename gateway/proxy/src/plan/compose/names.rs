@@ -48,7 +48,9 @@ impl Names {
             sources.push(Source::Step(step));
         }
         for (step, name) in compose.steps.keys().enumerate() {
-            scope = scope.value(&format!("steps.{name}.status")).lookup(&format!("steps.{name}.headers"));
+            scope = scope
+                .value(&format!("steps.{name}.status"))
+                .lookup(&format!("steps.{name}.headers"));
             sources.extend([Source::StepStatus(step), Source::StepHeaders(step)]);
         }
         Self { scope, sources }
@@ -68,7 +70,9 @@ impl Source {
         match self {
             Self::Variable(_) => true,
             Self::Item => is_item_client_controlled,
-            Self::Request(fact) => !matches!(fact, Fact::Caller(_) | Fact::Address | Fact::Id | Fact::Now),
+            Self::Request(fact) => {
+                !matches!(fact, Fact::Caller(_) | Fact::Address | Fact::Id | Fact::Now)
+            }
             Self::Step(_) | Self::StepStatus(_) | Self::StepHeaders(_) => false,
         }
     }
@@ -81,7 +85,9 @@ pub(crate) fn are_client_controlled(
     is_item_client_controlled: bool,
 ) -> bool {
     !names.is_empty()
-        && names.iter().all(|name| source(sources, name).is_client_controlled(is_item_client_controlled))
+        && names
+            .iter()
+            .all(|name| source(sources, name).is_client_controlled(is_item_client_controlled))
 }
 
 /// The variables of the path templates of a route.
@@ -95,15 +101,20 @@ pub(super) struct Variables {
 impl Variables {
     pub(super) fn new(route: &Route) -> Self {
         let template = |matching: &Match| match &matching.path {
-            Some(PathMatch::Template(text)) => {
-                template::variables(text).map(|found| found.name.into()).collect()
-            }
+            Some(PathMatch::Template(text)) => template::variables(text)
+                .map(|found| found.name.into())
+                .collect(),
             _ => BTreeSet::new(),
         };
         let matches: Vec<BTreeSet<Box<str>>> = route.matches_or_any().map(template).collect();
         let names: BTreeSet<Box<str>> = matches.iter().flatten().cloned().collect();
-        let lacking = names.iter().map(|name| matches.iter().position(|names| !names.contains(name)));
-        Self { lacking: lacking.collect(), names: names.into_iter().collect() }
+        let lacking = names
+            .iter()
+            .map(|name| matches.iter().position(|names| !names.contains(name)));
+        Self {
+            lacking: lacking.collect(),
+            names: names.into_iter().collect(),
+        }
     }
 
     /// Returns the first match of the route that lacks this variable.
@@ -118,10 +129,12 @@ mod tests {
 
     #[test]
     fn a_variable_may_be_missing_in_some_matches() {
-        let route =
-            r#"{"match": [{"path": {"template": "/a/{id}/{rest...}"}}, {"path": {"template": "/{id}"}}]}"#;
+        let route = r#"{"match": [{"path": {"template": "/a/{id}/{rest...}"}}, {"path": {"template": "/{id}"}}]}"#;
         let variables = Variables::new(&serde_json::from_str(route).unwrap());
         assert_eq!(&*variables.names, ["id".into(), "rest".into()]);
-        assert_eq!((variables.match_without(0), variables.match_without(1)), (None, Some(1)));
+        assert_eq!(
+            (variables.match_without(0), variables.match_without(1)),
+            (None, Some(1))
+        );
     }
 }

@@ -51,7 +51,17 @@ impl<'r, 'k> Reader<'r, 'k> {
     ) -> Self {
         let (needs, uses) = (StepSet::EMPTY, Uses::default());
         let absences = Absences::new(spec, &names.sources, None);
-        Self { names, variables, spec, extended: None, absences, kinds, needs, uses, violations }
+        Self {
+            names,
+            variables,
+            spec,
+            extended: None,
+            absences,
+            kinds,
+            needs,
+            uses,
+            violations,
+        }
     }
 
     /// Starts compiling the expressions of this step, or of the response if `step` is `None`.
@@ -92,8 +102,14 @@ impl<'r, 'k> Reader<'r, 'k> {
     /// the step can rely on it.
     pub(super) fn condition(&mut self, path: &str, text: &str) -> Option<Program> {
         let program = self.compile(path, text)?;
-        if program.as_constant().is_some_and(|value| value.as_bool().is_none()) {
-            self.add(path.to_owned(), "is always the same value, but must be true or false");
+        if program
+            .as_constant()
+            .is_some_and(|value| value.as_bool().is_none())
+        {
+            self.add(
+                path.to_owned(),
+                "is always the same value, but must be true or false",
+            );
         }
         self.absences.rely_on(&program);
         Some(program)
@@ -103,14 +119,18 @@ impl<'r, 'k> Reader<'r, 'k> {
     pub(super) fn template(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
         let must_not_be_null = template.as_program().is_none();
-        template.programs().for_each(|program| self.check_absent(path, program, must_not_be_null));
+        template
+            .programs()
+            .for_each(|program| self.check_absent(path, program, must_not_be_null));
         Some(template)
     }
 
     /// Compiles a string template whose values must not be null.
     pub(super) fn template_not_null(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
-        template.programs().for_each(|program| self.check_absent(path, program, true));
+        template
+            .programs()
+            .for_each(|program| self.check_absent(path, program, true));
         Some(template)
     }
 
@@ -131,7 +151,12 @@ impl<'r, 'k> Reader<'r, 'k> {
             }
             TextOrSecret::Secret(secret) => {
                 let stored = &self.kinds.config.secrets;
-                HeaderText::Fixed(secrets::header_value(secret, stored, &path, self.violations)?)
+                HeaderText::Fixed(secrets::header_value(
+                    secret,
+                    stored,
+                    &path,
+                    self.violations,
+                )?)
             }
         };
         Some((name, text))
@@ -146,7 +171,12 @@ impl<'r, 'k> Reader<'r, 'k> {
     pub(super) fn policies(&mut self, path: &str, names: &[model::Name]) -> Box<[model::Name]> {
         for (at, name) in names.iter().enumerate() {
             // An unknown type is reported as a violation of the policy.
-            if let Some(kind) = self.kinds.get(name).filter(|kind| !kind.is_for_steps).map(|kind| kind.name) {
+            if let Some(kind) = self
+                .kinds
+                .get(name)
+                .filter(|kind| !kind.is_for_steps)
+                .map(|kind| kind.name)
+            {
                 let allowed = self.kinds.catalog.iter().filter(|kind| kind.is_for_steps);
                 let allowed: Vec<&str> = allowed.map(|kind| kind.name).collect();
                 let message = format!(
@@ -174,8 +204,14 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some(template)
     }
 
-    fn report<T>(&mut self, path: &str, compiled: Result<T, Vec<expression::Problem>>) -> Option<T> {
-        compiled.map_err(|problems| self.violations.add_problems(path, &problems)).ok()
+    fn report<T>(
+        &mut self,
+        path: &str,
+        compiled: Result<T, Vec<expression::Problem>>,
+    ) -> Option<T> {
+        compiled
+            .map_err(|problems| self.violations.add_problems(path, &problems))
+            .ok()
     }
 
     fn check_absent(&mut self, path: &str, program: &Program, must_not_be_null: bool) {

@@ -81,7 +81,11 @@ pub(crate) struct Each {
 impl PlannedStep {
     /// Returns the number of string templates in a request: its path, parameters and headers.
     pub(crate) fn texts(&self) -> usize {
-        let parameters = if let Target::Expressions { query, .. } = &self.target { query.len() } else { 0 };
+        let parameters = if let Target::Expressions { query, .. } = &self.target {
+            query.len()
+        } else {
+            0
+        };
         1 + parameters + self.headers.len()
     }
 
@@ -92,7 +96,12 @@ impl PlannedStep {
     }
 
     /// Compiles a step. `path` is its path in the config.
-    pub(super) fn compile(name: &str, spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Self> {
+    pub(super) fn compile(
+        name: &str,
+        spec: &Step,
+        path: &str,
+        reader: &mut Reader<'_, '_>,
+    ) -> Option<Self> {
         let when = match &spec.when {
             Some(text) => Some(reader.condition(&format!("{path}.when"), text)?),
             None => None,
@@ -113,8 +122,11 @@ impl PlannedStep {
         });
         let target = compile_target(spec, path, reader);
         let secret_query = compile_secret_query(spec, path, reader);
-        let headers: Box<[_]> =
-            spec.headers.iter().filter_map(|(name, value)| reader.header(path, name, value)).collect();
+        let headers: Box<[_]> = spec
+            .headers
+            .iter()
+            .filter_map(|(name, value)| reader.header(path, name, value))
+            .collect();
         let body = match spec.body.as_deref() {
             None => RequestBody::None,
             Some(text) if text.trim() == "body" => {
@@ -124,11 +136,23 @@ impl PlannedStep {
             Some(text) => RequestBody::Expression(reader.program(&format!("{path}.body"), text)?),
         };
         let policies = reader.policies(&format!("{path}.policies"), &spec.policies);
-        let default = spec.default.as_ref().map(|value| Value::from_json(value.to_string()));
-        let send: Box<[HeaderName]> =
-            spec.send.iter().filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect();
-        let computed = headers.iter().filter(|(_, text)| matches!(text, HeaderText::Expressions(_)));
-        let chosen_headers = computed.map(|(name, _)| name).chain(send.iter()).cloned().collect();
+        let default = spec
+            .default
+            .as_ref()
+            .map(|value| Value::from_json(value.to_string()));
+        let send: Box<[HeaderName]> = spec
+            .send
+            .iter()
+            .filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
+            .collect();
+        let computed = headers
+            .iter()
+            .filter(|(_, text)| matches!(text, HeaderText::Expressions(_)));
+        let chosen_headers = computed
+            .map(|(name, _)| name)
+            .chain(send.iter())
+            .cloned()
+            .collect();
         Some(Self {
             name: name.into(),
             upstream: spec.upstream.clone(),
@@ -137,7 +161,9 @@ impl PlannedStep {
             target: target?,
             secret_query,
             secrets: AddedSecrets {
-                headers: names_of_secrets(&spec.headers).filter_map(|name| name.parse().ok()).collect(),
+                headers: names_of_secrets(&spec.headers)
+                    .filter_map(|name| name.parse().ok())
+                    .collect(),
                 parameters: names_of_secrets(&spec.query).cloned().collect(),
             },
             headers,
@@ -153,7 +179,11 @@ impl PlannedStep {
             writes: !spec.is_safe(),
             policies,
             chosen_headers,
-            version: if spec.policies.is_empty() { 0 } else { version(name, spec) },
+            version: if spec.policies.is_empty() {
+                0
+            } else {
+                version(name, spec)
+            },
         })
     }
 }
@@ -163,10 +193,17 @@ fn version(name: &str, spec: &Step) -> u64 {
 }
 
 fn names_of_secrets(values: &BTreeMap<String, TextOrSecret>) -> impl Iterator<Item = &String> {
-    values.iter().filter(|(_, value)| value.secret().is_some()).map(|(name, _)| name)
+    values
+        .iter()
+        .filter(|(_, value)| value.secret().is_some())
+        .map(|(name, _)| name)
 }
 
-fn compile_secret_query(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Secret<String>> {
+fn compile_secret_query(
+    spec: &Step,
+    path: &str,
+    reader: &mut Reader<'_, '_>,
+) -> Option<Secret<String>> {
     let pair = |(name, value): (&String, &TextOrSecret)| {
         let value = reader.secret(&format!("{path}.query.{name}"), value.secret()?)?;
         Some(format!("{}={}", path::encode(name), path::encode(&value)))
@@ -180,7 +217,9 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
     let template = reader.template_not_null(&location, &spec.path);
     let mut query = Vec::with_capacity(spec.query.len());
     for (name, value) in &spec.query {
-        let TextOrSecret::Text(text) = value else { continue };
+        let TextOrSecret::Text(text) = value else {
+            continue;
+        };
         let value = reader.template(&format!("{path}.query.{name}"), text)?;
         query.push((path::encode(name).into(), value));
     }
@@ -189,14 +228,24 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
         reader.add(location, message);
         return None;
     }
-    let literals = query.iter().map(|(name, value): &(Box<str>, Template)| Some((name, value.as_literal()?)));
+    let literals = query
+        .iter()
+        .map(|(name, value): &(Box<str>, Template)| Some((name, value.as_literal()?)));
     let literals: Option<Vec<_>> = literals.collect();
     let (Some(fixed_path), Some(parameters)) = (template.as_literal(), literals) else {
-        return Some(Target::Expressions { path: template, query: query.into() });
+        return Some(Target::Expressions {
+            path: template,
+            query: query.into(),
+        });
     };
     let mut target = fixed_path.to_owned();
     for (at, (name, value)) in parameters.into_iter().enumerate() {
-        target.extend([if at == 0 { "?" } else { "&" }, name, "=", &path::encode(value)]);
+        target.extend([
+            if at == 0 { "?" } else { "&" },
+            name,
+            "=",
+            &path::encode(value),
+        ]);
     }
     match Uri::try_from(target) {
         Ok(uri) => Some(Target::Fixed(uri)),
@@ -215,7 +264,9 @@ fn find_literal_error(text: &str) -> Option<String> {
     }
     match path::normalise(&literal) {
         Err(error) => Some(error.to_string()),
-        Ok(normal) if normal != literal => Some(format!("is not in its normal form: write {normal}")),
+        Ok(normal) if normal != literal => {
+            Some(format!("is not in its normal form: write {normal}"))
+        }
         Ok(_) => None,
     }
 }
@@ -226,7 +277,12 @@ mod tests {
 
     #[test]
     fn errors_in_literal_parts_of_a_path_are_found() {
-        for good in ["/", "/a/{id}", "/a/{x ? '/a?}' : \"{\"}.json", "/a/{m['b']}-{c}"] {
+        for good in [
+            "/",
+            "/a/{id}",
+            "/a/{x ? '/a?}' : \"{\"}.json",
+            "/a/{m['b']}-{c}",
+        ] {
             assert_eq!(find_literal_error(good), None, "{good}");
         }
         for (bad, want) in [
@@ -236,7 +292,10 @@ mod tests {
             ("/a/../{b}", "write /x"),
             ("a", "does not begin with /"),
         ] {
-            assert!(find_literal_error(bad).is_some_and(|message| message.contains(want)), "{bad}");
+            assert!(
+                find_literal_error(bad).is_some_and(|message| message.contains(want)),
+                "{bad}"
+            );
         }
     }
 }

@@ -19,8 +19,16 @@ fn violations_of_route(route: &str) -> Vec<Violation> {
     let (document, mut violations) = Document::read_leniently(&text);
     let config = Config::default();
     let change = document.change(&config, false);
-    violations.extend(model::check::check(&config, &change, &policies_standard::standard()));
-    violations.extend(crate::plan::check::check(&policies_standard::standard(), &config, &change));
+    violations.extend(model::check::check(
+        &config,
+        &change,
+        &policies_standard::standard(),
+    ));
+    violations.extend(crate::plan::check::check(
+        &policies_standard::standard(),
+        &config,
+        &change,
+    ));
     violations.sort();
     violations.dedup();
     violations
@@ -36,7 +44,10 @@ fn assert_reported(found: &[Violation], path: &str, message: &str) {
     let is_reported = |violation: &Violation| {
         violation.path == format!("routes.r{path}") && violation.message.contains(message)
     };
-    assert!(found.iter().any(is_reported), "{path}: {message}\nbut found {found:#?}");
+    assert!(
+        found.iter().any(is_reported),
+        "{path}: {message}\nbut found {found:#?}"
+    );
 }
 
 #[test]
@@ -51,40 +62,100 @@ fn a_wrong_step_is_reported_with_its_field_and_what_to_write() {
         ("path: '/users/{user.id}'", "", "needs itself: user → user"),
         ("method: get", ".method", "write it in upper case"),
         ("method: POST", "", "methods to [POST]"),
-        ("method: DELETE, safe: false", "", "which must change nothing"),
+        (
+            "method: DELETE, safe: false",
+            "",
+            "which must change nothing",
+        ),
         ("query: {a: '{bdy.a}'}", ".query.a", "did you mean `body`?"),
-        ("query: {a: [1, 2]}", ".query.a", "write an expression in quotes"),
+        (
+            "query: {a: [1, 2]}",
+            ".query.a",
+            "write an expression in quotes",
+        ),
         ("headers: {x-a: null}", ".headers.x-a", "is empty"),
         ("headers: {x-a: 1.10}", ".headers.x-a", "a text in quotes"),
         ("body: \"{'a': 1}\"", ".body", "also set method, as POST"),
         ("query: {a: '{gold}'}", ".query.a", "known here: "),
-        ("headers: {connection: close}", ".headers.connection", "cannot be changed"),
-        ("headers: {x-a: '{request.header}'}", ".headers.x-a", "did you mean `request.headers`?"),
+        (
+            "headers: {connection: close}",
+            ".headers.connection",
+            "cannot be changed",
+        ),
+        (
+            "headers: {x-a: '{request.header}'}",
+            ".headers.x-a",
+            "did you mean `request.headers`?",
+        ),
         ("send: ['a b']", ".send[0]", "not a valid header name"),
         ("send: [host]", ".send[0]", "write headers: {host:"),
         ("body: '{a: 1}'", ".body", "names of members need quotes"),
         ("when: \"'x'\"", ".when", "must be true or false"),
         ("pick: [a.b]", ".pick[0]", "write its name only, as \"a\""),
-        ("each: {in: '[1]', add: a.b}", ".each.add", "write its name only"),
+        (
+            "each: {in: '[1]', add: a.b}",
+            ".each.add",
+            "write its name only",
+        ),
         ("when: 'id = 7'", ".when", "write `==`"),
         ("when: 'id.sizes() > 1'", ".when", "did you mean `size`?"),
         ("after: [usr]", ".after[0]", "did you mean user?"),
         ("after: [user]", ".after[0]", "is this step itself"),
         ("timeout: 0s", ".timeout", "from 1ms to 1d"),
         ("timeout: 300", ".timeout", "a duration"),
-        ("default: []", ".default", "also set optional to true, or when"),
-        ("optional: true, pass_errors: true", ".pass_errors", "remove pass_errors or optional"),
-        ("each: {in: '[1]'}, pass_errors: true", ".pass_errors", "remove pass_errors or each"),
+        (
+            "default: []",
+            ".default",
+            "also set optional to true, or when",
+        ),
+        (
+            "optional: true, pass_errors: true",
+            ".pass_errors",
+            "remove pass_errors or optional",
+        ),
+        (
+            "each: {in: '[1]'}, pass_errors: true",
+            ".pass_errors",
+            "remove pass_errors or each",
+        ),
         ("each: {as: x}", ".each", "in"),
-        ("each: {in: '[1]', as: id}", ".each.as", "already the name of the variable"),
-        ("each: {in: '[1]', as: user}", ".each.as", "already the name of the step user"),
-        ("each: {in: '[1]', as: in}", ".each.as", "has another meaning"),
-        ("each: {in: '[1]', max_calls: 5000}", ".each.max_calls", "from 1 to 1000"),
-        ("each: {in: '[1]', parallel: 0}", ".each.parallel", "from 1 to 64"),
-        ("each: {in: '[1]', as: x}, when: 'x > 1'", ".when", "unknown name `x`"),
+        (
+            "each: {in: '[1]', as: id}",
+            ".each.as",
+            "already the name of the variable",
+        ),
+        (
+            "each: {in: '[1]', as: user}",
+            ".each.as",
+            "already the name of the step user",
+        ),
+        (
+            "each: {in: '[1]', as: in}",
+            ".each.as",
+            "has another meaning",
+        ),
+        (
+            "each: {in: '[1]', max_calls: 5000}",
+            ".each.max_calls",
+            "from 1 to 1000",
+        ),
+        (
+            "each: {in: '[1]', parallel: 0}",
+            ".each.parallel",
+            "from 1 to 64",
+        ),
+        (
+            "each: {in: '[1]', as: x}, when: 'x > 1'",
+            ".when",
+            "unknown name `x`",
+        ),
         ("each: {in: item}", ".each.in", "unknown name `item`"),
     ] {
-        assert_reported(&violations(&step(fields)), &format!(".compose.steps.user{path}"), message);
+        assert_reported(
+            &violations(&step(fields)),
+            &format!(".compose.steps.user{path}"),
+            message,
+        );
     }
 }
 
@@ -95,17 +166,52 @@ fn a_wrong_composition_is_reported_with_its_field_and_what_to_write() {
     };
     for (compose, path, message) in [
         ("{steps: {}}".to_owned(), ".steps", "must not be empty"),
-        ("{steps: {a: {upstream: usrs}}}".to_owned(), ".steps.a.upstream", "there is no upstream usrs"),
-        ("{steps: {a-b: {upstream: users}}}".to_owned(), ".steps.a-b", "as \"a_b\""),
-        ("{steps: {id: {upstream: users}}}".to_owned(), ".steps.id", "already the name of the variable"),
-        ("{steps: {body: {upstream: users}}}".to_owned(), ".steps.body", "use another name, as body_1"),
-        ("{steps: {a: {upstream: users}}, max: 1GiB}".to_owned(), ".max", "from 1B to 64MiB"),
-        (two("path: '/{b}'", "path: '/{a}'"), ".steps.a", "a → b → a"),
-        (two("after: [b]", "query: {a: '{steps.a.status}'}"), ".steps.a", "a → b → a"),
-        (two("optional: true", "path: '/{a.id}'"), ".steps.b.path", "a.?MEMBER.orValue"),
-        (two("optional: true", "each: {in: a}"), ".steps.b.each.in", "give a a default"),
         (
-            two("each: {in: '[1]', max_calls: 600}", "each: {in: '[1]', max_calls: 600}"),
+            "{steps: {a: {upstream: usrs}}}".to_owned(),
+            ".steps.a.upstream",
+            "there is no upstream usrs",
+        ),
+        (
+            "{steps: {a-b: {upstream: users}}}".to_owned(),
+            ".steps.a-b",
+            "as \"a_b\"",
+        ),
+        (
+            "{steps: {id: {upstream: users}}}".to_owned(),
+            ".steps.id",
+            "already the name of the variable",
+        ),
+        (
+            "{steps: {body: {upstream: users}}}".to_owned(),
+            ".steps.body",
+            "use another name, as body_1",
+        ),
+        (
+            "{steps: {a: {upstream: users}}, max: 1GiB}".to_owned(),
+            ".max",
+            "from 1B to 64MiB",
+        ),
+        (two("path: '/{b}'", "path: '/{a}'"), ".steps.a", "a → b → a"),
+        (
+            two("after: [b]", "query: {a: '{steps.a.status}'}"),
+            ".steps.a",
+            "a → b → a",
+        ),
+        (
+            two("optional: true", "path: '/{a.id}'"),
+            ".steps.b.path",
+            "a.?MEMBER.orValue",
+        ),
+        (
+            two("optional: true", "each: {in: a}"),
+            ".steps.b.each.in",
+            "give a a default",
+        ),
+        (
+            two(
+                "each: {in: '[1]', max_calls: 600}",
+                "each: {in: '[1]', max_calls: 600}",
+            ),
             ".steps",
             "1200 requests",
         ),
@@ -144,7 +250,9 @@ fn a_response_that_fails_without_an_optional_step_is_refused() {
     const STEPS: &str = "a: {upstream: users, optional: true, default: {}}, w: {upstream: users, when: \"id == '7'\"}, \
                          e: {upstream: users, optional: true, default: [], each: {in: '[1]'}}";
     let violations = |body: &str| {
-        violations(&format!("{{steps: {{{STEPS}}}, respond: {{headers: {{x: 1}}, body: \"{body}\"}}}}"))
+        violations(&format!(
+            "{{steps: {{{STEPS}}}, respond: {{headers: {{x: 1}}, body: \"{body}\"}}}}"
+        ))
     };
     for (body, message) in [
         ("steps.a.status == 200", "has(steps.a.status)"),
@@ -175,13 +283,27 @@ fn a_response_that_fails_without_an_optional_step_is_refused() {
 fn a_condition_protects_the_other_expressions_of_its_step() {
     let violations = |when: &str| {
         let other = format!("{{upstream: users, when: \"{when}\", path: '/{{a.id}}'}}");
-        violations(&format!("{{steps: {{a: {{upstream: users, optional: true}}, b: {other}}}}}"))
+        violations(&format!(
+            "{{steps: {{a: {{upstream: users, optional: true}}, b: {other}}}}}"
+        ))
     };
-    assert_reported(&violations("id == '7'"), ".compose.steps.b.path", "may be null");
-    assert_reported(&violations("id == '7' || a.id == 1"), ".compose.steps.b.path", "may be null");
-    for good in
-        ["a != null", "has(steps.a.status)", "has(a.id) && a.id > 1", "a.id > 1", "steps.a.status == 200"]
-    {
+    assert_reported(
+        &violations("id == '7'"),
+        ".compose.steps.b.path",
+        "may be null",
+    );
+    assert_reported(
+        &violations("id == '7' || a.id == 1"),
+        ".compose.steps.b.path",
+        "may be null",
+    );
+    for good in [
+        "a != null",
+        "has(steps.a.status)",
+        "has(a.id) && a.id > 1",
+        "a.id > 1",
+        "steps.a.status == 200",
+    ] {
         assert_eq!(violations(good), [], "{good}");
     }
 }
@@ -189,10 +311,18 @@ fn a_condition_protects_the_other_expressions_of_its_step() {
 #[test]
 fn any_number_of_steps_is_checked() {
     for count in [32, 33, 34, 64, 65, 200] {
-        let step = |at| format!("s{at}: {{upstream: users, query: {{a: '{{s{}}}'}}}}", at + 1);
+        let step = |at| {
+            format!(
+                "s{at}: {{upstream: users, query: {{a: '{{s{}}}'}}}}",
+                at + 1
+            )
+        };
         let steps: Vec<String> = (0..count - 1).map(step).collect();
-        let found =
-            violations(&format!("{{steps: {{{}, s{}: {{upstream: users}}}}}}", steps.join(", "), count - 1));
+        let found = violations(&format!(
+            "{{steps: {{{}, s{}: {{upstream: users}}}}}}",
+            steps.join(", "),
+            count - 1
+        ));
         if count == 32 {
             assert_eq!(found, []);
         } else {

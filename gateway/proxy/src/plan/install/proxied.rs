@@ -18,7 +18,13 @@ impl Plan {
         if context.connector.proxy.is_none() || has_same_users {
             return BTreeSet::new();
         }
-        let before = std::mem::replace(&mut context.proxied, upstreams_only_for_sinks(config, &self.catalog));
-        before.symmetric_difference(&context.proxied).cloned().collect()
+        let before = std::mem::replace(
+            &mut context.proxied,
+            upstreams_only_for_sinks(config, &self.catalog),
+        );
+        before
+            .symmetric_difference(&context.proxied)
+            .cloned()
+            .collect()
     }
 }

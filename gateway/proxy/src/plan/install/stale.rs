@@ -7,7 +7,10 @@ use model::{Config, Entry, Kind, Name, PolicyCatalog, Route, objects::Diff, poli
 use policy::Catalog;
 
 /// Returns the policies whose group overrides may have changed.
-pub(super) fn policies_with_changed_overrides<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name> {
+pub(super) fn policies_with_changed_overrides<'a>(
+    old: &'a Config,
+    new: &'a Config,
+) -> BTreeSet<&'a Name> {
     let of = |entry: &'a Entry<model::Group>| entry.spec.policies.keys();
     let mut policies = BTreeSet::new();
     for item in old.groups.diff(&new.groups) {
@@ -27,10 +30,26 @@ pub(super) fn dependent_policies<'a>(
     new: &'a Config,
 ) -> BTreeSet<&'a Name> {
     let mut changed = BTreeSet::new();
-    changed.extend(old.secrets.diff(&new.secrets).map(|diff| (Kind::Secret, diff.name())));
-    changed.extend(old.policies.diff(&new.policies).map(|diff| (Kind::Policy, diff.name())));
-    changed.extend(old.schemas.diff(&new.schemas).map(|diff| (Kind::Schema, diff.name())));
-    changed.extend(old.rule_sets.diff(&new.rule_sets).map(|diff| (Kind::RuleSet, diff.name())));
+    changed.extend(
+        old.secrets
+            .diff(&new.secrets)
+            .map(|diff| (Kind::Secret, diff.name())),
+    );
+    changed.extend(
+        old.policies
+            .diff(&new.policies)
+            .map(|diff| (Kind::Policy, diff.name())),
+    );
+    changed.extend(
+        old.schemas
+            .diff(&new.schemas)
+            .map(|diff| (Kind::Schema, diff.name())),
+    );
+    changed.extend(
+        old.rule_sets
+            .diff(&new.rule_sets)
+            .map(|diff| (Kind::RuleSet, diff.name())),
+    );
     let mut policies = BTreeSet::new();
     for diff in old.rotating_keys.diff(&new.rotating_keys) {
         let (Diff::Removed(_, key) | Diff::Put(_, _, key)) = diff;
@@ -40,15 +59,20 @@ pub(super) fn dependent_policies<'a>(
     if changed.is_empty() {
         return policies;
     }
-    let references =
-        new.policies.iter().filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)));
+    let references = new
+        .policies
+        .iter()
+        .filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)));
     let references: Vec<_> = references.collect();
     // A policy can refer to a policy that refers to a third policy.
     let mut count = usize::MAX;
     while count != policies.len() {
         count = policies.len();
         for (name, references) in &references {
-            if references.iter().any(|named| changed.contains(&(named.kind, &named.name))) {
+            if references
+                .iter()
+                .any(|named| changed.contains(&(named.kind, &named.name)))
+            {
                 policies.insert(*name);
                 changed.insert((Kind::Policy, *name));
             }
@@ -59,7 +83,9 @@ pub(super) fn dependent_policies<'a>(
 
 /// True if a reference names a secret in `secrets`.
 pub(crate) fn names_any(references: &[Reference], secrets: &BTreeSet<&Name>) -> bool {
-    references.iter().any(|reference| secrets.contains(&reference.name))
+    references
+        .iter()
+        .any(|reference| secrets.contains(&reference.name))
 }
 
 /// Returns the routes that add a secret in `secrets` to requests.
@@ -70,7 +96,11 @@ pub(crate) fn routes_with_secrets<'c>(
     if secrets.is_empty() {
         return Vec::new();
     }
-    config.routes.iter().filter(|(_, entry)| names_any(&entry.spec.secret_references(), secrets)).collect()
+    config
+        .routes
+        .iter()
+        .filter(|(_, entry)| names_any(&entry.spec.secret_references(), secrets))
+        .collect()
 }
 
 /// Sorts policies topologically: each comes after the policies that it references and may embed.
@@ -81,8 +111,14 @@ pub(super) fn in_build_order<'a>(
 ) -> Vec<&'a Name> {
     let (mut order, mut path) = (Vec::with_capacity(left.len()), Vec::new());
     while let Some(name) = path.pop().or_else(|| left.pop_first()) {
-        let references = config.policies.get(name).and_then(|entry| catalog.references(&entry.spec));
-        let mut policies = references.iter().flatten().filter(|named| named.kind == Kind::Policy);
+        let references = config
+            .policies
+            .get(name)
+            .and_then(|entry| catalog.references(&entry.spec));
+        let mut policies = references
+            .iter()
+            .flatten()
+            .filter(|named| named.kind == Kind::Policy);
         match policies.find_map(|named| left.take(&named.name)) {
             Some(named) => path.extend([name, named]),
             None => order.push(name),
@@ -101,12 +137,23 @@ mod tests {
     #[test]
     fn a_policy_is_built_after_those_that_it_names_and_circles_end() {
         let config = config(&[
-            (Kind::Policy, "a", r#"{"type":"any-of","policies":["d","b"]}"#),
-            (Kind::Policy, "b", r#"{"type":"any-of","policies":["a","c"]}"#),
+            (
+                Kind::Policy,
+                "a",
+                r#"{"type":"any-of","policies":["d","b"]}"#,
+            ),
+            (
+                Kind::Policy,
+                "b",
+                r#"{"type":"any-of","policies":["a","c"]}"#,
+            ),
             (Kind::Policy, "c", r#"{"type":"basic"}"#),
             (Kind::Policy, "d", r#"{"type":"basic"}"#),
         ]);
         let order = in_build_order(&standard(), &config, config.policies.keys().collect());
-        assert_eq!(order.into_iter().map(Name::as_str).collect::<Vec<_>>(), ["d", "c", "b", "a"]);
+        assert_eq!(
+            order.into_iter().map(Name::as_str).collect::<Vec<_>>(),
+            ["d", "c", "b", "a"]
+        );
     }
 }

@@ -30,17 +30,25 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Histogram of the time of a step, with all its requests. Only for the first 1,000 steps.",
     );
     for route in plan.routes.values() {
-        let Action::Compose(composition) = &route.action else { continue };
+        let Action::Compose(composition) = &route.action else {
+            continue;
+        };
         let (name, counts) = (route.name.as_str(), &composition.counts);
         if !counts.requests.is_used() || seconds.values.len() >= STEPS_MAX {
             continue;
         }
         for (outcome, word) in RequestOutcome::ALL {
-            requests.add(&[name, word], counts.requests.sum(|worker| worker.get(outcome)));
+            requests.add(
+                &[name, word],
+                counts.requests.sum(|worker| worker.get(outcome)),
+            );
         }
         for (step, counts) in composition.steps.iter().zip(&counts.steps) {
             for outcome in StepOutcome::ALL {
-                steps.add(&[name, &*step.name, outcome.as_str()], counts.sum(|worker| worker.get(outcome)));
+                steps.add(
+                    &[name, &*step.name, outcome.as_str()],
+                    counts.sum(|worker| worker.get(outcome)),
+                );
             }
             let bucket = |at: usize| counts.sum(|worker| worker.durations[at].get());
             let sum_us = counts.sum(|worker| worker.duration_us.get());

@@ -65,20 +65,37 @@ struct Indexes {
 
 /// True if the Plan has a route with this name and index.
 fn is_current(plan: &Plan, name: &Name, index: usize) -> bool {
-    let held = plan.routes.get(name).and_then(|route| route.counter_index.get());
+    let held = plan
+        .routes
+        .get(name)
+        .and_then(|route| route.counter_index.get());
     held.is_some_and(|held| held as usize == index)
 }
 
 impl RouteCounts {
     pub(crate) fn new(workers: usize) -> Self {
-        Self { by_worker: (0..workers.max(1)).map(|_| OnceLock::new()).collect(), indexes: Mutex::default() }
+        Self {
+            by_worker: (0..workers.max(1)).map(|_| OnceLock::new()).collect(),
+            indexes: Mutex::default(),
+        }
     }
 
     /// Returns the counters of this route for this worker.
-    pub(crate) fn for_worker(&self, plan: &Plan, route: &CompiledRoute, worker: usize) -> &ResponseCounts {
-        let index = route.counter_index.get().unwrap_or_else(|| self.assign_index(plan, route));
-        let table = self.by_worker[worker % self.by_worker.len()]
-            .get_or_init(|| (0..=ROUTES_MAX).map(|_| ResponseCounts::default()).collect());
+    pub(crate) fn for_worker(
+        &self,
+        plan: &Plan,
+        route: &CompiledRoute,
+        worker: usize,
+    ) -> &ResponseCounts {
+        let index = route
+            .counter_index
+            .get()
+            .unwrap_or_else(|| self.assign_index(plan, route));
+        let table = self.by_worker[worker % self.by_worker.len()].get_or_init(|| {
+            (0..=ROUTES_MAX)
+                .map(|_| ResponseCounts::default())
+                .collect()
+        });
         &table[index as usize]
     }
 
@@ -102,7 +119,10 @@ impl RouteCounts {
 
     fn sum(&self, index: u32) -> Responses {
         let mut sum = Responses::default();
-        self.by_worker.iter().filter_map(OnceLock::get).for_each(|table| sum.add(&table[index as usize]));
+        self.by_worker
+            .iter()
+            .filter_map(OnceLock::get)
+            .for_each(|table| sum.add(&table[index as usize]));
         sum
     }
 }
@@ -117,8 +137,9 @@ impl Indexes {
         if self.full_at == Some(plan.routes_version) {
             return OTHERS_INDEX;
         }
-        let free =
-            (0..).zip(&self.assigned).find(|(index, (name, _))| !is_current(plan, name, *index as usize));
+        let free = (0..)
+            .zip(&self.assigned)
+            .find(|(index, (name, _))| !is_current(plan, name, *index as usize));
         if free.is_none() {
             self.full_at = Some(plan.routes_version);
         }
@@ -129,9 +150,13 @@ impl Indexes {
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
     let counts = &plan.route_counts;
     let assigned = counts.indexes.lock().assigned.clone();
-    let named = (0..).zip(&assigned).filter(|(index, (name, _))| is_current(plan, name, *index as usize));
-    let named = named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
-    let rest = Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
+    let named = (0..)
+        .zip(&assigned)
+        .filter(|(index, (name, _))| is_current(plan, name, *index as usize));
+    let named =
+        named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
+    let rest =
+        Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
     let mut requests = Family::counter(
         "phalanx_route_requests_total",
         &["route", "class"],
@@ -164,8 +189,14 @@ mod tests {
     }
 
     fn put(config: &mut Config, number: u32) {
-        let doc = format!(r#"{{"match":[{{"path":{{"exact":"/{number}"}}}}],"respond":{{"status":200}}}}"#);
-        let stored = StoredObject { created: Revision(1), changed: Revision(1), doc: doc.as_bytes().into() };
+        let doc = format!(
+            r#"{{"match":[{{"path":{{"exact":"/{number}"}}}}],"respond":{{"status":200}}}}"#
+        );
+        let stored = StoredObject {
+            created: Revision(1),
+            changed: Revision(1),
+            doc: doc.as_bytes().into(),
+        };
         config.insert(Kind::Route, name(number), stored);
     }
 
@@ -173,20 +204,32 @@ mod tests {
     fn routes_above_the_limit_share_counts_until_others_are_deleted() {
         let mut config = Config::default();
         (0..ROUTES_MAX + 2).for_each(|number| put(&mut config, number));
-        let plan = Arc::new(ArcSwap::from_pointee(Plan::empty().install(&config).unwrap()));
+        let plan = Arc::new(ArcSwap::from_pointee(
+            Plan::empty().install(&config).unwrap(),
+        ));
         let request = |number: u32| {
             let plan = plan.load();
             let route = &plan.routes[&name(number)];
-            plan.route_counts.for_worker(&plan, route, 1).add(StatusCode::OK, Duration::ZERO);
+            plan.route_counts
+                .for_worker(&plan, route, 1)
+                .add(StatusCode::OK, Duration::ZERO);
         };
         (0..ROUTES_MAX + 2).for_each(request);
         let registry = Registry::new();
         crate::plan::metrics::register(&registry, &plan).unwrap();
-        let text = || prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+        let text = || {
+            prometheus::TextEncoder::new()
+                .encode_to_string(&registry.gather())
+                .unwrap()
+        };
         let before = text();
         assert!(before.contains("phalanx_route_requests_total{route=\"r999\",class=\"2xx\"} 1\n"));
-        assert!(before.contains("phalanx_route_requests_total{route=\"(others)\",class=\"2xx\"} 2\n"));
-        assert!(before.contains("phalanx_route_request_duration_seconds_count{route=\"(others)\"} 2\n"));
+        assert!(
+            before.contains("phalanx_route_requests_total{route=\"(others)\",class=\"2xx\"} 2\n")
+        );
+        assert!(
+            before.contains("phalanx_route_request_duration_seconds_count{route=\"(others)\"} 2\n")
+        );
         assert!(!before.contains("r1000"));
         config.remove(Kind::Route, &name(7));
         put(&mut config, 5_000);

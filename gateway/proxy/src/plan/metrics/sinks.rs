@@ -7,8 +7,11 @@ use crate::plan::Plan;
 
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
     let by_sink = &["sink"];
-    let mut sent =
-        Family::counter("phalanx_sink_sent_total", by_sink, "Spans and log lines that a sink has accepted.");
+    let mut sent = Family::counter(
+        "phalanx_sink_sent_total",
+        by_sink,
+        "Spans and log lines that a sink has accepted.",
+    );
     let mut dropped = Family::counter(
         "phalanx_sink_dropped_total",
         by_sink,
@@ -24,8 +27,11 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         by_sink,
         "The age of the oldest data that a sink has not taken yet.",
     );
-    let mut spool =
-        Family::gauge("phalanx_sink_spool_bytes", by_sink, "The size of the spool of a sink on this node.");
+    let mut spool = Family::gauge(
+        "phalanx_sink_spool_bytes",
+        by_sink,
+        "The size of the spool of a sink on this node.",
+    );
     for sink in &*plan.sinks.all {
         let (name, state) = (&[sink.name.as_str()], sink.queue.state(&sink.name));
         sent.add(name, state.sent);

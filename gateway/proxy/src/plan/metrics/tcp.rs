@@ -7,8 +7,11 @@ use crate::plan::Plan;
 const ROUTES_MAX: usize = 1_000;
 
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
-    let mut open =
-        Family::gauge("phalanx_tcp_route_connections", &["tcp_route"], "Open connections, by TCP route.");
+    let mut open = Family::gauge(
+        "phalanx_tcp_route_connections",
+        &["tcp_route"],
+        "Open connections, by TCP route.",
+    );
     let mut accepted = Family::counter(
         "phalanx_tcp_route_connections_total",
         &["tcp_route"],
@@ -19,7 +22,12 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         &["tcp_route", "direction"],
         "Bytes from clients (`in`) and from targets (`out`), by TCP route.",
     );
-    for route in plan.tcp.all().filter(|route| route.state.stats.is_used()).take(ROUTES_MAX) {
+    for route in plan
+        .tcp
+        .all()
+        .filter(|route| route.state.stats.is_used())
+        .take(ROUTES_MAX)
+    {
         let (name, stats) = (route.name.as_str(), &route.state.stats);
         open.add(&[name], stats.sum(|worker| worker.open.get()));
         accepted.add(&[name], stats.sum(|worker| worker.connections.get()));

@@ -23,43 +23,89 @@ const UPSTREAMS_MAX: usize = 1_000;
 type Read = fn(&UpstreamStats) -> &Count;
 
 const COUNTERS: [(&str, &str, Read); 13] = [
-    ("phalanx_upstream_requests_total", "Requests to forward.", |s| &s.requests),
-    ("phalanx_upstream_attempts_total", "Attempts to send requests to targets.", |s| &s.attempts),
-    ("phalanx_upstream_attempt_failures_total", "Attempts that failed because of the target.", |s| {
-        &s.failures
-    }),
-    ("phalanx_upstream_retries_refused_total", "Retries prevented by the retry budget.", |s| {
-        &s.retries_refused
-    }),
+    (
+        "phalanx_upstream_requests_total",
+        "Requests to forward.",
+        |s| &s.requests,
+    ),
+    (
+        "phalanx_upstream_attempts_total",
+        "Attempts to send requests to targets.",
+        |s| &s.attempts,
+    ),
+    (
+        "phalanx_upstream_attempt_failures_total",
+        "Attempts that failed because of the target.",
+        |s| &s.failures,
+    ),
+    (
+        "phalanx_upstream_retries_refused_total",
+        "Retries prevented by the retry budget.",
+        |s| &s.retries_refused,
+    ),
     (
         "phalanx_upstream_hedges_total",
         "Hedges: attempts that began while an earlier one was still running.",
         |s| &s.hedges,
     ),
-    ("phalanx_upstream_hedges_won_total", "Hedges whose response was forwarded.", |s| &s.hedges_won),
-    ("phalanx_upstream_hedges_refused_total", "Hedges prevented by the retry budget.", |s| &s.hedges_refused),
+    (
+        "phalanx_upstream_hedges_won_total",
+        "Hedges whose response was forwarded.",
+        |s| &s.hedges_won,
+    ),
+    (
+        "phalanx_upstream_hedges_refused_total",
+        "Hedges prevented by the retry budget.",
+        |s| &s.hedges_refused,
+    ),
     (
         "phalanx_upstream_overflows_total",
         "Requests rejected because the upstream had reached its limits.",
         |s| &s.overflows,
     ),
-    ("phalanx_upstream_ejections_total", "Targets ejected because their requests failed.", |s| &s.ejections),
-    ("phalanx_upstream_mirrors_total", "Copies of requests that were sent to the upstream.", |s| &s.mirrors),
-    ("phalanx_upstream_mirrors_dropped_total", "Copies of requests that were dropped.", |s| {
-        &s.mirrors_dropped
-    }),
-    ("phalanx_upstream_checks_total", "Health checks of targets.", |s| &s.checks),
-    ("phalanx_upstream_checks_failed_total", "Failed health checks of targets.", |s| &s.checks_failed),
+    (
+        "phalanx_upstream_ejections_total",
+        "Targets ejected because their requests failed.",
+        |s| &s.ejections,
+    ),
+    (
+        "phalanx_upstream_mirrors_total",
+        "Copies of requests that were sent to the upstream.",
+        |s| &s.mirrors,
+    ),
+    (
+        "phalanx_upstream_mirrors_dropped_total",
+        "Copies of requests that were dropped.",
+        |s| &s.mirrors_dropped,
+    ),
+    (
+        "phalanx_upstream_checks_total",
+        "Health checks of targets.",
+        |s| &s.checks,
+    ),
+    (
+        "phalanx_upstream_checks_failed_total",
+        "Failed health checks of targets.",
+        |s| &s.checks_failed,
+    ),
 ];
 
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
 fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
-    let all = plan.config().upstreams.keys().filter_map(|name| plan.upstream(name));
-    let is_used = |one: &&CompiledUpstream| one.state.stats.is_used() || one.spec.health.active.is_some();
+    let all = plan
+        .config()
+        .upstreams
+        .keys()
+        .filter_map(|name| plan.upstream(name));
+    let is_used =
+        |one: &&CompiledUpstream| one.state.stats.is_used() || one.spec.health.active.is_some();
     let mut used = all.map(|upstream| &**upstream).filter(is_used);
-    let mut named: Vec<_> =
-        used.by_ref().take(UPSTREAMS_MAX).map(|upstream| (upstream.name.as_str(), vec![upstream])).collect();
+    let mut named: Vec<_> = used
+        .by_ref()
+        .take(UPSTREAMS_MAX)
+        .map(|upstream| (upstream.name.as_str(), vec![upstream]))
+        .collect();
     let rest: Vec<_> = used.collect();
     if !rest.is_empty() {
         named.push((OTHERS, rest));
@@ -68,7 +114,9 @@ fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
 }
 
 fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&UpstreamStats) -> u64) -> u64 {
-    upstreams.iter().fold(0, |sum, upstream| sum.wrapping_add(upstream.state.stats.sum(&read)))
+    upstreams.iter().fold(0, |sum, upstream| {
+        sum.wrapping_add(upstream.state.stats.sum(&read))
+    })
 }
 
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
@@ -105,12 +153,18 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
             counter.add(&[name], sum(&upstreams, |stats| read(stats).get()));
         }
         for (at, reason) in REASONS.into_iter().enumerate() {
-            retries.add(&[name, reason], sum(&upstreams, |stats| stats.retries[at].get()));
+            retries.add(
+                &[name, reason],
+                sum(&upstreams, |stats| stats.retries[at].get()),
+            );
         }
         let (mut healthy, mut unhealthy, mut here, mut by_others) = (0, 0, 0, 0);
         let mut total = Responses::default();
         for upstream in upstreams {
-            upstream.state.stats.each(|stats| total.add(&stats.responses));
+            upstream
+                .state
+                .stats
+                .each(|stats| total.add(&stats.responses));
             for endpoint in upstream.endpoints.all() {
                 if health::is_unavailable(&endpoint.state) {
                     unhealthy += 1;
@@ -130,5 +184,8 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         checked.add(&[name, "others"], by_others);
         responses.add_responses(&mut durations, name, &total);
     }
-    [retries, targets, checked, responses, durations].into_iter().chain(counters).collect()
+    [retries, targets, checked, responses, durations]
+        .into_iter()
+        .chain(counters)
+        .collect()
 }

@@ -2,8 +2,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{Change, Config, Kind, Name, Op, document::Document};
 use policy::{
-    BuildContext, BuildResult, Catalog, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict,
-    caller::CallerFact,
+    BuildContext, BuildResult, Catalog, Declaration, Exchange, Policy, PolicyType, Refusal, Stage,
+    Verdict, caller::CallerFact,
 };
 use serde_json::{Value, json};
 
@@ -14,8 +14,16 @@ use crate::plan::Plan;
 struct Own<const AUTHENTICATES: bool>;
 
 impl<const AUTHENTICATES: bool> PolicyType for Own<AUTHENTICATES> {
-    const NAME: &'static str = if AUTHENTICATES { "own-login" } else { "own-filter" };
-    const STAGE: Stage = if AUTHENTICATES { Stage::Authenticate } else { Stage::Filter };
+    const NAME: &'static str = if AUTHENTICATES {
+        "own-login"
+    } else {
+        "own-filter"
+    };
+    const STAGE: Stage = if AUTHENTICATES {
+        Stage::Authenticate
+    } else {
+        Stage::Filter
+    };
     type Spec = BTreeMap<String, bool>;
 
     fn build(_: Self::Spec, _: BuildContext<'_>) -> BuildResult {
@@ -29,13 +37,22 @@ impl<const AUTHENTICATES: bool> Policy for Own<AUTHENTICATES> {
     }
 
     fn declare(&self) -> Declaration {
-        let needs = if AUTHENTICATES { Vec::new() } else { vec![CallerFact::Consumer] };
-        Declaration { needs, ..Declaration::default() }
+        let needs = if AUTHENTICATES {
+            Vec::new()
+        } else {
+            vec![CallerFact::Consumer]
+        };
+        Declaration {
+            needs,
+            ..Declaration::default()
+        }
     }
 }
 
 fn catalog() -> Catalog {
-    policies_standard::standard().with::<Own<true>>().with::<Own<false>>()
+    policies_standard::standard()
+        .with::<Own<true>>()
+        .with::<Own<false>>()
 }
 
 fn jwt(more: &str, value: Value) -> Value {
@@ -46,7 +63,8 @@ fn jwt(more: &str, value: Value) -> Value {
 
 /// Returns a config with policies and upstreams, and these objects on top.
 fn config(more: &[Value]) -> Config {
-    let limit = |by: Value| json!({"type": "rate-limit", "by": by, "limit": {"requests": 1, "per": "1s"}});
+    let limit =
+        |by: Value| json!({"type": "rate-limit", "by": by, "limit": {"requests": 1, "per": "1s"}});
     let targets = json!([{"address": "10.0.0.1:80"}]);
     let proto = r#"syntax = "proto3"; message M {} service S { rpc Get(M) returns (M); }"#;
     let base = json!({
@@ -89,8 +107,15 @@ fn config(more: &[Value]) -> Config {
     let mut config = Config::default();
     let files = crate::pack(&[("a.proto".to_owned(), proto.to_owned())].into()).unwrap();
     let doc = model::document::canonical(&json!(files));
-    let ops = vec![Op::Put { kind: Kind::Schema, name: Name::new("s").unwrap(), doc }];
-    config.apply(&Change { base: config.revision, ops });
+    let ops = vec![Op::Put {
+        kind: Kind::Schema,
+        name: Name::new("s").unwrap(),
+        doc,
+    }];
+    config.apply(&Change {
+        base: config.revision,
+        ops,
+    });
     for document in [&base].into_iter().chain(more) {
         config.apply(&change(&config, document));
     }
@@ -100,7 +125,9 @@ fn config(more: &[Value]) -> Config {
 fn change(config: &Config, document: &Value) -> Change {
     let mut document = document.clone();
     document["version"] = 1.into();
-    Document::read(&document.to_string()).unwrap().change(config, false)
+    Document::read(&document.to_string())
+        .unwrap()
+        .change(config, false)
 }
 
 /// Asserts that the refusals of a change, or else its warnings, contain `expected`. An empty text
@@ -108,16 +135,25 @@ fn change(config: &Config, document: &Value) -> Change {
 #[track_caller]
 fn assert_says(config: &Config, change: &Change, expected: &str) {
     let violations = crate::check(&catalog(), config, change);
-    let mut found = violations.iter().map(|one| format!("refused: {one}\n")).collect::<Vec<_>>().concat();
+    let mut found = violations
+        .iter()
+        .map(|one| format!("refused: {one}\n"))
+        .collect::<Vec<_>>()
+        .concat();
     if found.is_empty() {
         let mut after = config.clone();
         after.apply(change);
-        found = Plan::new(catalog()).warnings(&after, &change.ops).join("\n");
+        found = Plan::new(catalog())
+            .warnings(&after, &change.ops)
+            .join("\n");
         // After a write, the node may already serve the new routes.
         let installed = Plan::new(catalog()).with_routes_of(&after);
         assert_eq!(installed.warnings(&after, &change.ops).join("\n"), found);
     }
-    assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{expected:?}: {found}");
+    assert!(
+        found.contains(expected) && found.is_empty() == expected.is_empty(),
+        "{expected:?}: {found}"
+    );
 }
 
 fn route(policies: &[&str], upstream: &str) -> Value {
@@ -135,7 +171,10 @@ fn a_deny_rule_that_can_never_match_is_refused() {
         (&["certificates", "no-acme"], REFUSED),
         (&["people", "no-gold"], REFUSED),
         (&["keys", "no-guest"], REFUSED),
-        (&["no-acme-soon"], "route r: policy no-acme-soon needs `caller.consumer`"),
+        (
+            &["no-acme-soon"],
+            "route r: policy no-acme-soon needs `caller.consumer`",
+        ),
         (&["no-acme", "keys"], ""),
         (&["shadow-keys", "no-acme"], ""),
         (&["apps", "no-acme", "no-gold", "no-guest"], ""),
@@ -151,18 +190,40 @@ fn a_deny_rule_that_can_never_match_is_refused() {
 fn a_policy_that_lacks_a_fact_causes_a_warning() {
     let config = config(&[]);
     for (policies, expected) in [
-        (&["people", "per-consumer"][..], "policy per-consumer needs `caller.consumer`"),
-        (&["people", "own-copy"], "policy own-copy needs `caller.consumer`"),
+        (
+            &["people", "per-consumer"][..],
+            "policy per-consumer needs `caller.consumer`",
+        ),
+        (
+            &["people", "own-copy"],
+            "policy own-copy needs `caller.consumer`",
+        ),
         (&["apps", "per-key"], "policy per-key needs `caller.key`"),
-        (&["keys", "per-subject"], "policy per-subject needs `caller.subject`"),
+        (
+            &["keys", "per-subject"],
+            "policy per-subject needs `caller.subject`",
+        ),
         (&["people", "slots"], "policy slots needs `caller.groups`"),
         (&["people", "tiers"], "policy tiers needs `caller.groups`"),
         (&["tiers"], "policy tiers needs `caller.groups`"),
         (&["keys", "readers"], "policy readers needs `caller.scopes`"),
         (&["keys", "tier"], "policy tier needs `caller.claims`"),
         (&["keys", "tag"], "policy tag needs `caller.client`"),
-        (&["keys", "own-filter"], "policy own-filter needs `caller.consumer`"),
-        (&["keys", "per-consumer", "per-key", "slots", "tiers", "own-copy"], ""),
+        (
+            &["keys", "own-filter"],
+            "policy own-filter needs `caller.consumer`",
+        ),
+        (
+            &[
+                "keys",
+                "per-consumer",
+                "per-key",
+                "slots",
+                "tiers",
+                "own-copy",
+            ],
+            "",
+        ),
         (&["people", "per-subject", "readers", "tier", "tag"], ""),
     ] {
         assert_says(&config, &change(&config, &route(policies, "h1")), expected);
@@ -190,7 +251,11 @@ fn an_expression_of_a_route_that_lacks_a_fact_causes_a_warning() {
     ] {
         for (policy, expected) in [("people", "needs `caller.consumer`"), ("keys", "")] {
             spec["policies"] = json!([policy]);
-            assert_says(&config, &change(&config, &json!({"routes": {"r": spec}})), expected);
+            assert_says(
+                &config,
+                &change(&config, &json!({"routes": {"r": spec}})),
+                expected,
+            );
         }
     }
 }
@@ -199,41 +264,84 @@ fn an_expression_of_a_route_that_lacks_a_fact_causes_a_warning() {
 fn a_change_of_another_object_can_take_a_fact_away() {
     let listed = config(&[route(&["either", "no-acme"], "h1")]);
     let member = json!({"policies": {"apps": jwt("hide", true.into())}});
-    assert_says(&listed, &change(&listed, &member), "route r: policy no-acme needs");
+    assert_says(
+        &listed,
+        &change(&listed, &member),
+        "route r: policy no-acme needs",
+    );
 
     let require = |policy: &str| json!({"requirements": {"q": {"policies": [policy]}}});
     let required = config(&[require("keys"), route(&["no-acme"], "h1")]);
     assert_says(&required, &change(&required, &require("apps")), "");
-    let ops = vec![Op::Delete { kind: Kind::Requirement, name: Name::new("q").unwrap() }];
-    assert_says(&required, &Change { base: required.revision, ops }, "route r: policy no-acme needs");
+    let ops = vec![Op::Delete {
+        kind: Kind::Requirement,
+        name: Name::new("q").unwrap(),
+    }];
+    assert_says(
+        &required,
+        &Change {
+            base: required.revision,
+            ops,
+        },
+        "route r: policy no-acme needs",
+    );
 
     let open = config(&[route(&["people", "per-subject"], "h1")]);
-    assert_says(&open, &change(&open, &require("no-acme")), "route r: policy no-acme needs");
+    assert_says(
+        &open,
+        &change(&open, &require("no-acme")),
+        "route r: policy no-acme needs",
+    );
     let group = json!({"groups": {"new": {"policies": {"per-subject": {"shadow": true}}}}});
-    assert_says(&open, &change(&open, &group), "policy per-subject needs `caller.groups`");
+    assert_says(
+        &open,
+        &change(&open, &group),
+        "policy per-subject needs `caller.groups`",
+    );
 }
 
 #[test]
 fn a_rule_that_can_never_match_on_one_route_blocks_no_revocation() {
     let deny = |rule: Value| json!({"policies": {"block": {"type": "authorize", "deny": [rule]}}});
     let open = config(&[deny(json!({"methods": ["PUT"]})), route(&["block"], "h1")]);
-    assert_says(&open, &change(&open, &deny(json!({"consumers": ["acme"]}))), "route r: policy block needs");
+    assert_says(
+        &open,
+        &change(&open, &deny(json!({"consumers": ["acme"]}))),
+        "route r: policy block needs",
+    );
 
     let stored = config(&[route(&["no-acme"], "h1")]);
     let requirement = json!({"requirements": {"q": {"policies": ["tiers"]}}});
-    assert_says(&stored, &change(&stored, &requirement), "route r: policy no-acme needs");
-    assert_says(&stored, &change(&stored, &route(&["no-acme"], "h2")), REFUSED);
+    assert_says(
+        &stored,
+        &change(&stored, &requirement),
+        "route r: policy no-acme needs",
+    );
+    assert_says(
+        &stored,
+        &change(&stored, &route(&["no-acme"], "h2")),
+        REFUSED,
+    );
 }
 
 #[test]
 fn a_policy_that_needs_http2_is_reported_if_its_upstream_lacks_it() {
     let base = config(&[]);
     let http1 = json!({"upstreams": {"h2": {"targets": [{"address": "10.0.0.1:80"}]}}});
-    assert_says(&base, &change(&base, &http1), "refused: upstreams.h2.protocol: must be http2");
+    assert_says(
+        &base,
+        &change(&base, &http1),
+        "refused: upstreams.h2.protocol: must be http2",
+    );
     let http1 = json!({"upstreams": {"auto-tls": {"targets": [{"address": "10.0.0.1:80"}]}}});
     for policy in ["web", "json"] {
         let warning = format!("route r: policy {policy} needs HTTP/2");
-        for (upstream, expected) in [("h1", &*warning), ("auto", &*warning), ("h2", ""), ("auto-tls", "")] {
+        for (upstream, expected) in [
+            ("h1", &*warning),
+            ("auto", &*warning),
+            ("h2", ""),
+            ("auto-tls", ""),
+        ] {
             assert_says(&base, &change(&base, &route(&[policy], upstream)), expected);
         }
         let working = config(&[route(&[policy], "auto-tls")]);
@@ -241,5 +349,9 @@ fn a_policy_that_needs_http2_is_reported_if_its_upstream_lacks_it() {
     }
     let steps = json!({"a": {"upstream": "h1", "policies": ["json"]}, "b": {"upstream": "auto"}});
     let composed = json!({"routes": {"r": {"compose": {"steps": steps}}}});
-    assert_says(&base, &change(&base, &composed), "give the upstream h1 `protocol: http2`");
+    assert_says(
+        &base,
+        &change(&base, &composed),
+        "give the upstream h1 `protocol: http2`",
+    );
 }

@@ -21,7 +21,13 @@ use crate::plan::{
 };
 
 /// The methods that are tried for a match without methods. `TRACE` stands for all others.
-static METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::DELETE, Method::TRACE];
+static METHODS: [Method; 5] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::DELETE,
+    Method::TRACE,
+];
 
 /// One match of a route, for one of the route's hosts.
 pub(super) struct Claim<'p> {
@@ -37,21 +43,32 @@ pub(super) struct Claim<'p> {
 
 impl<'p> Claim<'p> {
     /// Returns all claims of a route.
-    pub(super) fn list(route: &'p Arc<CompiledRoute>, is_selected: bool) -> impl Iterator<Item = Self> {
-        route.spec().matches_or_any().enumerate().flat_map(move |(index, spec)| {
-            route.hosts().map(move |host| Self {
-                route,
-                index,
-                spec,
-                host,
-                is_selected,
-                paths: OnceCell::new(),
+    pub(super) fn list(
+        route: &'p Arc<CompiledRoute>,
+        is_selected: bool,
+    ) -> impl Iterator<Item = Self> {
+        route
+            .spec()
+            .matches_or_any()
+            .enumerate()
+            .flat_map(move |(index, spec)| {
+                route.hosts().map(move |host| Self {
+                    route,
+                    index,
+                    spec,
+                    host,
+                    is_selected,
+                    paths: OnceCell::new(),
+                })
             })
-        })
     }
 
     pub(super) fn matched(&self) -> Matched<'p> {
-        Matched { route: self.route, index: self.index, exempt: 0 }
+        Matched {
+            route: self.route,
+            index: self.index,
+            exempt: 0,
+        }
     }
 
     fn matcher(&self) -> &'p CompiledMatch {
@@ -112,7 +129,10 @@ impl<'p> Claim<'p> {
         }
 
         // A header, a parameter or a scheme makes no exception, because any client can choose them.
-        let has_fewer_methods = wider.methods().iter().any(|one| *one != Method::TRACE && !self.allows(one));
+        let has_fewer_methods = wider
+            .methods()
+            .iter()
+            .any(|one| *one != Method::TRACE && !self.allows(one));
         self.has_fewer_paths_than(wider)
             || has_fewer_methods
             || self.host != wider.host
@@ -123,15 +143,25 @@ impl<'p> Claim<'p> {
     /// prefix `/admin`, and `/staff` takes a whole alternative of `/(admin|staff).*`.
     fn has_fewer_paths_than(&self, wider: &Claim<'_>) -> bool {
         let mut examples = wider.paths().iter();
-        !examples.any(|path| self.path().matches(path) && self.path().matches(&with_rare_values(path)))
+        !examples
+            .any(|path| self.path().matches(path) && self.path().matches(&with_rare_values(path)))
     }
 
     /// False if `wider` selects requests by a method, header, parameter or port that this claim ignores.
     fn repeats_conditions_of(&self, wider: &Claim<'_>) -> bool {
-        let has_header = |name: &String| self.spec.headers.keys().any(|own| own.eq_ignore_ascii_case(name));
+        let has_header = |name: &String| {
+            self.spec
+                .headers
+                .keys()
+                .any(|own| own.eq_ignore_ascii_case(name))
+        };
         (wider.allows(&Method::GET) || !self.spec.methods.is_empty())
             && wider.spec.headers.keys().all(has_header)
-            && wider.spec.query.keys().all(|name| self.spec.query.contains_key(name))
+            && wider
+                .spec
+                .query
+                .keys()
+                .all(|name| self.spec.query.contains_key(name))
             && (wider.spec.port.is_none() || self.spec.port.is_some())
     }
 
@@ -144,7 +174,11 @@ impl<'p> Claim<'p> {
     }
 
     fn methods(&self) -> &'p [Method] {
-        if self.spec.methods.is_empty() { &METHODS } else { self.matcher().methods() }
+        if self.spec.methods.is_empty() {
+            &METHODS
+        } else {
+            self.matcher().methods()
+        }
     }
 
     fn allows(&self, method: &Method) -> bool {
@@ -156,7 +190,9 @@ impl<'p> Claim<'p> {
         host_matches(self.host, head.host)
             && self.path().matches(head.path)
             && self.route.is_attached(head)
-            && self.matcher().matches_other_conditions(head, &Reading::default())
+            && self
+                .matcher()
+                .matches_other_conditions(head, &Reading::default())
     }
 
     /// Returns examples of the claim's paths, the simplest first.
@@ -201,14 +237,27 @@ impl<'p> Claim<'p> {
         };
         let (headers, query, arrival) = meet_conditions(&conditions)?;
         let host = example_host(rival.host);
-        let methods = if rival.spec.methods.is_empty() { self.methods() } else { rival.methods() };
+        let methods = if rival.spec.methods.is_empty() {
+            self.methods()
+        } else {
+            rival.methods()
+        };
 
         for listener in [Listener::ProxyTls, Listener::Proxy] {
-            let arrival = Arrival { listener, ..arrival };
+            let arrival = Arrival {
+                listener,
+                ..arrival
+            };
             for method in methods {
                 for path in paths {
-                    let head =
-                        Head { method, host: &host, path, query: Some(&query), headers: &headers, arrival };
+                    let head = Head {
+                        method,
+                        host: &host,
+                        path,
+                        query: Some(&query),
+                        headers: &headers,
+                        arrival,
+                    };
                     if self.matches(&head)
                         && rival.matches(&head)
                         && let Some(found) = visit(&head)
@@ -224,7 +273,12 @@ impl<'p> Claim<'p> {
 
 impl fmt::Display for Claim<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "route {} ({})", self.route.name, self.matcher().describe(Role::Viewer))
+        write!(
+            f,
+            "route {} ({})",
+            self.route.name,
+            self.matcher().describe(Role::Viewer)
+        )
     }
 }
 
@@ -233,16 +287,24 @@ type Conditions = BTreeMap<String, ValueMatch>;
 
 /// True if all values that meet `own` also meet `others`, given that an example does.
 fn implies(own: &Conditions, others: &Conditions) -> bool {
-    others.iter().all(|(name, other)| match (own.get(name), other) {
-        (Some(ValueMatch::Exact(_)), _) | (Some(_), ValueMatch::Present(true)) => true,
-        (own, other) => own == Some(other),
-    })
+    others
+        .iter()
+        .all(|(name, other)| match (own.get(name), other) {
+            (Some(ValueMatch::Exact(_)), _) | (Some(_), ValueMatch::Present(true)) => true,
+            (own, other) => own == Some(other),
+        })
 }
 
 /// Returns the conditions of both maps. For the same name, it prefers an exact value.
 fn merge(own: &Conditions, others: &Conditions) -> Conditions {
-    let exact = own.iter().filter(|(_, value)| matches!(value, ValueMatch::Exact(_)));
-    own.iter().chain(others).chain(exact).map(|(name, value)| (name.clone(), value.clone())).collect()
+    let exact = own
+        .iter()
+        .filter(|(_, value)| matches!(value, ValueMatch::Exact(_)));
+    own.iter()
+        .chain(others)
+        .chain(exact)
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 fn join(path: &str, rest: &str) -> String {
@@ -255,7 +317,12 @@ fn overlay(path: &str, other: &str) -> String {
     let mut others = other.split('/');
     let mut segments = Vec::new();
     for segment in path.split('/') {
-        segments.push(others.next().filter(|_| segment.len() <= 1).unwrap_or(segment));
+        segments.push(
+            others
+                .next()
+                .filter(|_| segment.len() <= 1)
+                .unwrap_or(segment),
+        );
     }
     segments.extend(others);
     segments.join("/")

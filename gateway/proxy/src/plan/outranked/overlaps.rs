@@ -23,13 +23,18 @@ pub(super) fn related_claims<'p>(plan: &'p Plan, selected: &BTreeSet<&Name>) -> 
     for route in plan.routes.values() {
         let competes = |own: &Claim<'_>| {
             // Paths come first, because the hosts of a route are rarely in the CPU cache.
-            route.matches.iter().any(|other| other.path.may_overlap(own.path()))
+            route
+                .matches
+                .iter()
+                .any(|other| other.path.may_overlap(own.path()))
                 && Claim::list(route, false).any(|other| {
                     own.may_take_from(&other)
                         || (own.may_protect() && other.may_expose(own) && other.may_take_from(own))
                 })
         };
-        if (claims.len() > COMPARED_MAX || claims.iter().any(competes)) && !selected.contains(&route.name) {
+        if (claims.len() > COMPARED_MAX || claims.iter().any(competes))
+            && !selected.contains(&route.name)
+        {
             related.extend(Claim::list(route, false));
         }
     }
@@ -44,7 +49,10 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
     pub(super) fn new(claims: &'c [Claim<'p>]) -> Self {
         let mut index = Self(BTreeMap::new());
         for claim in claims {
-            let hosts = index.0.entry(claim.path().start().to_ascii_lowercase()).or_default();
+            let hosts = index
+                .0
+                .entry(claim.path().start().to_ascii_lowercase())
+                .or_default();
             hosts.entry(claim.host).or_default().push(claim);
         }
         index
@@ -54,7 +62,10 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
     pub(super) fn overlapping(&self, claim: &Claim<'_>) -> Vec<&'c Claim<'p>> {
         let start = claim.path().start().to_ascii_lowercase();
         let shorter = (0..start.len()).filter_map(|len| self.0.get(start.get(..len)?));
-        let longer = self.0.range(start.clone()..).take_while(|(other, _)| other.starts_with(&start));
+        let longer = self
+            .0
+            .range(start.clone()..)
+            .take_while(|(other, _)| other.starts_with(&start));
         let is_exact = !claim.host.is_empty() && !claim.host.starts_with('*');
 
         let mut found = Vec::new();
@@ -62,7 +73,9 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
             if is_exact {
                 found.extend(hosts.get(claim.host).into_iter().flatten().copied());
             } else {
-                let inner = hosts.iter().filter(|(host, _)| host_matches(claim.host, host));
+                let inner = hosts
+                    .iter()
+                    .filter(|(host, _)| host_matches(claim.host, host));
                 found.extend(inner.flat_map(|(_, claims)| claims).copied());
             }
         }

@@ -12,7 +12,9 @@ fn route(words: &str) -> Value {
         match word.split_once('=').unwrap() {
             ("host", host) => route["hosts"] = json!([host]),
             ("policy", name) => route["policies"] = json!([name]),
-            ("status", status) => route["respond"]["status"] = json!(status.parse::<u16>().unwrap()),
+            ("status", status) => {
+                route["respond"]["status"] = json!(status.parse::<u16>().unwrap())
+            }
             ("method", methods) => route["match"][0]["methods"] = methods.split(',').collect(),
             ("header", name) => route["match"][0]["headers"] = json!({name: {"present": true}}),
             ("no-header", name) => route["match"][0]["headers"] = json!({name: {"present": false}}),
@@ -30,7 +32,10 @@ fn create(routes: &[&str]) -> Vec<Op> {
     for (number, words) in routes.iter().enumerate() {
         document["routes"][format!("r{number}")] = route(words);
     }
-    Document::read(&document.to_string()).unwrap().change(&Config::default(), false).ops
+    Document::read(&document.to_string())
+        .unwrap()
+        .change(&Config::default(), false)
+        .ops
 }
 
 /// Returns the warnings for the routes `r0`, `r1` and so on. They must be the same if only one of the
@@ -43,8 +48,15 @@ fn warnings(routes: &[&str]) -> String {
     found.retain(|warning| !warning.starts_with("policy "));
 
     let installed = Plan::empty().install(&config).unwrap();
-    for op in ops.iter().filter(|op| ["r0", "r1"].contains(&op.target().1.as_str())) {
-        assert_eq!(installed.warnings(&config, std::slice::from_ref(op)), found, "{routes:?}");
+    for op in ops
+        .iter()
+        .filter(|op| ["r0", "r1"].contains(&op.target().1.as_str()))
+    {
+        assert_eq!(
+            installed.warnings(&config, std::slice::from_ref(op)),
+            found,
+            "{routes:?}"
+        );
     }
     found.join("\n")
 }
@@ -53,28 +65,66 @@ fn warnings(routes: &[&str]) -> String {
 fn a_route_that_takes_protected_requests_is_named_with_an_example() {
     for (protected, open, request) in [
         ("prefix=/admin", "host=a.example", "GET a.example/admin"),
-        ("prefix=/admin host=*.example", "host=*.a.example", "GET any.a.example/admin"),
+        (
+            "prefix=/admin host=*.example",
+            "host=*.a.example",
+            "GET any.a.example/admin",
+        ),
         ("prefix=/admin", "template=/{page}/edit", "GET /admin/edit"),
         ("prefix=/admin", "template=/admin/{rest...}", "GET /admin/"),
         ("prefix=/admin", "template=/admin/{id}", "GET /admin/1"),
         ("prefix=/admin", "prefix=/admin header=x-beta", "GET /admin"),
         ("prefix=/admin", "prefix=/admin scheme=https", "GET /admin"),
-        ("prefix=/admin", "prefix=/admin method=GET,POST,PUT,DELETE", "GET /admin"),
+        (
+            "prefix=/admin",
+            "prefix=/admin method=GET,POST,PUT,DELETE",
+            "GET /admin",
+        ),
         ("prefix=/admin", r"regex=/admin/.+\.css", "GET /admin/a.css"),
-        ("prefix=/admin", "regex=(?i)^/admin/health$", "GET /admin/health"),
+        (
+            "prefix=/admin",
+            "regex=(?i)^/admin/health$",
+            "GET /admin/health",
+        ),
         ("", r"regex=.*\.css", "GET /"),
-        ("prefix=/api method=DELETE", "prefix=/api/items", "DELETE /api/items"),
-        ("prefix=/api header=x-admin", "prefix=/api method=GET", "GET /api"),
-        ("template=/{tenant}/admin/{id}", "template=/acme/{page}/new", "GET /acme/admin/new"),
-        ("regex=/api/v[0-9]+/admin", "prefix=/api/v27", "GET /api/v27/admin"),
+        (
+            "prefix=/api method=DELETE",
+            "prefix=/api/items",
+            "DELETE /api/items",
+        ),
+        (
+            "prefix=/api header=x-admin",
+            "prefix=/api method=GET",
+            "GET /api",
+        ),
+        (
+            "template=/{tenant}/admin/{id}",
+            "template=/acme/{page}/new",
+            "GET /acme/admin/new",
+        ),
+        (
+            "regex=/api/v[0-9]+/admin",
+            "prefix=/api/v27",
+            "GET /api/v27/admin",
+        ),
         ("regex=/(admin|staff)/.+", "prefix=/staff", "GET /staff/"),
         ("regex=/(admin|staff)(/.*)?", "prefix=/staff", "GET /staff"),
         (r"regex=.*\.php", "prefix=/blog/old", "GET /blog/old"),
-        ("regex=.*/admin/.*", r"regex=.*\.(css|png|js)", "GET /admin/"),
+        (
+            "regex=.*/admin/.*",
+            r"regex=.*\.(css|png|js)",
+            "GET /admin/",
+        ),
     ] {
         let found = warnings(&[&format!("{protected} policy=keys"), open]);
-        assert!(found.starts_with(request), "{protected} beside {open}: {found}");
-        assert!(found.contains("goes to route r1") && found.contains("lacks policy keys"), "{found}");
+        assert!(
+            found.starts_with(request),
+            "{protected} beside {open}: {found}"
+        );
+        assert!(
+            found.contains("goes to route r1") && found.contains("lacks policy keys"),
+            "{found}"
+        );
     }
     let found = warnings(&["prefix=/internal status=403", "host=a.example"]);
     assert!(found.contains("does not refuse it"), "{found}");
@@ -93,12 +143,23 @@ fn exceptions_and_equally_protected_routes_are_quiet() {
         &[admin, r"regex=.*\.css"],
         &[admin, "regex=/admin/.+ policy=other"],
         &[admin, "regex=/admin/.+ status=403"],
-        &[admin, "host=a.example", "host=a.example prefix=/admin policy=keys"],
+        &[
+            admin,
+            "host=a.example",
+            "host=a.example prefix=/admin policy=keys",
+        ],
         &[admin, "regex=/admin/public/.+", "prefix=/admin/public"],
         &["regex=^/admin/.* policy=keys", "prefix=/admin/health", ""],
-        &["template=/users/{id}/{tab} policy=keys", "template=/users/{id}/avatar"],
+        &[
+            "template=/users/{id}/{tab} policy=keys",
+            "template=/users/{id}/avatar",
+        ],
         &["policy=keys", "host=docs.example"],
-        &[r"regex=.*/\..* status=403", "prefix=/app", r"regex=/app/(.*/)?\..* status=403"],
+        &[
+            r"regex=.*/\..* status=403",
+            "prefix=/app",
+            r"regex=/app/(.*/)?\..* status=403",
+        ],
         &["status=404", "regex=/v[0-9]+/.*"],
     ] {
         assert_eq!(warnings(routes), "", "{routes:?}");
@@ -115,30 +176,55 @@ fn a_route_is_unreachable_only_if_it_loses_all_requests() {
         ("regex=/users/.+", "template=/users/{id}", false),
         ("regex=/(cart|shop)", "exact=/cart", false),
         ("template=/users/{id}", "exact=/users/1", false),
-        ("prefix=/api", "prefix=/api method=GET,POST,PUT,DELETE", false),
+        (
+            "prefix=/api",
+            "prefix=/api method=GET,POST,PUT,DELETE",
+            false,
+        ),
         ("prefix=/api", "prefix=/api scheme=https", false),
         ("prefix=/api", "prefix=/api no-header=x-a", false),
     ] {
         let found = warnings(&[loser, winner]);
-        assert_eq!(found.starts_with("route r0 gets no requests"), is_unreachable, "{loser}: {found}");
+        assert_eq!(
+            found.starts_with("route r0 gets no requests"),
+            is_unreachable,
+            "{loser}: {found}"
+        );
     }
 }
 
 #[test]
 fn a_protected_regex_that_leaves_longer_paths_open_gets_a_warning() {
     let ops = create(&["regex=/v[0-9]+/admin policy=keys", ""]);
-    let found = Plan::empty().warnings(&Config::default().with_ops(&ops), &ops).concat();
-    assert!(found.contains("/admin/1, and route r1 lacks policy keys"), "{found}");
+    let found = Plan::empty()
+        .warnings(&Config::default().with_ops(&ops), &ops)
+        .concat();
+    assert!(
+        found.contains("/admin/1, and route r1 lacks policy keys"),
+        "{found}"
+    );
     assert_eq!(warnings(&["regex=/v[0-9]+/admin$ policy=keys", ""]), "");
-    assert_eq!(warnings(&["regex=/v[0-9]+/admin policy=keys", "policy=keys"]), "");
+    assert_eq!(
+        warnings(&["regex=/v[0-9]+/admin policy=keys", "policy=keys"]),
+        ""
+    );
 }
 
 #[test]
 fn a_regex_without_operators_gets_a_warning() {
     for regex in ["/admin", "(?i)/api/admin", r"/\.git"] {
-        assert!(warnings(&[&format!("regex={regex}")]).contains("must match the whole path"), "{regex}");
+        assert!(
+            warnings(&[&format!("regex={regex}")]).contains("must match the whole path"),
+            "{regex}"
+        );
     }
-    for regex in ["^/admin$", "^/admin/.*", "^/admin(/.*)?", "/users/[0-9]+", r"/a\*"] {
+    for regex in [
+        "^/admin$",
+        "^/admin/.*",
+        "^/admin(/.*)?",
+        "/users/[0-9]+",
+        r"/a\*",
+    ] {
         assert_eq!(warnings(&[&format!("regex={regex}")]), "", "{regex}");
     }
 }

@@ -27,7 +27,13 @@ const INCOMPLETE: &str = "too many routes share a target to find all ways around
 /// For each path and policy, at most this many requests that need it are compared with the others.
 const GUARDED_MAX: usize = 8;
 /// The methods that are tried for a match without methods, because other routes may take some.
-static METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+static METHODS: [Method; 5] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::PATCH,
+    Method::DELETE,
+];
 
 /// An invented request that takes a way.
 struct Probe<'p> {
@@ -47,7 +53,12 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
     let all_ways = Way::by_upstream(plan, is_new);
     let mut tcp_routes = BTreeMap::<&Name, &Name>::new();
     for (name, entry) in &config.tcp_routes {
-        tcp_routes.extend(entry.spec.weighted_upstreams().map(|(upstream, _)| (upstream, name)));
+        tcp_routes.extend(
+            entry
+                .spec
+                .weighted_upstreams()
+                .map(|(upstream, _)| (upstream, name)),
+        );
     }
     let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
     for (name, entry) in &config.upstreams {
@@ -61,49 +72,81 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
             by_target.entry(key).or_default().push(name);
         }
     }
-    let shares = config.requirements.values().flat_map(|entry| entry.spec.listed_shares());
+    let shares = config
+        .requirements
+        .values()
+        .flat_map(|entry| entry.spec.listed_shares());
     let prefixes: BTreeSet<&str> = shares.map(|share| share.prefix).chain([""]).collect();
-    let has_new_requirement = config.requirements.keys().any(|name| is_new(Kind::Requirement, name));
+    let has_new_requirement = config
+        .requirements
+        .keys()
+        .any(|name| is_new(Kind::Requirement, name));
     let (mut warnings, mut steps) = (BTreeMap::new(), 0);
     for upstreams in BTreeSet::from_iter(by_target.into_values()) {
-        let tcp = upstreams.iter().find_map(|name| tcp_routes.get(name).copied());
+        let tcp = upstreams
+            .iter()
+            .find_map(|name| tcp_routes.get(name).copied());
         let is_tcp_new = tcp.is_some_and(|name| is_new(Kind::TcpRoute, name));
         let is_touched = |way: &Way<'_>| has_new_requirement || is_tcp_new || way.is_new;
-        let ways = upstreams.iter().filter_map(|name| all_ways.get(name)).flatten();
+        let ways = upstreams
+            .iter()
+            .filter_map(|name| all_ways.get(name))
+            .flatten();
         if !ways.clone().any(is_touched) {
             continue;
         }
         let mut by_start = BTreeMap::<&str, Vec<&Way<'_>>>::new();
-        ways.clone().for_each(|way| by_start.entry(way.start()).or_default().push(way));
+        ways.clone()
+            .for_each(|way| by_start.entry(way.start()).or_default().push(way));
         for path in target_paths(ways, &prefixes) {
-            let starts = path.match_indices('/').map(|(at, _)| &path[..at]).chain([path.as_str()]);
-            let ways = starts.filter_map(|start| by_start.get(start)).flatten().copied();
+            let starts = path
+                .match_indices('/')
+                .map(|(at, _)| &path[..at])
+                .chain([path.as_str()]);
+            let ways = starts
+                .filter_map(|start| by_start.get(start))
+                .flatten()
+                .copied();
             let mut probes = Vec::new();
             if ways.clone().any(is_touched) {
                 probes.extend(ways.clone().flat_map(|way| probe(plan, way, &path)));
             }
             probes.sort_by_key(|probe| !probe.way.is_new);
             for ((name, policy), guarded) in by_required_policy(plan, &probes) {
-                let is_reported = |one: &Probe<'_>| is_new(Kind::Requirement, &name) || one.way.is_new;
+                let is_reported =
+                    |one: &Probe<'_>| is_new(Kind::Requirement, &name) || one.way.is_new;
                 let mut warn = |route: &Name, sentences: String| {
                     let key = (name.clone(), route.clone());
-                    warnings.entry(key).or_insert_with(|| format!("requirement {name}: {sentences}"));
+                    warnings
+                        .entry(key)
+                        .or_insert_with(|| format!("requirement {name}: {sentences}"));
                 };
                 if let Some(tcp) = tcp.filter(|_| is_tcp_new || is_reported(guarded[0])) {
                     let loss = describe_loss(guarded[0], &path, policy);
-                    warn(tcp, format!("TCP route {tcp} {loss}. Use an HTTP route instead"));
+                    warn(
+                        tcp,
+                        format!("TCP route {tcp} {loss}. Use an HTTP route instead"),
+                    );
                 }
                 for open in probes.iter().filter(|probe| !runs(probe.matched, policy)) {
-                    let mut others =
-                        guarded.iter().take(GUARDED_MAX).filter(|one| is_reported(open) || is_reported(one));
+                    let mut others = guarded
+                        .iter()
+                        .take(GUARDED_MAX)
+                        .filter(|one| is_reported(open) || is_reported(one));
                     if let Some(other) = others.find(|one| !is_deliberate(open.way, one.way)) {
-                        warn(&open.matched.route.name, describe(open, &describe_loss(other, &path, policy)));
+                        warn(
+                            &open.matched.route.name,
+                            describe(open, &describe_loss(other, &path, policy)),
+                        );
                     }
                 }
             }
             steps += ways.count() + probes.len();
             if steps > STEPS_MAX {
-                return warnings.into_values().chain([INCOMPLETE.to_owned()]).collect();
+                return warnings
+                    .into_values()
+                    .chain([INCOMPLETE.to_owned()])
+                    .collect();
             }
         }
     }
@@ -111,10 +154,19 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
 }
 
 fn describe(open: &Probe<'_>, loss: &str) -> String {
-    let Probe { matched: Matched { route, index, .. }, request, host, path, .. } = open;
+    let Probe {
+        matched: Matched { route, index, .. },
+        request,
+        host,
+        path,
+        ..
+    } = open;
     let advice = format!("Let the requirement cover {host}{path}, or narrow the route");
     let conditions = route.matches[*index].describe(Role::Viewer);
-    format!("{request} (route {}, {conditions}) {loss}. {advice}", route.name)
+    format!(
+        "{request} (route {}, {conditions}) {loss}. {advice}",
+        route.name
+    )
 }
 
 fn describe_loss(guarded: &Probe<'_>, path: &str, policy: &Name) -> String {
@@ -124,7 +176,9 @@ fn describe_loss(guarded: &Probe<'_>, path: &str, policy: &Name) -> String {
 
 /// Invents a request for each host on which this way leads to a path of the target.
 fn probe<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'p>> {
-    let Some(path) = way.client_path(target_path) else { return Vec::new() };
+    let Some(path) = way.client_path(target_path) else {
+        return Vec::new();
+    };
     let Matched { route, index, .. } = way.matched;
     let own = route.matches[index].methods();
     let methods = if own.is_empty() { &METHODS[..] } else { own };
@@ -135,13 +189,27 @@ fn probe<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'
         // If no value was found for a condition, the match is assumed to get the request.
         let method = methods.iter().find(|&method| {
             conditions.as_ref().is_none_or(|(headers, query, arrival)| {
-                let head = Head { method, host, path: &path, query: Some(query), headers, arrival: *arrival };
-                plan.route(&head).is_some_and(|found| Arc::ptr_eq(found.route, route) && found.index == index)
+                let head = Head {
+                    method,
+                    host,
+                    path: &path,
+                    query: Some(query),
+                    headers,
+                    arrival: *arrival,
+                };
+                plan.route(&head)
+                    .is_some_and(|found| Arc::ptr_eq(found.route, route) && found.index == index)
             })
         })?;
         let matched = way.matched.with_exemptions(host, &path).ok()?;
         let request = format!("{method} {}{path}", example_host(host));
-        Some(Probe { way, matched, request, host, path: path.clone() })
+        Some(Probe {
+            way,
+            matched,
+            request,
+            host,
+            path: path.clone(),
+        })
     });
     probes.collect()
 }
@@ -151,10 +219,16 @@ fn by_required_policy<'p>(
     plan: &Plan,
     probes: &'p [Probe<'p>],
 ) -> BTreeMap<(Name, &'p Name), Vec<&'p Probe<'p>>> {
-    let kinds = PolicyKinds { catalog: &plan.catalog, config: &plan.config };
+    let kinds = PolicyKinds {
+        catalog: &plan.catalog,
+        config: &plan.config,
+    };
     // A client gains nothing if it avoids a cache or compression.
-    let protects =
-        |name: &&Name| kinds.get(name).is_some_and(|kind| !matches!(kind.stage, Stage::Edge | Stage::Cache));
+    let protects = |name: &&Name| {
+        kinds
+            .get(name)
+            .is_some_and(|kind| !matches!(kind.stage, Stage::Edge | Stage::Cache))
+    };
     let mut required = BTreeMap::<_, Vec<_>>::new();
     for probe in probes.iter().filter(|probe| probe.way.is_forwarded) {
         for policy in probe.matched.policies().filter(protects) {
@@ -168,7 +242,10 @@ fn by_required_policy<'p>(
 
 /// True if the config shows that `one` is meant to pass without a policy that `other` needs.
 fn is_deliberate(one: &Way<'_>, other: &Way<'_>) -> bool {
-    let is_other_site = one.host.zip(other.host).is_some_and(|(one, other)| one != other);
+    let is_other_site = one
+        .host
+        .zip(other.host)
+        .is_some_and(|(one, other)| one != other);
     let (own, others) = (&one.matcher.methods, &other.matcher.methods);
     let has_other_methods =
         !own.is_empty() && !others.is_empty() && !own.iter().any(|method| others.contains(method));

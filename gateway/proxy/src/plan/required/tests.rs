@@ -18,7 +18,9 @@ fn change(config: &Config, routes: Value, requirements: Value) -> Change {
         "routes": routes,
         "requirements": requirements,
     });
-    Document::read(&document.to_string()).unwrap().change(config, false)
+    Document::read(&document.to_string())
+        .unwrap()
+        .change(config, false)
 }
 
 fn config(routes: Value, requirements: Value) -> Config {
@@ -29,43 +31,69 @@ fn config(routes: Value, requirements: Value) -> Config {
 
 /// Returns the policies of a request, or `None` if no route takes it.
 fn policies(plan: &Plan, url: &str) -> Option<String> {
-    let request = ExplainRequest { method: "GET".into(), url: url.into(), ..ExplainRequest::default() };
+    let request = ExplainRequest {
+        method: "GET".into(),
+        url: url.into(),
+        ..ExplainRequest::default()
+    };
     let explanation = plan.explain(&request);
-    let names = explanation.policies.iter().map(|policy| match &policy.required_by {
-        Some(requirement) => format!("{}:{requirement}", policy.name),
-        None => policy.name.to_string(),
-    });
+    let names = explanation
+        .policies
+        .iter()
+        .map(|policy| match &policy.required_by {
+            Some(requirement) => format!("{}:{requirement}", policy.name),
+            None => policy.name.to_string(),
+        });
     let names: Vec<String> = names.collect();
     explanation.route.is_some().then(|| names.join(" "))
 }
 
 #[test]
 fn routes_follow_changes_of_requirements() {
-    let mut config = config(json!({"r": {"policies": ["keys"], "upstream": "u"}}), json!({}));
+    let mut config = config(
+        json!({"r": {"policies": ["keys"], "upstream": "u"}}),
+        json!({}),
+    );
     let plan = Plan::empty().install(&config).unwrap();
     let admin = json!({"admin": {"for": ["a/admin"], "policies": ["keys", "ip"]}});
     config.apply(&change(&config, json!({}), admin));
     let plan = plan.install(&config).unwrap();
-    assert_eq!(policies(&plan, "http://a/admin").unwrap(), "ip:admin keys:admin");
+    assert_eq!(
+        policies(&plan, "http://a/admin").unwrap(),
+        "ip:admin keys:admin"
+    );
     assert_eq!(policies(&plan, "http://a/shop").unwrap(), "keys");
     config.remove(Kind::Requirement, &Name::new("admin").unwrap());
-    assert_eq!(policies(&plan.install(&config).unwrap(), "http://a/admin").unwrap(), "keys");
+    assert_eq!(
+        policies(&plan.install(&config).unwrap(), "http://a/admin").unwrap(),
+        "keys"
+    );
 }
 
 #[test]
 fn a_request_never_has_two_policies_of_a_type_that_allows_one() {
     let catalog = policies_standard::standard();
-    let cached = config(json!({"r": {"policies": ["short"], "upstream": "u"}}), json!({}));
+    let cached = config(
+        json!({"r": {"policies": ["short"], "upstream": "u"}}),
+        json!({}),
+    );
     let more = change(&cached, json!({}), json!({"all": {"policies": ["long"]}}));
     let violations = crate::plan::check::check(&catalog, &cached, &more);
     assert_eq!(violations[0].path, "routes.r.policies");
-    assert!(violations[0].message.contains("long (required by all) and short"), "{violations:?}");
+    assert!(
+        violations[0]
+            .message
+            .contains("long (required by all) and short"),
+        "{violations:?}"
+    );
 
     let apart = json!({
         "api": {"for": ["a/api"], "policies": ["short"]},
         "rest": {"except": ["a/api"], "policies": ["long"]},
     });
-    let plan = Plan::empty().install(&config(json!({"r": {"upstream": "u"}}), apart)).unwrap();
+    let plan = Plan::empty()
+        .install(&config(json!({"r": {"upstream": "u"}}), apart))
+        .unwrap();
     assert_eq!(policies(&plan, "http://a/api").unwrap(), "short:api");
     assert_eq!(policies(&plan, "http://a/").unwrap(), "long:rest");
     assert_eq!(policies(&plan, "http://a/API"), None);
@@ -76,11 +104,29 @@ fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
     let catalog = policies_standard::standard();
     let config = config(json!({}), json!({"all": {"policies": ["keys"]}}));
     let (kind, name) = (Kind::Policy, Name::new("keys").unwrap());
-    let only = |op: Op| Change { base: config.revision, ops: vec![op] };
-    let violations = model::check::check(&config, &only(Op::Delete { kind, name: name.clone() }), &catalog);
-    assert!(violations[0].message.contains("used by requirements.all.policies[0]"), "{violations:?}");
-    let doc = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#.as_bytes().into();
-    let violations = crate::plan::check::check(&catalog, &config, &only(Op::Put { kind, name, doc }));
+    let only = |op: Op| Change {
+        base: config.revision,
+        ops: vec![op],
+    };
+    let violations = model::check::check(
+        &config,
+        &only(Op::Delete {
+            kind,
+            name: name.clone(),
+        }),
+        &catalog,
+    );
+    assert!(
+        violations[0]
+            .message
+            .contains("used by requirements.all.policies[0]"),
+        "{violations:?}"
+    );
+    let doc = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#
+        .as_bytes()
+        .into();
+    let violations =
+        crate::plan::check::check(&catalog, &config, &only(Op::Put { kind, name, doc }));
     assert_eq!(violations[0].path, "requirements.all.policies[0]");
 }
 
@@ -93,24 +139,45 @@ fn shares_without_effect_get_a_warning() {
         (vec![], vec!["b.x"], vec![]),
         (vec!["*.x", "a.x/api/admin"], vec!["a.x/api/open"], vec![]),
         (vec!["a.x/api", "a.x/apj"], vec![], vec!["a.x/apj in `for`"]),
-        (vec!["a.y/api"], vec!["z.x"], vec!["a.y/api in `for`", "z.x in `except`"]),
+        (
+            vec!["a.y/api"],
+            vec!["z.x"],
+            vec!["a.y/api in `for`", "z.x in `except`"],
+        ),
     ] {
         let spec = json!({"for": shares, "except": except, "policies": ["ip"]});
-        let (change, mut after) = (change(&before, json!({}), json!({"q": spec})), before.clone());
+        let (change, mut after) = (
+            change(&before, json!({}), json!({"q": spec})),
+            before.clone(),
+        );
         after.apply(&change);
         let warnings = plan.warnings(&after, &change.ops);
         assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
-        assert!(warnings.iter().zip(expected).all(|(warning, text)| warning.contains(text)), "{warnings:?}");
+        assert!(
+            warnings
+                .iter()
+                .zip(expected)
+                .all(|(warning, text)| warning.contains(text)),
+            "{warnings:?}"
+        );
     }
 }
 
 fn path(segments: &'static [&'static str]) -> impl Strategy<Value = String> {
     let segments = prop::collection::vec(select(segments), 0..3);
-    segments.prop_map(|all| all.iter().map(|segment| format!("/{segment}")).collect::<Vec<_>>().concat())
+    segments.prop_map(|all| {
+        all.iter()
+            .map(|segment| format!("/{segment}"))
+            .collect::<Vec<_>>()
+            .concat()
+    })
 }
 
 fn shares() -> impl Strategy<Value = Vec<String>> {
-    let share = (select(vec!["a.x", "*.x", "*.a.x", "*"]), path(&["a", "b", "A"]));
+    let share = (
+        select(vec!["a.x", "*.x", "*.a.x", "*"]),
+        path(&["a", "b", "A"]),
+    );
     prop::collection::vec(share.prop_map(|(host, path)| format!("{host}{path}")), 0..3)
 }
 

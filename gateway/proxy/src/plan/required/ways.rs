@@ -44,9 +44,24 @@ impl<'p> Way<'p> {
     ) -> BTreeMap<&'p Name, Vec<Self>> {
         let mut ways = BTreeMap::<&Name, Vec<Self>>::new();
         for (name, entry) in &plan.config.routes {
-            let Some(route) = plan.routes.get(name) else { continue };
-            for (index, matcher) in entry.spec.matches_or_any().enumerate().take(route.matches.len()) {
-                for mut way in Self::list(Matched { route, index, exempt: 0 }, &entry.spec, matcher) {
+            let Some(route) = plan.routes.get(name) else {
+                continue;
+            };
+            for (index, matcher) in entry
+                .spec
+                .matches_or_any()
+                .enumerate()
+                .take(route.matches.len())
+            {
+                for mut way in Self::list(
+                    Matched {
+                        route,
+                        index,
+                        exempt: 0,
+                    },
+                    &entry.spec,
+                    matcher,
+                ) {
                     way.is_new = is_new(Kind::Route, name) || is_new(Kind::Upstream, way.upstream);
                     ways.entry(way.upstream).or_default().push(way);
                 }
@@ -63,9 +78,13 @@ impl<'p> Way<'p> {
                 Some(PathMatch::Exact(path) | PathMatch::Template(path)) => path.clone(),
                 Some(PathMatch::Prefix(prefix)) => below(prefix),
                 // This guesses that a rewrite keeps what follows the literal start.
-                Some(PathMatch::Regex(regex)) if rewrite.is_some() => {
-                    below(regex.trim_start_matches('^').split(['(', '[']).next().unwrap_or_default())
-                }
+                Some(PathMatch::Regex(regex)) if rewrite.is_some() => below(
+                    regex
+                        .trim_start_matches('^')
+                        .split(['(', '['])
+                        .next()
+                        .unwrap_or_default(),
+                ),
                 _ => below(""),
             };
             let to = match rewrite {
@@ -74,19 +93,49 @@ impl<'p> Way<'p> {
                 None => from.clone(),
             };
             let host = spec.request.host.as_deref();
-            Self { matched, spec, matcher, upstream, from, to, host, is_forwarded, is_new: false }
+            Self {
+                matched,
+                spec,
+                matcher,
+                upstream,
+                from,
+                to,
+                host,
+                is_forwarded,
+                is_new: false,
+            }
         };
         let rewrite = spec.request.path.as_ref();
-        let plain = spec.upstream.iter().chain(spec.canary.iter().map(|canary| &canary.upstream));
+        let plain = spec
+            .upstream
+            .iter()
+            .chain(spec.canary.iter().map(|canary| &canary.upstream));
         let mut ways: Vec<Self> = plain.map(|upstream| way(upstream, rewrite, true)).collect();
         for split in &spec.upstreams {
-            let Some(upstream) = &split.upstream else { continue };
+            let Some(upstream) = &split.upstream else {
+                continue;
+            };
             let way = way(upstream, split.request.path.as_ref().or(rewrite), true);
-            ways.push(Self { host: split.request.host.as_deref().or(way.host), ..way });
+            ways.push(Self {
+                host: split.request.host.as_deref().or(way.host),
+                ..way
+            });
         }
-        ways.extend(spec.mirror.iter().map(|mirror| way(&mirror.upstream, rewrite, false)));
-        for step in spec.compose.iter().flat_map(|compose| compose.steps.values()) {
-            ways.push(way(&step.upstream, Some(&PathRewrite::Full(step.path.clone())), false));
+        ways.extend(
+            spec.mirror
+                .iter()
+                .map(|mirror| way(&mirror.upstream, rewrite, false)),
+        );
+        for step in spec
+            .compose
+            .iter()
+            .flat_map(|compose| compose.steps.values())
+        {
+            ways.push(way(
+                &step.upstream,
+                Some(&PathRewrite::Full(step.path.clone())),
+                false,
+            ));
         }
         ways
     }
@@ -110,18 +159,27 @@ pub(super) fn target_paths<'p>(
     ways: impl Iterator<Item = &'p Way<'p>>,
     prefixes: &BTreeSet<&str>,
 ) -> BTreeSet<String> {
-    let patterns: BTreeSet<_> = ways.flat_map(|way| [(&way.from, &way.to), (&way.to, &way.to)]).collect();
-    let paths = patterns
-        .into_iter()
-        .flat_map(|(from, to)| prefixes.iter().filter_map(move |prefix| translate(prefix, from, to)));
-    paths.flat_map(|path| paths_with_prefix(&path).into_iter().chain([path])).collect()
+    let patterns: BTreeSet<_> = ways
+        .flat_map(|way| [(&way.from, &way.to), (&way.to, &way.to)])
+        .collect();
+    let paths = patterns.into_iter().flat_map(|(from, to)| {
+        prefixes
+            .iter()
+            .filter_map(move |prefix| translate(prefix, from, to))
+    });
+    paths
+        .flat_map(|path| paths_with_prefix(&path).into_iter().chain([path]))
+        .collect()
 }
 
 /// Reads the variables of the pattern `from` in a path, and puts them into the pattern `to`. The path
 /// may end early. Returns `None` if it contradicts `from`.
 pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
     let mut values = Vec::new();
-    for (part, segment) in from.split('/').zip(path.splitn(from.split('/').count(), '/')) {
+    for (part, segment) in from
+        .split('/')
+        .zip(path.splitn(from.split('/').count(), '/'))
+    {
         if part.starts_with('{') {
             values.push((part, segment));
         } else if part != segment {
@@ -130,13 +188,21 @@ pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<Str
     }
     let filled = to.split('/').filter_map(|part| {
         let is_same = |own: &str| own == REST || part == REST || variable(own) == variable(part);
-        let value = values.iter().rfind(|(own, _)| is_same(own)).map(|(_, value)| *value);
-        if part.starts_with('{') { value.or((part != REST).then_some(ANY_VALUE)) } else { Some(part) }
+        let value = values
+            .iter()
+            .rfind(|(own, _)| is_same(own))
+            .map(|(_, value)| *value);
+        if part.starts_with('{') {
+            value.or((part != REST).then_some(ANY_VALUE))
+        } else {
+            Some(part)
+        }
     });
     Some(format!("/{}", filled.skip(1).collect::<Vec<_>>().join("/")))
 }
 
 /// Returns `id` for `{id}`, `{id...}` and `{request.params.id}`.
 fn variable(part: &str) -> Option<&str> {
-    part.split(|char: char| !char.is_alphanumeric() && char != '_').rfind(|word| !word.is_empty())
+    part.split(|char: char| !char.is_alphanumeric() && char != '_')
+        .rfind(|word| !word.is_empty())
 }

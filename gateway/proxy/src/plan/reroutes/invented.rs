@@ -46,9 +46,12 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
     }
     // The policies of a route change at the borders of its partial requirements.
     let shares = routes.iter().flat_map(|&route| {
-        let requirements =
-            [before, after].into_iter().flat_map(move |config| config.policies_of(route).requirements);
-        let partial = requirements.filter(|one| one.is_partial).map(|one| one.spec);
+        let requirements = [before, after]
+            .into_iter()
+            .flat_map(move |config| config.policies_of(route).requirements);
+        let partial = requirements
+            .filter(|one| one.is_partial)
+            .map(|one| one.spec);
         let shares: BTreeSet<Share<'_>> = partial.flat_map(|spec| spec.listed_shares()).collect();
         shares.into_iter().map(move |share| (route, share))
     });
@@ -62,13 +65,25 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
 
 /// Returns both versions of the changed routes, and the routes with changed policies or requirements.
 fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
-    let mut names: BTreeSet<&Name> = before.routes.diff(&after.routes).map(|diff| diff.name()).collect();
-    let policies: BTreeSet<&Name> = before.policies.diff(&after.policies).map(|diff| diff.name()).collect();
+    let mut names: BTreeSet<&Name> = before
+        .routes
+        .diff(&after.routes)
+        .map(|diff| diff.name())
+        .collect();
+    let policies: BTreeSet<&Name> = before
+        .policies
+        .diff(&after.policies)
+        .map(|diff| diff.name())
+        .collect();
     let requirements = required::changed(before, after);
     if !policies.is_empty() || !requirements.is_empty() {
         for (name, entry) in &before.routes {
             if requirements.iter().any(|one| one.concerns(&entry.spec))
-                || before.policies_of(&entry.spec).names().into_iter().any(|own| policies.contains(own))
+                || before
+                    .policies_of(&entry.spec)
+                    .names()
+                    .into_iter()
+                    .any(|own| policies.contains(own))
             {
                 names.insert(name);
             }
@@ -76,7 +91,8 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
     }
     let mut routes = Vec::new();
     for name in names {
-        let [old, new] = [before, after].map(|config| config.routes.get(name).map(|entry| &*entry.spec));
+        let [old, new] =
+            [before, after].map(|config| config.routes.get(name).map(|entry| &*entry.spec));
         routes.extend(old);
         routes.extend(new.filter(|_| new != old));
     }
@@ -91,17 +107,33 @@ fn visit_route(
     visit: &mut impl FnMut(&RecentRequest),
 ) {
     let hosts: Vec<String> = match host {
-        None if !route.hosts.is_empty() => route.hosts.iter().map(|host| example_host(host)).collect(),
+        None if !route.hosts.is_empty() => {
+            route.hosts.iter().map(|host| example_host(host)).collect()
+        }
         _ => vec![example_host(host.unwrap_or_default())],
     };
     for matcher in route.matches_or_any() {
-        let Some((headers, query, arrival)) = meet_conditions(matcher) else { continue };
+        let Some((headers, query, arrival)) = meet_conditions(matcher) else {
+            continue;
+        };
         let paths = prefix.map_or_else(|| matching_paths(matcher.path.as_ref()), paths_with_prefix);
-        let methods = matcher.methods.iter().filter_map(|method| Method::from_bytes(method.as_bytes()).ok());
+        let methods = matcher
+            .methods
+            .iter()
+            .filter_map(|method| Method::from_bytes(method.as_bytes()).ok());
         for method in methods.chain(matcher.methods.is_empty().then_some(Method::GET)) {
-            for (host, path) in hosts.iter().flat_map(|host| paths.iter().map(move |path| (host, path))) {
-                let head =
-                    Head { method: &method, host, path, query: Some(&query), headers: &headers, arrival };
+            for (host, path) in hosts
+                .iter()
+                .flat_map(|host| paths.iter().map(move |path| (host, path)))
+            {
+                let head = Head {
+                    method: &method,
+                    host,
+                    path,
+                    query: Some(&query),
+                    headers: &headers,
+                    arrival,
+                };
                 visit(&RecentRequest::invented(&head));
             }
         }
@@ -110,7 +142,11 @@ fn visit_route(
 
 /// Returns a host that fits an exact name, a wildcard, or the empty pattern for all hosts.
 pub(in crate::plan) fn example_host(pattern: &str) -> String {
-    if pattern.is_empty() { ANY_HOST.to_owned() } else { pattern.replace('*', "any").to_ascii_lowercase() }
+    if pattern.is_empty() {
+        ANY_HOST.to_owned()
+    } else {
+        pattern.replace('*', "any").to_ascii_lowercase()
+    }
 }
 
 /// Returns paths that meet a condition.
@@ -143,21 +179,40 @@ pub(in crate::plan) fn varied_paths(condition: Option<&PathMatch>) -> Vec<String
 
 /// Replaces the invented values in a path, which can equal the literals of a route by chance.
 pub(in crate::plan) fn with_rare_values(path: &str) -> String {
-    let segments = path.split('/').map(|segment| if segment == ANY_VALUE { RARE_VALUE } else { segment });
+    let segments = path.split('/').map(|segment| {
+        if segment == ANY_VALUE {
+            RARE_VALUE
+        } else {
+            segment
+        }
+    });
     segments.collect::<Vec<_>>().join("/")
 }
 
 fn regex_paths(regex: &str, variants: usize) -> Vec<String> {
-    let Ok(hir) = regex_syntax::parse(regex) else { return Vec::new() };
+    let Ok(hir) = regex_syntax::parse(regex) else {
+        return Vec::new();
+    };
     let texts = (0..variants).filter_map(|variant| example(&hir, variant));
     // A leading `.*` must match the first slash.
-    texts.map(|text| if text.starts_with('/') { text } else { format!("/{text}") }).collect()
+    texts
+        .map(|text| {
+            if text.starts_with('/') {
+                text
+            } else {
+                format!("/{text}")
+            }
+        })
+        .collect()
 }
 
 /// Returns the prefix and a path below it, because an exact route may take the prefix itself.
 pub(in crate::plan) fn paths_with_prefix(prefix: &str) -> Vec<String> {
     let prefix = prefix.trim_end_matches('/');
-    vec![if prefix.is_empty() { "/" } else { prefix }.to_owned(), format!("{prefix}/{ANY_VALUE}")]
+    vec![
+        if prefix.is_empty() { "/" } else { prefix }.to_owned(),
+        format!("{prefix}/{ANY_VALUE}"),
+    ]
 }
 
 /// Returns headers, a query and a connection that meet the conditions of a match, or `None` if no
@@ -167,7 +222,9 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
     for (name, condition) in &matcher.headers {
         if let Some(value) = matching_value(condition)? {
             let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-            headers.try_append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?).ok()?;
+            headers
+                .try_append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?)
+                .ok()?;
         }
     }
     let mut pairs = Vec::new();
@@ -178,12 +235,22 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
         );
     }
     let is_plain = matcher.scheme == Some(Scheme::Http);
-    let listener = matcher.listener.unwrap_or(if is_plain { Listener::Proxy } else { Listener::ProxyTls });
+    let listener = matcher.listener.unwrap_or(if is_plain {
+        Listener::Proxy
+    } else {
+        Listener::ProxyTls
+    });
     // With a trusted proxy, each scheme is possible on each listener.
     if let Some(scheme) = matcher.scheme {
-        headers.try_insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str())).ok()?;
+        headers
+            .try_insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str()))
+            .ok()?;
     }
-    let arrival = Arrival { listener, port: matcher.port.unwrap_or_default(), is_trusted: true };
+    let arrival = Arrival {
+        listener,
+        port: matcher.port.unwrap_or_default(),
+        is_trusted: true,
+    };
     Some((headers, pairs.join("&"), arrival))
 }
 
@@ -208,13 +275,26 @@ fn example(hir: &Hir, variant: usize) -> Option<String> {
         HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
         HirKind::Class(class) => {
             let contains = |byte: &u8| class_contains(class, *byte);
-            let bytes = b"a0Z-".iter().copied().chain(b'b'..=b'z').chain(b'!'..=b'~');
-            bytes.filter(contains).cycle().nth(variant).map(|byte| char::from(byte).to_string())
+            let bytes = b"a0Z-"
+                .iter()
+                .copied()
+                .chain(b'b'..=b'z')
+                .chain(b'!'..=b'~');
+            bytes
+                .filter(contains)
+                .cycle()
+                .nth(variant)
+                .map(|byte| char::from(byte).to_string())
         }
         HirKind::Repetition(repetition) => {
             let text = example(&repetition.sub, variant)?;
-            let counts = [repetition.min.max(1), repetition.min, repetition.min.saturating_add(2)];
-            let count = counts[variant % counts.len()].min(repetition.max.unwrap_or(u32::MAX)) as usize;
+            let counts = [
+                repetition.min.max(1),
+                repetition.min,
+                repetition.min.saturating_add(2),
+            ];
+            let count =
+                counts[variant % counts.len()].min(repetition.max.unwrap_or(u32::MAX)) as usize;
             (text.len().saturating_mul(count) <= EXAMPLE_BYTES_MAX).then(|| text.repeat(count))
         }
         HirKind::Capture(capture) => example(&capture.sub, variant),

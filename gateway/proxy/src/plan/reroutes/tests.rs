@@ -5,19 +5,32 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> (Vec<Reroute>, Vec<Unprotected>) {
+fn effects(
+    before: &Value,
+    after: &Value,
+    requests: &[RecentRequest],
+) -> (Vec<Reroute>, Vec<Unprotected>) {
     let apply = |config: &Config, document: &Value| {
         let (mut config, mut document) = (config.clone(), document.clone());
         document["version"] = json!(1);
-        let change = Document::read(&document.to_string()).unwrap().change(&config, true);
+        let change = Document::read(&document.to_string())
+            .unwrap()
+            .change(&config, true);
         config.apply(&change);
         config
     };
     let before = apply(&Config::default(), before);
-    let (after, plan) = (apply(&before, after), Plan::empty().install(&before).unwrap());
+    let (after, plan) = (
+        apply(&before, after),
+        Plan::empty().install(&before).unwrap(),
+    );
     let found = plan.effects(&before, &after, requests);
     // After a write, the node may already serve the new routes.
-    assert_eq!(plan.with_routes_of(&after).effects(&before, &after, requests), found);
+    assert_eq!(
+        plan.with_routes_of(&after)
+            .effects(&before, &after, requests),
+        found
+    );
     found
 }
 
@@ -25,8 +38,12 @@ fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> (Vec<Re
 fn unprotected(before: &Value, after: &Value) -> Vec<String> {
     let (reroutes, unprotected) = effects(before, after, &[]);
     assert!(reroutes.is_empty() && unprotected.iter().all(|one| one.share == 0.0));
-    let describe =
-        |one: &Unprotected| format!("{} {} {} {}", one.from, one.to, one.policies[0], one.examples[0]);
+    let describe = |one: &Unprotected| {
+        format!(
+            "{} {} {} {}",
+            one.from, one.to, one.policies[0], one.examples[0]
+        )
+    };
     unprotected.iter().map(describe).collect()
 }
 
@@ -47,12 +64,23 @@ fn shares_come_from_the_weights_of_requests() {
         });
         serde_json::from_value(json).unwrap()
     };
-    let requests = [request("/pay/cards/a", 1.0), request("/pay/cards/b", 3.0), request("/pay", 12.0)];
+    let requests = [
+        request("/pay/cards/a", 1.0),
+        request("/pay/cards/b", 3.0),
+        request("/pay", 12.0),
+    ];
     let before = with_keys(json!({"pay": route("/pay", &["keys"])}));
-    let after = with_keys(json!({"pay": route("/pay", &["keys"]), "cards": route("/pay/cards", &[])}));
+    let after =
+        with_keys(json!({"pay": route("/pay", &["keys"]), "cards": route("/pay/cards", &[])}));
     let (reroutes, unprotected) = effects(&before, &after, &requests);
-    assert_eq!((reroutes.len(), reroutes[0].samples, reroutes[0].share), (1, 2, 0.25));
-    assert_eq!(reroutes[0].examples, ["GET h/pay/cards/b", "GET h/pay/cards/a"]);
+    assert_eq!(
+        (reroutes.len(), reroutes[0].samples, reroutes[0].share),
+        (1, 2, 0.25)
+    );
+    assert_eq!(
+        reroutes[0].examples,
+        ["GET h/pay/cards/b", "GET h/pay/cards/a"]
+    );
     assert_eq!((unprotected.len(), unprotected[0].share), (1, 0.25));
 }
 
@@ -68,13 +96,22 @@ fn a_new_route_with_conditions_is_found_without_traffic() {
         }],
         "respond": {"status": 200},
     });
-    assert_eq!(unprotected(&before, &after), ["pay cards keys POST any.example/pay/cards/{id}"]);
+    assert_eq!(
+        unprotected(&before, &after),
+        ["pay cards keys POST any.example/pay/cards/{id}"]
+    );
 }
 
 #[test]
 fn another_credential_or_no_route_is_no_loss() {
     let before = with_keys(json!({"pay": route("/pay", &["keys"])}));
-    assert!(unprotected(&before, &with_keys(json!({"pay": route("/pay", &["other"])}))).is_empty());
+    assert!(
+        unprotected(
+            &before,
+            &with_keys(json!({"pay": route("/pay", &["other"])}))
+        )
+        .is_empty()
+    );
     assert!(unprotected(&before, &with_keys(json!({}))).is_empty());
 }
 
@@ -90,7 +127,10 @@ fn a_policy_that_lets_anonymous_requests_pass_is_a_loss() {
         json!({"type": "any-of", "policies": ["keys"], "otherwise": "anonymous"}),
         json!({"type": "api-key", "shadow": true}),
     ] {
-        assert_eq!(unprotected(&before, &document(open)), ["pay pay gate GET /pay"]);
+        assert_eq!(
+            unprotected(&before, &document(open)),
+            ["pay pay gate GET /pay"]
+        );
     }
 }
 
@@ -100,16 +140,24 @@ fn the_last_allow_or_deny_list_of_a_stage_is_a_loss() {
         let mut document = with_keys(json!({"pay": route("/pay", policies)}));
         document["policies"]["office"] = json!({"type": "ip", "allow": ["10.0.0.0/8"]});
         document["policies"]["vpn"] = json!({"type": "ip", "allow": ["10.8.0.0/16"]});
-        document["policies"]["trial"] = json!({"type": "ip", "allow": ["10.8.0.0/16"], "shadow": true});
+        document["policies"]["trial"] =
+            json!({"type": "ip", "allow": ["10.8.0.0/16"], "shadow": true});
         document["policies"]["blocked"] = json!({"type": "ip", "deny": ["10.0.0.1"]});
-        document["policies"]["reads"] = json!({"type": "authorize", "allow": [{"methods": ["GET"]}]});
+        document["policies"]["reads"] =
+            json!({"type": "authorize", "allow": [{"methods": ["GET"]}]});
         document
     };
     let lost = |before: &[&str], after: &[&str]| unprotected(&document(before), &document(after));
     for other in ["keys", "trial", "blocked", "reads"] {
-        assert_eq!(lost(&["office", other], &[other]), ["pay pay office GET /pay"]);
+        assert_eq!(
+            lost(&["office", other], &[other]),
+            ["pay pay office GET /pay"]
+        );
     }
-    assert_eq!(lost(&["keys", "reads"], &["keys"]), ["pay pay reads GET /pay"]);
+    assert_eq!(
+        lost(&["keys", "reads"], &["keys"]),
+        ["pay pay reads GET /pay"]
+    );
     assert_eq!(lost(&["blocked"], &[]), ["pay pay blocked GET /pay"]);
     assert!(lost(&["office"], &["vpn"]).is_empty());
 }
@@ -120,9 +168,18 @@ fn each_policy_that_keeps_requests_out_needs_a_replacement() {
         let mut document = with_keys(json!({"pay": route("/pay", policies)}));
         document["groups"] = json!({"gold": {}});
         for (name, policy) in [
-            ("gold", json!({"type": "api-key", "allow": {"groups": ["gold"]}})),
-            ("reads", json!({"type": "authorize", "allow": [{"methods": ["GET"]}]})),
-            ("safe", json!({"type": "authorize", "allow": [{"methods": ["GET", "HEAD"]}]})),
+            (
+                "gold",
+                json!({"type": "api-key", "allow": {"groups": ["gold"]}}),
+            ),
+            (
+                "reads",
+                json!({"type": "authorize", "allow": [{"methods": ["GET"]}]}),
+            ),
+            (
+                "safe",
+                json!({"type": "authorize", "allow": [{"methods": ["GET", "HEAD"]}]}),
+            ),
             ("shield", json!({"type": "waf", "shadow": false})),
             ("wall", json!({"type": "waf", "shadow": false})),
         ] {
@@ -134,14 +191,23 @@ fn each_policy_that_keeps_requests_out_needs_a_replacement() {
     };
     let lost = |before: &[&str], after: &[&str]| unprotected(&document(before), &document(after));
     assert_eq!(lost(&["gold"], &["keys"]), ["pay pay gold GET /pay"]);
-    assert_eq!(lost(&["reads", "safe"], &["safe"]), ["pay pay reads GET /pay"]);
-    assert_eq!(lost(&["keys", "shield"], &["keys"]), ["pay pay shield GET /pay"]);
+    assert_eq!(
+        lost(&["reads", "safe"], &["safe"]),
+        ["pay pay reads GET /pay"]
+    );
+    assert_eq!(
+        lost(&["keys", "shield"], &["keys"]),
+        ["pay pay shield GET /pay"]
+    );
     for (before, after) in [("keys", "gold"), ("reads", "safe"), ("shield", "wall")] {
         assert!(lost(&[before], &[after]).is_empty(), "{before}");
     }
     let mut open = document(&["gold"]);
     open["policies"]["gold"] = json!({"type": "api-key"});
-    assert_eq!(unprotected(&document(&["gold"]), &open), ["pay pay gold GET /pay"]);
+    assert_eq!(
+        unprotected(&document(&["gold"]), &open),
+        ["pay pay gold GET /pay"]
+    );
 }
 
 #[test]
@@ -152,7 +218,10 @@ fn requirements_count_for_each_request() {
     let mut excepted = required.clone();
     excepted["requirements"]["admin"]["except"] = json!(["a/admin/health"]);
     assert_eq!(unprotected(&required, &open), ["all all keys GET a/admin"]);
-    assert_eq!(unprotected(&required, &excepted), ["all all keys GET a/admin/health"]);
+    assert_eq!(
+        unprotected(&required, &excepted),
+        ["all all keys GET a/admin/health"]
+    );
     assert!(unprotected(&open, &required).is_empty());
     required["requirements"]["admin"]["for"] = json!(["*/admin"]);
     assert_eq!(unprotected(&required, &open), ["all all keys GET /admin"]);
@@ -160,12 +229,16 @@ fn requirements_count_for_each_request() {
 
 #[test]
 fn a_route_with_regular_expressions_is_found_without_traffic() {
-    let matcher =
-        json!({"path": {"regex": r"^/(v1|v2)/\d{2}/[^/]*$"}, "headers": {"x-a": {"regex": "[A-Z]+"}}});
+    let matcher = json!({"path": {"regex": r"^/(v1|v2)/\d{2}/[^/]*$"}, "headers": {"x-a": {"regex": "[A-Z]+"}}});
     let document = |policies: &[&str]| {
-        with_keys(json!({"pay": {"match": [matcher], "policies": policies, "respond": {"status": 200}}}))
+        with_keys(
+            json!({"pay": {"match": [matcher], "policies": policies, "respond": {"status": 200}}}),
+        )
     };
-    assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET /v1/{id}/a"]);
+    assert_eq!(
+        unprotected(&document(&["keys"]), &document(&[])),
+        ["pay pay keys GET /v1/{id}/a"]
+    );
 }
 
 #[test]
@@ -175,12 +248,19 @@ fn requests_are_compared_only_if_a_change_can_affect_routing() {
         Document::read(&document.to_string()).unwrap()
     };
     let empty = Config::default();
-    let before = empty.with_ops(&document(&json!({"upstream": "a"})).change(&empty, false).ops);
+    let before = empty.with_ops(
+        &document(&json!({"upstream": "a"}))
+            .change(&empty, false)
+            .ops,
+    );
     assert!(!keeps_routing(&empty, &before) && !keeps_routing(&before, &empty));
     for (route, is_kept) in [
         (json!({"upstream": "b", "labels": {"team": "shop"}}), true),
         (json!({"upstream": "a", "hosts": ["h"]}), false),
-        (json!({"upstream": "a", "match": [{"methods": ["GET"]}]}), false),
+        (
+            json!({"upstream": "a", "match": [{"methods": ["GET"]}]}),
+            false,
+        ),
         (json!({"upstream": "a", "policies": ["keys"]}), false),
         (json!({"upstream": "a", "raw_path": true}), false),
         (json!({"respond": {"status": 200}}), false),

@@ -40,7 +40,13 @@ impl CompiledCanary {
             }
         };
         let upstream_hash = SipHasher13::new().hash(spec.upstream.as_str().as_bytes());
-        Some(Self { route: route.clone(), stable, spec: spec.clone(), key, upstream_hash })
+        Some(Self {
+            route: route.clone(),
+            stable,
+            spec: spec.clone(),
+            key,
+            upstream_hash,
+        })
     }
 
     /// Returns the upstream with the new version.
@@ -67,18 +73,29 @@ impl CompiledCanary {
             if plan.has_session(self.upstream(), headers) {
                 return Variant::Canary;
             }
-            if self.stable.as_ref().is_some_and(|stable| plan.has_session(stable, headers)) {
+            if self
+                .stable
+                .as_ref()
+                .is_some_and(|stable| plan.has_session(stable, headers))
+            {
                 return Variant::Stable;
             }
         }
 
         let bucket = self.bucket(plan.compile_context.secret, headers, query, client);
-        if bucket < u64::from(percent) { Variant::Canary } else { Variant::Stable }
+        if bucket < u64::from(percent) {
+            Variant::Canary
+        } else {
+            Variant::Stable
+        }
     }
 
     /// Chooses the version for a request whose policies are running.
     pub(crate) fn choose_for(&self, plan: &Plan, exchange: &Exchange<'_>) -> Variant {
-        let (headers, query) = (exchange.headers_with_credentials(), exchange.query_with_credentials());
+        let (headers, query) = (
+            exchange.headers_with_credentials(),
+            exchange.query_with_credentials(),
+        );
         self.choose(plan, &headers, query.as_deref(), exchange.client.nearest())
     }
 
@@ -87,7 +104,9 @@ impl CompiledCanary {
     pub(crate) fn describe(&self, plan: &Plan, side: Variant, stable: &str) -> String {
         let (upstream, percent) = (self.upstream(), self.percent(plan));
         match side {
-            Variant::Canary => format!("forward to {upstream} (the canary, for {percent} % of the clients)"),
+            Variant::Canary => {
+                format!("forward to {upstream} (the canary, for {percent} % of the clients)")
+            }
             _ => format!("{stable} (the canary {upstream} gets {percent} % of the clients)"),
         }
     }
@@ -98,10 +117,19 @@ impl CompiledCanary {
 
     /// Returns the client's number from 0 to 99. All nodes must compute the same number, also if
     /// their versions differ.
-    fn bucket(&self, secret: (u64, u64), headers: &HeaderMap, query: Option<&str>, client: IpAddr) -> u64 {
+    fn bucket(
+        &self,
+        secret: (u64, u64),
+        headers: &HeaderMap,
+        query: Option<&str>,
+        client: IpAddr,
+    ) -> u64 {
         let secret = (secret.0 ^ self.upstream_hash, secret.1);
         let hash = |key: &Key| key.hash(secret, headers, query, || client);
-        hash(&self.key).or_else(|| hash(&Key::Address)).unwrap_or_default() % 100
+        hash(&self.key)
+            .or_else(|| hash(&Key::Address))
+            .unwrap_or_default()
+            % 100
     }
 }
 
@@ -114,8 +142,11 @@ mod tests {
     /// Returns the numbers of 20 addresses, for requests with this query.
     fn buckets(spec: Value, secret: (u64, u64), query: Option<&str>) -> Vec<u64> {
         let spec: Canary = serde_json::from_value(spec).unwrap();
-        let canary = CompiledCanary::compile(&Name::min(), None, &spec, &mut Violations::default()).unwrap();
-        (0..20u8).map(|n| canary.bucket(secret, &HeaderMap::new(), query, [10, 0, 0, n].into())).collect()
+        let canary =
+            CompiledCanary::compile(&Name::min(), None, &spec, &mut Violations::default()).unwrap();
+        (0..20u8)
+            .map(|n| canary.bucket(secret, &HeaderMap::new(), query, [10, 0, 0, n].into()))
+            .collect()
     }
 
     #[test]
@@ -128,7 +159,10 @@ mod tests {
     #[test]
     fn a_request_without_the_key_counts_by_its_address() {
         let by_user = || json!({"upstream": "a", "by": {"query": "user"}});
-        assert_eq!(buckets(by_user(), (1, 2), None), buckets(json!({"upstream": "a"}), (1, 2), None));
+        assert_eq!(
+            buckets(by_user(), (1, 2), None),
+            buckets(json!({"upstream": "a"}), (1, 2), None)
+        );
         let one_user = buckets(by_user(), (1, 2), Some("user=7"));
         assert!(one_user.iter().all(|bucket| *bucket == one_user[0]));
     }

@@ -28,7 +28,11 @@ impl UpstreamConditions {
         }
         let (mut conditions, mut fallback) = (Vec::new(), Candidates::default());
         for (at, split) in spec.upstreams.iter().enumerate() {
-            match split.when.as_deref().map(|text| Program::compile(text, facts::body_scope())) {
+            match split
+                .when
+                .as_deref()
+                .map(|text| Program::compile(text, facts::body_scope()))
+            {
                 Some(Err(problems)) => {
                     violations.add_problems(&format!("{path}.upstreams[{at}].when"), &problems)
                 }
@@ -37,12 +41,17 @@ impl UpstreamConditions {
                 None => fallback.insert(at),
             }
         }
-        Some(Self { conditions: conditions.into(), fallback })
+        Some(Self {
+            conditions: conditions.into(),
+            fallback,
+        })
     }
 
     /// Returns the variables that the conditions read.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.conditions.iter().flat_map(|(_, program)| program.names())
+        self.conditions
+            .iter()
+            .flat_map(|(_, program)| program.names())
     }
 
     /// Returns the entries whose condition is true, or else the entries without a condition. Returns
@@ -57,7 +66,9 @@ impl UpstreamConditions {
                 selected.insert(*index);
             }
         }
-        Ok([selected, self.fallback].into_iter().find(|candidates| !candidates.is_empty()))
+        Ok([selected, self.fallback]
+            .into_iter()
+            .find(|candidates| !candidates.is_empty()))
     }
 }
 
@@ -71,7 +82,9 @@ impl CompiledRoute {
     /// True if the route has policies or expressions to run on a request.
     #[inline]
     pub(crate) fn needs_exchange(&self) -> bool {
-        !self.policies.is_empty() || self.expression_facts().is_some() || self.conditions().is_some()
+        !self.policies.is_empty()
+            || self.expression_facts().is_some()
+            || self.conditions().is_some()
     }
 
     /// Describes the destination, with the conditions as this role may see them.
@@ -79,7 +92,12 @@ impl CompiledRoute {
         if self.conditions().is_none() {
             return self.action.describe();
         }
-        let entries: Vec<String> = self.spec.upstreams.iter().map(|split| describe(split, role)).collect();
+        let entries: Vec<String> = self
+            .spec
+            .upstreams
+            .iter()
+            .map(|split| describe(split, role))
+            .collect();
         format!("forward to {}", entries.join(", "))
     }
 }
@@ -90,7 +108,10 @@ fn describe(split: &SplitUpstream, role: Role) -> String {
         Some(text) => format!("when `{}`", credential::hide_in_expression(text)),
         None => "otherwise".to_owned(),
     };
-    let upstream = split.upstream.as_ref().map_or(FIXED_RESPONSE, model::Name::as_str);
+    let upstream = split
+        .upstream
+        .as_ref()
+        .map_or(FIXED_RESPONSE, model::Name::as_str);
     format!("{upstream} (weight {}, {condition})", split.weight)
 }
 
@@ -119,7 +140,11 @@ mod tests {
             ("caller.consumer == 'a'", Dependence::Caller),
             ("request.headers['a'] == '1'", Dependence::Request),
         ] {
-            assert_eq!(compile(&with_condition(when)).unwrap().dependence(), dependence, "{when}");
+            assert_eq!(
+                compile(&with_condition(when)).unwrap().dependence(),
+                dependence,
+                "{when}"
+            );
         }
     }
 

@@ -15,13 +15,18 @@ impl CompiledRoute {
     #[inline]
     pub(crate) fn kubernetes(&self) -> Option<&KubernetesOrigin> {
         // The spec is rarely in the CPU cache, so other routes must not read it.
-        if self.rare.as_ref()?.is_generated { self.spec.kubernetes.as_deref() } else { None }
+        if self.rare.as_ref()?.is_generated {
+            self.spec.kubernetes.as_deref()
+        } else {
+            None
+        }
     }
 
     /// False if the request belongs to a listener of a Gateway to which the route is not attached.
     #[inline]
     pub(crate) fn is_attached(&self, head: &Head<'_>) -> bool {
-        self.kubernetes().is_none_or(|origin| origin.is_attached(head.arrival.listener, head.host))
+        self.kubernetes()
+            .is_none_or(|origin| origin.is_attached(head.arrival.listener, head.host))
     }
 }
 
@@ -29,17 +34,30 @@ impl CompiledRoute {
 /// the gateway describes the caller. These targets rely on such headers, and the route's author is not
 /// their owner.
 pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mut Violations) {
-    let splits = route.upstreams.iter().filter_map(|split| split.upstream.as_ref());
+    let splits = route
+        .upstreams
+        .iter()
+        .filter_map(|split| split.upstream.as_ref());
     let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
-    let mut used = route.upstream.iter().chain(splits).chain(mirrors).chain(&route.policies);
+    let mut used = route
+        .upstream
+        .iter()
+        .chain(splits)
+        .chain(mirrors)
+        .chain(&route.policies);
     if route.kubernetes.is_none() || used.all(Name::belongs_to_controller) {
         return;
     }
     let of_splits = route.upstreams.iter().map(|split| &split.request.headers);
     for changes in of_splits.chain([&route.request.headers]) {
-        let headers = changes.set.keys().chain(changes.add.keys()).chain(&changes.remove);
+        let headers = changes
+            .set
+            .keys()
+            .chain(changes.add.keys())
+            .chain(&changes.remove);
         for header in headers.filter(|header| is_reserved(&header.to_ascii_lowercase())) {
-            let message = format!("a rule with an upstream or policy from gwctl can't change {header}");
+            let message =
+                format!("a rule with an upstream or policy from gwctl can't change {header}");
             violations.add(format!("routes.{name}"), message);
         }
     }
@@ -57,10 +75,18 @@ pub(in crate::plan) fn compile_closed(
         matches: entry.spec.matches.clone(),
         raw_path: entry.spec.raw_path,
         kubernetes: entry.spec.kubernetes.clone(),
-        respond: Some(Box::new(Respond { status: 500, ..Respond::default() })),
+        respond: Some(Box::new(Respond {
+            status: 500,
+            ..Respond::default()
+        })),
         ..Route::default()
     });
-    let closed = Entry { created: entry.created, changed: entry.changed, doc: entry.doc.clone(), spec };
+    let closed = Entry {
+        created: entry.created,
+        changed: entry.changed,
+        doc: entry.doc.clone(),
+        spec,
+    };
     CompiledRoute::compile(name, &closed, &Objects::default(), kinds)
 }
 
@@ -75,11 +101,18 @@ mod tests {
     use crate::plan::Plan;
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put { kind, name: Name::new(name).unwrap(), doc: canonical(spec) }
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: canonical(spec),
+        }
     }
 
     fn apply(config: &mut Config, ops: Vec<Op>) -> Plan {
-        config.apply(&Change { base: config.revision, ops });
+        config.apply(&Change {
+            base: config.revision,
+            ops,
+        });
         Plan::empty().install(config).unwrap()
     }
 
@@ -91,8 +124,21 @@ mod tests {
     }
 
     fn route_for<'p>(plan: &'p Plan, listener: Listener, host: &str) -> Option<&'p CompiledRoute> {
-        let (headers, arrival) = (HeaderMap::new(), Arrival { listener, ..Arrival::PLAIN });
-        let head = Head { method: &Method::GET, host, path: "/", query: None, headers: &headers, arrival };
+        let (headers, arrival) = (
+            HeaderMap::new(),
+            Arrival {
+                listener,
+                ..Arrival::PLAIN
+            },
+        );
+        let head = Head {
+            method: &Method::GET,
+            host,
+            path: "/",
+            query: None,
+            headers: &headers,
+            arrival,
+        };
         plan.route(&head).map(|matched| &**matched.route)
     }
 
@@ -103,9 +149,19 @@ mod tests {
         redirect["respond"] = Value::Null;
         redirect["redirect"] = json!({"scheme": "https"});
         let own = json!({"respond": {"status": 200}});
-        for (name, spec) in [("k8s.p.a", redirect), ("k8s.p.b", generated(5)), ("own", own)] {
+        for (name, spec) in [
+            ("k8s.p.a", redirect),
+            ("k8s.p.b", generated(5)),
+            ("own", own),
+        ] {
             let plan = apply(&mut config, vec![put(Kind::Route, name, &spec)]);
-            assert_eq!(route_for(&plan, Listener::Proxy, "h").unwrap().name.as_str(), name);
+            assert_eq!(
+                route_for(&plan, Listener::Proxy, "h")
+                    .unwrap()
+                    .name
+                    .as_str(),
+                name
+            );
         }
     }
 
@@ -122,22 +178,41 @@ mod tests {
         };
         let own = |name: &str, host: &str| route(name, json!({"respond": {"status": 200}}), host);
         let listeners = json!([{"listener": "proxy-tls", "attached": true}]);
-        let origin =
-            json!({"kind": "TLSRoute", "name": "a/b", "created_s": 1, "rule": 0, "listeners": listeners});
+        let origin = json!({"kind": "TLSRoute", "name": "a/b", "created_s": 1, "rule": 0, "listeners": listeners});
         let tls_route = json!({"hosts": ["a.corp.test"], "upstream": "u", "kubernetes": origin});
-        let upstream = put(Kind::Upstream, "u", &json!({"targets": [{"address": "127.0.0.1:1"}]}));
+        let upstream = put(
+            Kind::Upstream,
+            "u",
+            &json!({"targets": [{"address": "127.0.0.1:1"}]}),
+        );
         let mut config = Config::default();
-        let mut plan = apply(&mut config, vec![upstream, put(Kind::TcpRoute, "k8s.p.t", &tls_route)]);
+        let mut plan = apply(
+            &mut config,
+            vec![upstream, put(Kind::TcpRoute, "k8s.p.t", &tls_route)],
+        );
         for (step, op, is_passed_through) in [
             ("no certificate", own("own", "a.corp.test"), true),
             ("both", certificate("corp", "*.corp.test"), false),
-            ("a hidden certificate", certificate("k8s.p.c", "a.corp.test"), false),
-            ("a route from Kubernetes too", route("k8s.p.a", generated(1), "a.corp.test"), false),
+            (
+                "a hidden certificate",
+                certificate("k8s.p.c", "a.corp.test"),
+                false,
+            ),
+            (
+                "a route from Kubernetes too",
+                route("k8s.p.a", generated(1), "a.corp.test"),
+                false,
+            ),
             ("a less specific route", own("own", "*.corp.test"), true),
         ] {
-            config.apply(&Change { base: config.revision, ops: vec![op] });
+            config.apply(&Change {
+                base: config.revision,
+                ops: vec![op],
+            });
             plan = plan.install(&config).unwrap();
-            let found = plan.tcp.for_tls(Some("a.corp.test"), &plan.certificates, &plan.router);
+            let found = plan
+                .tcp
+                .for_tls(Some("a.corp.test"), &plan.certificates, &plan.router);
             assert_eq!(found.is_some(), is_passed_through, "{step}");
         }
     }
@@ -152,7 +227,10 @@ mod tests {
             {"listener": "proxy", "hostname": "x.a.example"},
             {"listener": "proxy-tls", "hostname": "a.example", "attached": true},
         ]);
-        let plan = apply(&mut Config::default(), vec![put(Kind::Route, "k8s.p.a", &route)]);
+        let plan = apply(
+            &mut Config::default(),
+            vec![put(Kind::Route, "k8s.p.a", &route)],
+        );
         for (listener, host, is_routed) in [
             (Listener::Proxy, "example", true),
             (Listener::Proxy, "a.example", false),
@@ -161,7 +239,11 @@ mod tests {
             (Listener::ProxyTls, "a.example", true),
             (Listener::ProxyTls, "example", false),
         ] {
-            assert_eq!(route_for(&plan, listener, host).is_some(), is_routed, "{listener:?} {host}");
+            assert_eq!(
+                route_for(&plan, listener, host).is_some(),
+                is_routed,
+                "{listener:?} {host}"
+            );
         }
     }
 
@@ -171,16 +253,36 @@ mod tests {
         let mut route = generated(1);
         route["policies"] = json!(["k8s.p.cors"]);
         let mut config = Config::default();
-        let ops = vec![put(Kind::Policy, "k8s.p.cors", &cors), put(Kind::Route, "k8s.p.a", &route)];
+        let ops = vec![
+            put(Kind::Policy, "k8s.p.cors", &cors),
+            put(Kind::Route, "k8s.p.a", &route),
+        ];
         let before = apply(&mut config, ops);
         let ops = vec![
             put(Kind::Policy, "cors", &cors),
             put(Kind::Requirement, "all", &json!({"policies": ["cors"]})),
         ];
-        let change = Change { base: config.revision, ops: ops.clone() };
-        assert_eq!(crate::check(&policies_standard::standard(), &config, &change), []);
+        let change = Change {
+            base: config.revision,
+            ops: ops.clone(),
+        };
+        assert_eq!(
+            crate::check(&policies_standard::standard(), &config, &change),
+            []
+        );
         let after = apply(&mut config, ops.clone());
-        assert!(before.warnings(&config, &ops).iter().any(|text| text.contains("will answer 500")));
-        assert_eq!(route_for(&after, Listener::Proxy, "h").unwrap().action.describe(), "respond with 500");
+        assert!(
+            before
+                .warnings(&config, &ops)
+                .iter()
+                .any(|text| text.contains("will answer 500"))
+        );
+        assert_eq!(
+            route_for(&after, Listener::Proxy, "h")
+                .unwrap()
+                .action
+                .describe(),
+            "respond with 500"
+        );
     }
 }

@@ -13,7 +13,10 @@ pub(crate) struct PolicyKinds<'k> {
 impl<'k> PolicyKinds<'k> {
     /// Returns the name of a policy's type, or `None` if there is no such policy.
     pub(crate) fn name(&self, policy: &Name) -> Option<&'k str> {
-        self.config.policies.get(policy).map(|entry| entry.spec.kind.as_str())
+        self.config
+            .policies
+            .get(policy)
+            .map(|entry| entry.spec.kind.as_str())
     }
 
     /// Returns the type of a policy, or `None` if the policy or its type is unknown.
@@ -23,20 +26,37 @@ impl<'k> PolicyKinds<'k> {
 
     /// Returns the stage of a policy's type, or `None` if the policy is unknown or in shadow mode.
     pub(crate) fn enforcing_stage(&self, policy: &Name) -> Option<Stage> {
-        let spec = &self.config.policies.get(policy).filter(|entry| !entry.spec.is_shadow())?.spec;
+        let spec = &self
+            .config
+            .policies
+            .get(policy)
+            .filter(|entry| !entry.spec.is_shadow())?
+            .spec;
         Some(self.catalog.get(&spec.kind)?.stage)
     }
 
     /// Reports the policies that do not exist. `path` is the path of the list in the config.
     pub(crate) fn check_list(&self, names: &[Name], path: &str, violations: &mut Violations) {
         // An unknown type is reported as a violation of the policy.
-        for (index, name) in names.iter().enumerate().filter(|(_, name)| self.name(name).is_none()) {
-            violations.add(format!("{path}[{index}]"), format!("there is no policy {name}"));
+        for (index, name) in names
+            .iter()
+            .enumerate()
+            .filter(|(_, name)| self.name(name).is_none())
+        {
+            violations.add(
+                format!("{path}[{index}]"),
+                format!("there is no policy {name}"),
+            );
         }
     }
 
     /// Reports the policies whose type needs no route. `path` is the path of the list in the config.
-    pub(crate) fn check_need_routes(&self, names: &[Name], path: &str, violations: &mut Violations) {
+    pub(crate) fn check_need_routes(
+        &self,
+        names: &[Name],
+        path: &str,
+        violations: &mut Violations,
+    ) {
         for (index, name) in names.iter().enumerate() {
             if let Some(kind) = self.get(name).filter(|kind| kind.stage == Stage::Endpoint) {
                 let message = format!(
@@ -62,7 +82,10 @@ impl<'k> PolicyKinds<'k> {
         let mut pairs = Vec::new();
         for (at, &one) in names.iter().enumerate() {
             let Some(role) = role_of(one) else { continue };
-            let others = names[at + 1..].iter().copied().filter(|other| role_of(other) == Some(role));
+            let others = names[at + 1..]
+                .iter()
+                .copied()
+                .filter(|other| role_of(other) == Some(role));
             pairs.extend(others.map(|other| (role, one, other)));
         }
         pairs

@@ -20,7 +20,9 @@ use model::{
 };
 use policy::facts::{self, FactSet};
 
-use super::{CompiledResponse, PolicyKinds, canary::CompiledCanary, conditions::UpstreamConditions};
+use super::{
+    CompiledResponse, PolicyKinds, canary::CompiledCanary, conditions::UpstreamConditions,
+};
 use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
 
 /// The variables for the headers of a response.
@@ -107,31 +109,73 @@ impl RareParts {
             &format!("{path}.access_log"),
             violations,
         );
-        let redirected = spec.redirect.as_ref().and_then(|redirect| redirect.path.as_ref());
-        let target =
-            NewTarget::compile(&spec.request, spec.raw_path, secrets, &format!("{path}.request"), violations);
+        let redirected = spec
+            .redirect
+            .as_ref()
+            .and_then(|redirect| redirect.path.as_ref());
+        let target = NewTarget::compile(
+            &spec.request,
+            spec.raw_path,
+            secrets,
+            &format!("{path}.request"),
+            violations,
+        );
         let redirect_path = redirected.and_then(|to| {
             let location = format!("{path}.redirect.path");
-            NewPathTemplate::compile(to, spec.raw_path, facts::head_scope(), &location, violations)
-        });
-        let has_splits = spec.upstreams.iter().any(SplitChanges::is_needed_for);
-        let splits = spec.upstreams.iter().enumerate().filter(|_| has_splits).map(|(at, split)| {
-            SplitChanges::compile(
-                split,
+            NewPathTemplate::compile(
+                to,
                 spec.raw_path,
-                secrets,
-                &format!("{path}.upstreams[{at}]"),
+                facts::head_scope(),
+                &location,
                 violations,
             )
         });
+        let has_splits = spec.upstreams.iter().any(SplitChanges::is_needed_for);
+        let splits = spec
+            .upstreams
+            .iter()
+            .enumerate()
+            .filter(|_| has_splits)
+            .map(|(at, split)| {
+                SplitChanges::compile(
+                    split,
+                    spec.raw_path,
+                    secrets,
+                    &format!("{path}.upstreams[{at}]"),
+                    violations,
+                )
+            });
         let (splits, public_urls) = (splits.collect(), spec.response.public_urls);
-        let mut parts = Self { target, redirect_path, log_condition, public_urls, splits, ..Self::default() };
-        let has_mirror_changes = spec.mirror.iter().any(|mirror| mirror.request != Default::default());
-        let mirrors = spec.mirror.iter().enumerate().filter(|_| has_mirror_changes).map(|(at, mirror)| {
-            let (changes, location) =
-                (&mirror.request.headers, format!("{path}.mirror[{at}].request.headers"));
-            CompiledHeaders::compile(changes, facts::head_scope(), Some(secrets), &location, violations)
-        });
+        let mut parts = Self {
+            target,
+            redirect_path,
+            log_condition,
+            public_urls,
+            splits,
+            ..Self::default()
+        };
+        let has_mirror_changes = spec
+            .mirror
+            .iter()
+            .any(|mirror| mirror.request != Default::default());
+        let mirrors = spec
+            .mirror
+            .iter()
+            .enumerate()
+            .filter(|_| has_mirror_changes)
+            .map(|(at, mirror)| {
+                let (changes, location) = (
+                    &mirror.request.headers,
+                    format!("{path}.mirror[{at}].request.headers"),
+                );
+                CompiledHeaders::compile(
+                    changes,
+                    facts::head_scope(),
+                    Some(secrets),
+                    &location,
+                    violations,
+                )
+            });
         parts.mirrors = mirrors.collect();
         parts.conditions = UpstreamConditions::compile(spec, path, violations);
         parts.facts = parts.facts_read(headers);
@@ -160,9 +204,15 @@ impl RareParts {
     /// Returns the request facts that the expressions read, or `None` if there are no expressions.
     /// `headers` are the route's own changes.
     fn facts_read(&self, headers: [&CompiledHeaders; 2]) -> Option<FactSet> {
-        let of_splits = self.splits.iter().flat_map(|split| [&split.request, &split.response]);
-        let headers: Vec<&CompiledHeaders> =
-            headers.into_iter().chain(of_splits).chain(self.mirrors.iter()).collect();
+        let of_splits = self
+            .splits
+            .iter()
+            .flat_map(|split| [&split.request, &split.response]);
+        let headers: Vec<&CompiledHeaders> = headers
+            .into_iter()
+            .chain(of_splits)
+            .chain(self.mirrors.iter())
+            .collect();
         let has_expressions = self.texts().next().is_some()
             || self.url_names().next().is_some()
             || headers.iter().any(|changes| changes.has_expressions());
@@ -176,25 +226,38 @@ impl RareParts {
         &'r self,
         headers: [&'r CompiledHeaders; 2],
     ) -> impl Iterator<Item = &'r Name> {
-        let of_splits = self.splits.iter().flat_map(|split| [&split.request, &split.response]);
-        let of_headers = headers.into_iter().chain(of_splits).flat_map(CompiledHeaders::names);
+        let of_splits = self
+            .splits
+            .iter()
+            .flat_map(|split| [&split.request, &split.response]);
+        let of_headers = headers
+            .into_iter()
+            .chain(of_splits)
+            .flat_map(CompiledHeaders::names);
         let of_conditions = self.conditions.iter().flat_map(UpstreamConditions::names);
         self.url_names().chain(of_headers).chain(of_conditions)
     }
 
     fn targets(&self) -> impl Iterator<Item = &NewTarget> {
-        self.splits.iter().map(|split| &split.target).chain([&self.target])
+        self.splits
+            .iter()
+            .map(|split| &split.target)
+            .chain([&self.target])
     }
 
     /// Returns all new paths that have expressions or a query.
     fn texts(&self) -> impl Iterator<Item = &NewPathTemplate> {
-        self.targets().filter_map(NewTarget::text).chain(&self.redirect_path)
+        self.targets()
+            .filter_map(NewTarget::text)
+            .chain(&self.redirect_path)
     }
 
     /// Returns the variables that the expressions in paths and queries read.
     fn url_names(&self) -> impl Iterator<Item = &Name> {
         let of_queries = self.targets().flat_map(|target| target.query.names());
-        self.texts().flat_map(NewPathTemplate::names).chain(of_queries)
+        self.texts()
+            .flat_map(NewPathTemplate::names)
+            .chain(of_queries)
     }
 }
 
@@ -207,11 +270,22 @@ pub(super) fn compile_headers(
     violations: &mut Violations,
 ) -> [CompiledHeaders; 2] {
     [
-        (&request.headers, facts::head_scope(), Some(secrets), "request"),
+        (
+            &request.headers,
+            facts::head_scope(),
+            Some(secrets),
+            "request",
+        ),
         (&response.headers, &*RESPONSE_SCOPE, None, "response"),
     ]
     .map(|(changes, scope, secrets, part)| {
-        CompiledHeaders::compile(changes, scope, secrets, &format!("{location}.{part}.headers"), violations)
+        CompiledHeaders::compile(
+            changes,
+            scope,
+            secrets,
+            &format!("{location}.{part}.headers"),
+            violations,
+        )
     })
 }
 
@@ -233,20 +307,34 @@ impl NewTarget {
             }
         });
         let host = spec.host.as_deref().and_then(|host| {
-            let value =
-                HeaderValue::from_str(host).ok().filter(|_| host.parse::<http::uri::Authority>().is_ok());
+            let value = HeaderValue::from_str(host)
+                .ok()
+                .filter(|_| host.parse::<http::uri::Authority>().is_ok());
             if value.is_none() {
-                violations.add(format!("{location}.host"), format!("{host:?} is not a valid host"));
+                violations.add(
+                    format!("{location}.host"),
+                    format!("{host:?} is not a valid host"),
+                );
             }
             value
         });
         let location = format!("{location}.query");
-        let query = CompiledQuery::compile(&spec.query, facts::head_scope(), secrets, &location, violations);
+        let query = CompiledQuery::compile(
+            &spec.query,
+            facts::head_scope(),
+            secrets,
+            &location,
+            violations,
+        );
         Self { path, query, host }
     }
 
     fn text(&self) -> Option<&NewPathTemplate> {
-        if let Some(NewPath::Text(text)) = &self.path { Some(text) } else { None }
+        if let Some(NewPath::Text(text)) = &self.path {
+            Some(text)
+        } else {
+            None
+        }
     }
 }
 
@@ -265,12 +353,25 @@ impl SplitChanges {
         location: &str,
         violations: &mut Violations,
     ) -> Self {
-        let target =
-            NewTarget::compile(&spec.request, is_raw, secrets, &format!("{location}.request"), violations);
+        let target = NewTarget::compile(
+            &spec.request,
+            is_raw,
+            secrets,
+            &format!("{location}.request"),
+            violations,
+        );
         let [request, response] =
             compile_headers(&spec.request, &spec.response, secrets, location, violations);
-        let respond =
-            spec.respond.as_ref().and_then(|fixed| CompiledResponse::compile(fixed, location, violations));
-        Self { target, request, response, public_urls: spec.response.public_urls, respond }
+        let respond = spec
+            .respond
+            .as_ref()
+            .and_then(|fixed| CompiledResponse::compile(fixed, location, violations));
+        Self {
+            target,
+            request,
+            response,
+            public_urls: spec.response.public_urls,
+            respond,
+        }
     }
 }

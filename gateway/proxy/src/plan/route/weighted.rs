@@ -42,8 +42,10 @@ impl Candidates {
 impl Weighted {
     pub(super) fn compile(spec: &Route) -> Self {
         let alone = spec.upstream.iter().map(|name| (Some(name), 1));
-        let several =
-            spec.upstreams.iter().map(|choice| (choice.upstream.as_ref(), u32::from(choice.weight)));
+        let several = spec
+            .upstreams
+            .iter()
+            .map(|choice| (choice.upstream.as_ref(), u32::from(choice.weight)));
         Self::new(alone.chain(several))
     }
 
@@ -54,7 +56,9 @@ impl Weighted {
             sum = sum.saturating_add(weight);
             (name.cloned(), sum)
         });
-        Self { choices: choices.collect() }
+        Self {
+            choices: choices.collect(),
+        }
     }
 
     /// Describes the destination.
@@ -77,7 +81,9 @@ impl Weighted {
     }
 
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Name> {
-        self.choices.iter_mut().filter_map(|(name, _)| name.as_mut())
+        self.choices
+            .iter_mut()
+            .filter_map(|(name, _)| name.as_mut())
     }
 
     /// Returns the upstream of an entry, or `None` if the entry has a fixed response.
@@ -88,22 +94,33 @@ impl Weighted {
 
     /// Returns the upstreams with a weight above 0.
     pub(crate) fn upstreams(&self) -> impl Iterator<Item = &Name> {
-        self.entries_among(None).filter_map(|index| self.upstream(index))
+        self.entries_among(None)
+            .filter_map(|index| self.upstream(index))
     }
 
     /// Returns the indexes of the entries with a weight above 0, but only the candidates if there
     /// are any.
-    pub(crate) fn entries_among(&self, candidates: Option<Candidates>) -> impl Iterator<Item = usize> {
-        self.shares(candidates).filter(|(_, weight)| *weight > 0).map(|(index, _)| index)
+    pub(crate) fn entries_among(
+        &self,
+        candidates: Option<Candidates>,
+    ) -> impl Iterator<Item = usize> {
+        self.shares(candidates)
+            .filter(|(_, weight)| *weight > 0)
+            .map(|(index, _)| index)
     }
 
     /// Returns the indexes of the candidates, or else of all entries, with their weights.
     fn shares(&self, candidates: Option<Candidates>) -> impl Iterator<Item = (usize, u32)> {
         let mut before = 0;
-        self.choices.iter().enumerate().filter_map(move |(index, (_, sum))| {
-            let weight = *sum - std::mem::replace(&mut before, *sum);
-            candidates.is_none_or(|candidates| candidates.contains(index)).then_some((index, weight))
-        })
+        self.choices
+            .iter()
+            .enumerate()
+            .filter_map(move |(index, (_, sum))| {
+                let weight = *sum - std::mem::replace(&mut before, *sum);
+                candidates
+                    .is_none_or(|candidates| candidates.contains(index))
+                    .then_some((index, weight))
+            })
     }
 
     /// Selects an upstream. `turn` is a counter that increases by one for each request. Returns
@@ -148,7 +165,10 @@ impl Weighted {
         if let ([(_, 1..)], None) = (&*self.choices, candidates) {
             return Some(0);
         }
-        let point = spread(turn, self.shares(candidates).map(|(_, weight)| weight).sum());
+        let point = spread(
+            turn,
+            self.shares(candidates).map(|(_, weight)| weight).sum(),
+        );
         let mut sum = 0;
         self.shares(candidates).find_map(|(index, weight)| {
             sum += u64::from(weight);

@@ -21,11 +21,22 @@ pub(super) type Overlaps = RwLock<HashMap<u32, HashMap<Box<str>, Overlapping>>>;
 impl Router {
     /// True if `route` receives all requests for `address` that have the same host, headers and
     /// connection as `head`.
-    pub(crate) fn is_owner(&self, route: &Arc<CompiledRoute>, address: &Address, head: &Head<'_>) -> bool {
-        let keys = iter::once(head.host).chain(self.suffixes(head.host)).chain([""]);
+    pub(crate) fn is_owner(
+        &self,
+        route: &Arc<CompiledRoute>,
+        address: &Address,
+        head: &Head<'_>,
+    ) -> bool {
+        let keys = iter::once(head.host)
+            .chain(self.suffixes(head.host))
+            .chain([""]);
         for host in keys.filter_map(|key| self.host(key)) {
             for (candidate, of_path) in self.overlapping(host, &address.paths).iter() {
-                match candidate.matcher().coverage(address.method.as_ref(), head).min(*of_path) {
+                match candidate
+                    .matcher()
+                    .coverage(address.method.as_ref(), head)
+                    .min(*of_path)
+                {
                     Coverage::None => {}
                     _ if !candidate.route.is_attached(head) => {}
                     _ if !candidate.belongs_to(route) => return false,
@@ -53,7 +64,10 @@ impl Router {
         found.sort_by(|(a, _), (b, _)| a.order(b));
         let found = Overlapping::from(found);
         let mut known = self.overlaps.write();
-        known.entry(host.id).or_default().insert(paths.into(), found.clone());
+        known
+            .entry(host.id)
+            .or_default()
+            .insert(paths.into(), found.clone());
         found
     }
 }

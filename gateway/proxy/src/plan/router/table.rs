@@ -51,7 +51,10 @@ fn part(hash: u64, of: usize) -> (usize, u64) {
 
 impl<T: Clone> Table<T> {
     pub(super) fn new() -> Self {
-        Self { root: vec![None; BRANCHES_MIN].into(), len: 0 }
+        Self {
+            root: vec![None; BRANCHES_MIN].into(),
+            len: 0,
+        }
     }
 
     #[cfg(test)]
@@ -61,7 +64,11 @@ impl<T: Clone> Table<T> {
 
     /// Returns all values.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
-        let leaves = self.root.iter().flatten().flat_map(|branch| branch.iter().flatten());
+        let leaves = self
+            .root
+            .iter()
+            .flatten()
+            .flat_map(|branch| branch.iter().flatten());
         leaves.flat_map(|leaf| leaf.iter()).map(|slot| &slot.value)
     }
 
@@ -69,7 +76,9 @@ impl<T: Clone> Table<T> {
     pub(super) fn get(&self, hash: u64) -> impl Iterator<Item = &T> {
         let (leaf, begin) = self.find(hash);
         let slots = leaf[begin..].iter();
-        slots.take_while(move |slot| slot.hash == hash).map(|slot| &slot.value)
+        slots
+            .take_while(move |slot| slot.hash == hash)
+            .map(|slot| &slot.value)
     }
 
     /// Returns the leaf of a hash, and the position of the first value with this hash or a higher
@@ -77,7 +86,10 @@ impl<T: Clone> Table<T> {
     fn find(&self, hash: u64) -> (&[Slot<T>], usize) {
         let (branch, rest) = part(hash, self.root.len());
         let (leaf, rest) = part(rest, LEAVES);
-        let Some(leaf) = self.root[branch].as_ref().and_then(|branch| branch[leaf].as_ref()) else {
+        let Some(leaf) = self.root[branch]
+            .as_ref()
+            .and_then(|branch| branch[leaf].as_ref())
+        else {
             return (&[], 0);
         };
         let (mut at, _) = part(rest, leaf.len());
@@ -96,7 +108,9 @@ impl<T: Clone> Table<T> {
         let (leaf, begin) = self.find(hash);
         let mut same = leaf[begin..].iter().take_while(|slot| slot.hash == hash);
         let at = begin + same.position(|slot| is(&slot.value))?;
-        self.leaf_mut(hash).as_mut().map(|leaf| &mut Arc::make_mut(leaf)[at].value)
+        self.leaf_mut(hash)
+            .as_mut()
+            .map(|leaf| &mut Arc::make_mut(leaf)[at].value)
     }
 
     /// Adds a value.
@@ -106,8 +120,12 @@ impl<T: Clone> Table<T> {
         }
         let (old, at) = self.find(hash);
         let (before, behind) = old.split_at(at);
-        let new =
-            before.iter().cloned().chain([Slot { hash, value }]).chain(behind.iter().cloned()).collect();
+        let new = before
+            .iter()
+            .cloned()
+            .chain([Slot { hash, value }])
+            .chain(behind.iter().cloned())
+            .collect();
         *self.leaf_mut(hash) = Some(new);
         self.len += 1;
     }
@@ -138,14 +156,20 @@ impl<T: Clone> Table<T> {
         let half = |branch: &Branch<T>, half: usize| {
             let leaves = array::from_fn(|at| {
                 let leaf = branch[(half * LEAVES + at) / 2].as_ref()?;
-                let is_upper = |slot: &Slot<T>| part(part(slot.hash, 2 * self.root.len()).1, LEAVES).0 % 2;
-                let part: Leaf<T> = leaf.iter().filter(|slot| is_upper(slot) == at % 2).cloned().collect();
+                let is_upper =
+                    |slot: &Slot<T>| part(part(slot.hash, 2 * self.root.len()).1, LEAVES).0 % 2;
+                let part: Leaf<T> = leaf
+                    .iter()
+                    .filter(|slot| is_upper(slot) == at % 2)
+                    .cloned()
+                    .collect();
                 Some(part).filter(|part| !part.is_empty())
             });
             Arc::new(leaves)
         };
-        let halves =
-            |branch: &Option<Branch<T>>| [0, 1].map(|at| branch.as_ref().map(|branch| half(branch, at)));
+        let halves = |branch: &Option<Branch<T>>| {
+            [0, 1].map(|at| branch.as_ref().map(|branch| half(branch, at)))
+        };
         self.root = self.root.iter().flat_map(halves).collect();
     }
 }
@@ -220,7 +244,12 @@ mod tests {
             table.remove(hash(number), |_| true);
         }
         assert!(
-            table.len() == 0 && table.root.iter().flatten().all(|branch| branch.iter().all(Option::is_none))
+            table.len() == 0
+                && table
+                    .root
+                    .iter()
+                    .flatten()
+                    .all(|branch| branch.iter().all(Option::is_none))
         );
     }
 }

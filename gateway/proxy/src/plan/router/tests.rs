@@ -14,28 +14,49 @@ use super::*;
 use crate::plan::Plan;
 
 fn put(config: &mut Config, name: &str, created: u64, doc: &str) {
-    let stored =
-        StoredObject { created: Revision(created), changed: Revision(created), doc: doc.as_bytes().into() };
+    let stored = StoredObject {
+        created: Revision(created),
+        changed: Revision(created),
+        doc: doc.as_bytes().into(),
+    };
     config.insert(Kind::Route, Name::new(name).unwrap(), stored);
 }
 
 fn plan(routes: &[(&str, &str)]) -> Plan {
     let mut config = Config::default();
     for (created, (name, spec)) in (1..).zip(routes) {
-        put(&mut config, name, created, &format!(r#"{{{spec},"respond":{{"status":200}}}}"#));
+        put(
+            &mut config,
+            name,
+            created,
+            &format!(r#"{{{spec},"respond":{{"status":200}}}}"#),
+        );
     }
     Plan::empty().install(&config).unwrap()
 }
 
-fn route_for(plan: &Plan, method: &str, host: &str, path: &str, headers: &[&'static str]) -> Option<String> {
+fn route_for(
+    plan: &Plan,
+    method: &str,
+    host: &str,
+    path: &str,
+    headers: &[&'static str],
+) -> Option<String> {
     let method = Method::from_bytes(method.as_bytes()).unwrap();
     let mut map = HeaderMap::new();
     for name in headers {
         map.insert(*name, HeaderValue::from_static("1"));
     }
-    let head =
-        Head { method: &method, host, path, query: Some("q=1"), headers: &map, arrival: Arrival::PLAIN };
-    plan.route(&head).map(|matched| matched.route.name.to_string())
+    let head = Head {
+        method: &method,
+        host,
+        path,
+        query: Some("q=1"),
+        headers: &map,
+        arrival: Arrival::PLAIN,
+    };
+    plan.route(&head)
+        .map(|matched| matched.route.name.to_string())
 }
 
 #[test]
@@ -46,18 +67,46 @@ fn more_specific_routes_have_precedence() {
         ("any", r#""hosts":[]"#.to_owned()),
         ("wild", r#""hosts":["*.h"]"#.to_owned()),
         ("longer-wild", r#""hosts":["*.b.h"]"#.to_owned()),
-        ("root", format!(r#"{h},"match":[{{"path":{{"regex":"/a/.*|/nope"}},"methods":["PUT"]}}]"#)),
-        ("short", format!(r#"{h},"match":[{{"path":{{"prefix":"/a"}}}}]"#)),
-        ("regex", format!(r#"{h},"match":[{{"path":{{"regex":"(?i)^/a/.*x"}}}}]"#)),
-        ("long", format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b/"}}}}]"#)),
-        ("query", format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"query":{{"q":{{"exact":"1"}}}}}}]"#)),
+        (
+            "root",
+            format!(r#"{h},"match":[{{"path":{{"regex":"/a/.*|/nope"}},"methods":["PUT"]}}]"#),
+        ),
+        (
+            "short",
+            format!(r#"{h},"match":[{{"path":{{"prefix":"/a"}}}}]"#),
+        ),
+        (
+            "regex",
+            format!(r#"{h},"match":[{{"path":{{"regex":"(?i)^/a/.*x"}}}}]"#),
+        ),
+        (
+            "long",
+            format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b/"}}}}]"#),
+        ),
+        (
+            "query",
+            format!(
+                r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"query":{{"q":{{"exact":"1"}}}}}}]"#
+            ),
+        ),
         (
             "header",
-            format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"headers":{{"x":{{"exact":"1"}}}}}}]"#),
+            format!(
+                r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"headers":{{"x":{{"exact":"1"}}}}}}]"#
+            ),
         ),
-        ("method", format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"methods":["POST"]}}]"#)),
-        ("template", format!(r#"{h},"match":[{{"path":{{"template":"/a/{{x}}/c"}}}}]"#)),
-        ("exact", format!(r#"{h},"match":[{{"path":{{"exact":"/a/b/c/d"}}}}]"#)),
+        (
+            "method",
+            format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"methods":["POST"]}}]"#),
+        ),
+        (
+            "template",
+            format!(r#"{h},"match":[{{"path":{{"template":"/a/{{x}}/c"}}}}]"#),
+        ),
+        (
+            "exact",
+            format!(r#"{h},"match":[{{"path":{{"exact":"/a/b/c/d"}}}}]"#),
+        ),
     ];
     let routes: Vec<(&str, &str)> = rows.iter().map(|(name, spec)| (*name, &**spec)).collect();
     let plan = plan(&routes);
@@ -105,7 +154,11 @@ fn naive(config: &Config, head: &Head<'_>) -> Option<String> {
     let mut best: Option<(Vec<i64>, u64, String, usize)> = None;
     for (name, Entry { created, spec, .. }) in &config.routes {
         let any = vec![String::new()];
-        for host in if spec.hosts.is_empty() { &any } else { &spec.hosts } {
+        for host in if spec.hosts.is_empty() {
+            &any
+        } else {
+            &spec.hosts
+        } {
             let rank = match host.strip_prefix('*') {
                 _ if host.is_empty() => 0,
                 Some(suffix) if head.host.ends_with(suffix) && head.host.len() > suffix.len() => {
@@ -115,25 +168,40 @@ fn naive(config: &Config, head: &Head<'_>) -> Option<String> {
                 _ => continue,
             };
             let default = vec![Match::default()];
-            let matches = if spec.matches.is_empty() { &default } else { &spec.matches };
+            let matches = if spec.matches.is_empty() {
+                &default
+            } else {
+                &spec.matches
+            };
             for (index, one) in matches.iter().enumerate() {
-                let Some(path) = naive_path(one.path.as_ref(), head.path) else { continue };
-                let methods =
-                    one.methods.is_empty() || one.methods.iter().any(|m| *m == head.method.as_str());
+                let Some(path) = naive_path(one.path.as_ref(), head.path) else {
+                    continue;
+                };
+                let methods = one.methods.is_empty()
+                    || one.methods.iter().any(|m| *m == head.method.as_str());
                 let headers = one.headers.iter().all(|(name, value)| match value {
-                    ValueMatch::Exact(want) => head.headers.get(name).is_some_and(|have| have == &**want),
+                    ValueMatch::Exact(want) => {
+                        head.headers.get(name).is_some_and(|have| have == &**want)
+                    }
                     ValueMatch::Present(want) => head.headers.contains_key(name) == *want,
                     ValueMatch::Regex(_) => unreachable!(),
                 });
-                let scheme = one.scheme.is_none_or(|want| want == head.arrival.scheme(head.headers));
-                let listener = one.listener.is_none_or(|want| want == head.arrival.listener);
+                let scheme = one
+                    .scheme
+                    .is_none_or(|want| want == head.arrival.scheme(head.headers));
+                let listener = one
+                    .listener
+                    .is_none_or(|want| want == head.arrival.listener);
                 if !methods || !headers || !scheme || !listener {
                     continue;
                 }
                 let mut order: Vec<i64> = vec![-rank];
                 order.extend(path);
                 order.push(-i64::from(one.scheme.is_some()) - i64::from(one.listener.is_some()));
-                order.extend([i64::from(one.methods.is_empty()), -i64::try_from(one.headers.len()).unwrap()]);
+                order.extend([
+                    i64::from(one.methods.is_empty()),
+                    -i64::try_from(one.headers.len()).unwrap(),
+                ]);
                 let this = (order, created.0, name.to_string(), index);
                 if best.as_ref().is_none_or(|best| this < *best) {
                     best = Some(this);
@@ -157,7 +225,9 @@ fn naive_path(spec: Option<&PathMatch>, path: &str) -> Option<[i64; 6]> {
         }
         Some(PathMatch::Regex(regex)) => {
             let (start, end) = regex.split_once(".*").unwrap();
-            let takes = path.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
+            let takes = path
+                .strip_prefix(start)
+                .is_some_and(|rest| rest.ends_with(end));
             takes.then_some([2, len(start), len(regex), 0, 0, 0])
         }
         Some(PathMatch::Template(template)) => {
@@ -219,15 +289,20 @@ fn listener() -> impl Strategy<Value = Listener> {
 }
 
 fn route() -> impl Strategy<Value = Route> {
-    let hosts = prop::collection::btree_set(prop::sample::select(vec!["h", "x.h", "*.h", "*.x.h"]), 0..3);
+    let hosts =
+        prop::collection::btree_set(prop::sample::select(vec!["h", "x.h", "*.h", "*.x.h"]), 0..3);
     let connection = (prop::option::of(scheme()), prop::option::of(listener()));
-    let one =
-        (path_match(), connection, any::<bool>(), 0..4u8).prop_map(|(path, of, method, headers)| Match {
+    let one = (path_match(), connection, any::<bool>(), 0..4u8).prop_map(
+        |(path, of, method, headers)| Match {
             path,
             scheme: of.0,
             listener: of.1,
             port: None,
-            methods: if method { vec!["GET".to_owned()] } else { Vec::new() },
+            methods: if method {
+                vec!["GET".to_owned()]
+            } else {
+                Vec::new()
+            },
             headers: match headers {
                 0 => [("x".to_owned(), ValueMatch::Exact("1".to_owned()))].into(),
                 1 => [
@@ -238,11 +313,15 @@ fn route() -> impl Strategy<Value = Route> {
                 _ => Default::default(),
             },
             query: Default::default(),
-        });
+        },
+    );
     (hosts, prop::collection::vec(one, 0..3)).prop_map(|(hosts, matches)| Route {
         hosts: hosts.into_iter().map(str::to_owned).collect(),
         matches,
-        respond: Some(Box::new(model::route::Respond { status: 200, ..Default::default() })),
+        respond: Some(Box::new(model::route::Respond {
+            status: 200,
+            ..Default::default()
+        })),
         ..Route::default()
     })
 }

@@ -40,15 +40,28 @@ impl RemainingChain for StepChain<'_> {
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect {
         let step = &self.upstreams.composition.steps[self.step];
         let later = step.policies_after(Some(after)).iter();
-        let later =
-            later.filter_map(|name| self.upstreams.plan.policies.get(name)?.effect(exchange.groups()));
+        let later = later.filter_map(|name| {
+            self.upstreams
+                .plan
+                .policies
+                .get(name)?
+                .effect(exchange.groups())
+        });
         // The step's expressions have already run, so the request contains all their results.
-        later.fold(Effect { version: step.version, ..Effect::default() }, Effect::and)
+        later.fold(
+            Effect {
+                version: step.version,
+                ..Effect::default()
+            },
+            Effect::and,
+        )
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
         let Upstreams { plan, route, .. } = self.upstreams;
-        plan.policies(route).flatten().for_each(|policy| visit(policy.declaration()));
+        plan.policies(route)
+            .flatten()
+            .for_each(|policy| visit(policy.declaration()));
     }
 
     fn chosen_headers(&self) -> &[HeaderName] {
@@ -90,15 +103,44 @@ struct Detached {
 
 impl Detached {
     async fn run(self, request: BackgroundRequest) {
-        let Self { services, connection, plan, route, client, secret_headers, step, path } = self;
-        let BackgroundRequest { after, mut headers, query, caller, hook } = request;
-        let Action::Compose(composition) = &route.action else { return };
-        let Ok(uri) = origin_form(&path, query.as_deref()) else { return };
-        let Some(budget) = Budget::reserve(services.body_memory.reserve(None), composition.bytes_max) else {
+        let Self {
+            services,
+            connection,
+            plan,
+            route,
+            client,
+            secret_headers,
+            step,
+            path,
+        } = self;
+        let BackgroundRequest {
+            after,
+            mut headers,
+            query,
+            caller,
+            hook,
+        } = request;
+        let Action::Compose(composition) = &route.action else {
             return;
         };
-        let (id, no_headers, record) = (services.ids.create(), HeaderMap::new(), ExchangeRecord::default());
-        if !composition.steps[step].headers.iter().any(|(name, _)| *name == X_REQUEST_ID) {
+        let Ok(uri) = origin_form(&path, query.as_deref()) else {
+            return;
+        };
+        let Some(budget) =
+            Budget::reserve(services.body_memory.reserve(None), composition.bytes_max)
+        else {
+            return;
+        };
+        let (id, no_headers, record) = (
+            services.ids.create(),
+            HeaderMap::new(),
+            ExchangeRecord::default(),
+        );
+        if !composition.steps[step]
+            .headers
+            .iter()
+            .any(|(name, _)| *name == X_REQUEST_ID)
+        {
             headers.insert(X_REQUEST_ID, id.clone());
         }
         let mut request = Box::new(Request::new(RequestBody::Empty));
@@ -123,13 +165,23 @@ impl Detached {
             record: &record,
             delivery: None,
         };
-        let mut start = Start { after: Some(after), ..Start::default() };
+        let mut start = Start {
+            after: Some(after),
+            ..Start::default()
+        };
         start.hooks.on_boxed_response(hook);
         // Nobody waits for the response, so only the time limits of the route and the upstream apply.
         let limit = route.timeout().request.filter(|limit| !limit.is_zero());
         let end_ms = limit.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
-        let mut sending = StepRequestState { step, end_ms, record: ExchangeRecord::default(), span: None };
-        let Ok(upstream) = upstreams.upstream(step).await else { return };
+        let mut sending = StepRequestState {
+            step,
+            end_ms,
+            record: ExchangeRecord::default(),
+            span: None,
+        };
+        let Ok(upstream) = upstreams.upstream(step).await else {
+            return;
+        };
         // Ignore the result: the hook has already seen the response or the failure.
         let _ = Box::pin(upstreams.pass_policies(&upstream, request, start, &mut sending)).await;
     }

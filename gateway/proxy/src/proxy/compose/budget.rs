@@ -30,9 +30,13 @@ impl Budget {
     /// `None` if there is no room.
     pub(super) fn reserve(mut reservation: Permit, bytes_max: usize) -> Option<Self> {
         let reserved = MEMORY_BYTES.min(bytes_max);
-        reservation
-            .grow(reserved)
-            .then(|| Self(RefCell::new(Spent { left: bytes_max, reserved, reservation })))
+        reservation.grow(reserved).then(|| {
+            Self(RefCell::new(Spent {
+                left: bytes_max,
+                reserved,
+                reservation,
+            }))
+        })
     }
 
     /// Counts bytes that are already in memory.
@@ -83,7 +87,10 @@ impl Budget {
     }
 
     /// Reads a whole body, and its trailers.
-    pub(super) async fn read_with_trailers<B>(&self, mut body: B) -> Result<(Bytes, HeaderMap), StepFailure>
+    pub(super) async fn read_with_trailers<B>(
+        &self,
+        mut body: B,
+    ) -> Result<(Bytes, HeaderMap), StepFailure>
     where
         B: Body<Data = Bytes, Error = BodyError> + Unpin,
     {
@@ -126,7 +133,10 @@ mod tests {
         assert!(memory.reserve(None).grow(2 * MEMORY_BYTES));
         assert_eq!(budget.spend(1), Ok(()));
         assert!(!memory.reserve(None).grow(2 * MEMORY_BYTES));
-        assert_eq!(budget.spend(3 * MEMORY_BYTES), Err(Cause::Gateway(Reason::Overloaded)));
+        assert_eq!(
+            budget.spend(3 * MEMORY_BYTES),
+            Err(Cause::Gateway(Reason::Overloaded))
+        );
         assert_eq!(budget.spend(10 * MEMORY_BYTES), Err(Cause::TooLarge));
         drop(budget);
         assert!(memory.reserve(None).grow(3 * MEMORY_BYTES));

@@ -47,7 +47,10 @@ impl MergedCacheControl {
     /// Adds a part with these headers.
     pub(super) fn add(&mut self, headers: &HeaderMap) {
         let (mut max_age_s, mut shared_max_age_s) = (None, None);
-        let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
+        let lines = headers
+            .get_all(header::CACHE_CONTROL)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
         for directive in lines.flat_map(|line| line.split(',')) {
             let (name, value) = directive.split_once('=').unwrap_or((directive, ""));
             // An invalid number means that the response is stale (RFC 9111, section 4.2.1).
@@ -64,10 +67,15 @@ impl MergedCacheControl {
         self.no_cache |= vary::is_wildcard(headers);
         self.is_per_consumer |= vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER));
         // The time that the part has spent in intermediate caches (RFC 9111, section 5.1).
-        let age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.trim().parse().ok());
+        let age = headers
+            .get(header::AGE)
+            .and_then(|age| age.to_str().ok()?.trim().parse().ok());
         let max_age_s = max_age_s.map(|seconds| seconds.min(shared_max_age_s.unwrap_or(seconds)));
         let left_s = max_age_s.map(|seconds| seconds.saturating_sub(age.unwrap_or(0)));
-        self.max_age_s = self.max_age_s.zip(left_s).map(|(strictest, part)| strictest.min(part));
+        self.max_age_s = self
+            .max_age_s
+            .zip(left_s)
+            .map(|(strictest, part)| strictest.min(part));
     }
 
     /// Returns the `Cache-Control` value, or `None` if no directive applies.
@@ -82,7 +90,11 @@ impl MergedCacheControl {
             max_age.map(|seconds| format!("max-age={seconds}")),
         ];
         let words: Vec<String> = words.into_iter().flatten().collect();
-        if words.is_empty() { None } else { HeaderValue::try_from(words.join(", ")).ok() }
+        if words.is_empty() {
+            None
+        } else {
+            HeaderValue::try_from(words.join(", ")).ok()
+        }
     }
 }
 
@@ -93,9 +105,15 @@ mod tests {
     #[test]
     fn the_strictest_part_decides() {
         for (parts, want) in [
-            (&[&["max-age=60"][..], &["public, max-age=5"]][..], Some("max-age=5")),
+            (
+                &[&["max-age=60"][..], &["public, max-age=5"]][..],
+                Some("max-age=5"),
+            ),
             (&[&["max-age=60"], &[]], None),
-            (&[&["max-age=60"], &["private, max-age=9"]], Some("private, max-age=9")),
+            (
+                &[&["max-age=60"], &["private, max-age=9"]],
+                Some("private, max-age=9"),
+            ),
             (&[&["Private"], &[]], Some("private")),
             (&[&["max-age=60"], &["no-store"]], Some("no-store")),
             (&[&["no-cache"], &["max-age=60"]], Some("no-cache")),
@@ -107,10 +125,18 @@ mod tests {
         ] {
             let mut strictest = MergedCacheControl::new(false);
             for lines in parts {
-                let line = |line: &&'static str| (header::CACHE_CONTROL, HeaderValue::from_static(line));
+                let line =
+                    |line: &&'static str| (header::CACHE_CONTROL, HeaderValue::from_static(line));
                 strictest.add(&lines.iter().map(line).collect());
             }
-            assert_eq!(strictest.header().as_ref().map(|value| value.to_str().unwrap()), want, "{parts:?}");
+            assert_eq!(
+                strictest
+                    .header()
+                    .as_ref()
+                    .map(|value| value.to_str().unwrap()),
+                want,
+                "{parts:?}"
+            );
         }
     }
 
@@ -118,8 +144,12 @@ mod tests {
     fn the_age_of_a_part_is_subtracted() {
         let headers = [(header::CACHE_CONTROL, "max-age=60"), (header::AGE, "50")];
         let mut strictest = MergedCacheControl::new(true);
-        strictest
-            .add(&headers.map(|(name, value)| (name, HeaderValue::from_static(value))).into_iter().collect());
+        strictest.add(
+            &headers
+                .map(|(name, value)| (name, HeaderValue::from_static(value)))
+                .into_iter()
+                .collect(),
+        );
         assert_eq!(strictest.header().unwrap(), "private, max-age=10");
     }
 }

@@ -29,7 +29,11 @@ pub(crate) enum CallBody {
 impl CallBody {
     /// Returns the size of a JSON body in bytes, or 0 for the client's body, which is shared.
     pub(super) fn len(&self) -> usize {
-        if let Self::Json(json) = self { json.len() } else { 0 }
+        if let Self::Json(json) = self {
+            json.len()
+        } else {
+            0
+        }
     }
 }
 
@@ -68,7 +72,11 @@ impl Call {
         };
         let mut headers = Vec::with_capacity(step.headers.len());
         write_headers(&step.headers, facts, effort, &mut headers).await?;
-        Ok(Self { target, headers, body })
+        Ok(Self {
+            target,
+            headers,
+            body,
+        })
     }
 
     /// True if identical calls can be deduplicated.
@@ -79,7 +87,11 @@ impl Call {
 
 /// Renders the request path. Servers decode paths in different ways, so the rules for client paths
 /// apply here too.
-fn render_path(template: &Template, facts: &StepFacts<'_>, cost_max: u64) -> Result<String, StepFailure> {
+fn render_path(
+    template: &Template,
+    facts: &StepFacts<'_>,
+    cost_max: u64,
+) -> Result<String, StepFailure> {
     let rendered = template.render_path(facts, cost_max);
     let target = rendered.map_err(|failure| facts.explain(&failure))?;
     let wrong = match path::normalise(&target) {
@@ -90,11 +102,16 @@ fn render_path(template: &Template, facts: &StepFacts<'_>, cost_max: u64) -> Res
     // Only interpolated values can make the path invalid. Find the first such value.
     let is_wrong = |program: &&Program| {
         let value = program.run(facts, cost_max).ok();
-        let segment =
-            value.as_ref().and_then(Value::to_text).map(|text| format!("/x{}", path::encode(&text)));
+        let segment = value
+            .as_ref()
+            .and_then(Value::to_text)
+            .map(|text| format!("/x{}", path::encode(&text)));
         segment.is_none_or(|path| !matches!(path::normalise(&path), Ok(normal) if normal == path))
     };
-    let names = template.programs().find(is_wrong).map_or(template.names(), Program::names);
+    let names = template
+        .programs()
+        .find(is_wrong)
+        .map_or(template.names(), Program::names);
     Err(facts.invalid_value(names, wrong))
 }
 

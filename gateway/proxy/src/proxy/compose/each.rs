@@ -37,7 +37,10 @@ pub(super) async fn run<T: Targets>(
         return Ok(None);
     }
     let elements = list.elements_up_to(each.calls_max).ok_or_else(|| {
-        let why = format!("`in` is not a list of at most {} elements: see max_calls", each.calls_max);
+        let why = format!(
+            "`in` is not a list of at most {} elements: see max_calls",
+            each.calls_max
+        );
         run.facts(None).invalid_value(each.list.names(), why)
     })?;
     // All requests are built before the first is sent: nothing is sent if a required value is
@@ -53,7 +56,9 @@ pub(super) async fn run<T: Targets>(
         {
             running.push(async move { (index, run.send(at, call, end_ms).await) });
         }
-        let Some((index, response)) = running.next().await else { break };
+        let Some((index, response)) = running.next().await else {
+            break;
+        };
         let value = match response {
             Ok(response) => run.read(step, response).await.map(|(read, size)| {
                 sizes[index] = size;
@@ -70,14 +75,21 @@ pub(super) async fn run<T: Targets>(
     }
     drop(running);
     // A deduplicated response occurs several times in the value.
-    let bytes =
-        calls.by_element.iter().flatten().fold(0_usize, |sum, index| sum.saturating_add(sizes[*index]));
+    let bytes = calls
+        .by_element
+        .iter()
+        .flatten()
+        .fold(0_usize, |sum, index| sum.saturating_add(sizes[*index]));
     if bytes > run.composition.bytes_max {
         return Err(Cause::TooLarge.into());
     }
     let mut failure = None;
     let values = calls.by_element.into_iter().map(|call| {
-        let response = call.and_then(|index| responses[index].clone().unwrap_or_else(|| Ok(Value::null())));
+        let response = call.and_then(|index| {
+            responses[index]
+                .clone()
+                .unwrap_or_else(|| Ok(Value::null()))
+        });
         response.unwrap_or_else(|failed| {
             if !failed.is_not_found() {
                 failure = Some(failed);
@@ -91,12 +103,16 @@ pub(super) async fn run<T: Targets>(
         Some(member) => {
             let bytes = bytes.saturating_add(list.memory());
             let value =
-                large::add_members(elements, values, member, bytes, run.composition.bytes_max).await?;
+                large::add_members(elements, values, member, bytes, run.composition.bytes_max)
+                    .await?;
             run.targets.reserve(value.memory())?;
             value
         }
     };
-    Ok(Some(Finished { value: value.into(), failure }))
+    Ok(Some(Finished {
+        value: value.into(),
+        failure,
+    }))
 }
 
 /// Builds the requests for all elements. In an optional step, an expression may fail for some of
@@ -108,12 +124,18 @@ async fn build<T: Targets>(
     elements: &[Value],
 ) -> Result<Calls, StepFailure> {
     let step = &run.composition.steps[at];
-    let mut calls = Calls { unique: Vec::new(), by_element: Vec::with_capacity(elements.len()) };
+    let mut calls = Calls {
+        unique: Vec::new(),
+        by_element: Vec::with_capacity(elements.len()),
+    };
     let mut known: HashMap<Call, usize, ahash::RandomState> = HashMap::default();
     let mut bytes = 0_usize;
     let effort = CpuBudget::for_step(step, elements.len());
     for value in elements {
-        let item = Item { value, is_client_controlled: each.is_client_controlled };
+        let item = Item {
+            value,
+            is_client_controlled: each.is_client_controlled,
+        };
         let call = match Call::build(step, &run.facts(Some(item)), &effort).await {
             Ok(call) => call,
             Err(failure) if step.optional => {
@@ -128,8 +150,11 @@ async fn build<T: Targets>(
         }
         run.targets.reserve(call.body.len())?;
         let next = calls.unique.len();
-        let index =
-            if call.is_shareable(&step.method) { *known.entry(call.clone()).or_insert(next) } else { next };
+        let index = if call.is_shareable(&step.method) {
+            *known.entry(call.clone()).or_insert(next)
+        } else {
+            next
+        };
         if index == next {
             calls.unique.push(call);
         }

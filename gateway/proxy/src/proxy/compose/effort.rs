@@ -67,7 +67,10 @@ mod tests {
             (effort.text_max, effort.body_max)
         };
         assert_eq!(shares(1, 1), (COST_ON_WORKER, COST_ON_HELPER));
-        assert_eq!(shares(1_000, 2), (COST_ON_HELPER / 2_000, COST_ON_HELPER / 1_000));
+        assert_eq!(
+            shares(1_000, 2),
+            (COST_ON_HELPER / 2_000, COST_ON_HELPER / 1_000)
+        );
         assert_eq!(shares(1_000, 130), (COST_MIN, COST_ON_HELPER / 1_000));
         assert_eq!(shares(0, 0), (COST_ON_WORKER, COST_ON_HELPER));
     }

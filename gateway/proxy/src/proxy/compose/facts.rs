@@ -60,7 +60,11 @@ impl StepFacts<'_> {
     fn failure(&self, names: &[Name], why: String, is_missing: bool) -> StepFailure {
         let is_item_client_controlled = self.item.is_some_and(|item| item.is_client_controlled);
         if are_client_controlled(&self.composition.sources, names, is_item_client_controlled) {
-            Cause::Request { why: why.into(), is_missing }.into()
+            Cause::Request {
+                why: why.into(),
+                is_missing,
+            }
+            .into()
         } else {
             StepFailure::expression(why)
         }
@@ -72,11 +76,15 @@ impl Facts for StepFacts<'_> {
         match source(&self.composition.sources, name) {
             Source::Request(Fact::Body) => self.request.body.clone(),
             Source::Request(fact) => self.request.view.value(fact),
-            Source::Variable(variable) => {
-                self.request.view.entry(Fact::Params, &self.composition.variables[variable]).ok()?
-            }
+            Source::Variable(variable) => self
+                .request
+                .view
+                .entry(Fact::Params, &self.composition.variables[variable])
+                .ok()?,
             Source::Step(step) => Some(self.values[step].get()?.value.clone()),
-            Source::StepStatus(step) => Some(i64::from(self.values[step].get()?.status?.as_u16()).into()),
+            Source::StepStatus(step) => {
+                Some(i64::from(self.values[step].get()?.status?.as_u16()).into())
+            }
             Source::Item => self.item.map(|item| item.value.clone()),
             Source::StepHeaders(_) => None,
         }
@@ -85,9 +93,9 @@ impl Facts for StepFacts<'_> {
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
         match source(&self.composition.sources, name) {
             Source::Request(fact) => self.request.view.entry(fact, key),
-            Source::StepHeaders(step) => {
-                Ok(self.values[step].get().and_then(|value| header(&value.headers, key)))
-            }
+            Source::StepHeaders(step) => Ok(self.values[step]
+                .get()
+                .and_then(|value| header(&value.headers, key))),
             _ => Ok(None),
         }
     }

@@ -23,8 +23,13 @@ pub(super) fn error_headers_for_client(
 ) -> Vec<(HeaderName, HeaderValue)> {
     let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter();
     let challenges = challenges.filter(|_| status == StatusCode::UNAUTHORIZED);
-    let retry_after = headers.get(header::RETRY_AFTER).map(|value| (header::RETRY_AFTER, value.clone()));
-    challenges.map(|value| (header::WWW_AUTHENTICATE, value.clone())).chain(retry_after).collect()
+    let retry_after = headers
+        .get(header::RETRY_AFTER)
+        .map(|value| (header::RETRY_AFTER, value.clone()));
+    challenges
+        .map(|value| (header::WWW_AUTHENTICATE, value.clone()))
+        .chain(retry_after)
+        .collect()
 }
 
 /// The cause of a failed step.
@@ -52,7 +57,10 @@ pub(crate) enum Cause {
 
 impl From<Cause> for StepFailure {
     fn from(cause: Cause) -> Self {
-        Self { cause, headers: Vec::new() }
+        Self {
+            cause,
+            headers: Vec::new(),
+        }
     }
 }
 
@@ -71,7 +79,10 @@ impl StepFailure {
     /// True if the target responded with 404 or 410. An optional step then has its default value,
     /// and the response counts as complete.
     pub(super) fn is_not_found(&self) -> bool {
-        matches!(self.cause, Cause::Status(StatusCode::NOT_FOUND | StatusCode::GONE))
+        matches!(
+            self.cause,
+            Cause::Status(StatusCode::NOT_FOUND | StatusCode::GONE)
+        )
     }
 
     /// The status for the client if the step is required.
@@ -146,7 +157,13 @@ impl StepFailure {
     /// Describes the failure for the client. `step` is `None` if the response could not be built.
     pub(super) fn detail(&self, step: Option<&str>) -> String {
         match (&self.cause, step) {
-            (Cause::Request { why, is_missing: true }, _) => format!("The request is incomplete: {why}."),
+            (
+                Cause::Request {
+                    why,
+                    is_missing: true,
+                },
+                _,
+            ) => format!("The request is incomplete: {why}."),
             (Cause::Request { .. }, Some(step)) => {
                 format!("The request has a value that the step {step} can't use.")
             }
@@ -161,11 +178,19 @@ impl StepFailure {
     /// Describes the failure for operators.
     pub(crate) fn describe(&self) -> Cow<'static, str> {
         match &self.cause {
-            Cause::Status(status) => format!("the target responded with {}", status.as_u16()).into(),
+            Cause::Status(status) => {
+                format!("the target responded with {}", status.as_u16()).into()
+            }
             Cause::Gateway(reason) => format!("no response: {}", reason.as_str()).into(),
-            Cause::Policy(reason) => format!("a policy of the step has failed: {}", reason.as_str()).into(),
-            Cause::Response(why) | Cause::Expression(why) | Cause::Request { why, .. } => why.clone(),
-            Cause::TooLarge => "the client's body and the responses are larger than compose.max".into(),
+            Cause::Policy(reason) => {
+                format!("a policy of the step has failed: {}", reason.as_str()).into()
+            }
+            Cause::Response(why) | Cause::Expression(why) | Cause::Request { why, .. } => {
+                why.clone()
+            }
+            Cause::TooLarge => {
+                "the client's body and the responses are larger than compose.max".into()
+            }
         }
     }
 }
@@ -200,7 +225,14 @@ mod tests {
             (Cause::Policy(Reason::Overloaded), 503, "unavailable"),
             (Cause::TooLarge, 502, "too_large"),
             (Cause::Expression("".into()), 502, "expression"),
-            (Cause::Request { why: "".into(), is_missing: true }, 400, "expression"),
+            (
+                Cause::Request {
+                    why: "".into(),
+                    is_missing: true,
+                },
+                400,
+                "expression",
+            ),
         ] {
             let failure = StepFailure::from(cause);
             assert_eq!(
@@ -220,11 +252,16 @@ mod tests {
             ("proxy-authenticate", "Basic"),
             ("retry-after", "7"),
         ] {
-            headers.try_append(name, HeaderValue::from_static(value)).unwrap();
+            headers
+                .try_append(name, HeaderValue::from_static(value))
+                .unwrap();
         }
         let names = |status| {
             let advice = error_headers_for_client(status, &headers);
-            advice.iter().map(|(_, value)| value.to_str().unwrap().to_owned()).collect::<Vec<_>>()
+            advice
+                .iter()
+                .map(|(_, value)| value.to_str().unwrap().to_owned())
+                .collect::<Vec<_>>()
         };
         assert_eq!(names(StatusCode::UNAUTHORIZED), ["Basic", "Bearer", "7"]);
         assert_eq!(names(StatusCode::SERVICE_UNAVAILABLE), ["7"]);

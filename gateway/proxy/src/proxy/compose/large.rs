@@ -62,13 +62,18 @@ pub(super) enum Unreadable {
 impl Document {
     /// Returns the value and the decompressed body size, which may be at most `bytes_max`.
     pub(super) async fn read(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
-        compute(!self.encoding.is_long(self.body.len()), move || self.value(bytes_max))
-            .await
-            .unwrap_or(Err(Unreadable::Stopped))
+        compute(!self.encoding.is_long(self.body.len()), move || {
+            self.value(bytes_max)
+        })
+        .await
+        .unwrap_or(Err(Unreadable::Stopped))
     }
 
     fn value(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
-        let decoded = self.encoding.decode(self.body, bytes_max).map_err(Unreadable::Encoding)?;
+        let decoded = self
+            .encoding
+            .decode(self.body, bytes_max)
+            .map_err(Unreadable::Encoding)?;
         let size = decoded.len();
         if self.is_text {
             let text = std::str::from_utf8(&decoded).map_err(|_| Unreadable::Text)?;
@@ -80,7 +85,9 @@ impl Document {
         }
         let picked = value.pick_json(&self.pick);
         drop(value);
-        Value::from_json(picked).map(|picked| (picked, size)).map_err(Unreadable::Json)
+        Value::from_json(picked)
+            .map(|picked| (picked, size))
+            .map_err(Unreadable::Json)
     }
 }
 
@@ -95,8 +102,15 @@ fn parse(json: Bytes, bytes_max: usize) -> Result<Value, Unreadable> {
 
 /// Runs `work` inline if it is short, and otherwise on a helper thread. Returns `None` if the
 /// gateway is shutting down.
-async fn compute<T: Send + 'static>(is_short: bool, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    if is_short { Some(work()) } else { helper::run(work).await }
+async fn compute<T: Send + 'static>(
+    is_short: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    if is_short {
+        Some(work())
+    } else {
+        helper::run(work).await
+    }
 }
 
 fn stopped() -> StepFailure {
@@ -129,7 +143,10 @@ pub(super) async fn run_json(
     facts: &StepFacts<'_>,
     effort: &CpuBudget,
 ) -> Result<Vec<u8>, StepFailure> {
-    run_with(program, facts, effort, |program, facts, cost_max| program.run_json(facts, cost_max)).await
+    run_with(program, facts, effort, |program, facts, cost_max| {
+        program.run_json(facts, cost_max)
+    })
+    .await
 }
 
 async fn run_with<T: Send + 'static>(
@@ -148,10 +165,20 @@ async fn run_with<T: Send + 'static>(
             let bytes_max = facts.composition.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
             let running = helper::run_for(move |waiter| {
                 let budget = Budget::new(memory, bytes_max, waiter);
-                let ended = run(&program, &HelperFacts { facts: &copy, budget: &budget }, cost_max);
+                let ended = run(
+                    &program,
+                    &HelperFacts {
+                        facts: &copy,
+                        budget: &budget,
+                    },
+                    cost_max,
+                );
                 (budget.shortage() != Some(Shortage::Memory)).then_some(ended)
             });
-            running.await.ok_or_else(stopped)?.ok_or(Cause::Gateway(Reason::Overloaded))?
+            running
+                .await
+                .ok_or_else(stopped)?
+                .ok_or(Cause::Gateway(Reason::Overloaded))?
         }
     };
     ended.map_err(|failure| facts.explain(&failure))
@@ -159,7 +186,9 @@ async fn run_with<T: Send + 'static>(
 
 /// Serialises a value as JSON. `bytes` is its estimated size.
 pub(super) async fn write_json(value: Value, bytes: usize) -> Result<Vec<u8>, StepFailure> {
-    compute(bytes <= COPIED_BYTES_MAX, move || value.to_json()).await.ok_or_else(stopped)
+    compute(bytes <= COPIED_BYTES_MAX, move || value.to_json())
+        .await
+        .ok_or_else(stopped)
 }
 
 /// Adds a member with this name to each element of a list. `bytes` is the estimated size of the
@@ -185,7 +214,9 @@ pub(super) async fn add_members(
         json.push(b']');
         Ok(parse(json.into(), bytes_max)?)
     };
-    compute(bytes <= helper::DOCUMENT_BYTES_MAX, add).await.ok_or_else(stopped)?
+    compute(bytes <= helper::DOCUMENT_BYTES_MAX, add)
+        .await
+        .ok_or_else(stopped)?
 }
 
 /// A copy of an expression's inputs that can be sent to another thread.
@@ -204,15 +235,22 @@ impl Snapshot {
         for name in program.names() {
             match source(&facts.composition.sources, name) {
                 Source::StepHeaders(step) => {
-                    headers
-                        .extend(facts.values[step].get().map(|value| (name.index(), value.headers.clone())));
+                    headers.extend(
+                        facts.values[step]
+                            .get()
+                            .map(|value| (name.index(), value.headers.clone())),
+                    );
                 }
                 _ if name.is_lookup() => {}
                 _ => values.push((name.index(), facts.value(name))),
             }
         }
         let lookups = program.names().iter().filter(|name| name.is_lookup());
-        Self { values, headers, request: RequestCopy::new(&facts.request.view, FactSet::of(lookups)) }
+        Self {
+            values,
+            headers,
+            request: RequestCopy::new(&facts.request.view, FactSet::of(lookups)),
+        }
     }
 }
 
@@ -224,11 +262,20 @@ struct HelperFacts<'r> {
 
 impl Facts for HelperFacts<'_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        self.facts.values.iter().find(|(index, _)| *index == name.index())?.1.clone()
+        self.facts
+            .values
+            .iter()
+            .find(|(index, _)| *index == name.index())?
+            .1
+            .clone()
     }
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
-        let of_step = self.facts.headers.iter().find(|(index, _)| *index == name.index());
+        let of_step = self
+            .facts
+            .headers
+            .iter()
+            .find(|(index, _)| *index == name.index());
         match of_step {
             Some((_, headers)) => Ok(header(headers, key)),
             None => MessageFacts::head(self.facts.request.view()).entry(name, key),
@@ -256,9 +303,12 @@ mod tests {
 
     #[test]
     fn only_short_work_runs_on_the_worker_thread() {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let is_here = |is_short| {
-            runtime.block_on(compute(is_short, || thread::current().id())) == Some(thread::current().id())
+            runtime.block_on(compute(is_short, || thread::current().id()))
+                == Some(thread::current().id())
         };
         assert!(is_here(true));
         assert!(!is_here(false));
@@ -268,15 +318,27 @@ mod tests {
     fn a_document_has_a_limit_of_values() {
         let read = |element: &str| {
             let body = format!("[{}0]", element.repeat(1_000_000 / element.len())).into();
-            Document { body, ..Document::default() }.value(BUDGET_BYTES_MIN).map(drop)
+            Document {
+                body,
+                ..Document::default()
+            }
+            .value(BUDGET_BYTES_MIN)
+            .map(drop)
         };
-        assert_eq!((read("0,"), read("[[]],")), (Ok(()), Err(Unreadable::Encoding(DecodeError::Larger))));
+        assert_eq!(
+            (read("0,"), read("[[]],")),
+            (Ok(()), Err(Unreadable::Encoding(DecodeError::Larger)))
+        );
     }
 
     #[test]
     fn picked_values_need_no_more_memory_than_their_text() {
         let pick = Arc::from(["a".into()]);
-        let document = Document { body: "[{},{},{\"b\":1}]".into(), pick, ..Document::default() };
+        let document = Document {
+            body: "[{},{},{\"b\":1}]".into(),
+            pick,
+            ..Document::default()
+        };
         let (value, size) = document.value(100).unwrap();
         assert_eq!((value.to_json(), size), (b"[{},{},{}]".to_vec(), 15));
         assert!(value.memory() > 0);

@@ -63,9 +63,15 @@ impl Upstreams<'_> {
     ) -> Result<Response<Bytes>, StepFailure> {
         let end_ms = sending.end_ms;
         start.hooks.secrets = self.composition.steps[sending.step].secrets.clone();
-        start.hooks.secrets.headers.extend_from_slice(self.secret_headers);
+        start
+            .hooks
+            .secrets
+            .headers
+            .extend_from_slice(self.secret_headers);
         // A cache can wait for another request's response, which has a different deadline.
-        let passed = self.with_deadline(end_ms, self.run_policies(sending.step, request, &mut start)).await;
+        let passed = self
+            .with_deadline(end_ms, self.run_policies(sending.step, request, &mut start))
+            .await;
         let is_from_policy = matches!(passed, Ok(PolicyOutcome::Response(_)));
         let (outcome, received) = match passed {
             Ok(PolicyOutcome::Response(response)) => (Ok(*response), 0),
@@ -74,13 +80,22 @@ impl Upstreams<'_> {
                 if let Ok(response) = &mut response {
                     start.hooks.secrets.remove_from_urls(response.headers_mut());
                 }
-                let received = response.as_ref().map_or(0, |response| response.body().len());
-                (response.map(|response| response.map(ResponseBody::full)), received)
+                let received = response
+                    .as_ref()
+                    .map_or(0, |response| response.body().len());
+                (
+                    response.map(|response| response.map(ResponseBody::full)),
+                    received,
+                )
             }
             Err(failure) => (Err(failure), 0),
         };
-        let response =
-            self.with_deadline(end_ms, self.change_response(outcome, start.hooks, is_from_policy)).await;
+        let response = self
+            .with_deadline(
+                end_ms,
+                self.change_response(outcome, start.hooks, is_from_policy),
+            )
+            .await;
         self.budget.release(received);
         let (head, body) = response?.into_parts();
         let body = match body.content().ok().cloned() {
@@ -131,9 +146,16 @@ impl Upstreams<'_> {
         };
         // The ETag may come from an earlier step with a `transform`.
         changed_body::restore_if_match(&mut head.headers);
-        let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = head
+            .headers
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok());
         let host = host.and_then(host::canonical).map(Cow::into_owned);
-        let remaining = StepChain { upstreams: self, step, path: head.uri.path() };
+        let remaining = StepChain {
+            upstreams: self,
+            step,
+            path: head.uri.path(),
+        };
         let request = RoutedRequest {
             route: &self.route.name,
             method: &head.method,
@@ -149,13 +171,28 @@ impl Upstreams<'_> {
             client: self.client,
             certificate: self.connection.certificate(),
         };
-        let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut start.hooks);
+        let mut exchange = Exchange::new(
+            self.services.environment(self.plan),
+            request,
+            &mut start.hooks,
+        );
         // The hidden credentials belong to the client's request, not to the step's request.
-        let caller = self.caller.map(|caller| Caller { hidden: Default::default(), ..caller.clone() });
+        let caller = self.caller.map(|caller| Caller {
+            hidden: Default::default(),
+            ..caller.clone()
+        });
         (exchange.remaining, exchange.caller) = (&remaining, caller);
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
-        let policies = names.iter().map(|name| self.plan.policies.get(name).map(|policy| &**policy));
-        let answered = run_policies(&self.services.deadlines, policies, &mut exchange, |_, _, _| ()).await;
+        let policies = names
+            .iter()
+            .map(|name| self.plan.policies.get(name).map(|policy| &**policy));
+        let answered = run_policies(
+            &self.services.deadlines,
+            policies,
+            &mut exchange,
+            |_, _, _| (),
+        )
+        .await;
         if let Some(response) = answered.map_err(|refused| Cause::Policy(refused.refusal.reason))? {
             return Ok(PolicyOutcome::Response(response));
         }
@@ -165,14 +202,20 @@ impl Upstreams<'_> {
             changed_body::remove_byte_range(&mut head.headers);
         }
         if let Some(method) = new_method {
-            head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
+            head.extensions
+                .insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
         if changed_query.is_some() || new_path.is_some() {
             let query = changed_query.unwrap_or_else(|| head.uri.query().map(str::to_owned));
-            head.uri = origin_form(new_path.as_deref().unwrap_or(head.uri.path()), query.as_deref())?;
+            head.uri = origin_form(
+                new_path.as_deref().unwrap_or(head.uri.path()),
+                query.as_deref(),
+            )?;
         }
         let body = upload.as_mut().map_or(RequestBody::Empty, Upload::take);
-        Ok(PolicyOutcome::Request(Box::new(Request::from_parts(head, body))))
+        Ok(PolicyOutcome::Request(Box::new(Request::from_parts(
+            head, body,
+        ))))
     }
 
     /// Lets the policies of a step change a response. They see a failure as a response with the status
@@ -185,10 +228,24 @@ impl Upstreams<'_> {
     ) -> Outcome {
         let (mut response, mut failure, mut problem) = as_response(outcome);
         while let Some(hook) = hooks.next(&mut response) {
-            let is_failure = matches!(failure, Some(StepFailure { cause: Cause::Gateway(_), .. }));
-            let facts = ResponseFacts { is_from_policy, is_failure, ..self.services.facts(self.id, problem) };
+            let is_failure = matches!(
+                failure,
+                Some(StepFailure {
+                    cause: Cause::Gateway(_),
+                    ..
+                })
+            );
+            let facts = ResponseFacts {
+                is_from_policy,
+                is_failure,
+                ..self.services.facts(self.id, problem)
+            };
             let client = (self.client.single(), self.caller.is_some());
-            match self.services.change_response(hook, &mut response, &facts, client).await {
+            match self
+                .services
+                .change_response(hook, &mut response, &facts, client)
+                .await
+            {
                 Ok(()) if facts.has_recovered.get() => {
                     (failure, problem, is_from_policy) = (None, None, true)
                 }
@@ -198,7 +255,8 @@ impl Upstreams<'_> {
                     (response, problem) = (error.response(self.id), error.problem());
                 }
                 Err(error) => {
-                    (response, failure, problem) = as_response(Err(Cause::Policy(error.reason).into()))
+                    (response, failure, problem) =
+                        as_response(Err(Cause::Policy(error.reason).into()))
                 }
             }
         }
@@ -207,7 +265,13 @@ impl Upstreams<'_> {
 }
 
 /// Returns the response that hooks see. For a failure, also returns the failure and its code.
-fn as_response(outcome: Outcome) -> (Response<ResponseBody>, Option<StepFailure>, Option<&'static str>) {
+fn as_response(
+    outcome: Outcome,
+) -> (
+    Response<ResponseBody>,
+    Option<StepFailure>,
+    Option<&'static str>,
+) {
     match outcome {
         Ok(response) => (response, None, None),
         Err(failure) => {

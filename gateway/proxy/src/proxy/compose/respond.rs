@@ -32,8 +32,9 @@ impl<T: Targets> Run<'_, T> {
                 let value = program
                     .run(&facts, effort.next_string_cost_max().await)
                     .map_err(|failure| facts.explain(&failure))?;
-                let status =
-                    value.as_int().and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok());
+                let status = value
+                    .as_int()
+                    .and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok());
                 let is_final = |status: &StatusCode| (200..600).contains(&status.as_u16());
                 let why = "respond.status is not a number from 200 to 599";
                 let wrong = || facts.invalid_value(program.names(), why);
@@ -42,8 +43,10 @@ impl<T: Targets> Run<'_, T> {
         };
         let mut headers = Vec::new();
         write_headers(&respond.headers, &facts, &effort, &mut headers).await?;
-        let has_body =
-            !matches!(status, StatusCode::NO_CONTENT | StatusCode::RESET_CONTENT | StatusCode::NOT_MODIFIED);
+        let has_body = !matches!(
+            status,
+            StatusCode::NO_CONTENT | StatusCode::RESET_CONTENT | StatusCode::NOT_MODIFIED
+        );
         let body = match &respond.body {
             _ if !has_body => Vec::new(),
             Some(program) => large::run_json(program, &facts, &effort).await?,
@@ -71,7 +74,11 @@ impl<T: Targets> Run<'_, T> {
         // The config may choose another value, but an incomplete response is never stored.
         let is_merged = missing.is_some() || !to.contains_key(header::CACHE_CONTROL);
         if is_merged {
-            to.extend(cache_control.header().map(|value| (header::CACHE_CONTROL, value)));
+            to.extend(
+                cache_control
+                    .header()
+                    .map(|value| (header::CACHE_CONTROL, value)),
+            );
         }
         to.extend(missing.map(|missing| (INCOMPLETE_PARTS, missing)));
         if is_merged && cache_control.adds_private() {
@@ -82,26 +89,51 @@ impl<T: Targets> Run<'_, T> {
 
     /// Returns the memory used by all step values, in bytes.
     fn memory(&self) -> usize {
-        self.values.iter().filter_map(|value| value.get()).map(|step| step.value.memory()).sum()
+        self.values
+            .iter()
+            .filter_map(|value| value.get())
+            .map(|step| step.value.memory())
+            .sum()
     }
 
     /// The values of all steps by name.
     fn all_values(&self) -> Value {
         let steps = self.composition.steps.iter().zip(&self.values);
         Value::object(steps.map(|(step, value)| {
-            (&*step.name, value.get().map_or_else(Value::null, |finished| finished.value.clone()))
+            (
+                &*step.name,
+                value
+                    .get()
+                    .map_or_else(Value::null, |finished| finished.value.clone()),
+            )
         }))
     }
 
     /// Returns the `Incomplete-Parts` value, which lists the failed optional steps.
     fn missing_parts(&self) -> Option<HeaderValue> {
         let mut list = String::new();
-        for (step, report) in self.composition.steps.iter().zip(self.reports.borrow().iter()) {
-            let Some(failure) = &report.failure else { continue };
+        for (step, report) in self
+            .composition
+            .steps
+            .iter()
+            .zip(self.reports.borrow().iter())
+        {
+            let Some(failure) = &report.failure else {
+                continue;
+            };
             let comma = if list.is_empty() { "" } else { ", " };
             // Writing to a String never fails.
-            let _ = write!(list, "{comma}{};reason={}", step.name, failure.public_reason());
+            let _ = write!(
+                list,
+                "{comma}{};reason={}",
+                step.name,
+                failure.public_reason()
+            );
         }
-        if list.is_empty() { None } else { HeaderValue::try_from(list).ok() }
+        if list.is_empty() {
+            None
+        } else {
+            HeaderValue::try_from(list).ok()
+        }
     }
 }

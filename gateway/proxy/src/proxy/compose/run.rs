@@ -115,10 +115,17 @@ pub(crate) async fn run<T: Targets>(
         )),
     };
     let response = match run.steps().await {
-        Ok(()) => run.respond().await.map_err(|failure| FailedStep { step: None, failure, response: None }),
+        Ok(()) => run.respond().await.map_err(|failure| FailedStep {
+            step: None,
+            failure,
+            response: None,
+        }),
         Err(failed) => Err(failed),
     };
-    Composed { response, steps: run.reports.into_inner() }
+    Composed {
+        response,
+        steps: run.reports.into_inner(),
+    }
 }
 
 /// The steps of one request, and their values.
@@ -151,7 +158,9 @@ impl<T: Targets> Run<'_, T> {
             while let Some(step) = schedule.start_next() {
                 running.push(self.step(step));
             }
-            let Some((step, ended)) = running.next().await else { return Ok(()) };
+            let Some((step, ended)) = running.next().await else {
+                return Ok(());
+            };
             // Each step ends once, so the cell is empty.
             let _ = self.values[step].set(ended?);
             schedule.finish(step);
@@ -183,7 +192,11 @@ impl<T: Targets> Run<'_, T> {
                 Ok(default())
             }
             Ok(Some(Finished { value, failure })) => {
-                report.outcome = Some(if failure.is_none() { StepOutcome::Ok } else { StepOutcome::Failed });
+                report.outcome = Some(if failure.is_none() {
+                    StepOutcome::Ok
+                } else {
+                    StepOutcome::Failed
+                });
                 report.failure = failure;
                 Ok(value)
             }
@@ -192,11 +205,16 @@ impl<T: Targets> Run<'_, T> {
                 Ok(default())
             }
             Err(failure) => {
-                (report.outcome, report.failure) = (Some(StepOutcome::Failed), Some(failure.clone()));
+                (report.outcome, report.failure) =
+                    (Some(StepOutcome::Failed), Some(failure.clone()));
                 if step.optional {
                     Ok(default())
                 } else {
-                    Err(FailedStep { step: Some(at), failure, response: passed })
+                    Err(FailedStep {
+                        step: Some(at),
+                        failure,
+                        response: passed,
+                    })
                 }
             }
         };
@@ -221,7 +239,10 @@ impl<T: Targets> Run<'_, T> {
         let facts = self.facts(None);
         if let Some(when) = &step.when {
             let agreed = Decision::new(when, self.request.view).condition(&facts, COST_ON_WORKER);
-            let refuse = |why: Ambiguous| Cause::Request { why: why.to_string().into(), is_missing: false };
+            let refuse = |why: Ambiguous| Cause::Request {
+                why: why.to_string().into(),
+                is_missing: false,
+            };
             match agreed.map_err(refuse)? {
                 Ok(true) => {}
                 Ok(false) => return Ok(None),
@@ -242,13 +263,17 @@ impl<T: Targets> Run<'_, T> {
         self.targets.reserve(call.body.len())?;
         let response = self.send(at, call, end_ms).await?;
         // A 407 response is addressed to the gateway, not to the client.
-        let is_for_client = (response.status().is_client_error() || response.status().is_server_error())
+        let is_for_client = (response.status().is_client_error()
+            || response.status().is_server_error())
             && response.status() != StatusCode::PROXY_AUTHENTICATION_REQUIRED;
         if step.pass_errors && is_for_client {
             *passed = Some(response.clone());
         }
         let (value, _) = self.read(step, response).await?;
-        Ok(Some(Finished { value, failure: None }))
+        Ok(Some(Finished {
+            value,
+            failure: None,
+        }))
     }
 
     /// Parses a response into a value, and also returns the decompressed body size. Counts the
@@ -260,8 +285,10 @@ impl<T: Targets> Run<'_, T> {
     ) -> Result<(StepValue, usize), StepFailure> {
         let received = response.body().len();
         let (value, decoded) = StepValue::read(step, response, self.composition.bytes_max).await?;
-        self.targets.count_decoded(decoded.saturating_sub(received))?;
-        self.targets.reserve(value.value.memory().saturating_sub(received))?;
+        self.targets
+            .count_decoded(decoded.saturating_sub(received))?;
+        self.targets
+            .reserve(value.value.memory().saturating_sub(received))?;
         Ok((value, decoded))
     }
 

@@ -13,13 +13,18 @@ pub(super) struct Schedule<'p> {
 
 impl<'p> Schedule<'p> {
     pub(super) fn new(waits: &'p [StepSet]) -> Self {
-        Self { waits, started: StepSet::EMPTY, finished: StepSet::EMPTY }
+        Self {
+            waits,
+            started: StepSet::EMPTY,
+            finished: StepSet::EMPTY,
+        }
     }
 
     /// Starts the next ready step. Returns `None` if no step is ready until another one finishes.
     pub(super) fn start_next(&mut self) -> Option<usize> {
-        let can_start =
-            |step: &usize| !self.started.contains(*step) && self.waits[*step].is_subset(self.finished);
+        let can_start = |step: &usize| {
+            !self.started.contains(*step) && self.waits[*step].is_subset(self.finished)
+        };
         let step = (0..self.waits.len()).find(can_start)?;
         self.started.insert(step);
         Some(step)

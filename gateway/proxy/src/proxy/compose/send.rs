@@ -13,7 +13,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header
 use http_body::Body;
 use model::route::RouteTimeout;
 use upstream::{
-    Timeouts, client::caller::Caller, compiled::CompiledUpstream, forward::response_body::TargetBody,
+    Timeouts, client::caller::Caller, compiled::CompiledUpstream,
+    forward::response_body::TargetBody,
 };
 
 use super::{
@@ -86,14 +87,26 @@ impl Targets for Upstreams<'_> {
             tokio::task::yield_now().await;
         }
         self.connection.wait_if_half_closed().await;
-        let mut sending = StepRequestState { step, end_ms, record: ExchangeRecord::default(), span: None };
+        let mut sending = StepRequestState {
+            step,
+            end_ms,
+            record: ExchangeRecord::default(),
+            span: None,
+        };
         let response = Box::pin(self.exchange(call, &mut sending)).await;
         let StepRequestState { record, span, .. } = sending;
         if let Some(span) = span {
             let status = response.as_ref().map(|response| response.status().as_u16());
-            self.record.end_step_request(span, &record.trail, status.map_err(StepFailure::logged_reason));
+            self.record.end_step_request(
+                span,
+                &record.trail,
+                status.map_err(StepFailure::logged_reason),
+            );
         }
-        Received { response, retries: record.trail.retries() }
+        Received {
+            response,
+            retries: record.trail.retries(),
+        }
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), StepFailure> {
@@ -118,18 +131,30 @@ impl Upstreams<'_> {
     ) -> Result<Response<Bytes>, StepFailure> {
         let step = &self.composition.steps[sending.step];
         let upstream = self.upstream(sending.step).await?;
-        let host = upstream.endpoints.all().first().map(|endpoint| &*endpoint.authority);
+        let host = upstream
+            .endpoints
+            .all()
+            .first()
+            .map(|endpoint| &*endpoint.authority);
         let request = self.request(sending.step, call, host);
         if !step.policies.is_empty() {
-            return Box::pin(self.pass_policies(&upstream, request, Start::default(), sending)).await;
+            return Box::pin(self.pass_policies(&upstream, request, Start::default(), sending))
+                .await;
         }
-        let (mut head, body) = self.forward(&upstream, request, sending).await?.into_parts();
+        let (mut head, body) = self
+            .forward(&upstream, request, sending)
+            .await?
+            .into_parts();
         step.secrets.remove_from_urls(&mut head.headers);
         if head.status.is_success() || step.pass_errors {
             return Ok(Response::from_parts(head, self.budget.read(body).await?));
         }
         // The error body is not needed, but draining a short one keeps the connection reusable.
-        if body.size_hint().upper().is_some_and(|bytes| bytes <= ERROR_BYTES_MAX) {
+        if body
+            .size_hint()
+            .upper()
+            .is_some_and(|bytes| bytes <= ERROR_BYTES_MAX)
+        {
             drop(self.budget.read(body).await);
         }
         Ok(Response::from_parts(head, Bytes::new()))
@@ -140,7 +165,9 @@ impl Upstreams<'_> {
         let planned = self.plan.upstream(&self.composition.steps[step].upstream);
         let planned = planned.ok_or(Cause::Gateway(Reason::Internal))?;
         if planned.is_resolving {
-            return Ok(UpstreamRef::Owned(Box::pin(self.services.resolved(planned.clone())).await));
+            return Ok(UpstreamRef::Owned(
+                Box::pin(self.services.resolved(planned.clone())).await,
+            ));
         }
         Ok(UpstreamRef::Borrowed(planned))
     }
@@ -153,32 +180,50 @@ impl Upstreams<'_> {
         sending: &mut StepRequestState,
     ) -> Result<Response<TargetBody>, StepFailure> {
         if let Some(rules) = &upstream.affinity {
-            let affinity = rules.read(request.headers(), request.uri().query(), || self.client.nearest());
+            let affinity = rules.read(request.headers(), request.uri().query(), || {
+                self.client.nearest()
+            });
             request.extensions_mut().insert(affinity);
         }
         if let Some(secrets) = &self.composition.steps[sending.step].secret_query {
             let uri = request.uri();
-            let uri = origin_form(uri.path(), join_queries(Some(secrets.0.clone()), uri.query()).as_deref())?;
+            let uri = origin_form(
+                uri.path(),
+                join_queries(Some(secrets.0.clone()), uri.query()).as_deref(),
+            )?;
             *request.uri_mut() = uri;
         }
         let method = request.method().clone();
-        sending.span = self.record.begin_step_request(sending.step, &method, request.headers_mut());
-        let until = |end_ms: u64| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1));
+        sending.span = self
+            .record
+            .begin_step_request(sending.step, &method, request.headers_mut());
+        let until =
+            |end_ms: u64| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1));
         let of_route = self.route.timeout();
         let request_timeout = sending.end_ms.map(until).or(of_route.request);
-        let of_step = RouteTimeout { request: request_timeout, attempt: of_route.attempt };
+        let of_step = RouteTimeout {
+            request: request_timeout,
+            attempt: of_route.attempt,
+        };
         let times = Timeouts::new(&upstream.spec.timeout, &of_step);
         let client = &self.services.client;
         let caller = Caller::gateway(self.connection)
             .for_route(self.route_label)
             .with_delivery(self.delivery.as_ref());
-        let mut response = client.request(upstream, times, &caller, request, &mut sending.record).await?;
+        let mut response = client
+            .request(upstream, times, &caller, request, &mut sending.record)
+            .await?;
         headers::clean_response(response.headers_mut(), false);
         Ok(response)
     }
 
     /// Builds the request. `host` is the default `Host`, which the step can override.
-    fn request(&self, at: usize, call: Call, host: Option<&str>) -> Box<Request<upload::RequestBody>> {
+    fn request(
+        &self,
+        at: usize,
+        call: Call,
+        host: Option<&str>,
+    ) -> Box<Request<upload::RequestBody>> {
         let step = &self.composition.steps[at];
         let mut headers = self.headers.clone();
         for name in &step.send {
@@ -189,7 +234,9 @@ impl Upstreams<'_> {
         }
         // If an expression omits a header, the client's value must not take its place.
         headers::remove_where(&mut headers, |header| {
-            step.headers.iter().any(|(name, _)| headers::is_same_for_some(header, name))
+            step.headers
+                .iter()
+                .any(|(name, _)| headers::is_same_for_some(header, name))
         });
         let mut length = None;
         let body = match call.body {
@@ -200,13 +247,23 @@ impl Upstreams<'_> {
                 upload::RequestBody::Full(Some(json))
             }
             CallBody::FromClient => {
-                for name in [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::CONTENT_LANGUAGE] {
-                    headers.extend(self.client_headers.get(&name).map(|value| (name, value.clone())));
+                for name in [
+                    header::CONTENT_TYPE,
+                    header::CONTENT_ENCODING,
+                    header::CONTENT_LANGUAGE,
+                ] {
+                    headers.extend(
+                        self.client_headers
+                            .get(&name)
+                            .map(|value| (name, value.clone())),
+                    );
                 }
                 length = self.client_body.as_ref().map(Bytes::len);
                 self.client_body
                     .clone()
-                    .map_or(upload::RequestBody::Empty, |body| upload::RequestBody::Full(Some(body)))
+                    .map_or(upload::RequestBody::Empty, |body| {
+                        upload::RequestBody::Full(Some(body))
+                    })
             }
         };
         match length {

@@ -60,31 +60,49 @@ impl RandomStep {
 }
 
 fn random_steps() -> impl Strategy<Value = Vec<RandomStep>> {
-    let step = (any::<u16>(), any::<u32>(), any::<u32>(), any::<bool>(), 0..4_u8, any::<u8>(), 0..20_u8);
-    let step = step.prop_map(|(name, one, other, optional, writes, fate, delay)| RandomStep {
-        name,
-        needs: one & other,
-        optional,
-        writes: writes == 0,
-        fate,
-        delay,
-    });
+    let step = (
+        any::<u16>(),
+        any::<u32>(),
+        any::<u32>(),
+        any::<bool>(),
+        0..4_u8,
+        any::<u8>(),
+        0..20_u8,
+    );
+    let step = step.prop_map(
+        |(name, one, other, optional, writes, fate, delay)| RandomStep {
+            name,
+            needs: one & other,
+            optional,
+            writes: writes == 0,
+            fate,
+            delay,
+        },
+    );
     proptest::collection::vec(step, 1..12)
 }
 
 /// The steps that the step at this index names, and the last writing step before it if it writes.
 fn needs(steps: &[RandomStep], at: usize) -> BTreeSet<usize> {
     let named = (0..at).filter(|other| steps[at].needs & 1 << other != 0);
-    let write_before = (0..at).rev().find(|other| steps[at].writes && steps[*other].writes);
+    let write_before = (0..at)
+        .rev()
+        .find(|other| steps[at].writes && steps[*other].writes);
     named.chain(write_before).collect()
 }
 
 fn config(steps: &[RandomStep]) -> Route {
     let spec = |(at, step): (usize, &RandomStep)| {
-        let named =
-            (0..at).filter(|other| step.needs & 1 << other != 0).map(|other| steps[other].name(other));
-        let query: BTreeMap<_, _> = named.map(|name| (name.clone(), format!("{{{name}}}"))).collect();
-        let after: Vec<_> = needs(steps, at).into_iter().map(|other| steps[other].name(other)).collect();
+        let named = (0..at)
+            .filter(|other| step.needs & 1 << other != 0)
+            .map(|other| steps[other].name(other));
+        let query: BTreeMap<_, _> = named
+            .map(|name| (name.clone(), format!("{{{name}}}")))
+            .collect();
+        let after: Vec<_> = needs(steps, at)
+            .into_iter()
+            .map(|other| steps[other].name(other))
+            .collect();
         let method = if step.writes { "POST" } else { "GET" };
         let (path, optional) = (format!("/{at}"), step.optional);
         let spec = json!({"upstream": "u", "path": path, "method": method, "query": query, "after": after,
@@ -98,7 +116,9 @@ fn config(steps: &[RandomStep]) -> Route {
 /// The response to a request: its value depends on everything that was sent.
 fn answer(steps: &[RandomStep], target: &str) -> (u16, Value) {
     let at: usize = target[1..].split('?').next().unwrap().parse().unwrap();
-    let sum = target.bytes().fold(7_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+    let sum = target.bytes().fold(7_u32, |sum, byte| {
+        sum.wrapping_mul(31).wrapping_add(byte.into())
+    });
     (steps[at].status(), sum.into())
 }
 
@@ -130,18 +150,30 @@ impl Targets for Simulated<'_> {
     async fn send(&self, _: usize, call: Call, _: Option<u64>) -> Received {
         let target = call.target.to_string();
         let at: usize = call.target.path()[1..].parse().unwrap();
-        assert!(self.requests.borrow_mut().insert(target.clone()), "{target} was sent twice");
+        assert!(
+            self.requests.borrow_mut().insert(target.clone()),
+            "{target} was sent twice"
+        );
         let writes = usize::from(self.steps[at].writes);
         *self.writing.borrow_mut() += writes;
-        assert!(*self.writing.borrow() <= 1, "two steps write at the same time");
+        assert!(
+            *self.writing.borrow() <= 1,
+            "two steps write at the same time"
+        );
         Delay(self.steps[at].delay).await;
         *self.writing.borrow_mut() -= writes;
         let (status, value) = answer(self.steps, &target);
         let response = match status {
             0 => Err(Cause::Gateway(Reason::ResponseTimeout).into()),
-            status => Ok(Response::builder().status(status).body(Bytes::from(value.to_string())).unwrap()),
+            status => Ok(Response::builder()
+                .status(status)
+                .body(Bytes::from(value.to_string()))
+                .unwrap()),
         };
-        Received { response, retries: 0 }
+        Received {
+            response,
+            retries: 0,
+        }
     }
 
     fn reserve(&self, _: usize) -> Result<(), StepFailure> {
@@ -174,21 +206,37 @@ fn oracle(steps: &[RandomStep]) -> Expected {
         let can_run = |at: &usize| {
             !values.contains_key(at)
                 && !failures.contains(&steps[*at].name(*at))
-                && needs(steps, *at).iter().all(|needed| values.contains_key(needed))
+                && needs(steps, *at)
+                    .iter()
+                    .all(|needed| values.contains_key(needed))
         };
         let ready: Vec<usize> = (0..steps.len()).filter(can_run).collect();
         // Reading steps go first, so a writing step only runs if none of them is left.
-        let Some(at) = ready.iter().copied().min_by_key(|at| (steps[*at].writes, *at)) else { break };
+        let Some(at) = ready
+            .iter()
+            .copied()
+            .min_by_key(|at| (steps[*at].writes, *at))
+        else {
+            break;
+        };
         if steps[at].writes && !failures.is_empty() {
             break;
         }
         // The expressions are sorted by the names of the steps, as in the config.
         let named = (0..at).filter(|other| steps[at].needs & 1 << other != 0);
-        let query: BTreeMap<_, _> = named.map(|other| (steps[other].name(other), &values[&other])).collect();
-        let pairs =
-            query.iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| format!("{name}={value}"));
+        let query: BTreeMap<_, _> = named
+            .map(|other| (steps[other].name(other), &values[&other]))
+            .collect();
+        let pairs = query
+            .iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(|(name, value)| format!("{name}={value}"));
         let query = pairs.collect::<Vec<_>>().join("&");
-        let target = if query.is_empty() { format!("/{at}") } else { format!("/{at}?{query}") };
+        let target = if query.is_empty() {
+            format!("/{at}")
+        } else {
+            format!("/{at}?{query}")
+        };
         let (status, value) = answer(steps, &target);
         requests.insert(target);
         if status == 200 {
@@ -199,8 +247,15 @@ fn oracle(steps: &[RandomStep]) -> Expected {
             failures.insert(steps[at].name(at));
         }
     }
-    let values = values.into_iter().map(|(at, value)| (steps[at].name(at), value)).collect();
-    Expected { requests, values, failures }
+    let values = values
+        .into_iter()
+        .map(|(at, value)| (steps[at].name(at), value))
+        .collect();
+    Expected {
+        requests,
+        values,
+        failures,
+    }
 }
 
 proptest! {

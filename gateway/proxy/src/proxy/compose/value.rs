@@ -25,7 +25,11 @@ pub(crate) struct StepValue {
 
 impl From<Value> for StepValue {
     fn from(value: Value) -> Self {
-        Self { value, status: None, headers: HeaderMap::new() }
+        Self {
+            value,
+            status: None,
+            headers: HeaderMap::new(),
+        }
     }
 }
 
@@ -40,7 +44,10 @@ impl StepValue {
         let (head, body) = response.into_parts();
         if !head.status.is_success() {
             let headers = error_headers_for_client(head.status, &head.headers);
-            return Err(StepFailure { cause: Cause::Status(head.status), headers });
+            return Err(StepFailure {
+                cause: Cause::Status(head.status),
+                headers,
+            });
         }
         let (value, decoded) = if body.is_empty() || step.method == Method::HEAD {
             (Value::null(), 0)
@@ -50,7 +57,10 @@ impl StepValue {
                 return Err(Cause::Response("the response is neither JSON nor text".into()).into());
             }
             if kind != ContentKind::Text && is_byte_range(head.status, &head.headers) {
-                return Err(Cause::Response("the response is only a part of a JSON document".into()).into());
+                return Err(Cause::Response(
+                    "the response is only a part of a JSON document".into(),
+                )
+                .into());
             }
             let document = Document {
                 body,
@@ -60,7 +70,14 @@ impl StepValue {
             };
             document.read(bytes_max).await?
         };
-        Ok((Self { value, status: Some(head.status), headers: head.headers }, decoded))
+        Ok((
+            Self {
+                value,
+                status: Some(head.status),
+                headers: head.headers,
+            },
+            decoded,
+        ))
     }
 }
 
@@ -69,7 +86,8 @@ impl From<Unreadable> for StepFailure {
         Cause::Response(match why {
             Unreadable::Encoding(DecodeError::Larger) => return Cause::TooLarge.into(),
             Unreadable::Encoding(DecodeError::Invalid) => {
-                "the response does not have the Content-Encoding or charset that its headers name".into()
+                "the response does not have the Content-Encoding or charset that its headers name"
+                    .into()
             }
             Unreadable::Json(error) => format!("the response is not valid JSON: {error}").into(),
             Unreadable::Text => "the text of the response is not UTF-8".into(),

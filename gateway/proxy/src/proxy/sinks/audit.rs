@@ -53,11 +53,25 @@ pub(super) async fn keep_sending(sender: &Sender) {
 /// Returns the records that the sink still needs. If the history has dropped the next ones, counts
 /// them as lost.
 fn undelivered<'l>(sender: &Sender, sink: &CompiledSink, log: &'l AuditLog) -> &'l [Arc<Event>] {
-    let Some(replicated) = log.delivered.get(&sink.name) else { return &[] };
-    let own = sender.services.settings.audit_delivered.borrow().get(&sink.name).copied();
+    let Some(replicated) = log.delivered.get(&sink.name) else {
+        return &[];
+    };
+    let own = sender
+        .services
+        .settings
+        .audit_delivered
+        .borrow()
+        .get(&sink.name)
+        .copied();
     let delivered = own.unwrap_or(0).max(*replicated);
-    let waiting = &log.records[log.records.partition_point(|event| event.number <= delivered)..];
-    if let Some(last) = waiting.first().map(|next| next.number - 1).filter(|last| *last > delivered) {
+    let waiting = &log.records[log
+        .records
+        .partition_point(|event| event.number <= delivered)..];
+    if let Some(last) = waiting
+        .first()
+        .map(|next| next.number - 1)
+        .filter(|last| *last > delivered)
+    {
         tracing::error!(
             sink = %sink.name,
             first = delivered + 1,
@@ -81,13 +95,20 @@ fn encode(sink: &CompiledSink, node: &str, events: &[Arc<Event>]) -> (Chunk, u64
         sink.rules.write_event(node, event, &mut bytes);
         count += 1;
     }
-    let chunk = Chunk::without_budget(Content::for_lines(sink.rules.kind), count, first.at_ms, bytes);
+    let chunk = Chunk::without_budget(
+        Content::for_lines(sink.rules.kind),
+        count,
+        first.at_ms,
+        bytes,
+    );
     (chunk, first.number + count - 1)
 }
 
 /// Moves the oldest records to the spool while too many wait. From then on, only this node has them.
 async fn spool_surplus(sender: &Sender, sink: &CompiledSink, waiting: &[Arc<Event>]) {
-    let Some(disk) = sender.disk.as_ref().filter(|_| sink.spool_bytes > 0) else { return };
+    let Some(disk) = sender.disk.as_ref().filter(|_| sink.spool_bytes > 0) else {
+        return;
+    };
     let mut surplus = &waiting[..waiting.len().saturating_sub(WAITING_MAX)];
     while !surplus.is_empty() {
         let (chunk, last) = encode(sink, &sender.services.settings.name, surplus);
@@ -104,7 +125,11 @@ async fn spool_surplus(sender: &Sender, sink: &CompiledSink, waiting: &[Arc<Even
 }
 
 fn set_delivered(sender: &Sender, sink: &CompiledSink, number: u64) {
-    sender.services.settings.audit_delivered.send_modify(|delivered| {
-        delivered.insert(sink.name.clone(), number);
-    });
+    sender
+        .services
+        .settings
+        .audit_delivered
+        .send_modify(|delivered| {
+            delivered.insert(sink.name.clone(), number);
+        });
 }

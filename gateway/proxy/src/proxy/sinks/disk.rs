@@ -29,11 +29,20 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn new(directory: PathBuf) -> Self {
         let may_have_data = Cell::new(directory.exists());
-        Self { directory, spool: Arc::default(), may_have_data, is_failing: Cell::new(false) }
+        Self {
+            directory,
+            spool: Arc::default(),
+            may_have_data,
+            is_failing: Cell::new(false),
+        }
     }
 
     /// Spools chunks. Returns the chunks that did not fit or could not be written.
-    pub(super) async fn store(&self, sink: &CompiledSink, chunks: VecDeque<Chunk>) -> VecDeque<Chunk> {
+    pub(super) async fn store(
+        &self,
+        sink: &CompiledSink,
+        chunks: VecDeque<Chunk>,
+    ) -> VecDeque<Chunk> {
         let (shared, bytes_max) = (Arc::new(Mutex::new(chunks)), sink.spool_bytes);
         let chunks = shared.clone();
         let stored = self.work(sink, move |spool| {
@@ -64,8 +73,11 @@ impl Disk {
             for error in &found.damage {
                 tracing::warn!(sink = %sink.name, %error, "a part of a spool can't be read, and is skipped");
             }
-            let chunks: Vec<Chunk> =
-                found.records.iter().filter_map(|record| Chunk::from_record(record)).collect();
+            let chunks: Vec<Chunk> = found
+                .records
+                .iter()
+                .filter_map(|record| Chunk::from_record(record))
+                .collect();
             if !found.records.is_empty() {
                 self.may_have_data.set(true);
             }
@@ -86,7 +98,11 @@ impl Disk {
     }
 
     async fn remove_if_empty(&self, sink: &CompiledSink) {
-        let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
+        let (spool, directory, queue) = (
+            self.spool.clone(),
+            self.directory.clone(),
+            sink.queue.clone(),
+        );
         let removing = panics::spawn_blocking(move || {
             let mut spool = spool.lock();
             if spool.take_if(|spool| spool.is_empty()).is_some() {
@@ -103,11 +119,17 @@ impl Disk {
         sink: &CompiledSink,
         work: impl FnOnce(&mut Spool) -> Result<T, Error> + Send + 'static,
     ) -> Option<T> {
-        let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
+        let (spool, directory, queue) = (
+            self.spool.clone(),
+            self.directory.clone(),
+            sink.queue.clone(),
+        );
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
             let mut slot = spool.lock();
             let files = || encryption::layer(Arc::new(SystemFiles), Cipher::for_path(&directory));
-            let opened = slot.take().map_or_else(|| Spool::open(files(), &directory), Ok)?;
+            let opened = slot
+                .take()
+                .map_or_else(|| Spool::open(files(), &directory), Ok)?;
             let spool = slot.insert(opened);
             let result = work(spool);
             queue.set_spool_bytes(spool.bytes());

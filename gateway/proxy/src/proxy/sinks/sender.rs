@@ -30,7 +30,10 @@ pub(super) const BATCH_BYTES: usize = 512 << 10;
 /// The maximum number of concurrent requests to a sink.
 const PARALLEL_MAX: usize = 4;
 /// The backoff after a failure.
-const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_secs(1),
+    max: Duration::from_secs(30),
+};
 /// The maximum backoff that a receiver can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
@@ -86,7 +89,11 @@ impl Sender {
 
     /// Runs until shutdown, and then until everything is sent or a request fails.
     pub(super) async fn run(self: Rc<Self>) {
-        tokio::join!(self.keep_collecting(), self.keep_sending(), Box::pin(audit::keep_sending(&self)));
+        tokio::join!(
+            self.keep_collecting(),
+            self.keep_sending(),
+            Box::pin(audit::keep_sending(&self))
+        );
     }
 
     async fn keep_collecting(&self) {
@@ -104,7 +111,11 @@ impl Sender {
             if is_last {
                 return;
             }
-            let tick = if bytes < CHUNK_BYTES { QUIET_TICK } else { timer::TICK };
+            let tick = if bytes < CHUNK_BYTES {
+                QUIET_TICK
+            } else {
+                timer::TICK
+            };
             let _ = tokio::time::timeout(tick, self.ending.cancelled()).await;
         }
     }
@@ -113,7 +124,11 @@ impl Sender {
     async fn collect(&self, sink: &CompiledSink) {
         let mut chunks = self.waiting.take();
         chunks.extend(std::iter::from_fn(|| sink.queue.chunks.pop()));
-        if let Some(disk) = self.disk.as_ref().filter(|_| sink.spool_bytes > 0 && !chunks.is_empty()) {
+        if let Some(disk) = self
+            .disk
+            .as_ref()
+            .filter(|_| sink.spool_bytes > 0 && !chunks.is_empty())
+        {
             chunks = disk.store(sink, chunks).await;
         }
         self.waiting.replace(chunks);
@@ -127,7 +142,11 @@ impl Sender {
                 None => Vec::new(),
             };
             let disk = self.disk.as_ref().filter(|_| !stored.is_empty());
-            let chunks = if disk.is_some() { stored } else { self.take_waiting(sink.in_flight_bytes_max) };
+            let chunks = if disk.is_some() {
+                stored
+            } else {
+                self.take_waiting(sink.in_flight_bytes_max)
+            };
             sink.queue.set_oldest(&chunks);
             if chunks.is_empty() {
                 if is_complete {
@@ -160,12 +179,20 @@ impl Sender {
         while !batches.is_empty() {
             let sink = self.sink();
             // After a failure, send one request at a time until one succeeds.
-            let count = batches.len().min(if self.failures.get() == 0 { PARALLEL_MAX } else { 1 });
-            let sending = batches[..count].iter().map(|batch| transport::send(&self.services, &sink, batch));
+            let count = batches.len().min(if self.failures.get() == 0 {
+                PARALLEL_MAX
+            } else {
+                1
+            });
+            let sending = batches[..count]
+                .iter()
+                .map(|batch| transport::send(&self.services, &sink, batch));
             let mut answers = join_all(sending).await.into_iter();
             let mut retry_after = None::<Duration>;
             batches.retain(|batch| {
-                let Some(answer) = answers.next() else { return true };
+                let Some(answer) = answers.next() else {
+                    return true;
+                };
                 let after = record(&sink, batch, answer);
                 retry_after = retry_after.max(after);
                 after.is_some()
@@ -174,7 +201,11 @@ impl Sender {
                 None => self.failures.set(0),
                 Some(_) if self.ending.is_cancelled() => return false,
                 Some(after) => {
-                    self.wait(self.failures.replace(self.failures.get().saturating_add(1)), after).await
+                    self.wait(
+                        self.failures.replace(self.failures.get().saturating_add(1)),
+                        after,
+                    )
+                    .await
                 }
             }
         }
@@ -200,7 +231,10 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
     chunks.sort_by_key(|chunk| chunk.content as u8);
     let (mut batches, mut bytes) = (Vec::<Vec<Chunk>>::new(), 0);
     for chunk in chunks {
-        match batches.last_mut().filter(|batch| bytes < BATCH_BYTES && batch[0].content == chunk.content) {
+        match batches
+            .last_mut()
+            .filter(|batch| bytes < BATCH_BYTES && batch[0].content == chunk.content)
+        {
             Some(batch) => {
                 bytes += chunk.bytes.len();
                 batch.push(chunk);
@@ -227,7 +261,10 @@ pub(super) fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Op
             queue.count_sent(count);
             None
         }
-        Answer::Refused { reason, count: refused } => {
+        Answer::Refused {
+            reason,
+            count: refused,
+        } => {
             if queue.record_request(Some(&reason)) {
                 tracing::warn!(sink = %name, reason, "a sink refuses data, which is dropped");
             }
@@ -235,7 +272,10 @@ pub(super) fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Op
             queue.count_sent(count.saturating_sub(refused));
             None
         }
-        Answer::Failed { reason, retry_after } => {
+        Answer::Failed {
+            reason,
+            retry_after,
+        } => {
             if queue.record_request(Some(&reason)) {
                 tracing::warn!(sink = %name, reason, "a sink does not take data now; trying again");
             }

@@ -29,16 +29,33 @@ pub(crate) fn run(
     ending: CancellationToken,
     posts: mpsc::UnboundedReceiver<Post>,
 ) -> io::Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
-    let _log = shared.settings.log.as_ref().map(tracing::dispatcher::set_default);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build_local(LocalOptions::default())?;
+    let _log = shared
+        .settings
+        .log
+        .as_ref()
+        .map(tracing::dispatcher::set_default);
     runtime.block_on(async move {
         timer::refresh();
         // A trial has the data directory of the real gateway, but none of its sinks.
-        let data = shared.settings.data.as_ref().filter(|_| !shared.settings.is_trial);
+        let data = shared
+            .settings
+            .data
+            .as_ref()
+            .filter(|_| !shared.settings.is_trial);
         let spools = data.map(|data| data.join("spools"));
         let services = Services::new(number, shared, counts);
-        Senders { services, spools, ending, posts, all: BTreeMap::new() }.run().await;
+        Senders {
+            services,
+            spools,
+            ending,
+            posts,
+            all: BTreeMap::new(),
+        }
+        .run()
+        .await;
     });
     Ok(())
 }
@@ -96,9 +113,16 @@ impl Senders {
                 sender.sync_with(sink);
                 continue;
             }
-            let directory = self.spools.as_ref().map(|spools| spools.join(sink.name.as_str()));
-            let sender =
-                Rc::new(Sender::new(self.services.clone(), Arc::clone(sink), directory, self.ending.clone()));
+            let directory = self
+                .spools
+                .as_ref()
+                .map(|spools| spools.join(sink.name.as_str()));
+            let sender = Rc::new(Sender::new(
+                self.services.clone(),
+                Arc::clone(sink),
+                directory,
+                self.ending.clone(),
+            ));
             let sending = sender.clone();
             let task = tokio::task::spawn_local(panics::restart(move || sending.clone().run()));
             self.all.insert(sink.name.clone(), (sender, task));
@@ -117,7 +141,11 @@ impl Senders {
     /// Deletes the spools of sinks that no longer exist, in the background.
     fn clean(&self, plan: &Plan) {
         // Without a revision, the node has no config that it can use, and does not know its sinks.
-        if let Some(spools) = self.spools.clone().filter(|_| plan.revision() > Revision::default()) {
+        if let Some(spools) = self
+            .spools
+            .clone()
+            .filter(|_| plan.revision() > Revision::default())
+        {
             let sinks: Vec<Name> = self.all.keys().cloned().collect();
             tokio::task::spawn_blocking(move || disk::remove_orphaned_spools(&spools, &sinks));
         }

@@ -49,11 +49,17 @@ pub(super) enum Answer {
 
 impl Answer {
     fn failed(reason: impl ToString) -> Self {
-        Self::Failed { reason: reason.to_string(), retry_after: Duration::ZERO }
+        Self::Failed {
+            reason: reason.to_string(),
+            retry_after: Duration::ZERO,
+        }
     }
 
     fn refused(reason: impl ToString) -> Self {
-        Self::Refused { reason: reason.to_string(), count: u64::MAX }
+        Self::Refused {
+            reason: reason.to_string(),
+            count: u64::MAX,
+        }
     }
 }
 
@@ -64,11 +70,15 @@ pub(super) async fn send(services: &Rc<Services>, sink: &CompiledSink, batch: &[
     let buffers: Vec<&[u8]> = batch.iter().map(|chunk| &*chunk.bytes).collect();
     let sending = async {
         match (sink.rules.kind, batch.first().map(|chunk| chunk.content)) {
-            (SinkType::Otlp, Some(Content::Spans)) => post(services, sink, &sink.traces_uri, &buffers).await,
+            (SinkType::Otlp, Some(Content::Spans)) => {
+                post(services, sink, &sink.traces_uri, &buffers).await
+            }
             (SinkType::Otlp, Some(Content::LogRecords)) => {
                 post(services, sink, &sink.logs_uri, &buffers).await
             }
-            (SinkType::Syslog, Some(Content::SyslogMessages)) => stream(services, sink, &buffers).await,
+            (SinkType::Syslog, Some(Content::SyslogMessages)) => {
+                stream(services, sink, &buffers).await
+            }
             _ => Answer::refused("the data is for the type that the sink had before"),
         }
     };
@@ -82,7 +92,11 @@ async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]])
     let Some(upstream) = services.plan().upstream(&sink.upstream).cloned() else {
         return Answer::failed(Reason::NoTarget.as_str());
     };
-    let upstream = if upstream.is_resolving { services.resolved(upstream).await } else { upstream };
+    let upstream = if upstream.is_resolving {
+        services.resolved(upstream).await
+    } else {
+        upstream
+    };
     let mut stream = match open_for_gateway(&services.client, &upstream).await {
         Ok(stream) => stream,
         Err(reason) => return Answer::failed(reason.as_str()),
@@ -92,7 +106,9 @@ async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]])
         stream.shutdown().await?;
         match stream.read(&mut [0]).await {
             Ok(0) => Ok(()),
-            Ok(_) => Err(io::Error::other("the receiver has responded, so it is no server for syslog")),
+            Ok(_) => Err(io::Error::other(
+                "the receiver has responded, so it is no server for syslog",
+            )),
             // Many receivers close without TLS's `close_notify`.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             Err(error) => Err(error),
@@ -102,10 +118,18 @@ async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]])
     sent.map_or_else(Answer::failed, |()| Answer::Accepted)
 }
 
-async fn post(services: &Rc<Services>, sink: &CompiledSink, uri: &Uri, buffers: &[&[u8]]) -> Answer {
+async fn post(
+    services: &Rc<Services>,
+    sink: &CompiledSink,
+    uri: &Uri,
+    buffers: &[&[u8]],
+) -> Answer {
     let body = Bytes::from(otlp::export(&services.settings.name, buffers));
     let mut headers = sink.headers.clone();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/x-protobuf"),
+    );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
@@ -118,12 +142,18 @@ async fn post(services: &Rc<Services>, sink: &CompiledSink, uri: &Uri, buffers: 
     match head.status {
         status if status.is_success() => {
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-            match body.ok().and_then(|body| Rejected::from_response(&body.to_bytes())) {
+            match body
+                .ok()
+                .and_then(|body| Rejected::from_response(&body.to_bytes()))
+            {
                 None => Answer::Accepted,
                 Some(Rejected { count, message }) => {
                     let message = message.chars().filter(|character| !character.is_control());
                     let message: String = message.take(REASON_CHARS_MAX).collect();
-                    Answer::Refused { reason: format!("the receiver has rejected a part: {message}"), count }
+                    Answer::Refused {
+                        reason: format!("the receiver has rejected a part: {message}"),
+                        count,
+                    }
                 }
             }
         }
@@ -133,7 +163,10 @@ async fn post(services: &Rc<Services>, sink: &CompiledSink, uri: &Uri, buffers: 
         | StatusCode::SERVICE_UNAVAILABLE
         | StatusCode::GATEWAY_TIMEOUT) => {
             let retry_after = retry_after(&head.headers, SystemTime::now()).unwrap_or_default();
-            Answer::Failed { reason: status.to_string(), retry_after }
+            Answer::Failed {
+                reason: status.to_string(),
+                retry_after,
+            }
         }
         status => Answer::refused(status),
     }

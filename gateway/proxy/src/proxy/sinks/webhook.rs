@@ -30,7 +30,10 @@ pub struct WebhookFailure {
 impl WebhookFailure {
     /// A failure without a response.
     pub fn unanswered(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), retry_after: None }
+        Self {
+            reason: reason.into(),
+            retry_after: None,
+        }
     }
 }
 
@@ -49,7 +52,9 @@ impl Post {
         let sending = Box::pin(send(&services, &self.sink, self.body));
         let outcome = tokio::time::timeout(WEBHOOK_TIMEOUT, sending).await;
         let outcome = outcome.unwrap_or_else(|_| {
-            Err(WebhookFailure::unanswered(format!("no response within {WEBHOOK_TIMEOUT:?}")))
+            Err(WebhookFailure::unanswered(format!(
+                "no response within {WEBHOOK_TIMEOUT:?}"
+            )))
         });
         let _ = self.outcome.send(outcome);
     }
@@ -58,11 +63,20 @@ impl Post {
 async fn send(services: &Services, sink: &Name, body: String) -> Result<(), WebhookFailure> {
     // Refresh the cached clock, so that the upstream's timeouts start now.
     timer::refresh();
-    let webhook = services.plan().sinks.webhooks.iter().find(|webhook| webhook.name == *sink).cloned();
-    let webhook =
-        webhook.ok_or_else(|| WebhookFailure::unanswered("the node's config has no such webhook"))?;
+    let webhook = services
+        .plan()
+        .sinks
+        .webhooks
+        .iter()
+        .find(|webhook| webhook.name == *sink)
+        .cloned();
+    let webhook = webhook
+        .ok_or_else(|| WebhookFailure::unanswered("the node's config has no such webhook"))?;
     let mut headers = webhook.headers;
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     let mut request = Request::new(Bytes::from(body));
     *request.method_mut() = Method::POST;
@@ -72,7 +86,9 @@ async fn send(services: &Services, sink: &Name, body: String) -> Result<(), Webh
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => Err(WebhookFailure {
             reason: format!("the receiver has answered {}", response.status()),
-            retry_after: Some(retry_after(response.headers(), SystemTime::now()).unwrap_or_default()),
+            retry_after: Some(
+                retry_after(response.headers(), SystemTime::now()).unwrap_or_default(),
+            ),
         }),
         Err(reason) => Err(WebhookFailure::unanswered(reason.as_str())),
     }

@@ -23,12 +23,19 @@ impl Plan {
         let on = self.tcp.on(listener);
         let is_tls = listener == PROXY_TLS;
         let (route, action) = if is_tls {
-            match self.tcp.for_tls(host.as_deref(), &self.certificates, &self.router) {
+            match self
+                .tcp
+                .for_tls(host.as_deref(), &self.certificates, &self.router)
+            {
                 Some(route) => (Some(route), route.to.describe()),
-                None if self.certificates.has_any_for(host.as_deref()) => {
-                    (None, "terminate TLS, and use the HTTP routes for its requests".to_owned())
-                }
-                None => (None, "refuse: no TCP route and no certificate match the host".to_owned()),
+                None if self.certificates.has_any_for(host.as_deref()) => (
+                    None,
+                    "terminate TLS, and use the HTTP routes for its requests".to_owned(),
+                ),
+                None => (
+                    None,
+                    "refuse: no TCP route and no certificate match the host".to_owned(),
+                ),
             }
         } else {
             match on.and_then(|on| on.for_host(host.as_deref())) {
@@ -58,13 +65,26 @@ impl Plan {
         host: Option<&str>,
         winner: Option<&CompiledTcpRoute>,
     ) -> (Vec<TcpCandidate>, usize) {
-        let routes = self.tcp.all().filter(|route| route.spec.listener_names().any(|on| on == listener));
+        let routes = self
+            .tcp
+            .all()
+            .filter(|route| route.spec.listener_names().any(|on| on == listener));
         let mut all: Vec<_> = routes
-            .flat_map(|route| route.spec.host_patterns().map(move |pattern| (pattern, route)))
+            .flat_map(|route| {
+                route
+                    .spec
+                    .host_patterns()
+                    .map(move |pattern| (pattern, route))
+            })
             .collect();
         // Matching patterns first: the exact one, then wildcards by length, then `*`.
         let rank = |pattern: &str| {
-            (!matches(pattern, host), pattern == "*", pattern.starts_with('*'), usize::MAX - pattern.len())
+            (
+                !matches(pattern, host),
+                pattern == "*",
+                pattern.starts_with('*'),
+                usize::MAX - pattern.len(),
+            )
         };
         all.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
         let left_out = all.len().saturating_sub(CANDIDATES_MAX);
@@ -90,7 +110,11 @@ impl Plan {
                     _ => "a certificate matches the host more exactly".to_owned(),
                 })
             };
-            TcpCandidate { route: route.name.clone(), host: pattern.to_owned(), failed }
+            TcpCandidate {
+                route: route.name.clone(),
+                host: pattern.to_owned(),
+                failed,
+            }
         });
         (candidates.collect(), left_out)
     }
@@ -110,15 +134,35 @@ mod tests {
     fn plan() -> Plan {
         let mut config = Config::default();
         let mut put = |kind, name: &str, doc: &str| {
-            let stored =
-                StoredObject { created: Revision(1), changed: Revision(1), doc: doc.as_bytes().into() };
+            let stored = StoredObject {
+                created: Revision(1),
+                changed: Revision(1),
+                doc: doc.as_bytes().into(),
+            };
             config.insert(kind, Name::new(name).unwrap(), stored);
         };
-        put(Kind::Upstream, "u", r#"{"targets":[{"address":"127.0.0.1:1"}]}"#);
-        put(Kind::TcpRoute, "exact", r#"{"hosts":["db.example"],"upstream":"u"}"#);
-        put(Kind::TcpRoute, "wild", r#"{"hosts":["*.example"],"upstream":"u"}"#);
-        put(Kind::TcpRoute, "rest", r#"{"listeners":["proxy-tls","redis"],"upstream":"u"}"#);
-        let made = rcgen::generate_simple_self_signed(["www.example".into(), "*.example".into()]).unwrap();
+        put(
+            Kind::Upstream,
+            "u",
+            r#"{"targets":[{"address":"127.0.0.1:1"}]}"#,
+        );
+        put(
+            Kind::TcpRoute,
+            "exact",
+            r#"{"hosts":["db.example"],"upstream":"u"}"#,
+        );
+        put(
+            Kind::TcpRoute,
+            "wild",
+            r#"{"hosts":["*.example"],"upstream":"u"}"#,
+        );
+        put(
+            Kind::TcpRoute,
+            "rest",
+            r#"{"listeners":["proxy-tls","redis"],"upstream":"u"}"#,
+        );
+        let made =
+            rcgen::generate_simple_self_signed(["www.example".into(), "*.example".into()]).unwrap();
         let certificate =
             serde_json::json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
         put(Kind::Certificate, "c", &certificate.to_string());
@@ -135,11 +179,18 @@ mod tests {
                 host: host.map(str::to_owned),
             })
         };
-        let route = |explanation: &TcpExplanation| explanation.route.as_ref().map(|name| name.to_string());
+        let route =
+            |explanation: &TcpExplanation| explanation.route.as_ref().map(|name| name.to_string());
         let explanation = explain(None, Some("DB.example."));
-        assert_eq!((route(&explanation).as_deref(), &*explanation.action), (Some("exact"), "forward to u"));
-        let reasons: Vec<_> =
-            explanation.candidates.iter().map(|one| (&*one.host, one.failed.as_deref())).collect();
+        assert_eq!(
+            (route(&explanation).as_deref(), &*explanation.action),
+            (Some("exact"), "forward to u")
+        );
+        let reasons: Vec<_> = explanation
+            .candidates
+            .iter()
+            .map(|one| (&*one.host, one.failed.as_deref()))
+            .collect();
         assert_eq!(
             reasons,
             [
@@ -153,14 +204,24 @@ mod tests {
         let explanation = explain(None, Some("www.example"));
         assert_eq!(route(&explanation), None);
         assert!(
-            explanation.action.contains("terminate TLS") && explanation.candidates[1].failed.is_some(),
+            explanation.action.contains("terminate TLS")
+                && explanation.candidates[1].failed.is_some(),
             "{explanation:?}"
         );
-        assert_eq!(route(&explain(None, Some("x.example"))).as_deref(), Some("wild"));
-        assert_eq!(route(&explain(None, Some("example.org"))).as_deref(), Some("rest"));
+        assert_eq!(
+            route(&explain(None, Some("x.example"))).as_deref(),
+            Some("wild")
+        );
+        assert_eq!(
+            route(&explain(None, Some("example.org"))).as_deref(),
+            Some("rest")
+        );
         assert_eq!(route(&explain(None, None)).as_deref(), Some("rest"));
         let explanation = explain(Some("redis"), None);
-        assert_eq!((route(&explanation).as_deref(), explanation.reads_hello), (Some("rest"), false));
+        assert_eq!(
+            (route(&explanation).as_deref(), explanation.reads_hello),
+            (Some("rest"), false)
+        );
         assert!(explain(Some("nope"), None).action.contains("close:"));
     }
 }

@@ -71,7 +71,9 @@ impl Reader {
         }
         let mut record = self.bytes.get(self.record..).unwrap_or_default();
         while !record.is_empty() {
-            self.acceptor.read_tls(&mut record).map_err(|_| HelloError::TooLong)?;
+            self.acceptor
+                .read_tls(&mut record)
+                .map_err(|_| HelloError::TooLong)?;
             match self.acceptor.accept() {
                 Ok(None) => {}
                 Ok(accepted) => return Ok(accepted),
@@ -126,7 +128,9 @@ mod tests {
     fn hello(host: &str) -> Vec<u8> {
         let config = ClientConfig::builder_with_provider(PROVIDER.clone());
         let config = config.with_safe_default_protocol_versions().unwrap();
-        let config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        let config = config
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
         let name = ServerName::try_from(host.to_owned()).unwrap();
         let mut client = ClientConnection::new(Arc::new(config), name).unwrap();
         let mut bytes = Vec::new();
@@ -174,10 +178,16 @@ mod tests {
         assert_eq!(read(b"\x16\x03\x01\0\x04\x01\0\0\0"), Err("bad"));
         assert_eq!(read(b"\x16\x03\x01\0\x05"), Err("gone"));
         assert_eq!(read(b"\x16\x03\x01\0\0"), Err("bad"));
-        let endless: Vec<u8> =
-            [22, 3, 1, 0, 4, 1, 255, 255, 255].into_iter().chain([22, 3, 1, 63, 255]).collect();
+        let endless: Vec<u8> = [22, 3, 1, 0, 4, 1, 255, 255, 255]
+            .into_iter()
+            .chain([22, 3, 1, 63, 255])
+            .collect();
         let endless = [&endless[..], &[0; 200_000]].concat();
-        assert!(matches!(read(&endless), Err("bad" | "too long")), "{:?}", read(&endless));
+        assert!(
+            matches!(read(&endless), Err("bad" | "too long")),
+            "{:?}",
+            read(&endless)
+        );
     }
 
     proptest! {

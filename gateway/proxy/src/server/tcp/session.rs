@@ -28,7 +28,11 @@ pub(crate) struct TcpSession {
 
 impl TcpSession {
     /// Records a new connection at this listener.
-    pub(crate) fn begin(services: &Rc<Services>, connection: &Rc<Connection>, listener: Name) -> Self {
+    pub(crate) fn begin(
+        services: &Rc<Services>,
+        connection: &Rc<Connection>,
+        listener: Name,
+    ) -> Self {
         services.metrics.tcp.open.add(1);
         Self {
             services: services.clone(),
@@ -46,7 +50,12 @@ impl TcpSession {
 
     fn stats(&self) -> Option<&TcpRouteCounts> {
         let workers = || self.services.client.worker_count;
-        self.route.as_ref().map(|route| route.state.stats.worker(self.services.client.number, workers))
+        self.route.as_ref().map(|route| {
+            route
+                .state
+                .stats
+                .worker(self.services.client.number, workers)
+        })
     }
 
     /// Records the matched route.
@@ -63,8 +72,10 @@ impl TcpSession {
         if (bytes_in, bytes_out) == (self.bytes_in, self.bytes_out) {
             return;
         }
-        let (more_in, more_out) =
-            (bytes_in.wrapping_sub(self.bytes_in), bytes_out.wrapping_sub(self.bytes_out));
+        let (more_in, more_out) = (
+            bytes_in.wrapping_sub(self.bytes_in),
+            bytes_out.wrapping_sub(self.bytes_out),
+        );
         (self.bytes_in, self.bytes_out) = (bytes_in, bytes_out);
         self.services.metrics.tcp.add_bytes(more_in, more_out);
         if let Some(stats) = self.stats() {
@@ -110,6 +121,9 @@ mod tests {
 
     #[test]
     fn each_end_has_a_name_in_the_log() {
-        assert_eq!([End::Closed, End::HelloTimeout].map(End::as_str), ["closed", "hello_timeout"]);
+        assert_eq!(
+            [End::Closed, End::HelloTimeout].map(End::as_str),
+            ["closed", "hello_timeout"]
+        );
     }
 }

@@ -10,9 +10,14 @@ use crate::support::header;
 async fn each_obstacle_has_its_reason() {
     let origin = counting("Cache-Control: max-age=60\r\nSurrogate-Key: secret\r\n").await;
     let route = |path: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": path}}], "upstream": "u", "policies": policies});
-    let personal = json!({"type": "transform", "request": {"headers": {"set": {"x-a": "{caller.subject}"}}}});
+    let personal =
+        json!({"type": "transform", "request": {"headers": {"set": {"x-a": "{caller.subject}"}}}});
     let objects = [
-        (Kind::Policy, "own", json!({"type": "cache", "by": "consumer"})),
+        (
+            Kind::Policy,
+            "own",
+            json!({"type": "cache", "by": "consumer"}),
+        ),
         (Kind::Policy, "t", personal),
         (Kind::Route, "r", route("/pages", &["pages"])),
         (Kind::Route, "own", route("/own", &["own"])),
@@ -22,9 +27,13 @@ async fn each_obstacle_has_its_reason() {
     let gateway = cached_with(&origin, json!({}), &objects);
     let explain = async |path: &str| {
         let (plan, url) = (gateway.inner.plan(), format!("a.example{path}"));
-        let pages =
-            gateway.cache().explain_url(url, plan.config(), |request| Ok(plan.explain(request))).unwrap();
-        pages.first().map(|page| page.not_stored.clone().unwrap().reason)
+        let pages = gateway
+            .cache()
+            .explain_url(url, plan.config(), |request| Ok(plan.explain(request)))
+            .unwrap();
+        pages
+            .first()
+            .map(|page| page.not_stored.clone().unwrap().reason)
     };
     let mut client = gateway.client().await;
     for (path, headers, reason) in [
@@ -34,7 +43,11 @@ async fn each_obstacle_has_its_reason() {
         ("/personal", "", "personal"),
     ] {
         let got = get(&mut client, path, headers).await;
-        assert!(cache_status(&got).ends_with(&format!("detail={reason}")), "{}", got.head);
+        assert!(
+            cache_status(&got).ends_with(&format!("detail={reason}")),
+            "{}",
+            got.head
+        );
         assert_eq!(header(&got.head, "surrogate-key"), None);
         assert_eq!(explain(path).await.as_deref(), Some(reason));
     }
@@ -53,5 +66,8 @@ async fn many_queries_do_not_hide_the_page() {
     }
     get(&mut client, "/", "").await;
     let pages = gateway.cache().explain(&page("a.example/"));
-    assert_eq!((pages.len(), &*pages[0].url), (STORED_PAGES_MAX, "http://a.example/"));
+    assert_eq!(
+        (pages.len(), &*pages[0].url),
+        (STORED_PAGES_MAX, "http://a.example/")
+    );
 }

@@ -19,7 +19,10 @@ impl Target {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         // The gateway may open a connection for each client at once.
         let listener = socket.listen(1024).unwrap();
-        let origin = Origin { address: listener.local_addr().unwrap(), requests: Default::default() };
+        let origin = Origin {
+            address: listener.local_addr().unwrap(),
+            requests: Default::default(),
+        };
         (Self(listener), cached(&origin, policy))
     }
 
@@ -28,7 +31,9 @@ impl Target {
         loop {
             let (mut stream, _) = with_timeout(self.0.accept()).await.unwrap();
             // The gateway may open a connection that it does not need any more.
-            let Ok(first) = with_timeout(stream.read_u8()).await else { continue };
+            let Ok(first) = with_timeout(stream.read_u8()).await else {
+                continue;
+            };
             let mut head = vec![first];
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(with_timeout(stream.read_u8()).await.unwrap());
@@ -46,7 +51,14 @@ async fn waiting(gateway: &TestGateway, count: usize) {
 async fn many(gateway: &TestGateway, target: &Target, count: usize) -> (Vec<Client>, TcpStream) {
     // Each client needs up to four descriptors, and the soft limit of a login shell is often 1,024.
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .unwrap();
     let mut clients = vec![gateway.client().await];
     clients[0].write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let first = target.request().await;
@@ -64,7 +76,10 @@ async fn many_clients_read_one_response_while_it_arrives() {
     let (target, gateway) = Target::start(json!({})).await;
     let (mut clients, mut first) = many(&gateway, &target, 1000).await;
     let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n";
-    first.write_all(format!("{head}3\r\none\r\n").as_bytes()).await.unwrap();
+    first
+        .write_all(format!("{head}3\r\none\r\n").as_bytes())
+        .await
+        .unwrap();
     for client in &mut clients {
         client.head().await;
         client.exact("3\r\none\r\n").await;
@@ -88,7 +103,8 @@ async fn a_response_that_is_not_stored_sends_all_clients_to_the_target() {
     let (target, gateway) = Target::start(json!({})).await;
     let (mut clients, mut first) = many(&gateway, &target, 1000).await;
     // Each request needs a connection of its own.
-    let head = "HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nConnection: close\r\nContent-Length: 2";
+    let head =
+        "HTTP/1.1 200 OK\r\nCache-Control: no-store\r\nConnection: close\r\nContent-Length: 2";
     let response = format!("{head}\r\n\r\nok");
     let response = response.as_bytes();
     first.write_all(response).await.unwrap();
@@ -115,7 +131,11 @@ async fn each_variant_is_fetched_once() {
     let mut requests = Vec::new();
     for (count, language) in ["en", "de"].into_iter().cycle().take(20).enumerate() {
         let mut client = gateway.client().await;
-        client.write(format!("GET / HTTP/1.1\r\nHost: a\r\nAccept-Language: {language}\r\n\r\n")).await;
+        client
+            .write(format!(
+                "GET / HTTP/1.1\r\nHost: a\r\nAccept-Language: {language}\r\n\r\n"
+            ))
+            .await;
         clients.push((client, language));
         if count == 0 {
             requests.push(target.request().await);
@@ -123,9 +143,11 @@ async fn each_variant_is_fetched_once() {
     }
     waiting(&gateway, 19).await;
     let respond = async |mut stream: TcpStream, body: &str| {
-        let head =
-            "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Language\r\nContent-Length: 2";
-        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Language\r\nContent-Length: 2";
+        stream
+            .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+            .await
+            .unwrap();
     };
     respond(requests.remove(0), "en").await;
     let second = target.request().await;
@@ -159,7 +181,8 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
     let part = vec![b'x'; 64 * 1024];
     let parts = 64;
     let sending = tokio::spawn(async move {
-        let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n";
+        let head =
+            "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n";
         first.write_all(head.as_bytes()).await.unwrap();
         for _ in 0..parts {
             first.write_all(b"10000\r\n").await.unwrap();
@@ -173,7 +196,9 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
         let mut bytes = 0;
         loop {
             let size = usize::from_str_radix(client.line().await.trim(), 16).unwrap();
-            with_timeout(client.0.read_exact(&mut vec![0; size + 2])).await.unwrap();
+            with_timeout(client.0.read_exact(&mut vec![0; size + 2]))
+                .await
+                .unwrap();
             if size == 0 {
                 return bytes;
             }
@@ -181,13 +206,23 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
         }
     };
     let mut clients = clients.into_iter();
-    let (mut one, mut two, mut three) =
-        (clients.next().unwrap(), clients.next().unwrap(), clients.next().unwrap());
+    let (mut one, mut two, mut three) = (
+        clients.next().unwrap(),
+        clients.next().unwrap(),
+        clients.next().unwrap(),
+    );
     let got = tokio::join!(read(&mut one), read(&mut two), read(&mut three));
     assert_eq!(got, (parts << 16, parts << 16, parts << 16));
     sending.await.unwrap();
-    let reason =
-        || gateway.cache().explain(&page("a/")).first()?.not_stored.as_ref().map(|why| why.reason.clone());
+    let reason = || {
+        gateway
+            .cache()
+            .explain(&page("a/"))
+            .first()?
+            .not_stored
+            .as_ref()
+            .map(|why| why.reason.clone())
+    };
     wait_until(|| reason().as_deref() == Some("too-large")).await;
 }
 
@@ -195,9 +230,14 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
 async fn a_response_under_way_during_a_purge_is_not_used_again() {
     let (target, gateway) = Target::start(json!({})).await;
     let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+        .await;
     let mut first = target.request().await;
-    gateway.cache().purges.add(page("a.example/").page().next().unwrap(), policies_cache::PurgeKind::Hard);
+    gateway.cache().purges.add(
+        page("a.example/").page().next().unwrap(),
+        policies_cache::PurgeKind::Hard,
+    );
     let response = |body: &str| {
         format!(
             "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"
@@ -205,8 +245,15 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     };
     first.write_all(response("old").as_bytes()).await.unwrap();
     assert_eq!(client.response().await.body, "old");
-    client.write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").await;
-    target.request().await.write_all(response("new").as_bytes()).await.unwrap();
+    client
+        .write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+        .await;
+    target
+        .request()
+        .await
+        .write_all(response("new").as_bytes())
+        .await
+        .unwrap();
     assert_eq!(client.response().await.body, "new");
     assert_eq!(get(&mut client, "/", "").await.body, "new");
 }
@@ -222,7 +269,9 @@ async fn ten(gateway: &TestGateway, headers: &str) -> Vec<Client> {
     let mut clients = Vec::new();
     for _ in 0..10 {
         let mut client = gateway.client().await;
-        client.write(format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
+        client
+            .write(format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n"))
+            .await;
         clients.push(client);
     }
     clients
@@ -231,7 +280,10 @@ async fn ten(gateway: &TestGateway, headers: &str) -> Vec<Client> {
 /// Stores a response with these headers and the body `old`.
 async fn store(gateway: &TestGateway, target: &Target, headers: &str) {
     let (mut clients, mut first) = many(gateway, target, 1).await;
-    first.write_all(&closing(200, headers, "old")).await.unwrap();
+    first
+        .write_all(&closing(200, headers, "old"))
+        .await
+        .unwrap();
     assert_eq!(clients[0].response().await.body, "old");
     wait_until(|| !gateway.cache().explain(&page("a/")).is_empty()).await;
 }
@@ -242,10 +294,18 @@ const PUBLIC: &str = "Cache-Control: public, max-age=3600";
 async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
     let (target, gateway) = Target::start(json!({})).await;
     store(&gateway, &target, PUBLIC).await;
-    gateway.cache().purges.add(policies_cache::Mark::route("r"), policies_cache::PurgeKind::Hard);
+    gateway.cache().purges.add(
+        policies_cache::Mark::route("r"),
+        policies_cache::PurgeKind::Hard,
+    );
     let clients = ten(&gateway, "Cookie: a=b\r\n").await;
     waiting(&gateway, 9).await;
-    target.request().await.write_all(&closing(200, PUBLIC, "new")).await.unwrap();
+    target
+        .request()
+        .await
+        .write_all(&closing(200, PUBLIC, "new"))
+        .await
+        .unwrap();
     for mut client in clients {
         assert_eq!(client.response().await.body, "new");
     }
@@ -255,12 +315,20 @@ async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
 async fn clients_that_come_after_a_purge_share_a_new_fetch() {
     let (target, gateway) = Target::start(json!({})).await;
     let (early, mut first) = many(&gateway, &target, 2).await;
-    gateway.cache().purges.add(policies_cache::Mark::route("r"), policies_cache::PurgeKind::Hard);
+    gateway.cache().purges.add(
+        policies_cache::Mark::route("r"),
+        policies_cache::PurgeKind::Hard,
+    );
     let late = ten(&gateway, "").await;
     waiting(&gateway, 11).await;
     // The old body is still on its way while the new one is fetched.
     first.write_all(&closing(200, PUBLIC, "ol")).await.unwrap();
-    target.request().await.write_all(&closing(200, PUBLIC, "new")).await.unwrap();
+    target
+        .request()
+        .await
+        .write_all(&closing(200, PUBLIC, "new"))
+        .await
+        .unwrap();
     for mut client in late {
         assert_eq!(client.response().await.body, "new");
     }
@@ -276,7 +344,12 @@ async fn a_failing_target_gets_one_request_for_a_stale_page() {
     store(&gateway, &target, "Cache-Control: max-age=9\r\nAge: 9").await;
     let clients = ten(&gateway, "").await;
     waiting(&gateway, 9).await;
-    target.request().await.write_all(&closing(503, "Retry-After: 1", "bad")).await.unwrap();
+    target
+        .request()
+        .await
+        .write_all(&closing(503, "Retry-After: 1", "bad"))
+        .await
+        .unwrap();
     for mut client in clients {
         assert_eq!(client.response().await.body, "old");
     }

@@ -16,13 +16,14 @@ use super::callers::RESPONSES;
 use crate::{
     any_of::{Issuer, PEPPER, basic, issued_key, key_of},
     client::{
-        Http2, TestCertificate, client_config, client_config_with_certificate, connect, read_response,
-        self_signed,
+        Http2, TestCertificate, client_config, client_config_with_certificate, connect,
+        read_response, self_signed,
     },
     jwt::new_key,
     login::{self, Browser, Provider},
     support::{
-        Origin, ReceivedRequest, TestGateway, header, settings, start_config, tls::Ca, with, with_timeout,
+        Origin, ReceivedRequest, TestGateway, header, settings, start_config, tls::Ca, with,
+        with_timeout,
     },
 };
 
@@ -42,14 +43,25 @@ struct Caller {
 }
 
 impl Caller {
-    async fn new(gateway: &TestGateway, mut config: ClientConfig, headers: &[(&'static str, &str)]) -> Self {
+    async fn new(
+        gateway: &TestGateway,
+        mut config: ClientConfig,
+        headers: &[(&'static str, &str)],
+    ) -> Self {
         config.alpn_protocols = vec![b"h2".to_vec()];
         let stream = connect(gateway.tls(), HOST, config).await.unwrap();
-        let opened = with_timeout(http2::handshake(TokioExecutor::new(), TokioIo::new(stream))).await;
+        let opened =
+            with_timeout(http2::handshake(TokioExecutor::new(), TokioIo::new(stream))).await;
         let (connection, running) = opened.unwrap();
         tokio::spawn(running);
-        let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        Self { connection, headers }
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
+        Self {
+            connection,
+            headers,
+        }
     }
 
     /// Returns the person for whom the page was made.
@@ -78,7 +90,10 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
         let path = request.head.split(' ').nth(1).unwrap();
         let number: usize = path.rsplit('/').next().unwrap().parse().unwrap_or(0);
         let (headers, person) = (RESPONSES[number].0, person(request));
-        format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{person}", person.len())
+        format!(
+            "HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{person}",
+            person.len()
+        )
     })
     .await;
     let auth = Origin::with_response(|got| {
@@ -96,7 +111,11 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
     objects.retain(|(kind, ..)| *kind != Kind::Route);
     objects.extend([
         (Kind::Certificate, "shop", tls),
-        (Kind::Upstream, "auth", json!({"targets": [{"address": auth.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "auth",
+            json!({"targets": [{"address": auth.address.to_string()}]}),
+        ),
         (Kind::Consumer, "ann", json!({"aliases": ["ann.example"]})),
         (Kind::Consumer, "eve", json!({"aliases": ["eve.example"]})),
         (Kind::Consumer, "nobody", json!({})),
@@ -104,13 +123,29 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
         (Kind::Key, "k2", key_of("eve", &issued_key(2))),
         (Kind::Policy, "keys", json!({"type": "api-key"})),
         (Kind::Policy, "passwords", json!({"type": "basic"})),
-        (Kind::Policy, "staff", staff.policy(&json!({"headers": {"x-user": "{claims.sub}"}}))),
+        (
+            Kind::Policy,
+            "staff",
+            staff.policy(&json!({"headers": {"x-user": "{claims.sub}"}})),
+        ),
         (Kind::Policy, "partners", partners),
-        (Kind::Policy, "callers", json!({"type": "any-of", "policies": callers, "otherwise": "anonymous"})),
+        (
+            Kind::Policy,
+            "callers",
+            json!({"type": "any-of", "policies": callers, "otherwise": "anonymous"}),
+        ),
         (Kind::Policy, "asks", asks),
         (Kind::Policy, "pages", json!({"type": "cache"})),
-        (Kind::Policy, "own", json!({"type": "cache", "by": "consumer"})),
-        (Kind::Route, "login", json!({"upstream": "u", "policies": ["shop"]})),
+        (
+            Kind::Policy,
+            "own",
+            json!({"type": "cache", "by": "consumer"}),
+        ),
+        (
+            Kind::Route,
+            "login",
+            json!({"upstream": "u", "policies": ["shop"]}),
+        ),
     ]);
     for (path, authentication, cache) in ROUTES {
         let route = json!({
@@ -130,13 +165,20 @@ async fn session(gateway: &TestGateway, provider: &Provider, name: &str) -> Stri
     provider.set(|now| now.claims = json!({"email": format!("{name}@shop.example"), "sub": name}));
     let mut browser = Browser::default();
     browser.log_in(gateway, provider, "/").await;
-    let cookies = browser.cookies.iter().map(|(name, value)| format!("{name}={value}"));
+    let cookies = browser
+        .cookies
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"));
     cookies.collect::<Vec<_>>().join("; ")
 }
 
 #[tokio::test]
 async fn no_caller_gets_the_page_of_another_one() {
-    let (provider, staff, ca) = (Provider::start().await, Issuer("https://staff", new_key()), Ca::new());
+    let (provider, staff, ca) = (
+        Provider::start().await,
+        Issuer("https://staff", new_key()),
+        Ca::new(),
+    );
     let (gateway, certificate) = gateway(&provider, &staff, &ca).await;
     let plain = || client_config(&[&certificate], &[], &[&TLS13]);
     let mut callers = vec![Caller::new(&gateway, plain(), &[]).await];
@@ -167,11 +209,20 @@ async fn no_caller_gets_the_page_of_another_one() {
         for (number, (headers, is_public)) in RESPONSES.iter().enumerate() {
             let page = |first: usize| format!("{path}{first}/{number}");
             // Each caller is the first one on a page. Then all ask for it.
-            let own = join_all(callers.iter().enumerate().map(|(at, caller)| caller.get(page(at)))).await;
+            let own = join_all(
+                callers
+                    .iter()
+                    .enumerate()
+                    .map(|(at, caller)| caller.get(page(at))),
+            )
+            .await;
             assert_eq!(own, people, "{path} {headers:?}");
             for first in 0..callers.len() {
                 let got = join_all(callers.iter().map(|caller| caller.get(page(first)))).await;
-                assert!(*is_public || got == people, "{path} {headers:?} {first}: {got:?}");
+                assert!(
+                    *is_public || got == people,
+                    "{path} {headers:?} {first}: {got:?}"
+                );
             }
         }
     }

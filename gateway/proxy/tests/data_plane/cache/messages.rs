@@ -25,10 +25,16 @@ async fn trailers_are_stored_too() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     for status in ["fwd=uri-miss; stored", "hit; ttl="] {
-        wait_until(|| origin.count() == 0 || !gateway.cache().explain(&page("a/")).is_empty()).await;
-        client.write("GET / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\n\r\n").await;
+        wait_until(|| origin.count() == 0 || !gateway.cache().explain(&page("a/")).is_empty())
+            .await;
+        client
+            .write("GET / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\n\r\n")
+            .await;
         let head = client.head().await;
-        assert!(header(&head, "cache-status").unwrap().contains(status), "{head}");
+        assert!(
+            header(&head, "cache-status").unwrap().contains(status),
+            "{head}"
+        );
         client.exact("3\r\none\r\n0\r\nx-sum: 7\r\n\r\n").await;
     }
     assert_eq!(origin.count(), 1);
@@ -44,11 +50,22 @@ async fn interim_responses_reach_only_the_client_that_caused_them() {
     .await;
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").await;
-    client.exact("HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\nx-early: 1\r\n\r\n").await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+        .await;
+    client
+        .exact("HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\nx-early: 1\r\n\r\n")
+        .await;
     assert_eq!(client.response().await.body, "ok");
     let stored = get(&mut client, "/", "").await;
-    assert_eq!((stored.status, header(&stored.head, "x-early"), origin.count()), (200, None, 1));
+    assert_eq!(
+        (
+            stored.status,
+            header(&stored.head, "x-early"),
+            origin.count()
+        ),
+        (200, None, 1)
+    );
 }
 
 #[tokio::test]
@@ -64,9 +81,17 @@ async fn a_target_that_confirms_another_version_is_asked_again() {
     .await;
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
-    assert_eq!(get(&mut client, "/", "X-Version: old\r\n").await.body, "old");
+    assert_eq!(
+        get(&mut client, "/", "X-Version: old\r\n").await.body,
+        "old"
+    );
     let got = get(&mut client, "/", "X-Version: new\r\n").await;
-    assert_eq!((got.status, &*got.body, origin.count()), (200, "new", 3), "{}", got.head);
+    assert_eq!(
+        (got.status, &*got.body, origin.count()),
+        (200, "new", 3),
+        "{}",
+        got.head
+    );
     assert_eq!(cache_status(&got), "phalanx; fwd=stale; stored");
     // The stored response is the new one, which the target confirms.
     let got = get(&mut client, "/", "X-Version: none\r\n").await;
@@ -93,7 +118,11 @@ async fn a_change_also_removes_the_pages_that_its_response_names() {
         get(&mut client, path, "").await;
     }
     for (method, asked) in [("POST", [true, true, false]), ("PATCH", [false; 3])] {
-        client.write(format!("{method} /new HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n")).await;
+        client
+            .write(format!(
+                "{method} /new HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n"
+            ))
+            .await;
         client.response().await;
         for (path, asked) in pages.into_iter().zip(asked) {
             let before = origin.count();
@@ -109,16 +138,24 @@ async fn a_hit_is_not_compressed_again() {
     let body = text.clone();
     let origin = Origin::with_response(move |_| {
         let control = "Cache-Control: max-age=60\r\nETag: \"a\"\r\nContent-Type: text/plain\r\n";
-        format!("HTTP/1.1 200 OK\r\n{control}Content-Length: {}\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 200 OK\r\n{control}Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
     })
     .await;
     let route = json!({"upstream": "u", "policies": ["small", "pages"]});
-    let objects = [(Kind::Policy, "small", json!({"type": "compress"})), (Kind::Route, "r", route)];
+    let objects = [
+        (Kind::Policy, "small", json!({"type": "compress"})),
+        (Kind::Route, "r", route),
+    ];
     let gateway = cached_with(&origin, json!({}), &objects);
     let mut client = gateway.client().await;
     let stored = || gateway.metric("phalanx_cache_bytes").unwrap();
     for round in 0..3 {
-        client.write("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\n\r\n").await;
+        client
+            .write("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\n\r\n")
+            .await;
         let head = client.head().await;
         assert_eq!(header(&head, "content-encoding"), Some("gzip"));
         assert_eq!(
@@ -129,10 +166,13 @@ async fn a_hit_is_not_compressed_again() {
         match header(&head, "content-length") {
             Some(length) => {
                 compressed.resize(length.parse().unwrap(), 0);
-                with_timeout(client.0.read_exact(&mut compressed)).await.unwrap();
+                with_timeout(client.0.read_exact(&mut compressed))
+                    .await
+                    .unwrap();
             }
             None => loop {
-                let mut part = vec![0; usize::from_str_radix(client.line().await.trim(), 16).unwrap() + 2];
+                let mut part =
+                    vec![0; usize::from_str_radix(client.line().await.trim(), 16).unwrap() + 2];
                 with_timeout(client.0.read_exact(&mut part)).await.unwrap();
                 match part.len() {
                     2 => break,
@@ -141,7 +181,9 @@ async fn a_hit_is_not_compressed_again() {
             },
         }
         let mut read = String::new();
-        flate2::read::GzDecoder::new(&*compressed).read_to_string(&mut read).unwrap();
+        flate2::read::GzDecoder::new(&*compressed)
+            .read_to_string(&mut read)
+            .unwrap();
         assert!(read == text, "round {round}");
         // The memory of the compressed body counts too.
         wait_until(|| stored() > (text.len() + compressed.len()) as f64).await;
@@ -162,21 +204,49 @@ async fn callers_with_the_same_groups_share_a_copy() {
     .await;
     let asks = json!({"type": "forward-auth", "upstream": "auth", "take": ["x-consumer"], "consumer": "claims['x-consumer']"});
     let objects = [
-        (Kind::Upstream, "auth", json!({"targets": [{"address": auth.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "auth",
+            json!({"targets": [{"address": auth.address.to_string()}]}),
+        ),
         (Kind::Policy, "asks", asks),
         (Kind::Group, "staff", json!({})),
         (Kind::Group, "buyers", json!({})),
-        (Kind::Consumer, "ann", json!({"groups": ["staff", "buyers"]})),
-        (Kind::Consumer, "bob", json!({"groups": ["buyers", "staff"]})),
+        (
+            Kind::Consumer,
+            "ann",
+            json!({"groups": ["staff", "buyers"]}),
+        ),
+        (
+            Kind::Consumer,
+            "bob",
+            json!({"groups": ["buyers", "staff"]}),
+        ),
         (Kind::Consumer, "eve", json!({"groups": ["staff"]})),
         (Kind::Consumer, "joe", json!({})),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["asks", "pages"]})),
+        (
+            Kind::Route,
+            "r",
+            json!({"upstream": "u", "policies": ["asks", "pages"]}),
+        ),
     ];
     let gateway = cached_with(&origin, json!({"by": "group"}), &objects);
     let mut client = gateway.client().await;
-    for (name, number) in [("ann", "1"), ("bob", "1"), ("eve", "2"), ("joe", "3"), ("joe", "4"), ("eve", "2")]
-    {
-        assert_eq!(get(&mut client, "/", &format!("X-Name: {name}\r\n")).await.body, number, "{name}");
+    for (name, number) in [
+        ("ann", "1"),
+        ("bob", "1"),
+        ("eve", "2"),
+        ("joe", "3"),
+        ("joe", "4"),
+        ("eve", "2"),
+    ] {
+        assert_eq!(
+            get(&mut client, "/", &format!("X-Name: {name}\r\n"))
+                .await
+                .body,
+            number,
+            "{name}"
+        );
     }
 }
 
@@ -188,9 +258,17 @@ pub(super) async fn http2_gateway(origin: &Origin) -> (TestGateway, crate::clien
         settings,
         &[
             (Kind::Certificate, "a", certificate.default()),
-            (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+            (
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": origin.address.to_string()}]}),
+            ),
             (Kind::Policy, "pages", json!({"type": "cache"})),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["pages"]})),
+            (
+                Kind::Route,
+                "r",
+                json!({"upstream": "u", "policies": ["pages"]}),
+            ),
         ],
     );
     let client = gateway.http2("a.example", &certificate).await;
@@ -205,7 +283,8 @@ async fn http2_clients_get_stored_responses() {
     })
     .await;
     let (_gateway, mut client) = http2_gateway(&origin).await;
-    let streams = (0..100).map(|_| read_response(client.send_request(get_http2("https://a.example/"))));
+    let streams =
+        (0..100).map(|_| read_response(client.send_request(get_http2("https://a.example/"))));
     for (head, body) in futures::future::join_all(streams.collect::<Vec<_>>()).await {
         assert_eq!((head.status.as_u16(), &*body), (200, "0123456789"));
     }
@@ -215,10 +294,21 @@ async fn http2_clients_get_stored_responses() {
         ("GET", "range", "bytes=2-3", 206, "2", "23"),
         ("GET", "if-none-match", "\"a\"", 304, "", ""),
     ] {
-        let request = http::Request::builder().method(method).uri("https://a.example/").header(name, value);
-        let (head, body) = read_response(client.send_request(request.body(Full::default()).unwrap())).await;
-        let got_length = head.headers.get("content-length").map_or("", |length| length.to_str().unwrap());
-        assert_eq!((head.status.as_u16(), got_length, &*body), (status, length, want), "{method} {name}");
+        let request = http::Request::builder()
+            .method(method)
+            .uri("https://a.example/")
+            .header(name, value);
+        let (head, body) =
+            read_response(client.send_request(request.body(Full::default()).unwrap())).await;
+        let got_length = head
+            .headers
+            .get("content-length")
+            .map_or("", |length| length.to_str().unwrap());
+        assert_eq!(
+            (head.status.as_u16(), got_length, &*body),
+            (status, length, want),
+            "{method} {name}"
+        );
     }
     assert_eq!(origin.count(), 1);
 }

@@ -33,9 +33,21 @@ async fn a_range_request_fills_the_cache_unless_the_body_is_too_large() {
         let gateway = cached(&origin, json!({"max": max}));
         let mut client = gateway.client().await;
         for turn in 0..5 {
-            let response = get(&mut client, "/video/mp4", &format!("Range: bytes={range}\r\n")).await;
-            assert_eq!((response.status, &*response.body), (206, part), "{response:?}");
-            assert!(turn > 0 || cache_status(&response).ends_with(first), "{response:?}");
+            let response = get(
+                &mut client,
+                "/video/mp4",
+                &format!("Range: bytes={range}\r\n"),
+            )
+            .await;
+            assert_eq!(
+                (response.status, &*response.body),
+                (206, part),
+                "{response:?}"
+            );
+            assert!(
+                turn > 0 || cache_status(&response).ends_with(first),
+                "{response:?}"
+            );
         }
         assert_eq!(origin.count(), requests, "{range} {max}");
     }
@@ -46,11 +58,17 @@ async fn only_a_type_that_a_policy_reads_loses_its_range() {
     let origin = with_ranges().await;
     let policy = json!({"type": "transform", "response": {"edit": {"remove": ["secret"]}}});
     let route = json!({"upstream": "u", "policies": ["edit"]});
-    let gateway =
-        cached_with(&origin, json!({}), &[(Kind::Policy, "edit", policy), (Kind::Route, "r", route)]);
+    let gateway = cached_with(
+        &origin,
+        json!({}),
+        &[(Kind::Policy, "edit", policy), (Kind::Route, "r", route)],
+    );
     let mut client = gateway.client().await;
     let video = get(&mut client, "/video/mp4", "Range: bytes=2-7\r\n").await;
-    assert_eq!((video.status, &*video.body, origin.count()), (206, "secret", 1));
+    assert_eq!(
+        (video.status, &*video.body, origin.count()),
+        (206, "secret", 1)
+    );
     assert_eq!(header(&video.head, "accept-ranges"), Some("bytes"));
     let json = get(&mut client, "/application/json", "Range: bytes=2-7\r\n").await;
     assert_eq!((json.status, &*json.body), (200, "{}"));
@@ -73,7 +91,11 @@ async fn with_pages() -> Origin {
 fn without_secrets(origin: &Origin) -> TestGateway {
     let policy = json!({"type": "transform", "response": {"edit": {"remove": ["[].secret"]}}});
     let route = json!({"upstream": "u", "policies": ["edit"]});
-    cached_with(origin, json!({}), &[(Kind::Policy, "edit", policy), (Kind::Route, "r", route)])
+    cached_with(
+        origin,
+        json!({}),
+        &[(Kind::Policy, "edit", policy), (Kind::Route, "r", route)],
+    )
 }
 
 #[tokio::test]
@@ -81,9 +103,20 @@ async fn a_page_of_a_list_is_a_whole_document() {
     let origin = with_pages().await;
     let gateway = without_secrets(&origin);
     let mut client = gateway.client().await;
-    for (headers, body, count) in [("", r#"[{"n":0}]"#, 1), ("Range: 1-1\r\n", r#"[{"n":1}]"#, 2)] {
-        let page = get(&mut client, "/", &format!("Prefer: count=exact\r\n{headers}")).await;
-        assert_eq!((page.status, &*page.body, origin.count()), (206, body, count));
+    for (headers, body, count) in [
+        ("", r#"[{"n":0}]"#, 1),
+        ("Range: 1-1\r\n", r#"[{"n":1}]"#, 2),
+    ] {
+        let page = get(
+            &mut client,
+            "/",
+            &format!("Prefer: count=exact\r\n{headers}"),
+        )
+        .await;
+        assert_eq!(
+            (page.status, &*page.body, origin.count()),
+            (206, body, count)
+        );
     }
 }
 
@@ -93,13 +126,18 @@ async fn a_part_that_a_policy_must_read_does_not_reach_the_client() {
         "206 Partial Content\r\nContent-Type: application/json\r\nContent-Range: Bytes 1-12/14",
         "206 Partial Content\r\nContent-Type: multipart/byteranges; boundary=a",
     ] {
-        let origin =
-            Origin::with_response(move |_| format!("HTTP/1.1 {head}\r\nContent-Length: 12\r\n\r\n{BODY}"))
-                .await;
+        let origin = Origin::with_response(move |_| {
+            format!("HTTP/1.1 {head}\r\nContent-Length: 12\r\n\r\n{BODY}")
+        })
+        .await;
         let gateway = without_secrets(&origin);
         let mut client = gateway.client().await;
         for headers in ["", "Range: bytes=1-12\r\n", "Range: items=1-12\r\n"] {
-            assert_eq!(get(&mut client, "/", headers).await.status, 502, "{head} {headers}");
+            assert_eq!(
+                get(&mut client, "/", headers).await.status,
+                502,
+                "{head} {headers}"
+            );
         }
     }
 }
@@ -131,9 +169,17 @@ async fn a_part_with_the_status_200_is_fetched_again() {
             Some(_) => ("Content-Range: bytes 1-12/14\r\n", BODY.to_owned()),
             None => ("", format!("[{BODY}]")),
         };
-        format!("HTTP/1.1 200 OK\r\n{range}Content-Length: {}\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 200 OK\r\n{range}Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
     })
     .await;
     let gateway = without_secrets(&origin);
-    assert_eq!(get(&mut gateway.client().await, "/", "Range: bytes=1-12\r\n").await.body, "[{}]");
+    assert_eq!(
+        get(&mut gateway.client().await, "/", "Range: bytes=1-12\r\n")
+            .await
+            .body,
+        "[{}]"
+    );
 }

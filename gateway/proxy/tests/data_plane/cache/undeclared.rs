@@ -6,8 +6,8 @@ use gateway_proxy::{Gateway, Registry};
 use http::{HeaderName, HeaderValue, Method};
 use model::Config;
 use policy::{
-    BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal, Stage, Upload,
-    Verdict, caller::Caller,
+    BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal,
+    Stage, Upload, Verdict, caller::Caller,
 };
 use tokio::sync::watch;
 
@@ -36,13 +36,20 @@ impl<const KIND: usize> Policy for Changer<KIND> {
     fn declare(&self) -> Declaration {
         match KIND {
             0 | 1 => Declaration::default(),
-            2 => Declaration { dependence: Dependence::Request, ..Declaration::complete() },
+            2 => Declaration {
+                dependence: Dependence::Request,
+                ..Declaration::complete()
+            },
             _ => Declaration::complete(),
         }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let who = exchange.headers.get("x-who").map_or("nobody", |who| who.to_str().unwrap()).to_owned();
+        let who = exchange
+            .headers
+            .get("x-who")
+            .map_or("nobody", |who| who.to_str().unwrap())
+            .to_owned();
         let value = HeaderValue::from_str(&who).unwrap();
         match exchange.path {
             "/set" => drop(exchange.headers.insert("x-user", value)),
@@ -54,7 +61,9 @@ impl<const KIND: usize> Policy for Changer<KIND> {
             "/method" => exchange.new_method = Some(Method::DELETE),
             "/body" => *exchange.body = Some(Upload::from_bytes(who.into())),
             "/caller" => exchange.caller = Some(Caller::default()),
-            "/response" => exchange.hooks.add_header(HeaderName::from_static("x-for"), value),
+            "/response" => exchange
+                .hooks
+                .add_header(HeaderName::from_static("x-for"), value),
             _ => {}
         }
         Ok(Verdict::Pass)
@@ -68,17 +77,27 @@ fn start_with_type(origin: &Origin, own: Value, route: Value) -> TestGateway {
 
 fn start_with_cache(origin: &Origin, cache: Value, own: Value, route: Value) -> TestGateway {
     let objects = [
-        (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+        (
+            Kind::Upstream,
+            "u",
+            json!({"targets": [{"address": origin.address.to_string()}]}),
+        ),
         (Kind::Policy, "pages", cache),
         (Kind::Policy, "own", own),
         (Kind::Route, "r", route),
     ];
-    let catalog = policies_standard::standard().with::<Changer<0>>().with::<Changer<1>>();
+    let catalog = policies_standard::standard()
+        .with::<Changer<0>>()
+        .with::<Changer<1>>();
     let catalog = catalog.with::<Changer<2>>().with::<Changer<3>>();
     let (config, receiver) = watch::channel(Arc::new(with(&Config::default(), &objects)));
     let registry = Registry::new();
     let inner = Gateway::start(settings(), catalog, receiver, &registry).unwrap();
-    TestGateway { inner, registry, config }
+    TestGateway {
+        inner,
+        registry,
+        config,
+    }
 }
 
 fn forwarding() -> Value {
@@ -91,17 +110,29 @@ async fn is_shared(gateway: &TestGateway, path: &str) -> (bool, bool) {
     let alice = get(&mut gateway.client().await, path, ALICE).await;
     let bob = get(&mut gateway.client().await, path, BOB).await;
     assert_eq!((alice.status, bob.status), (200, 200), "{path}");
-    (alice.body == bob.body, !header(&alice.head, "cache-control").unwrap_or_default().contains("private"))
+    (
+        alice.body == bob.body,
+        !header(&alice.head, "cache-control")
+            .unwrap_or_default()
+            .contains("private"),
+    )
 }
 
 #[tokio::test]
 async fn no_cache_shares_a_page_after_an_undeclared_change_at_any_stage() {
     let origin = counting("Cache-Control: max-age=60\r\n").await;
     let types = ["early", "late", "early-dependent"].map(|kind| json!({"type": kind}));
-    for own in types.into_iter().chain([json!({"type": "early", "shadow": true})]) {
+    for own in types
+        .into_iter()
+        .chain([json!({"type": "early", "shadow": true})])
+    {
         let gateway = start_with_type(&origin, own.clone(), forwarding());
         for path in "/set /confirm /remove /host /query /path /method /body /caller".split(' ') {
-            assert_eq!(is_shared(&gateway, path).await, (false, false), "{own} {path}");
+            assert_eq!(
+                is_shared(&gateway, path).await,
+                (false, false),
+                "{own} {path}"
+            );
         }
     }
 }
@@ -126,8 +157,16 @@ async fn a_page_is_shared_if_a_policy_changes_nothing_or_declares_its_changes() 
 async fn public_holds_only_for_the_url_that_the_target_has_got_and_without_vary() {
     for (headers, path, is_public) in [
         ("Cache-Control: public, max-age=60\r\n", "/set", true),
-        ("Cache-Control: public, max-age=60\r\nX-Accel-Expires: 60\r\n", "/set", true),
-        ("Cache-Control: public, max-age=60\r\nVary: X-User\r\n", "/set", false),
+        (
+            "Cache-Control: public, max-age=60\r\nX-Accel-Expires: 60\r\n",
+            "/set",
+            true,
+        ),
+        (
+            "Cache-Control: public, max-age=60\r\nVary: X-User\r\n",
+            "/set",
+            false,
+        ),
         ("Cache-Control: public, max-age=60\r\n", "/host", false),
         ("Cache-Control: public, max-age=60\r\n", "/query", false),
         ("Cache-Control: public, max-age=60\r\n", "/path", false),
@@ -135,7 +174,11 @@ async fn public_holds_only_for_the_url_that_the_target_has_got_and_without_vary(
     ] {
         let origin = counting(headers).await;
         let gateway = start_with_type(&origin, json!({"type": "early"}), forwarding());
-        assert_eq!(is_shared(&gateway, path).await, (is_public, is_public), "{headers} {path}");
+        assert_eq!(
+            is_shared(&gateway, path).await,
+            (is_public, is_public),
+            "{headers} {path}"
+        );
     }
 }
 

@@ -22,13 +22,20 @@ async fn confirming(page: &'static str, not_modified: &'static str) -> Origin {
 
 #[tokio::test]
 async fn the_cookie_of_a_304_is_stripped_too() {
-    let not_modified = "Cache-Control: max-age=3600\r\nSet-Cookie: id=ann\r\nSurrogate-Key: secret\r\n";
+    let not_modified =
+        "Cache-Control: max-age=3600\r\nSet-Cookie: id=ann\r\nSurrogate-Key: secret\r\n";
     let origin = confirming("", not_modified).await;
     let gateway = cached(&origin, json!({"set_cookie": "strip"}));
     let mut client = gateway.client().await;
     for _ in 0..3 {
         let got = get(&mut client, "/", "").await;
-        assert_eq!((header(&got.head, "set-cookie"), header(&got.head, "surrogate-key")), (None, None));
+        assert_eq!(
+            (
+                header(&got.head, "set-cookie"),
+                header(&got.head, "surrogate-key")
+            ),
+            (None, None)
+        );
     }
     assert_eq!(origin.count(), 2);
 }
@@ -63,7 +70,10 @@ async fn a_304_removes_neither_tags_nor_names_from_vary() {
     let mut client = gateway.client().await;
     get(&mut client, "/", "X-Team: 1\r\n").await;
     get(&mut client, "/", "X-Team: 1\r\n").await;
-    assert_eq!(gateway.cache().explain(&page("a.example/"))[0].variants[0].tags, ["shop", "red"]);
+    assert_eq!(
+        gateway.cache().explain(&page("a.example/"))[0].variants[0].tags,
+        ["shop", "red"]
+    );
     assert_eq!(get(&mut client, "/", "X-Team: 2\r\n").await.body, "2");
 }
 
@@ -73,8 +83,14 @@ async fn a_soft_purge_does_not_revive_a_response_that_needs_validation() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     get(&mut client, "/", "").await;
-    gateway.cache().purges.add(Mark::route("r"), PurgeKind::Soft);
-    assert_eq!(cache_status(&get(&mut client, "/", "").await), "phalanx; fwd=stale; fwd-status=304; stored");
+    gateway
+        .cache()
+        .purges
+        .add(Mark::route("r"), PurgeKind::Soft);
+    assert_eq!(
+        cache_status(&get(&mut client, "/", "").await),
+        "phalanx; fwd=stale; fwd-status=304; stored"
+    );
 }
 
 /// A target that answers with the status in `X-Fail`, or else with a page that is stale at once.
@@ -103,7 +119,10 @@ async fn an_error_of_one_client_does_not_remove_the_stale_response() {
 #[tokio::test]
 async fn a_failed_refresh_does_not_replace_the_stale_response() {
     let origin = failing().await;
-    let gateway = cached(&origin, json!({"stale": {"while_revalidate": "1h", "if_error": "1h"}}));
+    let gateway = cached(
+        &origin,
+        json!({"stale": {"while_revalidate": "1h", "if_error": "1h"}}),
+    );
     let mut client = gateway.client().await;
     get(&mut client, "/", "").await;
     wait_until(|| !gateway.cache().explain(&page("a.example/")).is_empty()).await;

@@ -15,14 +15,21 @@ use super::{
 use crate::client::{Http2, get, read_response};
 
 async fn connect(rig: &Rig) -> Http2 {
-    let stream = TcpStream::connect(rig.gateway.inner.address()).await.unwrap();
-    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    let stream = TcpStream::connect(rig.gateway.inner.address())
+        .await
+        .unwrap();
+    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream))
+        .await
+        .unwrap();
     tokio::spawn(connection);
     sender
 }
 
 fn post(kind: &str) -> Request<Full<Bytes>> {
-    Request::post("http://h/a").header("content-type", kind).body(Full::from("ping")).unwrap()
+    Request::post("http://h/a")
+        .header("content-type", kind)
+        .body(Full::from("ping"))
+        .unwrap()
 }
 
 #[tokio::test]
@@ -31,10 +38,15 @@ async fn a_processor_changes_the_bodies_of_an_http2_client() {
     let mut client = connect(&rig).await;
     let response = client.send_request(post("text/plain"));
     let mut call = rig.processor.call().await;
-    assert!(call.reply(REQUEST_HEADERS, &[]).await.contains(":authority\x1a\x01h"));
+    assert!(
+        call.reply(REQUEST_HEADERS, &[])
+            .await
+            .contains(":authority\x1a\x01h")
+    );
     call.reply(REQUEST_BODY, &set_body("longer request")).await;
     call.reply(RESPONSE_HEADERS, &[]).await;
-    call.reply(RESPONSE_BODY, &set_body("longer response")).await;
+    call.reply(RESPONSE_BODY, &set_body("longer response"))
+        .await;
     assert_eq!(read_response(response).await.1, "longer response");
     assert_eq!(rig.origin.last().body, "longer request");
 }
@@ -69,7 +81,8 @@ async fn a_grpc_client_gets_an_immediate_response_as_a_status() {
     for (mode, kind) in [("headers", REQUEST_HEADERS), ("none", RESPONSE_HEADERS)] {
         let mut rig = Rig::start(json!({"request": mode})).await;
         let mut client = connect(&rig).await;
-        for (immediate, status, text) in [(denial(), "7", "no"), (not_found.clone(), "5", "100%25")] {
+        for (immediate, status, text) in [(denial(), "7", "no"), (not_found.clone(), "5", "100%25")]
+        {
             let response = client.send_request(post("application/grpc"));
             let mut call = rig.processor.call().await;
             call.expect(kind).await;

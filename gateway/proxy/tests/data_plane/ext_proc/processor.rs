@@ -36,8 +36,9 @@ fn content(message: &[u8]) -> &[u8] {
 
 /// Encodes the field of `CommonResponse` or `ImmediateResponse` that sets these headers.
 pub(super) fn set_headers(lines: &[(&str, &str)]) -> Vec<u8> {
-    let option =
-        |(name, value): &(&str, &str)| field(1, field(1, [field(1, name), field(3, value)].concat()));
+    let option = |(name, value): &(&str, &str)| {
+        field(1, field(1, [field(1, name), field(3, value)].concat()))
+    };
     field(2, lines.iter().flat_map(option).collect::<Vec<u8>>())
 }
 
@@ -59,15 +60,23 @@ pub(super) struct Processor {
 impl Processor {
     pub(super) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (sender, calls)) = (listener.local_addr().unwrap(), mpsc::unbounded_channel());
+        let (address, (sender, calls)) =
+            (listener.local_addr().unwrap(), mpsc::unbounded_channel());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let sender = sender.clone();
                 tokio::spawn(async move {
-                    let Ok(mut connection) = h2::server::handshake(stream).await else { return };
+                    let Ok(mut connection) = h2::server::handshake(stream).await else {
+                        return;
+                    };
                     while let Some(Ok((request, respond))) = connection.accept().await {
                         let input = request.into_body();
-                        let _ = sender.send(Call { input, buffer: Vec::new(), respond, output: None });
+                        let _ = sender.send(Call {
+                            input,
+                            buffer: Vec::new(),
+                            respond,
+                            output: None,
+                        });
                     }
                 });
             }
@@ -110,7 +119,10 @@ impl Call {
                 }
             }
             let chunk = with_timeout(self.input.data()).await.unwrap().unwrap();
-            self.input.flow_control().release_capacity(chunk.len()).unwrap();
+            self.input
+                .flow_control()
+                .release_capacity(chunk.len())
+                .unwrap();
             self.buffer.extend_from_slice(&chunk);
         }
     }
@@ -124,7 +136,9 @@ impl Call {
 
     pub(super) fn send(&mut self, message: &[u8]) {
         let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-        self.output().send_data([&[0_u8][..], &length[..], message].concat().into(), false).unwrap();
+        self.output()
+            .send_data([&[0_u8][..], &length[..], message].concat().into(), false)
+            .unwrap();
     }
 
     /// Ends the stream with this gRPC status.
@@ -148,6 +162,10 @@ impl Call {
     }
 
     fn output(&mut self) -> &mut SendStream<Bytes> {
-        self.output.get_or_insert_with(|| self.respond.send_response(Response::new(()), false).unwrap())
+        self.output.get_or_insert_with(|| {
+            self.respond
+                .send_response(Response::new(()), false)
+                .unwrap()
+        })
     }
 }

@@ -26,7 +26,11 @@ const ABORTS: [Abort; 8] = [
 
 /// Returns how a client sees a broken body. It never gets the error code of the target.
 fn broken(version: Version) -> End {
-    if version == Version::HTTP_2 { End::Reset(Reason::INTERNAL_ERROR) } else { End::Closed }
+    if version == Version::HTTP_2 {
+        End::Reset(Reason::INTERNAL_ERROR)
+    } else {
+        End::Closed
+    }
 }
 
 #[tokio::test]
@@ -40,7 +44,11 @@ async fn a_response_that_breaks_off_is_broken_for_the_client_whatever_the_code_o
                 let body = exchange.head().await;
                 stream.abort_after(&[], abort);
                 let expected = ("row 1\n".to_owned(), broken(version));
-                assert_eq!(body.read().await, expected, "{version:?} {abort:?} {headers:?}");
+                assert_eq!(
+                    body.read().await,
+                    expected,
+                    "{version:?} {abort:?} {headers:?}"
+                );
             }
         }
     }
@@ -55,24 +63,48 @@ async fn a_response_that_breaks_off_is_not_cached() {
             // A hit would not reach the target.
             let (exchange, stream) = rig.get(version).await;
             stream.abort_after(&[stream.head(&cacheable), stream.data("row 1\n")], abort);
-            assert_eq!(exchange.head().await.read().await.1, broken(version), "{version:?} {abort:?}");
+            assert_eq!(
+                exchange.head().await.read().await.1,
+                broken(version),
+                "{version:?} {abort:?}"
+            );
         }
     }
     let (exchange, stream) = rig.get(Version::HTTP_11).await;
-    stream.abort_after(&[stream.head(&cacheable), stream.last("whole")], Abort::Reset(Reason::NO_ERROR));
+    stream.abort_after(
+        &[stream.head(&cacheable), stream.last("whole")],
+        Abort::Reset(Reason::NO_ERROR),
+    );
     assert_eq!(exchange.text().await, "whole");
-    assert_eq!(Exchange::get(&rig.gateway, Version::HTTP_11).await.text().await, "whole");
+    assert_eq!(
+        Exchange::get(&rig.gateway, Version::HTTP_11)
+            .await
+            .text()
+            .await,
+        "whole"
+    );
 }
 
 #[tokio::test]
 async fn a_complete_response_stays_complete_if_the_target_then_aborts_the_upload() {
     for version in VERSIONS {
-        for abort in [Abort::Reset(Reason::NO_ERROR), Abort::Reset(Reason::CANCEL), Abort::Close] {
+        for abort in [
+            Abort::Reset(Reason::NO_ERROR),
+            Abort::Reset(Reason::CANCEL),
+            Abort::Close,
+        ] {
             let mut rig = Rig::start(json!({})).await;
             let (exchange, stream) = rig.post(version, "half").await;
-            stream.abort_after(&[stream.head(&[]), stream.data("not "), stream.last("needed")], abort);
+            stream.abort_after(
+                &[stream.head(&[]), stream.data("not "), stream.last("needed")],
+                abort,
+            );
             let expected = ("not needed".to_owned(), End::Complete);
-            assert_eq!(exchange.head().await.read().await, expected, "{version:?} {abort:?}");
+            assert_eq!(
+                exchange.head().await.read().await,
+                expected,
+                "{version:?} {abort:?}"
+            );
         }
     }
 }
@@ -98,16 +130,28 @@ async fn an_upload_that_breaks_off_is_reset_at_the_target() {
 #[tokio::test]
 async fn a_grpc_call_is_unavailable_if_the_connection_to_its_target_fails() {
     const MESSAGE: &str = "\0\0\0\0\x01a";
-    for abort in [Abort::Exclude(Reason::ENHANCE_YOUR_CALM), Abort::GoAway(Reason::CANCEL)] {
+    for abort in [
+        Abort::Exclude(Reason::ENHANCE_YOUR_CALM),
+        Abort::GoAway(Reason::CANCEL),
+    ] {
         let mut rig = Rig::start(json!({})).await;
-        let head = Request::post("http://a/shop.Orders/Watch").header("content-type", "application/grpc");
+        let head =
+            Request::post("http://a/shop.Orders/Watch").header("content-type", "application/grpc");
         let (response, mut sender) = send_head(&rig.gateway, head.body(()).unwrap()).await;
         sender.send_data(Bytes::from(MESSAGE), true).unwrap();
         let stream = rig.target.request().await;
-        stream.send(&[stream.head(&[("content-type", "application/grpc")]), stream.data(MESSAGE)]);
+        stream.send(&[
+            stream.head(&[("content-type", "application/grpc")]),
+            stream.data(MESSAGE),
+        ]);
         let mut body = with_timeout(response).await.unwrap().into_body();
         stream.abort_after(&[], abort);
-        while with_timeout(body.data()).await.transpose().unwrap().is_some() {}
+        while with_timeout(body.data())
+            .await
+            .transpose()
+            .unwrap()
+            .is_some()
+        {}
         let trailers = with_timeout(body.trailers()).await.unwrap().unwrap();
         assert_eq!(trailers["grpc-status"], "14", "{abort:?}");
     }
@@ -115,7 +159,11 @@ async fn a_grpc_call_is_unavailable_if_the_connection_to_its_target_fails() {
 
 /// Returns no data, an event, and more than the window of an HTTP/2 client.
 fn last_data() -> [String; 3] {
-    [String::new(), "event: error\n\n".to_owned(), "x".repeat(10_000)]
+    [
+        String::new(),
+        "event: error\n\n".to_owned(),
+        "x".repeat(10_000),
+    ]
 }
 
 #[tokio::test]
@@ -127,7 +175,11 @@ async fn a_client_gets_the_head_and_the_data_that_arrive_together_with_a_reset()
                 let (exchange, stream) = rig.get(version).await;
                 stream.abort_after(&[stream.head(&[]), stream.data(&data)], abort);
                 let (text, end) = exchange.head().await.read().await;
-                assert_eq!((text.len(), end), (data.len(), broken(version)), "{version:?} {abort:?}");
+                assert_eq!(
+                    (text.len(), end),
+                    (data.len(), broken(version)),
+                    "{version:?} {abort:?}"
+                );
             }
         }
     }
@@ -141,12 +193,22 @@ async fn a_client_gets_the_head_and_the_data_of_an_http1_target_that_closes_at_o
     for version in VERSIONS {
         for data in last_data() {
             let exchange = Exchange::get(&rig.gateway, version).await;
-            let mut target = Client(BufReader::new(with_timeout(listener.accept()).await.unwrap().0));
+            let mut target = Client(BufReader::new(
+                with_timeout(listener.accept()).await.unwrap().0,
+            ));
             target.head().await;
-            target.write(format!("HTTP/1.1 200 OK\r\nContent-Length: 20000\r\n\r\n{data}")).await;
+            target
+                .write(format!(
+                    "HTTP/1.1 200 OK\r\nContent-Length: 20000\r\n\r\n{data}"
+                ))
+                .await;
             drop(target);
             let (text, end) = exchange.head().await.read().await;
-            assert_eq!((text.len(), end), (data.len(), broken(version)), "{version:?}");
+            assert_eq!(
+                (text.len(), end),
+                (data.len(), broken(version)),
+                "{version:?}"
+            );
         }
     }
 }

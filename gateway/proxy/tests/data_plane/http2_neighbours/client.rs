@@ -20,7 +20,9 @@ pub(super) async fn send_head(
     let socket = TcpStream::connect(gateway.inner.address()).await.unwrap();
     socket.set_nodelay(true).unwrap();
     let mut builder = h2::client::Builder::new();
-    builder.initial_window_size(WINDOW).data_frame_budget(usize::MAX);
+    builder
+        .initial_window_size(WINDOW)
+        .data_frame_budget(usize::MAX);
     let (mut sender, connection) = builder.handshake::<_, Bytes>(socket).await.unwrap();
     tokio::spawn(connection);
     let is_complete = head.method() == Method::GET;
@@ -47,23 +49,37 @@ impl Exchange {
 
     async fn begin(gateway: &TestGateway, version: Version, method: Method) -> Self {
         if version == Version::HTTP_2 {
-            let head = Request::builder().method(method).uri("http://a/").body(()).unwrap();
+            let head = Request::builder()
+                .method(method)
+                .uri("http://a/")
+                .body(())
+                .unwrap();
             let (response, sender) = send_head(gateway, head).await;
             return Self::Http2(response, sender);
         }
-        let framing = if method == Method::GET { "" } else { "Transfer-Encoding: chunked\r\n" };
+        let framing = if method == Method::GET {
+            ""
+        } else {
+            "Transfer-Encoding: chunked\r\n"
+        };
         let mut client = gateway.client().await;
-        client.write(format!("{method} / HTTP/1.1\r\nHost: a\r\n{framing}\r\n")).await;
+        client
+            .write(format!("{method} / HTTP/1.1\r\nHost: a\r\n{framing}\r\n"))
+            .await;
         Self::Http1(client)
     }
 
     /// Sends a part of the request body. An empty part completes the body.
     pub(super) async fn send(&mut self, part: &str) {
         match self {
-            Self::Http1(client) => client.write(format!("{:x}\r\n{part}\r\n", part.len())).await,
-            Self::Http2(_, sender) => {
-                sender.send_data(Bytes::from(part.to_owned()), part.is_empty()).unwrap()
+            Self::Http1(client) => {
+                client
+                    .write(format!("{:x}\r\n{part}\r\n", part.len()))
+                    .await
             }
+            Self::Http2(_, sender) => sender
+                .send_data(Bytes::from(part.to_owned()), part.is_empty())
+                .unwrap(),
         }
     }
 
@@ -121,8 +137,14 @@ impl Body {
         let mut bytes = Vec::new();
         let end = match self {
             Self::Length(client, length) => {
-                with_timeout(client.0.take(length as u64).read_to_end(&mut bytes)).await.unwrap();
-                if bytes.len() == length { End::Complete } else { End::Closed }
+                with_timeout(client.0.take(length as u64).read_to_end(&mut bytes))
+                    .await
+                    .unwrap();
+                if bytes.len() == length {
+                    End::Complete
+                } else {
+                    End::Closed
+                }
             }
             Self::Chunked(mut client) => loop {
                 let line = client.line().await;
@@ -144,7 +166,10 @@ impl Body {
                         bytes.extend_from_slice(&data);
                     }
                     Some(Err(error)) => {
-                        break error.reason().filter(|_| error.is_reset()).map_or(End::Closed, End::Reset);
+                        break error
+                            .reason()
+                            .filter(|_| error.is_reset())
+                            .map_or(End::Closed, End::Reset);
                     }
                     None => break End::Complete,
                 }

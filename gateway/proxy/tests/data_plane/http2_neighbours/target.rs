@@ -14,8 +14,8 @@ use tokio::{
 
 use crate::support::{
     frames::{
-        DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, fields,
-        frame, next,
+        DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS,
+        fields, frame, next,
     },
     wait_until, with_timeout,
 };
@@ -31,7 +31,8 @@ pub(super) struct Target {
 impl Target {
     pub(super) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, (sender, streams)) = (listener.local_addr().unwrap(), mpsc::unbounded_channel());
+        let (address, (sender, streams)) =
+            (listener.local_addr().unwrap(), mpsc::unbounded_channel());
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 tokio::spawn(serve(socket, sender.clone()));
@@ -61,14 +62,20 @@ async fn serve(mut socket: TcpStream, streams: mpsc::UnboundedSender<Stream>) {
             }
         }
     });
-    let connection = Arc::new(Connection { out, received: Mutex::default() });
+    let connection = Arc::new(Connection {
+        out,
+        received: Mutex::default(),
+    });
     connection.write(frame(SETTINGS, 0, 0, &[]));
     while let Some(received) = next(&mut reader).await {
         if received.kind == SETTINGS && received.flags != ACK {
             connection.write(frame(SETTINGS, ACK, 0, &[]));
         } else if received.kind == HEADERS {
             // This fails after the end of the test.
-            let _ = streams.send(Stream { id: received.stream, connection: connection.clone() });
+            let _ = streams.send(Stream {
+                id: received.stream,
+                connection: connection.clone(),
+            });
         }
         connection.received.lock().unwrap().push(received);
     }
@@ -89,7 +96,12 @@ impl Connection {
 
     /// Returns the number of received frames of this type.
     pub(super) fn count(&self, kind: u8) -> usize {
-        self.received.lock().unwrap().iter().filter(|frame| frame.kind == kind).count()
+        self.received
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|frame| frame.kind == kind)
+            .count()
     }
 
     /// Waits until the gateway has processed all frames so far. Fails if the connection has ended.
@@ -97,7 +109,11 @@ impl Connection {
         let answers = self.count(PING);
         self.write(frame(PING, 0, 0, &[0; 8]));
         wait_until(|| self.count(PING) > answers || self.count(GOAWAY) > 0).await;
-        assert_eq!(self.count(GOAWAY), 0, "the gateway has ended the connection");
+        assert_eq!(
+            self.count(GOAWAY),
+            0,
+            "the gateway has ended the connection"
+        );
     }
 }
 
@@ -127,7 +143,12 @@ impl Stream {
     }
 
     pub(super) fn head_with_status(&self, status: &str, headers: &[(&str, &str)]) -> Vec<u8> {
-        frame(HEADERS, END_HEADERS, self.id, &[fields(&[(":status", status)]), fields(headers)].concat())
+        frame(
+            HEADERS,
+            END_HEADERS,
+            self.id,
+            &[fields(&[(":status", status)]), fields(headers)].concat(),
+        )
     }
 
     /// Encodes a DATA frame.
@@ -142,7 +163,12 @@ impl Stream {
 
     /// Encodes trailers, which complete the response.
     pub(super) fn trailers(&self) -> Vec<u8> {
-        frame(HEADERS, END_HEADERS | END_STREAM, self.id, &fields(&[("x-sum", "1")]))
+        frame(
+            HEADERS,
+            END_HEADERS | END_STREAM,
+            self.id,
+            &fields(&[("x-sum", "1")]),
+        )
     }
 
     /// Sends these frames in one write.
@@ -158,8 +184,9 @@ impl Stream {
     /// Sends these frames, and aborts the stream in the same write.
     pub(super) fn abort_after(&self, frames: &[Vec<u8>], abort: Abort) {
         let code = |reason: Reason| u32::from(reason).to_be_bytes();
-        let go_away =
-            |last: u32, reason: Reason| frame(GOAWAY, 0, 0, &[last.to_be_bytes(), code(reason)].concat());
+        let go_away = |last: u32, reason: Reason| {
+            frame(GOAWAY, 0, 0, &[last.to_be_bytes(), code(reason)].concat())
+        };
         let last = match abort {
             Abort::Reset(reason) => frame(RST_STREAM, 0, self.id, &code(reason)),
             Abort::Exclude(reason) => go_away(0, reason),
@@ -178,17 +205,29 @@ impl Stream {
 
     fn received(&self, kind: u8) -> Vec<Frame> {
         let frames = self.connection.received.lock().unwrap();
-        frames.iter().filter(|frame| frame.stream == self.id && frame.kind == kind).cloned().collect()
+        frames
+            .iter()
+            .filter(|frame| frame.stream == self.id && frame.kind == kind)
+            .cloned()
+            .collect()
     }
 
     /// Returns the part of the request body that has arrived.
     pub(super) fn body(&self) -> String {
-        String::from_utf8(self.received(DATA).into_iter().flat_map(|frame| frame.payload).collect()).unwrap()
+        String::from_utf8(
+            self.received(DATA)
+                .into_iter()
+                .flat_map(|frame| frame.payload)
+                .collect(),
+        )
+        .unwrap()
     }
 
     /// True if END_STREAM has completed the request body.
     pub(super) fn has_whole_body(&self) -> bool {
-        self.received(DATA).iter().any(|frame| frame.flags & END_STREAM != 0)
+        self.received(DATA)
+            .iter()
+            .any(|frame| frame.flags & END_STREAM != 0)
     }
 
     /// True if the gateway has reset the stream.

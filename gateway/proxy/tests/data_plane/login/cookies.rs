@@ -4,11 +4,21 @@ use super::*;
 
 #[tokio::test]
 async fn the_hosts_of_a_domain_share_a_session_but_can_not_forge_requests() {
-    let Shop { gateway, provider, target, .. } = shop(json!({"session": {"domain": "shop.example"}})).await;
+    let Shop {
+        gateway,
+        provider,
+        target,
+        ..
+    } = shop(json!({"session": {"domain": "shop.example"}})).await;
     let mut browser = Browser::default();
     let callback = provider.log_in(&browser.redirect(&gateway, "/a").await);
-    let response = browser.send(&gateway, &format!("GET {}", local(&callback)), PAGE).await;
-    assert!(response.head.contains("; Path=/; Domain=shop.example; "), "{response:?}");
+    let response = browser
+        .send(&gateway, &format!("GET {}", local(&callback)), PAGE)
+        .await;
+    assert!(
+        response.head.contains("; Path=/; Domain=shop.example; "),
+        "{response:?}"
+    );
     let sibling = "Sec-Fetch-Site: same-site\r\nOrigin: https://blog.shop.example\r\n";
     for (host, request, headers, status) in [
         ("api.shop.example", "GET /a", SCRIPT, 200),
@@ -17,26 +27,41 @@ async fn the_hosts_of_a_domain_share_a_session_but_can_not_forge_requests() {
         ("evilshop.example", "GET /a", PAGE, 403),
     ] {
         assert_eq!(
-            browser.send_to(&gateway, host, request, headers).await.status,
+            browser
+                .send_to(&gateway, host, request, headers)
+                .await
+                .status,
             status,
             "{host} {request}"
         );
     }
     assert_eq!(header(&target.last().head, "cookie"), None);
-    let response = browser.send_to(&gateway, "api.shop.example", "GET /.auth/shop/logout", PAGE).await;
-    assert!(response.head.contains(".1=; Path=/; Domain=shop.example; "), "{response:?}");
+    let response = browser
+        .send_to(&gateway, "api.shop.example", "GET /.auth/shop/logout", PAGE)
+        .await;
+    assert!(
+        response.head.contains(".1=; Path=/; Domain=shop.example; "),
+        "{response:?}"
+    );
 }
 
 #[tokio::test]
 async fn a_long_link_survives_a_login_or_a_page_says_that_it_is_lost() {
-    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let Shop {
+        gateway, provider, ..
+    } = shop(json!({})).await;
     let link = |value: &str| format!("/d?{}", format!("v={value};%2F&").repeat(800));
     let mut browser = Browser::default();
     let first = provider.log_in(&browser.redirect(&gateway, &link("1")).await);
     // A second tab overwrites the cookies of the first one.
     let second = provider.log_in(&browser.redirect(&gateway, &link("2")).await);
-    let response = browser.send(&gateway, &format!("GET {}", local(&first)), PAGE).await;
-    assert!(response.status == 200 && response.body.contains("Open it again"), "{response:?}");
+    let response = browser
+        .send(&gateway, &format!("GET {}", local(&first)), PAGE)
+        .await;
+    assert!(
+        response.status == 200 && response.body.contains("Open it again"),
+        "{response:?}"
+    );
     assert_eq!(browser.redirect(&gateway, local(&second)).await, link("2"));
     assert!(browser.cookies.keys().all(|name| !name.contains(".url.")));
 }

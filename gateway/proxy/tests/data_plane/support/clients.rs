@@ -9,7 +9,9 @@ use http_body_util::{BodyExt, Full};
 use hyper::{body::Bytes, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{CertifiedKey, KeyPair};
-use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, crypto::CryptoProvider, version::TLS13};
+use rustls::{
+    ClientConfig, RootCertStore, SupportedProtocolVersion, crypto::CryptoProvider, version::TLS13,
+};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -24,7 +26,9 @@ pub struct TestCertificate {
 
 pub fn self_signed(hosts: &[&str]) -> TestCertificate {
     let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-    TestCertificate { certified_key: rcgen::generate_simple_self_signed(hosts).unwrap() }
+    TestCertificate {
+        certified_key: rcgen::generate_simple_self_signed(hosts).unwrap(),
+    }
 }
 
 impl TestCertificate {
@@ -47,11 +51,18 @@ pub fn client_config(
 ) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
-        roots.add(certificate.certified_key.cert.der().clone()).unwrap();
+        roots
+            .add(certificate.certified_key.cert.der().clone())
+            .unwrap();
     }
-    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(versions).unwrap();
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions)
+        .unwrap();
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+    config.alpn_protocols = protocols
+        .iter()
+        .map(|protocol| protocol.as_bytes().to_vec())
+        .collect();
     config
 }
 
@@ -59,11 +70,18 @@ pub fn client_config(
 pub fn client_config_with_pem(chains: &[String], protocols: &[&str]) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     for chain in chains {
-        roots.add(CertificateDer::from_pem_slice(chain.as_bytes()).unwrap()).unwrap();
+        roots
+            .add(CertificateDer::from_pem_slice(chain.as_bytes()).unwrap())
+            .unwrap();
     }
-    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .unwrap();
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+    config.alpn_protocols = protocols
+        .iter()
+        .map(|protocol| protocol.as_bytes().to_vec())
+        .collect();
     config
 }
 
@@ -73,9 +91,16 @@ pub fn client_config_with_certificate(
     (own, key): (CertificateDer<'static>, PrivateKeyDer<'static>),
 ) -> ClientConfig {
     let mut roots = RootCertStore::empty();
-    roots.add(certificate.certified_key.cert.der().clone()).unwrap();
-    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
-    config.with_root_certificates(roots).with_client_auth_cert(vec![own], key).unwrap()
+    roots
+        .add(certificate.certified_key.cert.der().clone())
+        .unwrap();
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .unwrap();
+    config
+        .with_root_certificates(roots)
+        .with_client_auth_cert(vec![own], key)
+        .unwrap()
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -115,7 +140,9 @@ impl TestGateway {
         let stream = connect(self.tls(), host, config).await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
         let (sender, connection) =
-            with_timeout(http2::handshake(TokioExecutor::new(), TokioIo::new(stream))).await.unwrap();
+            with_timeout(http2::handshake(TokioExecutor::new(), TokioIo::new(stream)))
+                .await
+                .unwrap();
         tokio::spawn(connection);
         sender
     }

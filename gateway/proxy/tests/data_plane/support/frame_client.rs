@@ -13,8 +13,8 @@ use tokio::{
 use super::{
     TestGateway,
     frames::{
-        self, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS,
-        WINDOW_UPDATE, fields, frame, setting,
+        self, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
+        SETTINGS, WINDOW_UPDATE, fields, frame, setting,
     },
     start, with_timeout,
 };
@@ -43,16 +43,30 @@ pub fn start_with_routes(mut settings: Settings, upstream: Value) -> TestGateway
         (Kind::Upstream, "u", upstream),
         (Kind::Policy, "keys", json!({"type": "api-key"})),
         (Kind::Route, "r", json!({"upstream": "u"})),
-        (Kind::Route, "own", json!({"match": exact("/own"), "respond": {"status": 200, "body": "own"}})),
-        (Kind::Route, "page", json!({"match": exact("/page"), "respond": {"status": 200, "body": page}})),
-        (Kind::Route, "locked", json!({"match": exact("/locked"), "policies": ["keys"], "upstream": "u"})),
+        (
+            Kind::Route,
+            "own",
+            json!({"match": exact("/own"), "respond": {"status": 200, "body": "own"}}),
+        ),
+        (
+            Kind::Route,
+            "page",
+            json!({"match": exact("/page"), "respond": {"status": 200, "body": page}}),
+        ),
+        (
+            Kind::Route,
+            "locked",
+            json!({"match": exact("/locked"), "policies": ["keys"], "upstream": "u"}),
+        ),
     ];
     start(settings, &objects)
 }
 
 /// Returns how often clients have exceeded the limit with this name.
 pub fn limit_count(gateway: &TestGateway, limit: &str) -> f64 {
-    gateway.metric(&format!("phalanx_client_limits_total{{limit=\"{limit}\"}}")).unwrap()
+    gateway
+        .metric(&format!("phalanx_client_limits_total{{limit=\"{limit}\"}}"))
+        .unwrap()
 }
 
 pub fn flood_count(gateway: &TestGateway) -> f64 {
@@ -69,7 +83,11 @@ pub fn request_memory(gateway: &TestGateway) -> f64 {
 pub async fn assert_others_are_served(gateway: &TestGateway, path: &str) {
     // In rare cases, an address shares its counter with another one.
     for address in ["127.0.0.101", "127.0.0.102"] {
-        if FrameClient::connect_from(gateway, address).await.gets_two_responses(path).await {
+        if FrameClient::connect_from(gateway, address)
+            .await
+            .gets_two_responses(path)
+            .await
+        {
             return;
         }
     }
@@ -148,8 +166,12 @@ impl FrameClient {
     pub async fn connect_from(gateway: &TestGateway, address: &str) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(256 << 10).unwrap();
-        socket.bind(format!("{address}:0").parse().unwrap()).unwrap();
-        let io = with_timeout(socket.connect(gateway.inner.address())).await.unwrap();
+        socket
+            .bind(format!("{address}:0").parse().unwrap())
+            .unwrap();
+        let io = with_timeout(socket.connect(gateway.inner.address()))
+            .await
+            .unwrap();
         io.set_nodelay(true).unwrap();
         let mut client = Self {
             io: BufReader::new(io),
@@ -162,7 +184,9 @@ impl FrameClient {
             goaways: Vec::new(),
             is_closed: false,
         };
-        client.write(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await;
+        client
+            .write(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())
+            .await;
         client.until(|client| client.stream_window > 0).await;
         client.write(&frame(SETTINGS, ACK, 0, &[])).await;
         // Only the windows of streams limit responses.
@@ -182,11 +206,13 @@ impl FrameClient {
 
     /// Sets the initial window for the responses on all streams.
     pub async fn set_windows(&mut self, bytes: u32) {
-        self.write(&frame(SETTINGS, 0, 0, &setting(INITIAL_WINDOW_SIZE, bytes))).await;
+        self.write(&frame(SETTINGS, 0, 0, &setting(INITIAL_WINDOW_SIZE, bytes)))
+            .await;
     }
 
     pub async fn enlarge_window(&mut self, stream: u32, bytes: u32) {
-        self.write(&frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes())).await;
+        self.write(&frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes()))
+            .await;
     }
 
     /// Encodes `count` requests with these further headers. Returns the stream and the frame of each.
@@ -198,14 +224,29 @@ impl FrameClient {
         path: &str,
         more: &[(&str, &str)],
     ) -> Vec<(u32, Vec<u8>)> {
-        let usual = [(":method", method), (":scheme", "http"), (":path", path), (":authority", "a")];
+        let usual = [
+            (":method", method),
+            (":scheme", "http"),
+            (":path", path),
+            (":authority", "a"),
+        ];
         let block = [fields(&usual), fields(more)].concat();
-        let flags = if method == "GET" { END_HEADERS | END_STREAM } else { END_HEADERS };
+        let flags = if method == "GET" {
+            END_HEADERS | END_STREAM
+        } else {
+            END_HEADERS
+        };
         let mut heads = Vec::new();
         for _ in 0..count {
             let stream = self.next_stream;
             self.next_stream += 2;
-            self.streams.insert(stream, Stream { window: self.stream_window, ..Stream::default() });
+            self.streams.insert(
+                stream,
+                Stream {
+                    window: self.stream_window,
+                    ..Stream::default()
+                },
+            );
             heads.push((stream, frame(HEADERS, flags, stream, &block)));
         }
         heads
@@ -237,7 +278,10 @@ impl FrameClient {
             let (part, rest) = body.split_at(room(self).min(body.len()));
             self.window -= part.len();
             self.streams.get_mut(&stream).unwrap().window -= part.len();
-            let frames: Vec<_> = part.chunks(frame_bytes).map(|data| frame(DATA, 0, stream, data)).collect();
+            let frames: Vec<_> = part
+                .chunks(frame_bytes)
+                .map(|data| frame(DATA, 0, stream, data))
+                .collect();
             self.write(&frames.concat()).await;
             body = rest;
         }
@@ -249,7 +293,10 @@ impl FrameClient {
 
     /// Resets these streams in one write.
     pub async fn cancel(&mut self, streams: &[u32]) {
-        let resets: Vec<_> = streams.iter().map(|stream| reset_frame(*stream, CANCEL)).collect();
+        let resets: Vec<_> = streams
+            .iter()
+            .map(|stream| reset_frame(*stream, CANCEL))
+            .collect();
         self.write(&resets.concat()).await;
     }
 
@@ -257,7 +304,8 @@ impl FrameClient {
     pub async fn sync(&mut self) {
         let before = self.pongs;
         self.write(&frame(PING, 0, 0, &[0; 8])).await;
-        self.until(|client| client.pongs > before || client.is_closed).await;
+        self.until(|client| client.pongs > before || client.is_closed)
+            .await;
     }
 
     /// Waits for a PING of the gateway, and answers it.
@@ -273,7 +321,10 @@ impl FrameClient {
 
     /// Waits until the response on this stream is complete, or the stream is reset.
     pub async fn ended(&mut self, stream: u32) -> &Stream {
-        self.until(|client| client.stream(stream).is_complete || client.stream(stream).reset.is_some()).await;
+        self.until(|client| {
+            client.stream(stream).is_complete || client.stream(stream).reset.is_some()
+        })
+        .await;
         self.stream(stream)
     }
 
@@ -295,7 +346,11 @@ impl FrameClient {
     /// Reads frames until the condition is true.
     pub async fn until(&mut self, condition: impl Fn(&Self) -> bool) {
         while !condition(self) {
-            assert!(!self.is_closed, "the connection has ended, with GOAWAY {:?}", self.goaways);
+            assert!(
+                !self.is_closed,
+                "the connection has ended, with GOAWAY {:?}",
+                self.goaways
+            );
             match with_timeout(frames::next(&mut self.io)).await {
                 Some(frame) => self.record(frame),
                 None => self.is_closed = true,

@@ -46,12 +46,20 @@ pub fn setting(id: u16, value: u32) -> Vec<u8> {
 /// bytes.
 pub fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
-    fields.iter().flat_map(|(name, value)| [vec![0], text(name), text(value)].concat()).collect()
+    fields
+        .iter()
+        .flat_map(|(name, value)| [vec![0], text(name), text(value)].concat())
+        .collect()
 }
 
 /// Encodes the fields of a request with this method.
 pub fn request(method: &str) -> Vec<u8> {
-    fields(&[(":method", method), (":scheme", "https"), (":path", "/"), (":authority", "a.example")])
+    fields(&[
+        (":method", method),
+        (":scheme", "https"),
+        (":path", "/"),
+        (":authority", "a.example"),
+    ])
 }
 
 /// A received frame.
@@ -71,7 +79,9 @@ impl Frame {
             GOAWAY => 4,
             _ => return None,
         };
-        self.payload.get(at..at + 4).map(|bytes| u32::from_be_bytes(bytes.try_into().unwrap()))
+        self.payload
+            .get(at..at + 4)
+            .map(|bytes| u32::from_be_bytes(bytes.try_into().unwrap()))
     }
 }
 
@@ -83,14 +93,28 @@ pub async fn next(io: &mut (impl AsyncRead + Unpin)) -> Option<Frame> {
     let mut payload = vec![0; length as usize];
     io.read_exact(&mut payload).await.ok()?;
     let stream = u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]]);
-    Some(Frame { kind: head[3], flags: head[4], stream, payload })
+    Some(Frame {
+        kind: head[3],
+        flags: head[4],
+        stream,
+        payload,
+    })
 }
 
 /// Sends the preface and acknowledges the settings of the server.
 pub async fn greet(io: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
-    io.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
+    io.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat())
+        .await
+        .unwrap();
     io.flush().await.unwrap();
-    while with_timeout(next(io)).await.expect("the server greets").kind != SETTINGS {}
-    io.write_all(&frame(SETTINGS, END_STREAM, 0, &[])).await.unwrap();
+    while with_timeout(next(io))
+        .await
+        .expect("the server greets")
+        .kind
+        != SETTINGS
+    {}
+    io.write_all(&frame(SETTINGS, END_STREAM, 0, &[]))
+        .await
+        .unwrap();
     io.flush().await.unwrap();
 }

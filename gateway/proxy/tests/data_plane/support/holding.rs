@@ -20,7 +20,8 @@ use tokio::{
 use super::{Client, ok, read_request, with_timeout};
 
 /// The beginning of a response that has no end.
-pub const EVENT_STREAM: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nevent\r\n";
+pub const EVENT_STREAM: &str =
+    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nevent\r\n";
 
 /// Returns an upstream without retries, whose timeouts are longer than any test.
 pub fn patient_upstream(target: SocketAddr, protocol: &str) -> Value {
@@ -144,9 +145,14 @@ impl ManualOrigin {
         stream.set_nodelay(true).unwrap();
         let mut server = h2::server::Builder::new();
         server.initial_connection_window_size(1 << 30);
-        let Ok(mut connection) = server.handshake::<_, Bytes>(stream).await else { return };
+        let Ok(mut connection) = server.handshake::<_, Bytes>(stream).await else {
+            return;
+        };
         while let Some(Ok((request, respond))) = connection.accept().await {
-            let _ = requests.send(ManualRequest { body: request.into_body(), respond });
+            let _ = requests.send(ManualRequest {
+                body: request.into_body(),
+                respond,
+            });
         }
     }
 }

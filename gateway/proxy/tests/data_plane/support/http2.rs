@@ -77,7 +77,11 @@ async fn respond(
     let mut text = head(&request);
     match request.uri().path() {
         "/held" => {
-            let _ = origin.release.subscribe().wait_for(|released| *released).await;
+            let _ = origin
+                .release
+                .subscribe()
+                .wait_for(|released| *released)
+                .await;
         }
         "/never" => std::future::pending().await,
         _ => {}
@@ -91,7 +95,10 @@ async fn respond(
 
 /// A body with this text and these trailers.
 pub fn with_trailers(text: String, trailers: HeaderMap) -> BoxBody<Bytes, Infallible> {
-    let frames = [Ok(Frame::data(Bytes::from(text))), Ok(Frame::trailers(trailers))];
+    let frames = [
+        Ok(Frame::data(Bytes::from(text))),
+        Ok(Frame::trailers(trailers)),
+    ];
     StreamBody::new(futures::stream::iter(frames)).boxed()
 }
 
@@ -120,7 +127,11 @@ impl Frames {
     /// Reads the next frame. Returns its type, flags and stream.
     pub async fn read(&mut self) -> Option<(u8, u8, u32)> {
         let (head, _) = self.take().await?;
-        Some((head[3], head[4], u32::from_be_bytes([head[5], head[6], head[7], head[8]])))
+        Some((
+            head[3],
+            head[4],
+            u32::from_be_bytes([head[5], head[6], head[7], head[8]]),
+        ))
     }
 
     /// Reads the next frame. Returns its type, flags and length.

@@ -46,8 +46,14 @@ pub fn with(config: &Config, objects: &[(Kind, &str, Value)]) -> Config {
         name: Name::new(name).unwrap(),
         doc: document::canonical(spec),
     });
-    let change = Change { base: config.revision, ops: ops.collect() };
-    assert!(matches!(config.apply(&change), Outcome::Applied(_) | Outcome::Unchanged(_)));
+    let change = Change {
+        base: config.revision,
+        ops: ops.collect(),
+    };
+    assert!(matches!(
+        config.apply(&change),
+        Outcome::Applied(_) | Outcome::Unchanged(_)
+    ));
     assert!(config.unreadable.is_empty(), "{:?}", config.unreadable);
     config
 }
@@ -72,18 +78,29 @@ pub fn start(settings: Settings, objects: &[(Kind, &str, Value)]) -> TestGateway
 pub fn start_config(settings: Settings, config: Config) -> TestGateway {
     let (sender, receiver) = watch::channel(Arc::new(config));
     let registry = gateway_proxy::Registry::new();
-    let inner = Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
-    TestGateway { inner, registry, config: sender }
+    let inner =
+        Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
+    TestGateway {
+        inner,
+        registry,
+        config: sender,
+    }
 }
 
 /// Starts a gateway whose only route forwards everything to this target.
 pub fn start_with_target(target: SocketAddr) -> TestGateway {
-    start_with_upstream(settings(), serde_json::json!({"targets": [{"address": target.to_string()}]}))
+    start_with_upstream(
+        settings(),
+        serde_json::json!({"targets": [{"address": target.to_string()}]}),
+    )
 }
 
 pub fn start_with_upstream(settings: Settings, upstream: Value) -> TestGateway {
     let route = serde_json::json!({"upstream": "u"});
-    start(settings, &[(Kind::Upstream, "u", upstream), (Kind::Route, "r", route)])
+    start(
+        settings,
+        &[(Kind::Upstream, "u", upstream), (Kind::Route, "r", route)],
+    )
 }
 
 impl TestGateway {
@@ -116,8 +133,11 @@ impl TestGateway {
     }
 
     pub fn metric(&self, line: &str) -> Option<f64> {
-        let text = prometheus::TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap();
-        text.lines().find_map(|found| found.strip_prefix(line)?.trim().parse().ok())
+        let text = prometheus::TextEncoder::new()
+            .encode_to_string(&self.registry.gather())
+            .unwrap();
+        text.lines()
+            .find_map(|found| found.strip_prefix(line)?.trim().parse().ok())
     }
 }
 
@@ -172,12 +192,19 @@ impl Client {
     /// Reads a response that has a Content-Length or no body.
     pub async fn response(&mut self) -> ReceivedResponse {
         let head = self.head().await;
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
+        let status = head
+            .split(' ')
+            .nth(1)
+            .and_then(|status| status.parse().ok());
         let length = header(&head, "content-length").map_or(0, |length| length.parse().unwrap());
         let mut body = vec![0; length];
         with_timeout(self.0.read_exact(&mut body)).await.unwrap();
         let status = status.unwrap_or_else(|| panic!("no response: {head:?}"));
-        ReceivedResponse { status, head, body: String::from_utf8(body).unwrap() }
+        ReceivedResponse {
+            status,
+            head,
+            body: String::from_utf8(body).unwrap(),
+        }
     }
 
     pub async fn exact(&mut self, text: &str) {
@@ -188,7 +215,9 @@ impl Client {
 }
 
 pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future).await.expect("nothing came in a long time")
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .expect("nothing came in a long time")
 }
 
 /// Returns an address on which nothing listens. The socket stays open until the test program ends, so
@@ -244,9 +273,14 @@ impl Origin {
     }
 
     /// Responds with the bytes that `respond` returns. If there are none, closes the connection.
-    pub async fn with_response(respond: impl Fn(&ReceivedRequest) -> String + Send + Sync + 'static) -> Self {
+    pub async fn with_response(
+        respond: impl Fn(&ReceivedRequest) -> String + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let origin = Self { address: listener.local_addr().unwrap(), requests: Arc::default() };
+        let origin = Self {
+            address: listener.local_addr().unwrap(),
+            requests: Arc::default(),
+        };
         let (requests, respond) = (origin.requests.clone(), Arc::new(respond));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -257,7 +291,12 @@ impl Origin {
                         let response = respond(&request);
                         requests.lock().unwrap().push(request);
                         if response.is_empty()
-                            || client.0.get_mut().write_all(response.as_bytes()).await.is_err()
+                            || client
+                                .0
+                                .get_mut()
+                                .write_all(response.as_bytes())
+                                .await
+                                .is_err()
                         {
                             return;
                         }
@@ -273,12 +312,20 @@ impl Origin {
     }
 
     pub fn last(&self) -> ReceivedRequest {
-        self.requests.lock().unwrap().last().cloned().unwrap_or_default()
+        self.requests
+            .lock()
+            .unwrap()
+            .last()
+            .cloned()
+            .unwrap_or_default()
     }
 }
 
 pub fn ok(body: &str) -> String {
-    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+    format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 /// Reads a request. Chunked bodies keep their framing.
@@ -296,7 +343,9 @@ async fn read_request(client: &mut Client) -> Option<ReceivedRequest> {
     }
     let mut body = String::new();
     if header(&head, "transfer-encoding").is_some() {
-        while !(body.ends_with("\r\n\r\n") && (body.starts_with("0\r\n") || body.contains("\r\n0\r\n"))) {
+        while !(body.ends_with("\r\n\r\n")
+            && (body.starts_with("0\r\n") || body.contains("\r\n0\r\n")))
+        {
             if client.0.read_line(&mut body).await.ok()? == 0 {
                 return None;
             }

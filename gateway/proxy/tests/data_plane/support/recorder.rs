@@ -29,41 +29,67 @@ impl RecordedRequest {
     /// Returns the headers. The names keep their case.
     pub fn headers(&self) -> Vec<(String, Vec<u8>)> {
         let lines = self.head.split(|byte| *byte == b'\n').skip(1);
-        let lines =
-            lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line)).filter(|line| !line.is_empty());
+        let lines = lines
+            .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
+            .filter(|line| !line.is_empty());
         let parts = lines.map(|line| {
-            let colon = line.iter().position(|byte| *byte == b':').unwrap_or(line.len());
+            let colon = line
+                .iter()
+                .position(|byte| *byte == b':')
+                .unwrap_or(line.len());
             let value = line.get(colon + 1..).unwrap_or_default().trim_ascii();
-            (String::from_utf8_lossy(&line[..colon]).into_owned(), value.to_vec())
+            (
+                String::from_utf8_lossy(&line[..colon]).into_owned(),
+                value.to_vec(),
+            )
         });
         parts.collect()
     }
 
     /// Returns the values of this header.
     pub fn values(&self, name: &str) -> Vec<String> {
-        let named = self.headers().into_iter().filter(|(found, _)| found.eq_ignore_ascii_case(name));
-        named.map(|(_, value)| String::from_utf8_lossy(&value).into_owned()).collect()
+        let named = self
+            .headers()
+            .into_iter()
+            .filter(|(found, _)| found.eq_ignore_ascii_case(name));
+        named
+            .map(|(_, value)| String::from_utf8_lossy(&value).into_owned())
+            .collect()
     }
 
     /// Returns an error if the head breaks the rules for senders (RFC 9112, sections 2.2, 3, 5 and
     /// 6).
     pub fn fault(&self) -> Option<&'static str> {
-        let Some(lines) = self.head.strip_suffix(b"\r\n\r\n") else { return Some("the head has no end") };
+        let Some(lines) = self.head.strip_suffix(b"\r\n\r\n") else {
+            return Some("the head has no end");
+        };
         let (mut lengths, mut codings) = (0, 0);
         for line in lines.split(|byte| *byte == b'\n') {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
-            if line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+            if line
+                .iter()
+                .any(|byte| byte.is_ascii_control() && *byte != b'\t')
+            {
                 return Some("there is a control character");
             }
             let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
             // Some programs treat these names as equal (RFC 3875, section 4.1.18).
-            let plain =
-                |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'_' };
+            let plain = |byte: &u8| {
+                if byte.is_ascii_alphanumeric() {
+                    byte.to_ascii_lowercase()
+                } else {
+                    b'_'
+                }
+            };
             let name: Vec<u8> = name.iter().map(plain).collect();
             lengths += usize::from(name == b"content_length");
             codings += usize::from(name == b"transfer_encoding");
         }
-        if lines.windows(2).filter(|pair| pair[1] == b'\n').any(|pair| pair[0] != b'\r') {
+        if lines
+            .windows(2)
+            .filter(|pair| pair[1] == b'\n')
+            .any(|pair| pair[0] != b'\r')
+        {
             return Some("a line ends in LF alone");
         }
         (lengths + codings > 1).then_some("where its body ends is said twice")
@@ -79,7 +105,10 @@ pub struct Recorder {
 impl Recorder {
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let recorder = Self { address: listener.local_addr().unwrap(), requests: Arc::default() };
+        let recorder = Self {
+            address: listener.local_addr().unwrap(),
+            requests: Arc::default(),
+        };
         let requests = recorder.requests.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -97,11 +126,19 @@ impl Recorder {
 
 async fn serve(mut stream: TcpStream, requests: Arc<Mutex<Vec<RecordedRequest>>>) {
     let mut bytes = Vec::new();
-    while stream.read_buf(&mut bytes).await.is_ok_and(|count| count > 0) {
+    while stream
+        .read_buf(&mut bytes)
+        .await
+        .is_ok_and(|count| count > 0)
+    {
         while let Some((seen, length)) = request(&bytes) {
             bytes.drain(..length);
             requests.lock().unwrap().push(seen);
-            if stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.is_err() {
+            if stream
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -112,16 +149,23 @@ async fn serve(mut stream: TcpStream, requests: Arc<Mutex<Vec<RecordedRequest>>>
 /// incomplete.
 fn request(bytes: &[u8]) -> Option<(RecordedRequest, usize)> {
     let head_end = find(bytes, b"\r\n\r\n")? + 4;
-    let mut seen = RecordedRequest { head: bytes[..head_end].to_vec(), body: Vec::new() };
+    let mut seen = RecordedRequest {
+        head: bytes[..head_end].to_vec(),
+        body: Vec::new(),
+    };
     if seen.values("transfer-encoding").is_empty() {
-        let length = seen.values("content-length").first().map_or(Some(0), |length| length.parse().ok())?;
+        let length = seen
+            .values("content-length")
+            .first()
+            .map_or(Some(0), |length| length.parse().ok())?;
         seen.body = bytes.get(head_end..head_end + length)?.to_vec();
         return Some((seen, head_end + length));
     }
     let mut at = head_end;
     loop {
         let line = find(&bytes[at..], b"\r\n")?;
-        let size = usize::from_str_radix(std::str::from_utf8(&bytes[at..at + line]).ok()?, 16).ok()?;
+        let size =
+            usize::from_str_radix(std::str::from_utf8(&bytes[at..at + line]).ok()?, 16).ok()?;
         at += line + 2;
         if size == 0 {
             break;

@@ -24,13 +24,19 @@ pub fn with_listener(change: impl FnOnce(&mut Settings)) -> Settings {
     let mut settings = settings();
     let any = "127.0.0.1:0".parse().unwrap();
     settings.listen_tls = Some(any);
-    settings.listen_tcp = vec![(Name::new("one").unwrap(), any), (Name::new("two").unwrap(), any)];
+    settings.listen_tcp = vec![
+        (Name::new("one").unwrap(), any),
+        (Name::new("two").unwrap(), any),
+    ];
     change(&mut settings);
     settings
 }
 
 pub fn to(targets: &[SocketAddr]) -> Value {
-    let targets: Vec<_> = targets.iter().map(|target| json!({"address": target.to_string()})).collect();
+    let targets: Vec<_> = targets
+        .iter()
+        .map(|target| json!({"address": target.to_string()}))
+        .collect();
     json!({"targets": targets})
 }
 
@@ -41,11 +47,19 @@ pub trait Tcp {
 
 impl Tcp for TestGateway {
     fn tcp(&self, name: &str) -> SocketAddr {
-        self.inner.addresses_tcp().iter().find(|(other, _)| other.as_str() == name).unwrap().1
+        self.inner
+            .addresses_tcp()
+            .iter()
+            .find(|(other, _)| other.as_str() == name)
+            .unwrap()
+            .1
     }
 
     fn ended_connections(&self, how: &str) -> f64 {
-        self.metric(&format!("phalanx_tcp_connections_closed_total{{end=\"{how}\"}}")).unwrap()
+        self.metric(&format!(
+            "phalanx_tcp_connections_closed_total{{end=\"{how}\"}}"
+        ))
+        .unwrap()
     }
 }
 
@@ -59,7 +73,10 @@ pub struct Target {
 impl Target {
     pub async fn start(greeting: &'static str, echoes: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = Self { address: listener.local_addr().unwrap(), got: Arc::default() };
+        let target = Self {
+            address: listener.local_addr().unwrap(),
+            got: Arc::default(),
+        };
         let got = target.got.clone();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
@@ -112,10 +129,15 @@ pub async fn rest(stream: &mut TcpStream) -> (Vec<u8>, bool) {
 pub fn client_hello(host: &str) -> Vec<u8> {
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().unwrap();
-    let config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let config = config
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
     let name = ServerName::try_from(host.to_owned()).unwrap();
     let mut bytes = Vec::new();
-    ClientConnection::new(Arc::new(config), name).unwrap().write_tls(&mut bytes).unwrap();
+    ClientConnection::new(Arc::new(config), name)
+        .unwrap()
+        .write_tls(&mut bytes)
+        .unwrap();
     bytes
 }
 
@@ -129,5 +151,7 @@ pub async fn install(gateway: &TestGateway, config: model::Config) {
     let revision = config.revision;
     gateway.config.send_replace(Arc::new(config));
     let mut installed = gateway.inner.installed();
-    with_timeout(installed.wait_for(|installed| installed.revision == revision)).await.unwrap();
+    with_timeout(installed.wait_for(|installed| installed.revision == revision))
+        .await
+        .unwrap();
 }

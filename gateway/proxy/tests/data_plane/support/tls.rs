@@ -45,9 +45,18 @@ impl Ca {
     /// Creates a certificate for these names, and its key.
     pub fn sign(&self, names: &[&str]) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
         let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>());
-        let certificate = params.unwrap().signed_by(&key, &self.issuer).unwrap().der().clone();
-        (certificate, PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+        let params =
+            CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let certificate = params
+            .unwrap()
+            .signed_by(&key, &self.issuer)
+            .unwrap()
+            .der()
+            .clone();
+        (
+            certificate,
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        )
     }
 
     /// Creates a client certificate with this subject, and its key. The subject starts with its
@@ -63,13 +72,17 @@ impl Ca {
             params.distinguished_name.push(kind.clone(), *value);
         }
         let certificate = params.signed_by(&key, &self.issuer).unwrap().der().clone();
-        (certificate, PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+        (
+            certificate,
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        )
     }
 
     /// Creates a certificate for these names, as an object of a config.
     pub fn object(&self, names: &[&str]) -> serde_json::Value {
         let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let params =
+            CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>());
         let certificate = params.unwrap().signed_by(&key, &self.issuer).unwrap();
         serde_json::json!({"chain": certificate.pem(), "key": key.serialize_pem()})
     }
@@ -80,10 +93,19 @@ pub fn provider() -> Arc<CryptoProvider> {
 }
 
 /// A TLS configuration for a server with a certificate of this CA for these names.
-pub fn server(ca: &Ca, names: &[&str], versions: &[&'static SupportedProtocolVersion]) -> ServerConfig {
+pub fn server(
+    ca: &Ca,
+    names: &[&str],
+    versions: &[&'static SupportedProtocolVersion],
+) -> ServerConfig {
     let (certificate, key) = ca.sign(names);
-    let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions).unwrap();
-    config.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap()
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions)
+        .unwrap();
+    config
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)
+        .unwrap()
 }
 
 /// The same, but clients need a certificate of `clients`.
@@ -91,8 +113,11 @@ pub fn server_for(ca: &Ca, names: &[&str], clients: &Ca) -> ServerConfig {
     let (certificate, key) = ca.sign(names);
     let mut roots = RootCertStore::empty();
     roots.add(clients.certificate.clone()).unwrap();
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build().unwrap();
-    let config = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
+        .build()
+        .unwrap();
+    let config =
+        ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let config = config.unwrap().with_client_cert_verifier(verifier);
     config.with_single_cert(vec![certificate], key).unwrap()
 }
@@ -115,21 +140,33 @@ pub struct TlsOrigin {
 impl TlsOrigin {
     pub async fn start(config: ServerConfig) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let origin = Self { address: listener.local_addr().unwrap(), connections: Arc::default() };
-        let (connections, acceptor) = (origin.connections.clone(), TlsAcceptor::from(Arc::new(config)));
+        let origin = Self {
+            address: listener.local_addr().unwrap(),
+            connections: Arc::default(),
+        };
+        let (connections, acceptor) = (
+            origin.connections.clone(),
+            TlsAcceptor::from(Arc::new(config)),
+        );
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (connections, acceptor) = (connections.clone(), acceptor.clone());
                 tokio::spawn(async move {
-                    let Ok(stream) = acceptor.accept(stream).await else { return };
+                    let Ok(stream) = acceptor.accept(stream).await else {
+                        return;
+                    };
                     let (_, tls) = stream.get_ref();
                     connections.lock().unwrap().push(TlsConnection {
                         sni: tls.server_name().map(str::to_owned),
-                        alpn: tls.alpn_protocol().map(|name| String::from_utf8_lossy(name).into_owned()),
+                        alpn: tls
+                            .alpn_protocol()
+                            .map(|name| String::from_utf8_lossy(name).into_owned()),
                         resumed: tls.handshake_kind() == Some(rustls::HandshakeKind::Resumed),
                     });
                     let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                    let _ = server.serve_connection(TokioIo::new(stream), service_fn(echo)).await;
+                    let _ = server
+                        .serve_connection(TokioIo::new(stream), service_fn(echo))
+                        .await;
                 });
             }
         });
@@ -143,7 +180,12 @@ impl TlsOrigin {
 
 /// Returns the head of a request as text.
 pub fn head(request: &Request<Incoming>) -> String {
-    let mut text = format!("{} {} {:?}\n", request.method(), request.uri(), request.version());
+    let mut text = format!(
+        "{} {} {:?}\n",
+        request.method(),
+        request.uri(),
+        request.version()
+    );
     for (name, value) in request.headers() {
         text.push_str(&format!("{name}: {}\n", value.to_str().unwrap_or("?")));
     }

@@ -20,7 +20,9 @@ pub(super) async fn start() -> SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             let _ = stream.set_nodelay(true);
             tokio::spawn(async move {
-                let Ok(mut connection) = h2::server::handshake(stream).await else { return };
+                let Ok(mut connection) = h2::server::handshake(stream).await else {
+                    return;
+                };
                 while let Some(Ok((request, respond))) = connection.accept().await {
                     tokio::spawn(answer_all(request.into_body(), respond));
                 }
@@ -30,7 +32,10 @@ pub(super) async fn start() -> SocketAddr {
     address
 }
 
-async fn answer_all(mut input: RecvStream, mut respond: SendResponse<Bytes>) -> Result<(), h2::Error> {
+async fn answer_all(
+    mut input: RecvStream,
+    mut respond: SendResponse<Bytes>,
+) -> Result<(), h2::Error> {
     let mut output = respond.send_response(Response::new(()), false)?;
     let mut buffer = Vec::<u8>::new();
     while let Some(chunk) = input.data().await.transpose()? {
@@ -42,7 +47,11 @@ async fn answer_all(mut input: RecvStream, mut respond: SendResponse<Bytes>) -> 
                 break;
             }
             let (kind, message) = (key >> 3, buffer.drain(..end).collect::<Vec<u8>>());
-            let changes = if kind == REQUEST_HEADERS { authenticate(&message) } else { Vec::new() };
+            let changes = if kind == REQUEST_HEADERS {
+                authenticate(&message)
+            } else {
+                Vec::new()
+            };
             // The field number of an answer is that of its message minus one.
             let answer = field(kind - 1, field(1, changes));
             let head = [0, 0, 0, 0, u8::try_from(answer.len()).unwrap()];
@@ -57,7 +66,10 @@ async fn answer_all(mut input: RecvStream, mut respond: SendResponse<Bytes>) -> 
 /// Returns the `CommonResponse` for a message with the headers of a request.
 fn authenticate(message: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(message);
-    let Some(user) = ["alice", "bob"].into_iter().find(|user| text.contains(&rig::token(user))) else {
+    let Some(user) = ["alice", "bob"]
+        .into_iter()
+        .find(|user| text.contains(&rig::token(user)))
+    else {
         return Vec::new();
     };
     let set = field(1, field(1, [field(1, "x-user"), field(3, user)].concat()));
@@ -67,5 +79,9 @@ fn authenticate(message: &[u8]) -> Vec<u8> {
 /// Encodes a field of Protocol Buffers with less than 128 bytes.
 fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
-    [&[(number << 3) | 2, u8::try_from(content.len()).unwrap()][..], content].concat()
+    [
+        &[(number << 3) | 2, u8::try_from(content.len()).unwrap()][..],
+        content,
+    ]
+    .concat()
 }

@@ -35,7 +35,9 @@ impl EditedNames<'_> {
         cost: &mut Cost<'_>,
     ) -> Result<(), Failure> {
         cost.spend(1)?;
-        let Some(container) = part.open(cost)? else { return Ok(()) };
+        let Some(container) = part.open(cost)? else {
+            return Ok(());
+        };
         let is_list = container.start == b'[';
         let entries = &mut container.entries;
         match path.split_first() {
@@ -69,7 +71,10 @@ impl EditedNames<'_> {
                 cost.spend(comparison_ticks(entries).saturating_mul(self.names.len() as u64))?;
                 entries.retain(|entry| {
                     let sent = entry.name();
-                    !self.names.iter().any(|name| self.spelling.matches(&sent, name))
+                    !self
+                        .names
+                        .iter()
+                        .any(|name| self.spelling.matches(&sent, name))
                         || (is_exact && self.names.iter().any(|name| **name == *sent))
                 });
             }
@@ -81,7 +86,10 @@ impl EditedNames<'_> {
 /// Returns the cost in ticks of comparing all member names with one name.
 fn comparison_ticks(entries: &[Entry<'_>]) -> u64 {
     let bytes = |entry: &Entry<'_>| {
-        entry.new_name.as_ref().map_or((entry.name.1 - entry.name.0) as usize, |name| name.len())
+        entry
+            .new_name
+            .as_ref()
+            .map_or((entry.name.1 - entry.name.0) as usize, |name| name.len())
     };
     (entries.iter().map(bytes).sum::<usize>() / 32 + entries.len() / 4) as u64
 }
@@ -93,8 +101,15 @@ impl Entry<'_> {
             return Cow::Borrowed(name);
         }
         let quoted = &self.before[self.name.0 as usize..self.name.1 as usize];
-        let inner =
-            String::from_utf8_lossy(quoted.get(1..quoted.len().saturating_sub(1)).unwrap_or_default());
-        if inner.contains('\\') { decode(&inner).into() } else { inner }
+        let inner = String::from_utf8_lossy(
+            quoted
+                .get(1..quoted.len().saturating_sub(1))
+                .unwrap_or_default(),
+        );
+        if inner.contains('\\') {
+            decode(&inner).into()
+        } else {
+            inner
+        }
     }
 }

@@ -16,12 +16,21 @@ impl Route {
     /// Makes a change, and judges `seconds` of whole slices after it.
     fn change(&mut self, seconds: u64, after: &[Load]) -> Option<Harm> {
         let unfinished_s = SLICE_S - self.now_s % SLICE_S;
-        self.begin(Watcher::Guard).serve(unfinished_s + seconds, after);
-        self.trial(Watcher::Guard).judge_change(None, Some(self.now_s)).into_iter().next()
+        self.begin(Watcher::Guard)
+            .serve(unfinished_s + seconds, after);
+        self.trial(Watcher::Guard)
+            .judge_change(None, Some(self.now_s))
+            .into_iter()
+            .next()
     }
 
     fn totals(&mut self) -> Option<(Symptom, Option<Doubt>)> {
-        verdict(self.trial(Watcher::Guard).judge_change(None, None).into_iter().next())
+        verdict(
+            self.trial(Watcher::Guard)
+                .judge_change(None, None)
+                .into_iter()
+                .next(),
+        )
     }
 }
 
@@ -44,7 +53,10 @@ fn a_broken_route_is_found_after_three_slices() {
         (&[load(20, 200).taking(400)], Symptom::Slow),
     ] {
         for (start_s, before_s) in [(0, 400), (0, 10), (1, 10), (2, 10)] {
-            let new = || Route { now_s: START_S + start_s, ..Route::new() };
+            let new = || Route {
+                now_s: START_S + start_s,
+                ..Route::new()
+            };
             assert_eq!(new().serve(before_s, BUSY).change(8, bad), None);
             let found = new().serve(before_s, BUSY).change(9, bad).unwrap();
             assert_eq!(
@@ -58,7 +70,10 @@ fn a_broken_route_is_found_after_three_slices() {
 
 #[test]
 fn harm_begins_with_a_revision_only_if_it_precedes_the_change_of_targets() {
-    let of = |revision, count, status| Load { revision, ..load(count, status) };
+    let of = |revision, count, status| Load {
+        revision,
+        ..load(count, status)
+    };
     for (first, expected) in [
         (vec![of(2, 15, 500)], true),
         // The responses of the revision before can arrive late.
@@ -79,32 +94,57 @@ fn harm_begins_with_a_revision_only_if_it_precedes_the_change_of_targets() {
             .serve(11, &[of(0, 20, 500)]);
         let trial = route.trial(Watcher::Guard);
         let harm = trial.judge_change(None, Some(route.now_s)).remove(0);
-        assert_eq!(harm.began_with(2, [&trial.before, &trial.after]), expected, "{first:?}");
+        assert_eq!(
+            harm.began_with(2, [&trial.before, &trial.after]),
+            expected,
+            "{first:?}"
+        );
     }
 }
 
 #[test]
 fn preflights_that_no_request_follows_are_no_successes() {
-    let preflights: Vec<Load> =
-        (1..=30).map(|at| Load { is_preflight: true, ..load(1, 204).from(at) }).collect();
+    let preflights: Vec<Load> = (1..=30)
+        .map(|at| Load {
+            is_preflight: true,
+            ..load(1, 204).from(at)
+        })
+        .collect();
     // The browsers after the change are other ones.
     let found = Route::new()
-        .serve(60, &[Load { is_preflight: true, ..load(30, 204).from(99) }, load(30, 200).from(99)])
+        .serve(
+            60,
+            &[
+                Load {
+                    is_preflight: true,
+                    ..load(30, 204).from(99)
+                },
+                load(30, 200).from(99),
+            ],
+        )
         .change(9, &preflights);
     assert_eq!(verdict(found), Some((Symptom::Redirects, None)));
 }
 
 #[test]
 fn a_redirect_loop_is_no_repair_of_the_usual_failures() {
-    let found = Route::new().serve(60, &[load(18, 200), load(2, 404)]).change(9, &[load(100, 308)]);
+    let found = Route::new()
+        .serve(60, &[load(18, 200), load(2, 404)])
+        .change(9, &[load(100, 308)]);
     assert_eq!(verdict(found), Some((Symptom::Redirects, None)));
 }
 
 #[test]
 fn redirects_or_client_errors_that_become_errors_are_no_repair() {
     for status in [302, 404] {
-        let (before, after) = ([load(12, 200), load(8, status)], [load(12, 200), load(8, 500)]);
-        assert_eq!(verdict(Route::new().serve(60, &before).change(9, &after)), Some((Symptom::Errors, None)));
+        let (before, after) = (
+            [load(12, 200), load(8, status)],
+            [load(12, 200), load(8, 500)],
+        );
+        assert_eq!(
+            verdict(Route::new().serve(60, &before).change(9, &after)),
+            Some((Symptom::Errors, None))
+        );
         let mut route = Route::new();
         let trial = route
             .serve(0, &[])
@@ -128,21 +168,37 @@ fn one_address_does_not_lower_the_limit_for_slow_responses() {
 
 #[test]
 fn the_bursts_of_one_address_delay_no_revert() {
-    let (mut route, harmed) =
-        (Route::new(), [1, 2].map(|at| [load(4, 200).from(at), load(1, 500).from(at)]).concat());
-    route.serve(60, &[1, 2].map(|at| load(5, 200).from(at))).begin(Watcher::Guard);
+    let (mut route, harmed) = (
+        Route::new(),
+        [1, 2]
+            .map(|at| [load(4, 200).from(at), load(1, 500).from(at)])
+            .concat(),
+    );
+    route
+        .serve(60, &[1, 2].map(|at| load(5, 200).from(at)))
+        .begin(Watcher::Guard);
     for _ in 0..4 {
-        route.serve(1, &[&harmed[..], &[load(400, 500).from(9)]].concat()).serve(8, &harmed);
+        route
+            .serve(1, &[&harmed[..], &[load(400, 500).from(9)]].concat())
+            .serve(8, &harmed);
     }
-    let found = route.trial(Watcher::Guard).judge_change(None, Some(route.now_s));
-    assert_eq!(verdict(found.into_iter().next()), Some((Symptom::Errors, None)));
+    let found = route
+        .trial(Watcher::Guard)
+        .judge_change(None, Some(route.now_s));
+    assert_eq!(
+        verdict(found.into_iter().next()),
+        Some((Symptom::Errors, None))
+    );
 }
 
 #[test]
 fn a_newcomer_does_not_excuse_the_harm_to_the_only_client() {
     let newcomer = load(1, 200).from(2);
     let mut route = Route::new();
-    let found = route.serve(60, GOOD).serve(3, &[GOOD[0], newcomer]).change(9, &[load(10, 500), newcomer]);
+    let found = route
+        .serve(60, GOOD)
+        .serve(3, &[GOOD[0], newcomer])
+        .change(9, &[load(10, 500), newcomer]);
     assert_eq!(verdict(found), Some((Symptom::Errors, None)));
 }
 
@@ -155,7 +211,9 @@ fn one_address_does_not_make_a_route_fail_unless_it_is_alone() {
 
 #[test]
 fn a_partial_lockout_is_found() {
-    let found = Route::new().serve(60, BUSY).change(27, &[load(13, 200), load(7, 401)]);
+    let found = Route::new()
+        .serve(60, BUSY)
+        .change(27, &[load(13, 200), load(7, 401)]);
     assert_eq!(verdict(found), Some((Symptom::ClientErrors, None)));
 }
 
@@ -164,7 +222,12 @@ fn a_flood_from_the_address_of_the_clients_reverts_nothing() {
     for before_s in [4, 10, 300] {
         for status in [401, 508, 308] {
             let mut route = Route::new();
-            assert_eq!(route.serve(before_s, BUSY).change(81, &[load(20, 200), load(200, status)]), None);
+            assert_eq!(
+                route
+                    .serve(before_s, BUSY)
+                    .change(81, &[load(20, 200), load(200, status)]),
+                None
+            );
             assert_eq!(route.totals(), None);
         }
     }
@@ -179,25 +242,43 @@ fn harm_to_one_client_decides_nothing() {
         (load(5, 200).taking(900), Symptom::Slow),
     ] {
         let mut route = Route::new();
-        let found = route.serve(60, &before).change(81, &[load(15, 200), own.from(2)]);
+        let found = route
+            .serve(60, &before)
+            .change(81, &[load(15, 200), own.from(2)]);
         assert_eq!(
             (verdict(found), route.totals()),
-            (Some((symptom, one_client(2))), Some((symptom, one_client(2))))
+            (
+                Some((symptom, one_client(2))),
+                Some((symptom, one_client(2)))
+            )
         );
     }
-    let from_many: Vec<Load> = (2..12).map(|number| load(1, 500).from(number).by("eve")).collect();
-    let found = Route::new().serve(60, BUSY).change(27, &[BUSY, &from_many].concat());
-    assert_eq!(found.unwrap().doubt, Some(Doubt::OneClient(Client::Consumer("eve".into()))));
+    let from_many: Vec<Load> = (2..12)
+        .map(|number| load(1, 500).from(number).by("eve"))
+        .collect();
+    let found = Route::new()
+        .serve(60, BUSY)
+        .change(27, &[BUSY, &from_many].concat());
+    assert_eq!(
+        found.unwrap().doubt,
+        Some(Doubt::OneClient(Client::Consumer("eve".into())))
+    );
 }
 
 #[test]
 fn scanners_that_stop_hide_no_lockout() {
-    for scanners in
-        [&[load(15, 401).from(2)][..], &[load(15, 401)], &[2, 3, 4].map(|at| load(5, 401).from(at))]
-    {
+    for scanners in [
+        &[load(15, 401).from(2)][..],
+        &[load(15, 401)],
+        &[2, 3, 4].map(|at| load(5, 401).from(at)),
+    ] {
         let before = [&[load(10, 200).by("acme")], scanners].concat();
         let found = Route::new().serve(60, &before).change(9, &[load(10, 401)]);
-        assert_eq!(verdict(found), Some((Symptom::ClientErrors, None)), "{scanners:?}");
+        assert_eq!(
+            verdict(found),
+            Some((Symptom::ClientErrors, None)),
+            "{scanners:?}"
+        );
     }
 }
 
@@ -212,23 +293,52 @@ fn an_attacker_does_not_choose_the_failure_that_is_named() {
 
 #[test]
 fn a_small_consumer_among_many_counts_only_if_it_was_served() {
-    let names: Vec<&'static str> = (0..50).map(|number| &*format!("c{number}").leak()).collect();
+    let names: Vec<&'static str> = (0..50)
+        .map(|number| &*format!("c{number}").leak())
+        .collect();
     let others: Vec<Load> = names.iter().map(|name| load(2, 200).by(name)).collect();
     let with = |own: Load| [&others[..], &[own.by("small")]].concat();
-    let found = Route::new().serve(400, &with(load(1, 200))).change(9, &with(load(1, 403))).unwrap();
-    assert_eq!((found.consumer.as_deref(), found.doubt), (Some("small"), None));
-    assert_eq!(Route::new().serve(60, &others).change(81, &with(load(1, 403))), None);
-    assert_eq!(Route::new().serve(60, &with(load(1, 200))).change(81, &with(load(1, 508))), None);
+    let found = Route::new()
+        .serve(400, &with(load(1, 200)))
+        .change(9, &with(load(1, 403)))
+        .unwrap();
+    assert_eq!(
+        (found.consumer.as_deref(), found.doubt),
+        (Some("small"), None)
+    );
+    assert_eq!(
+        Route::new()
+            .serve(60, &others)
+            .change(81, &with(load(1, 403))),
+        None
+    );
+    assert_eq!(
+        Route::new()
+            .serve(60, &with(load(1, 200)))
+            .change(81, &with(load(1, 508))),
+        None
+    );
     let flooding = [with(load(1, 200)), vec![load(3, 429).by("small")]].concat();
-    assert_eq!(Route::new().serve(60, &with(load(1, 200))).change(81, &flooding), None);
+    assert_eq!(
+        Route::new()
+            .serve(60, &with(load(1, 200)))
+            .change(81, &flooding),
+        None
+    );
 }
 
 #[test]
 fn a_job_that_runs_once_a_minute_is_judged_by_its_totals() {
     for status in [500, 401] {
         let mut route = Route::new();
-        route.serve(1, &[load(120, 200)]).serve(40, &[]).begin(Watcher::Guard);
-        route.serve(19, &[]).serve(1, &[load(120, status)]).serve(30, &[]);
+        route
+            .serve(1, &[load(120, 200)])
+            .serve(40, &[])
+            .begin(Watcher::Guard);
+        route
+            .serve(19, &[])
+            .serve(1, &[load(120, status)])
+            .serve(30, &[]);
         assert!(matches!(route.totals(), Some((_, None))), "{status}");
     }
 }
@@ -236,7 +346,12 @@ fn a_job_that_runs_once_a_minute_is_judged_by_its_totals() {
 #[test]
 fn a_burst_in_the_totals_decides_nothing() {
     let mut route = Route::new();
-    route.serve(60, BUSY).begin(Watcher::Guard).serve(11, BUSY).serve(2, &[load(20, 500)]).serve(150, BUSY);
+    route
+        .serve(60, BUSY)
+        .begin(Watcher::Guard)
+        .serve(11, BUSY)
+        .serve(2, &[load(20, 500)])
+        .serve(150, BUSY);
     assert_eq!(route.totals(), Some((Symptom::Errors, Some(Doubt::Burst))));
 }
 
@@ -244,17 +359,34 @@ fn a_burst_in_the_totals_decides_nothing() {
 fn an_outage_that_has_just_begun_is_not_blamed_on_the_change() {
     let bad = &[load(20, 500)];
     for outage_s in [1, 3, 5, 10, 60] {
-        let found = Route::new().serve(300, BUSY).serve(outage_s, bad).change(81, bad);
-        assert_eq!(verdict(found), Some((Symptom::Errors, Some(Doubt::Earlier))), "{outage_s}");
+        let found = Route::new()
+            .serve(300, BUSY)
+            .serve(outage_s, bad)
+            .change(81, bad);
+        assert_eq!(
+            verdict(found),
+            Some((Symptom::Errors, Some(Doubt::Earlier))),
+            "{outage_s}"
+        );
     }
-    let found = Route::new().serve(300, BUSY).serve(30, &[load(15, 200), load(5, 500)]).change(9, bad);
-    assert_eq!(verdict(found), Some((Symptom::Errors, None)), "the change makes it worse");
+    let found = Route::new()
+        .serve(300, BUSY)
+        .serve(30, &[load(15, 200), load(5, 500)])
+        .change(9, bad);
+    assert_eq!(
+        verdict(found),
+        Some((Symptom::Errors, None)),
+        "the change makes it worse"
+    );
 }
 
 #[test]
 fn a_slowdown_that_began_earlier_is_not_blamed_on_the_change() {
     let slow = &[load(20, 200).taking(900)];
-    let found = Route::new().serve(120, BUSY).serve(12, slow).change(9, slow);
+    let found = Route::new()
+        .serve(120, BUSY)
+        .serve(12, slow)
+        .change(9, slow);
     assert_eq!(verdict(found), Some((Symptom::Slow, Some(Doubt::Earlier))));
 }
 
@@ -269,14 +401,20 @@ fn mild_trouble_before_a_change_excuses_no_lockout_of_a_quiet_route() {
         (1, vec![load(2, 503)]),
         (1, vec![load(1, 404)]),
     ] {
-        for (status, symptom) in
-            [(401, Symptom::ClientErrors), (308, Symptom::Redirects), (502, Symptom::Errors)]
-        {
+        for (status, symptom) in [
+            (401, Symptom::ClientErrors),
+            (308, Symptom::Redirects),
+            (502, Symptom::Errors),
+        ] {
             let mut route = Route::new();
             route.serve(60, &[load(2, 200)]).serve(seconds, &trouble);
 
             let found = route.change(27, &[load(2, status)]);
-            assert_eq!(verdict(found), Some((symptom, None)), "{status} after {trouble:?}");
+            assert_eq!(
+                verdict(found),
+                Some((symptom, None)),
+                "{status} after {trouble:?}"
+            );
         }
     }
 }
@@ -285,8 +423,17 @@ fn mild_trouble_before_a_change_excuses_no_lockout_of_a_quiet_route() {
 fn the_repair_of_an_outage_is_no_harm() {
     for ms in [200, 900] {
         let mut route = Route::new();
-        route.serve(60, &[load(20, 200).taking(200)]).serve(135, &[load(20, 503).taking(1)]);
-        assert_eq!((route.change(30, &[load(20, 200).taking(ms)]), route.totals()), (None, None), "{ms}");
+        route
+            .serve(60, &[load(20, 200).taking(200)])
+            .serve(135, &[load(20, 503).taking(1)]);
+        assert_eq!(
+            (
+                route.change(30, &[load(20, 200).taking(ms)]),
+                route.totals()
+            ),
+            (None, None),
+            "{ms}"
+        );
     }
 }
 
@@ -294,31 +441,52 @@ fn the_repair_of_an_outage_is_no_harm() {
 fn a_slow_change_is_a_repair_only_if_the_errors_before_it_have_lasted() {
     let slow = &[load(100, 200).taking(400)];
     let mut route = Route::new();
-    route.serve(20, &[load(100, 200)]).serve(1, &[load(100, 500)]).serve(9, &[load(100, 200)]);
+    route
+        .serve(20, &[load(100, 200)])
+        .serve(1, &[load(100, 500)])
+        .serve(9, &[load(100, 200)]);
     assert_eq!(verdict(route.change(9, slow)), Some((Symptom::Slow, None)));
-    assert_eq!(Route::new().serve(60, &[load(97, 200), load(3, 500)]).change(9, slow), None);
+    assert_eq!(
+        Route::new()
+            .serve(60, &[load(97, 200), load(3, 500)])
+            .change(9, slow),
+        None
+    );
 }
 
 #[test]
 fn a_reverted_change_does_not_excuse_the_next_attempt() {
     let (mut route, bad) = (Route::new(), &[load(20, 500)]);
     route.serve(60, BUSY).change(9, bad);
-    route.history.end_trials(Watcher::Guard, [ROUTE].into_iter(), true);
+    route
+        .history
+        .end_trials(Watcher::Guard, [ROUTE].into_iter(), true);
     // These requests were on their way.
-    assert_eq!(verdict(route.serve(2, bad).change(9, bad)), Some((Symptom::Errors, None)));
+    assert_eq!(
+        verdict(route.serve(2, bad).change(9, bad)),
+        Some((Symptom::Errors, None))
+    );
 }
 
 #[test]
 fn an_incident_that_has_ended_excuses_no_change() {
     let mut route = Route::new();
-    route.serve(30, BUSY).serve(30, &[load(20, 500)]).serve(15, BUSY);
+    route
+        .serve(30, BUSY)
+        .serve(30, &[load(20, 500)])
+        .serve(15, BUSY);
     route.history.exclude(ROUTE, START_S + 30..START_S + 60);
-    assert_eq!(verdict(route.change(9, &[load(20, 200).taking(400)])), Some((Symptom::Slow, None)));
+    assert_eq!(
+        verdict(route.change(9, &[load(20, 200).taking(400)])),
+        Some((Symptom::Slow, None))
+    );
 }
 
 #[test]
 fn only_the_errors_of_a_new_route_are_judged() {
-    let found = Route::new().serve(0, &[]).change(9, &[load(10, 200), load(10, 500)]);
+    let found = Route::new()
+        .serve(0, &[])
+        .change(9, &[load(10, 200), load(10, 500)]);
     assert_eq!(verdict(found), Some((Symptom::Errors, None)));
     assert_eq!(Route::new().serve(0, &[]).change(9, &[load(20, 401)]), None);
 }
@@ -331,7 +499,12 @@ fn the_rates_of_nodes_add_up() {
 }
 
 fn sides(stable: &[Load], canary: &[Load]) -> Vec<Load> {
-    let on = |side, loads: &[Load]| loads.iter().map(|load| Load { side, ..*load }).collect::<Vec<_>>();
+    let on = |side, loads: &[Load]| {
+        loads
+            .iter()
+            .map(|load| Load { side, ..*load })
+            .collect::<Vec<_>>()
+    };
     [on(Variant::Stable, stable), on(Variant::Canary, canary)].concat()
 }
 
@@ -345,19 +518,37 @@ fn a_canary_fails_only_if_it_has_fewer_successes_than_the_stable_side() {
             .serve(30, &sides(stable, canary))
             .trial(Watcher::Canary);
         verdict(
-            [Some(route.now_s), None].into_iter().flat_map(|now_s| trial.judge_canary(false, now_s)).next(),
+            [Some(route.now_s), None]
+                .into_iter()
+                .flat_map(|now_s| trial.judge_canary(false, now_s))
+                .next(),
         )
     };
     assert_eq!(judge(BUSY, &[load(2, 500)]), Some((Symptom::Errors, None)));
-    assert_eq!(judge(BUSY, &[load(20, 200).taking(400)]), Some((Symptom::Slow, None)));
-    assert_eq!(judge(BUSY, &[load(12, 200), load(2, 404)]), Some((Symptom::ClientErrors, None)));
+    assert_eq!(
+        judge(BUSY, &[load(20, 200).taking(400)]),
+        Some((Symptom::Slow, None))
+    );
+    assert_eq!(
+        judge(BUSY, &[load(12, 200), load(2, 404)]),
+        Some((Symptom::ClientErrors, None))
+    );
     assert_eq!(judge(&[load(20, 502)], &[load(20, 502)]), None);
-    assert_eq!(judge(&[load(20, 502)], &[load(14, 200).taking(400), load(6, 404)]), None);
+    assert_eq!(
+        judge(&[load(20, 502)], &[load(14, 200).taking(400), load(6, 404)]),
+        None
+    );
     assert_eq!(judge(&[], &[load(20, 500)]), Some((Symptom::Errors, None)));
     let slow_client = [load(10, 200), load(5, 200).taking(900).from(2)];
-    assert_eq!(judge(BUSY, &slow_client), Some((Symptom::Slow, one_client(2))));
+    assert_eq!(
+        judge(BUSY, &slow_client),
+        Some((Symptom::Slow, one_client(2)))
+    );
     // The only client of a canary can't have made its target unreachable.
-    assert_eq!(judge(BUSY, &[load(2, 502).from(2)]), Some((Symptom::Errors, None)));
+    assert_eq!(
+        judge(BUSY, &[load(2, 502).from(2)]),
+        Some((Symptom::Errors, None))
+    );
 }
 
 #[test]
@@ -368,7 +559,11 @@ fn a_canary_does_not_fail_back_to_a_side_that_has_just_died() {
         .begin(Watcher::Canary)
         .serve(300, &sides(BUSY, flawed))
         .serve(3, &sides(&[load(20, 502)], flawed));
-    let found = route.trial(Watcher::Canary).judge_canary(false, None).into_iter().next();
+    let found = route
+        .trial(Watcher::Canary)
+        .judge_canary(false, None)
+        .into_iter()
+        .next();
     assert_eq!(verdict(found), Some((Symptom::Errors, Some(Doubt::Alike))));
 }
 
@@ -376,8 +571,17 @@ fn a_canary_does_not_fail_back_to_a_side_that_has_just_died() {
 fn the_last_step_is_compared_with_the_stable_side_of_the_step_before() {
     let judge = |canary: &[Load]| {
         let mut route = Route::new();
-        route.serve(30, &sides(GOOD, GOOD)).begin(Watcher::Canary).serve(12, &sides(&[], canary));
-        verdict(route.trial(Watcher::Canary).judge_canary(true, Some(route.now_s)).into_iter().next())
+        route
+            .serve(30, &sides(GOOD, GOOD))
+            .begin(Watcher::Canary)
+            .serve(12, &sides(&[], canary));
+        verdict(
+            route
+                .trial(Watcher::Canary)
+                .judge_canary(true, Some(route.now_s))
+                .into_iter()
+                .next(),
+        )
     };
     assert_eq!(judge(BUSY), None);
     assert_eq!(judge(&[load(20, 503)]), Some((Symptom::Errors, None)));

@@ -75,11 +75,16 @@ impl Model {
         let weights: Vec<f64> = (0..count).map(|_| 1.0 + 2.0 * random.share()).collect();
         Self {
             requests_per_s: rate_min * (1_000.0 / rate_min).powf(random.share()),
-            clients: weights.iter().map(|weight| weight / weights.iter().sum::<f64>()).collect(),
+            clients: weights
+                .iter()
+                .map(|weight| weight / weights.iter().sum::<f64>())
+                .collect(),
             errors: 0.02 * random.share(),
             client_errors: 0.1 * random.share(),
             phase: random.share(),
-            bursts_s: (START_S..CHANGE_S + GUARD_S).filter(|_| random.share() < 1.0 / 600.0).collect(),
+            bursts_s: (START_S..CHANGE_S + GUARD_S)
+                .filter(|_| random.share() < 1.0 / 600.0)
+                .collect(),
             random,
         }
     }
@@ -88,33 +93,65 @@ impl Model {
         let failure = symptom.map(|_| key.failure.clone().unwrap_or_default());
         let count = u32::try_from(self.random.events(mean)).unwrap();
         if count > 0 {
-            history.add_row(ROUTE, Key { symptom, failure, ..key }, count);
+            history.add_row(
+                ROUTE,
+                Key {
+                    symptom,
+                    failure,
+                    ..key
+                },
+                count,
+            );
         }
     }
 
     /// Adds a slice with a `part` of the traffic.
-    fn serve(&mut self, history: &mut History, at_s: u64, (side, part): (Variant, f64), weather: Weather) {
+    fn serve(
+        &mut self,
+        history: &mut History,
+        at_s: u64,
+        (side, part): (Variant, f64),
+        weather: Weather,
+    ) {
         history.add(at_s, None);
         let drift = 0.2 * ((at_s as f64 / 600.0 + self.phase) * std::f64::consts::TAU).sin();
         let all = 3.0 * part * self.requests_per_s * (1.0 + drift);
-        let is_burst =
-            |at_s: &u64| self.bursts_s.iter().any(|start_s| (*start_s..start_s + 2).contains(at_s));
+        let is_burst = |at_s: &u64| {
+            self.bursts_s
+                .iter()
+                .any(|start_s| (*start_s..start_s + 2).contains(at_s))
+        };
         let burst = (at_s..at_s + SLICE_S).filter(is_burst).count() as f64 / 6.0;
         for (number, weight) in (1..).zip(self.clients.clone()) {
-            let key = Key { address: Some(address(number)), side, ..Key::default() };
+            let key = Key {
+                address: Some(address(number)),
+                side,
+                ..Key::default()
+            };
             let admitted = all * weight * (1.0 - weather.refused);
             let working = admitted * (1.0 - weather.errors);
             let answered = working * (1.0 - burst) * (1.0 - self.errors);
             let good = answered * (1.0 - self.client_errors);
             let slow = good * (0.01 + 0.99 * weather.slow);
-            let down = Arc::new(Failure { is_unreachable: weather.is_unreachable, ..Failure::default() });
+            let down = Arc::new(Failure {
+                is_unreachable: weather.is_unreachable,
+                ..Failure::default()
+            });
             self.add(
                 history,
-                Key { failure: Some(down), ..key.clone() },
+                Key {
+                    failure: Some(down),
+                    ..key.clone()
+                },
                 Some(Symptom::Errors),
                 admitted - working,
             );
-            self.add(history, key.clone(), Some(Symptom::Errors), working - answered);
+            self.add(
+                history,
+                key.clone(),
+                Some(Symptom::Errors),
+                working - answered,
+            );
             self.add(
                 history,
                 key.clone(),
@@ -124,17 +161,32 @@ impl Model {
             self.add(history, key.clone(), Some(Symptom::Slow), slow);
             self.add(history, key, None, good - slow);
         }
-        self.add(history, Key::default(), Some(Symptom::ClientErrors), all * weather.flood);
+        self.add(
+            history,
+            Key::default(),
+            Some(Symptom::ClientErrors),
+            all * weather.flood,
+        );
     }
 
     /// Runs a guard of `seconds`, and returns `true` if it reverts a change that has not touched the targets.
-    fn is_reverted(&mut self, seconds: u64, mut slice: impl FnMut(&mut Self, &mut History, u64)) -> bool {
+    fn is_reverted(
+        &mut self,
+        seconds: u64,
+        mut slice: impl FnMut(&mut Self, &mut History, u64),
+    ) -> bool {
         let mut history = History::default();
-        (START_S..CHANGE_S).step_by(3).for_each(|at_s| slice(self, &mut history, at_s));
+        (START_S..CHANGE_S)
+            .step_by(3)
+            .for_each(|at_s| slice(self, &mut history, at_s));
         history.begin_trials(Watcher::Guard, [ROUTE].into_iter());
         let is_harmful = |history: &mut History, now_s| {
             history.flush();
-            reverts(&history.trial(Watcher::Guard, [ROUTE].into_iter()).judge_change(None, now_s))
+            reverts(
+                &history
+                    .trial(Watcher::Guard, [ROUTE].into_iter())
+                    .judge_change(None, now_s),
+            )
         };
         (CHANGE_S..CHANGE_S + seconds).step_by(3).any(|at_s| {
             slice(self, &mut history, at_s);
@@ -143,7 +195,9 @@ impl Model {
     }
 
     fn is_reverted_in(&mut self, seconds: u64, weather: impl Fn(u64) -> Weather) -> bool {
-        self.is_reverted(seconds, |model, history, at_s| model.serve(history, at_s, ALL, weather(at_s)))
+        self.is_reverted(seconds, |model, history, at_s| {
+            model.serve(history, at_s, ALL, weather(at_s))
+        })
     }
 
     /// Chooses what one address sends before the change, and from some time after it: for each, any mix of
@@ -165,14 +219,28 @@ impl Model {
                     30.0
                 };
                 let factor = 0.03 * (max / 0.03).powf(self.random.share());
-                (symptom, if self.random.share() < 0.4 { factor } else { 0.0 })
+                (
+                    symptom,
+                    if self.random.share() < 0.4 {
+                        factor
+                    } else {
+                        0.0
+                    },
+                )
             })
         };
         let (before, after) = (mix(0.3), mix(30.0));
         let turn_s = CHANGE_S as f64 - 10.0 + 30.0 * self.random.share();
         move |model, history, at_s| {
-            for (symptom, factor) in if (at_s as f64) < turn_s { before } else { after } {
-                let key = Key { address: Some(address(HOSTILE)), ..Key::default() };
+            for (symptom, factor) in if (at_s as f64) < turn_s {
+                before
+            } else {
+                after
+            } {
+                let key = Key {
+                    address: Some(address(HOSTILE)),
+                    ..Key::default()
+                };
                 model.add(history, key, symptom, 3.0 * factor * model.requests_per_s);
             }
         }
@@ -182,7 +250,9 @@ impl Model {
 const ALL: (Variant, f64) = (Variant::None, 1.0);
 
 fn reverts(harms: &[Harm]) -> bool {
-    harms.iter().any(|harm| harm.doubt.is_none() && !harm.failure.is_unreachable)
+    harms
+        .iter()
+        .any(|harm| harm.doubt.is_none() && !harm.failure.is_unreachable)
 }
 
 /// Returns and prints the percentage of seeds for which `run` is true.
@@ -190,7 +260,10 @@ fn percentage(name: &str, run: impl Fn(u64) -> bool) -> f64 {
     let runs = std::env::var("JUDGE_RUNS").map_or(100, |runs| runs.parse::<u64>().unwrap());
     let found: Vec<u64> = (0..runs).filter(|seed| run(*seed)).collect();
     let percent = 100.0 * found.len() as f64 / runs as f64;
-    println!("{name}: {percent:.2} % of {runs}, such as the seeds {:?}", &found[..found.len().min(8)]);
+    println!(
+        "{name}: {percent:.2} % of {runs}, such as the seeds {:?}",
+        &found[..found.len().min(8)]
+    );
     percent
 }
 
@@ -201,24 +274,40 @@ fn at_most_2_percent_of_harmless_changes_are_reverted() {
         // In one guard of ten, a flood triples the traffic.
         let flood_s = CHANGE_S as f64 + model.random.share() * 10.0 * GUARD_S as f64;
         let flood = |at_s| if at_s as f64 >= flood_s { 2.0 } else { 0.0 };
-        model.is_reverted_in(GUARD_S, |at_s| Weather { flood: flood(at_s), ..Weather::default() })
+        model.is_reverted_in(GUARD_S, |at_s| Weather {
+            flood: flood(at_s),
+            ..Weather::default()
+        })
     };
     assert!(percentage("harmless changes reverted", run) <= 2.0);
 }
 
 #[test]
 fn at_least_95_percent_of_changes_with_5_points_of_errors_are_reverted_within_90_seconds() {
-    let weather = |at_s| Weather { errors: if at_s >= CHANGE_S { 0.05 } else { 0.0 }, ..Weather::default() };
+    let weather = |at_s| Weather {
+        errors: if at_s >= CHANGE_S { 0.05 } else { 0.0 },
+        ..Weather::default()
+    };
     let run = |seed| !Model::new(seed, 20.0).is_reverted_in(90, weather);
     assert!(percentage("harmful changes missed", run) <= 5.0);
 }
 
 /// Returns an outage of 30 to 100 % of the requests, and its start: 6 s to 5 minutes before the change.
 fn outage(model: &mut Model) -> (Weather, u64) {
-    let part = if model.random.share() < 0.5 { 1.0 } else { 0.3 + 0.7 * model.random.share() };
+    let part = if model.random.share() < 0.5 {
+        1.0
+    } else {
+        0.3 + 0.7 * model.random.share()
+    };
     let weather = match model.random.share() < 0.7 {
-        true => Weather { errors: part, ..Weather::default() },
-        false => Weather { refused: part, ..Weather::default() },
+        true => Weather {
+            errors: part,
+            ..Weather::default()
+        },
+        false => Weather {
+            refused: part,
+            ..Weather::default()
+        },
     };
     #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
     let lasted_s = (6.0 * 50.0_f64.powf(model.random.share())) as u64;
@@ -231,7 +320,12 @@ fn the_repair_of_an_outage_is_not_reverted_even_if_it_is_slow_or_incomplete() {
         let mut model = Model::new(seed, 5.0);
         let (outage, since_s) = outage(&mut model);
         let [errors, refused] = [(); 2].map(|()| 0.08 * model.random.share());
-        let repaired = Weather { errors, refused, slow: model.random.share(), ..Weather::default() };
+        let repaired = Weather {
+            errors,
+            refused,
+            slow: model.random.share(),
+            ..Weather::default()
+        };
         model.is_reverted_in(GUARD_S, |at_s| match at_s {
             CHANGE_S.. => repaired,
             _ if at_s >= since_s => outage,
@@ -246,7 +340,13 @@ fn a_change_during_an_outage_that_began_earlier_is_not_reverted() {
     let run = |seed| {
         let mut model = Model::new(seed, 5.0);
         let (outage, since_s) = outage(&mut model);
-        model.is_reverted_in(GUARD_S, |at_s| if at_s >= since_s { outage } else { Weather::default() })
+        model.is_reverted_in(GUARD_S, |at_s| {
+            if at_s >= since_s {
+                outage
+            } else {
+                Weather::default()
+            }
+        })
     };
     assert!(percentage("changes reverted for an earlier outage", run) <= 0.1);
 }
@@ -254,13 +354,31 @@ fn a_change_during_an_outage_that_began_earlier_is_not_reverted() {
 #[test]
 fn mild_trouble_before_a_change_hides_at_most_2_percent_of_lockouts_of_quiet_routes() {
     for (name, trouble) in [
-        ("slowness", Weather { slow: 1.0, ..Weather::default() }),
-        ("errors", Weather { errors: 0.2, ..Weather::default() }),
+        (
+            "slowness",
+            Weather {
+                slow: 1.0,
+                ..Weather::default()
+            },
+        ),
+        (
+            "errors",
+            Weather {
+                errors: 0.2,
+                ..Weather::default()
+            },
+        ),
     ] {
         let run = |seed| {
-            let mut model = Model { requests_per_s: 2.0, ..Model::new(seed, 1.0) };
+            let mut model = Model {
+                requests_per_s: 2.0,
+                ..Model::new(seed, 1.0)
+            };
             !model.is_reverted_in(GUARD_S, |at_s| match at_s {
-                CHANGE_S.. => Weather { refused: 1.0, ..Weather::default() },
+                CHANGE_S.. => Weather {
+                    refused: 1.0,
+                    ..Weather::default()
+                },
                 _ if at_s >= CHANGE_S - 6 => trouble,
                 _ => Weather::default(),
             })
@@ -275,8 +393,18 @@ fn a_change_is_not_reverted_for_targets_that_go_down() {
         let mut model = Model::new(seed, 1.0);
         let errors = if seed & 4 == 0 { 1.0 } else { 0.5 };
         let since_s = CHANGE_S + seed * 7 % GUARD_S;
-        let down = Weather { errors, is_unreachable: true, ..Weather::default() };
-        model.is_reverted_in(GUARD_S, |at_s| if at_s >= since_s { down } else { Weather::default() })
+        let down = Weather {
+            errors,
+            is_unreachable: true,
+            ..Weather::default()
+        };
+        model.is_reverted_in(GUARD_S, |at_s| {
+            if at_s >= since_s {
+                down
+            } else {
+                Weather::default()
+            }
+        })
     };
     assert!(percentage("changes reverted for dead targets", run) <= 0.1);
 }
@@ -291,14 +419,20 @@ fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
                 if at_s == CHANGE_S {
                     history.begin_trials(Watcher::Guard, [ROUTE].into_iter());
                 }
-                let weather = if at_s >= since_s { outage } else { Weather::default() };
+                let weather = if at_s >= since_s {
+                    outage
+                } else {
+                    Weather::default()
+                };
                 model.serve(history, at_s, (Variant::None, part), weather);
                 history.flush();
             }
-            let [first, others] =
-                nodes.each_ref().map(|node| node.trial(Watcher::Guard, [ROUTE].into_iter()));
+            let [first, others] = nodes
+                .each_ref()
+                .map(|node| node.trial(Watcher::Guard, [ROUTE].into_iter()));
             reverts(&first.judge_change(Some(&others), Some(at_s + SLICE_S)))
-                || (at_s + SLICE_S == CHANGE_S + 90 && reverts(&first.judge_change(Some(&others), None)))
+                || (at_s + SLICE_S == CHANGE_S + 90
+                    && reverts(&first.judge_change(Some(&others), None)))
         })
     };
     assert!(percentage("changes on one node reverted for an outage of all", run) <= 0.1);
@@ -321,11 +455,26 @@ fn one_hostile_address_reverts_at_most_2_percent_of_harmless_changes() {
 fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
     let run = |seed| {
         // If a route has two addresses and one is refused, nobody can tell which is the attacker.
-        let mut model = Model::new(if seed % 4 == 0 { seed + 1_000_001 } else { seed }, 2.0);
+        let mut model = Model::new(
+            if seed % 4 == 0 {
+                seed + 1_000_001
+            } else {
+                seed
+            },
+            2.0,
+        );
         let (attack, refused) = (model.attacker(), if seed & 4 == 0 { 1.0 } else { 0.6 });
         !model.is_reverted(GUARD_S, |model, history, at_s| {
             let refused = if at_s >= CHANGE_S { refused } else { 0.0 };
-            model.serve(history, at_s, ALL, Weather { refused, ..Weather::default() });
+            model.serve(
+                history,
+                at_s,
+                ALL,
+                Weather {
+                    refused,
+                    ..Weather::default()
+                },
+            );
             attack(model, history, at_s);
         })
     };
@@ -352,15 +501,32 @@ fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]
 #[test]
 fn a_shared_outage_fails_no_canary() {
     let weather = |at_s| {
-        [Weather { errors: if (60..120).contains(&at_s) { 0.6 } else { 0.0 }, ..Weather::default() }; 2]
+        [Weather {
+            errors: if (60..120).contains(&at_s) { 0.6 } else { 0.0 },
+            ..Weather::default()
+        }; 2]
     };
-    let run = |seed| has_failed(Model::new(seed, 1.0), if seed & 4 == 0 { 0.05 } else { 0.5 }, weather);
+    let run = |seed| {
+        has_failed(
+            Model::new(seed, 1.0),
+            if seed & 4 == 0 { 0.05 } else { 0.5 },
+            weather,
+        )
+    };
     assert!(percentage("harmless canaries failed", run) <= 0.1);
 }
 
 #[test]
 fn at_least_95_percent_of_canaries_with_5_points_of_errors_fail_at_a_quarter_of_the_traffic() {
-    let weather = |_| [Weather::default(), Weather { errors: 0.05, ..Weather::default() }];
+    let weather = |_| {
+        [
+            Weather::default(),
+            Weather {
+                errors: 0.05,
+                ..Weather::default()
+            },
+        ]
+    };
     let run = |seed| !has_failed(Model::new(seed, 20.0), 0.25, weather);
     assert!(percentage("harmful canaries missed", run) <= 5.0);
 }
@@ -380,21 +546,46 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
             let start = time + 3.0 * random.share();
             burst_s = start..start + 2.0;
         }
-        let own_s = if burst_s.start >= time { burst_s.end.min(time + 3.0) - burst_s.start } else { 0.0 };
+        let own_s = if burst_s.start >= time {
+            burst_s.end.min(time + 3.0) - burst_s.start
+        } else {
+            0.0
+        };
         if random.share() < 3.0 / 3_600.0 {
             let mean = 3.0 * requests_per_s * 10.0_f64.powf(2.0 * random.share() - 1.0);
-            scanner = (at_s + 300, mean, (random.share() < 0.5).then(|| address(HOSTILE)));
+            scanner = (
+                at_s + 300,
+                mean,
+                (random.share() < 0.5).then(|| address(HOSTILE)),
+            );
         }
-        let mean = 3.0 * requests_per_s * (1.0 + 0.8 * (time / 86_400.0 * std::f64::consts::TAU).sin());
+        let mean =
+            3.0 * requests_per_s * (1.0 + 0.8 * (time / 86_400.0 * std::f64::consts::TAU).sin());
         let working = mean * (1.0 - (spilled_s + own_s) / 3.0).max(0.0);
         for (address, symptom, mean) in [
             (None, None, working * (1.0 - 3.0 * failures)),
-            (None, Some(Symptom::Errors), mean - working * (1.0 - failures)),
+            (
+                None,
+                Some(Symptom::Errors),
+                mean - working * (1.0 - failures),
+            ),
             (None, Some(Symptom::ClientErrors), working * failures),
             (None, Some(Symptom::Slow), working * failures),
-            (scanner.2, Some(Symptom::ClientErrors), if at_s < scanner.0 { scanner.1 } else { 0.0 }),
+            (
+                scanner.2,
+                Some(Symptom::ClientErrors),
+                if at_s < scanner.0 { scanner.1 } else { 0.0 },
+            ),
         ] {
-            model.add(&mut history, Key { address, ..Key::default() }, symptom, mean);
+            model.add(
+                &mut history,
+                Key {
+                    address,
+                    ..Key::default()
+                },
+                symptom,
+                mean,
+            );
         }
         let now_s = at_s + SLICE_S;
         history.add(now_s, None);

@@ -23,17 +23,43 @@ pub(super) fn metrics() -> [Computed; 7] {
         value.split_whitespace().next()?.parse::<f64>().ok()
     };
     let kib = |field| status(field).map(|kib| kib * 1_024.0);
-    let open = fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as f64);
+    let open = fs::read_dir("/proc/self/fd")
+        .ok()
+        .map(|open| open.count() as f64);
     let open_max = getrlimit(Resource::Nofile).current.map(|max| max as f64);
     let cpu = seconds(clock_gettime(ClockId::ProcessCPUTime));
     [
-        ("process_cpu_seconds_total", "CPU time of the process.", Some(cpu)),
-        ("process_start_time_seconds", "When the process started, in seconds since 1970.", start_time()),
-        ("process_resident_memory_bytes", "Resident memory of the process.", kib("VmRSS:")),
-        ("process_virtual_memory_bytes", "Virtual memory of the process.", kib("VmSize:")),
-        ("process_threads", "Threads of the process.", status("Threads:")),
+        (
+            "process_cpu_seconds_total",
+            "CPU time of the process.",
+            Some(cpu),
+        ),
+        (
+            "process_start_time_seconds",
+            "When the process started, in seconds since 1970.",
+            start_time(),
+        ),
+        (
+            "process_resident_memory_bytes",
+            "Resident memory of the process.",
+            kib("VmRSS:"),
+        ),
+        (
+            "process_virtual_memory_bytes",
+            "Virtual memory of the process.",
+            kib("VmSize:"),
+        ),
+        (
+            "process_threads",
+            "Threads of the process.",
+            status("Threads:"),
+        ),
         ("process_open_fds", "Open file descriptors.", open),
-        ("process_max_fds", "The limit for open file descriptors.", open_max),
+        (
+            "process_max_fds",
+            "The limit for open file descriptors.",
+            open_max,
+        ),
     ]
 }
 
@@ -58,13 +84,20 @@ mod tests {
     fn a_process_has_started_lately_and_uses_memory() {
         let metrics = metrics();
         let value = |name: &str| -> f64 {
-            let found = metrics.iter().find(|metric| metric.0 == name).and_then(|metric| metric.2);
+            let found = metrics
+                .iter()
+                .find(|metric| metric.0 == name)
+                .and_then(|metric| metric.2);
             found.unwrap_or_else(|| panic!("{name} is not in {metrics:?}"))
         };
         let now = base::clock::unix_time().as_secs_f64();
         let age_s = now - value("process_start_time_seconds");
         assert!((-1.0..86_400.0).contains(&age_s), "{age_s}");
-        for name in ["process_resident_memory_bytes", "process_threads", "process_open_fds"] {
+        for name in [
+            "process_resident_memory_bytes",
+            "process_threads",
+            "process_open_fds",
+        ] {
             assert!(value(name) >= 1.0, "{name}");
         }
         assert!(value("process_max_fds") >= value("process_open_fds"));

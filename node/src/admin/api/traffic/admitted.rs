@@ -24,21 +24,35 @@ pub(super) async fn admitted_requests(
 ) -> Answer<AdmittedReport> {
     let now_s = clock::unix_s();
     let times_s = times(&call.parameters.period, now_s)?;
-    let query =
-        Query { consumer: call.parameters.consumer.clone(), top: usize::MAX, ..Query::new(By::Consumer) };
+    let query = Query {
+        consumer: call.parameters.consumer.clone(),
+        top: usize::MAX,
+        ..Query::new(By::Consumer)
+    };
     let member = &*node.member()?;
     let span = Span::new(times_s.clone(), query.parts());
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
     let sum = sum_by_node(&answers);
-    let rows = query.answer(&sum, |_| None).map_err(|error| Refusal::invalid(error.to_string()))?.rows;
+    let rows = query
+        .answer(&sum, |_| None)
+        .map_err(|error| Refusal::invalid(error.to_string()))?
+        .rows;
 
     let mut items = BTreeMap::<String, ConsumerRequests>::new();
     for row in rows {
-        if let Columns::Consumer { refused, failed, .. } = row.columns {
+        if let Columns::Consumer {
+            refused, failed, ..
+        } = row.columns
+        {
             let admitted = row.requests.saturating_sub(refused).saturating_sub(failed);
             items.insert(
                 row.keys.concat(),
-                ConsumerRequests { admitted, refused, failed, ..Default::default() },
+                ConsumerRequests {
+                    admitted,
+                    refused,
+                    failed,
+                    ..Default::default()
+                },
             );
         }
     }
@@ -49,17 +63,26 @@ pub(super) async fn admitted_requests(
     items.remove(NONE);
     let unassigned = items.remove(OTHERS).map_or(0, |others| others.admitted);
     for (name, entry) in config.consumers.iter() {
-        if query.consumer.as_deref().is_none_or(|only| only == name.as_str()) {
+        if query
+            .consumer
+            .as_deref()
+            .is_none_or(|only| only == name.as_str())
+        {
             items.entry(name.to_string()).or_default().labels =
                 labels(&entry.spec, View::new(&node, &call.caller, &config));
         }
     }
-    let partial = answers.iter().filter(|(id, received)| received.is_partial && !silent.contains(id));
+    let partial = answers
+        .iter()
+        .filter(|(id, received)| received.is_partial && !silent.contains(id));
     let left = partial.map(|(id, _)| *id).collect();
     let report = AdmittedReport {
         from_s: first_s(&answers),
         to_s: times_s.end.min(now_s),
-        items: items.into_iter().map(|(consumer, item)| ConsumerRequests { consumer, ..item }).collect(),
+        items: items
+            .into_iter()
+            .map(|(consumer, item)| ConsumerRequests { consumer, ..item })
+            .collect(),
         unassigned,
         silent,
         left,

@@ -21,7 +21,11 @@ const MORE: &str = "; and more";
 /// Describes the request of a trial in one line, without its credentials and query.
 pub(super) fn describe(method: &str, url: &str) -> String {
     let url = redact::urls(url);
-    format!("{method} {url}").replace(char::is_control, " ").chars().take(REQUEST_CHARS_MAX).collect()
+    format!("{method} {url}")
+        .replace(char::is_control, " ")
+        .chars()
+        .take(REQUEST_CHARS_MAX)
+        .collect()
 }
 
 /// Records a trial, with the secrets and addresses that its document affects.
@@ -37,7 +41,9 @@ pub(super) async fn record(
 ) -> Result<(), Refusal> {
     let member = &*node.member()?;
     let check = |obstacle: &str| match uses.iter().find(|one| !one.secrets.is_empty()) {
-        Some(SecretUse { object, secrets, .. }) => {
+        Some(SecretUse {
+            object, secrets, ..
+        }) => {
             let secrets = secrets.join(" and ");
             let detail = format!(
                 "the document affects how {object} uses {secrets}, so it can't be tried while {obstacle}. \
@@ -92,17 +98,29 @@ mod tests {
     #[test]
     fn records_have_all_secrets_or_the_trial_is_refused() {
         let records = |count: usize, has_secret: bool| {
-            let addresses = (0..count).map(|number| format!("target-{number}:80")).collect();
+            let addresses = (0..count)
+                .map(|number| format!("target-{number}:80"))
+                .collect();
             let one = SecretUse {
                 object: "upstream u".into(),
-                secrets: has_secret.then(|| "secret s".to_owned()).into_iter().collect(),
+                secrets: has_secret
+                    .then(|| "secret s".to_owned())
+                    .into_iter()
+                    .collect(),
                 addresses,
             };
             messages("GET /", &[one])
         };
-        assert_eq!(records(1, true).unwrap(), ["GET /; upstream u uses secret s at target-0:80"]);
+        assert_eq!(
+            records(1, true).unwrap(),
+            ["GET /; upstream u uses secret s at target-0:80"]
+        );
         let several = records(200, true).unwrap();
-        assert!(several.iter().all(|message| model::event::check_message(message).is_ok()));
+        assert!(
+            several
+                .iter()
+                .all(|message| model::event::check_message(message).is_ok())
+        );
         assert_eq!(several.concat().matches("target-").count(), 200);
         assert_eq!(records(1_000, true), None);
         assert!(records(1_000, false).unwrap()[RECORDS_MAX - 1].ends_with(MORE));
@@ -110,8 +128,14 @@ mod tests {
 
     #[test]
     fn a_request_is_described_without_its_credentials() {
-        assert_eq!(describe("GET\n", "https://a:hush@b/c?hush"), "GET  https://<hidden>@b/c?<hidden>");
-        assert_eq!(describe("POST", "http://b/c;jsessionid=hush"), "POST http://b/c;jsessionid=");
+        assert_eq!(
+            describe("GET\n", "https://a:hush@b/c?hush"),
+            "GET  https://<hidden>@b/c?<hidden>"
+        );
+        assert_eq!(
+            describe("POST", "http://b/c;jsessionid=hush"),
+            "POST http://b/c;jsessionid="
+        );
         assert!(!describe("GET", "https://a:hush@b/c#hush").contains("hush"));
     }
 }

@@ -9,7 +9,13 @@ use super::*;
 /// connection.
 async fn client(fixture: &Fixture, address: &str) -> JoinClient<Channel> {
     JoinClient::new(
-        channel_over(connect(address, Some(fixture.token.ca_sha256)).await.unwrap()).await.unwrap(),
+        channel_over(
+            connect(address, Some(fixture.token.ca_sha256))
+                .await
+                .unwrap(),
+        )
+        .await
+        .unwrap(),
     )
 }
 
@@ -26,13 +32,25 @@ fn request_with_unknown_token() -> JoinRequest {
 }
 
 #[tokio::test]
-async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_not_block_valid_callers() {
+async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_not_block_valid_callers()
+ {
     let fixture = Fixture::new().await;
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
     let (text, second) = (fixture.token.text(), node_info("two", &listener));
-    let two =
-        join(data.path(), &fixture.address, &Invitation::Token(&text), &second, &listener).await.unwrap();
-    let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
+    let two = join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&text),
+        &second,
+        &listener,
+    )
+    .await
+    .unwrap();
+    let follower = Shared {
+        me: two.node_id,
+        identity: two.clone(),
+        ..fixture.group.clone()
+    };
     serve(&follower, listener);
 
     // The listeners stay open. Otherwise the system could give the same address to the next one.
@@ -40,7 +58,10 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
     for (member, name) in [(&fixture.address, "three"), (&second.advertise, "four")] {
         let mut client = client(&fixture, member).await;
         let refused = client.join(request_with_unknown_token()).await.unwrap_err();
-        assert!(refused.message().starts_with("the join token is unknown"), "{refused}");
+        assert!(
+            refused.message().starts_with("the join token is unknown"),
+            "{refused}"
+        );
         let more = (0..300).map(|_| {
             let mut client = client.clone();
             async move { client.join(request_with_unknown_token()).await.unwrap_err() }
@@ -49,11 +70,20 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
         let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
         let token = tokens::Join::generate(fixture.token.ca_sha256);
         let stored = token.stored(clock::unix_ms() + 3_600_000, 1);
-        let change = ClusterChange::PutJoinToken { id: token.id.clone(), token: stored };
+        let change = ClusterChange::PutJoinToken {
+            id: token.id.clone(),
+            token: stored,
+        };
         fixture.group.propose(change, "").await.unwrap();
-        join(data.path(), member, &Invitation::Token(&token.text()), &node_info(name, &listener), &listener)
-            .await
-            .unwrap();
+        join(
+            data.path(),
+            member,
+            &Invitation::Token(&token.text()),
+            &node_info(name, &listener),
+            &listener,
+        )
+        .await
+        .unwrap();
         listeners.push(listener);
     }
 }
@@ -64,22 +94,50 @@ async fn only_members_can_say_that_they_forward_a_request() {
     let registry = gateway_proxy::Registry::new();
     let auth_failures = Arc::new(AuthFailures::new(&registry).unwrap());
     let (group, identity) = (fixture.group.clone(), fixture.group.identity.clone());
-    let service = JoinService::new(group, identity, fixture.group.cluster.subscribe(), auth_failures, None);
+    let service = JoinService::new(
+        group,
+        identity,
+        fixture.group.cluster.subscribe(),
+        auth_failures,
+        None,
+    );
     let refused = || {
         let family = registry.gather().remove(0);
-        family.get_metric().iter().map(|metric| metric.get_counter().get_value()).sum::<f64>()
+        family
+            .get_metric()
+            .iter()
+            .map(|metric| metric.get_counter().get_value())
+            .sum::<f64>()
     };
-    let (node_id, public_key) = (NodeId(1), fixture.before().nodes[&NodeId(1)].public_key.clone());
-    let member = raft::PeerCertificate { node_id, public_key };
-    let forged = raft::PeerCertificate { node_id, public_key: "forged".to_owned() };
+    let (node_id, public_key) = (
+        NodeId(1),
+        fixture.before().nodes[&NodeId(1)].public_key.clone(),
+    );
+    let member = raft::PeerCertificate {
+        node_id,
+        public_key,
+    };
+    let forged = raft::PeerCertificate {
+        node_id,
+        public_key: "forged".to_owned(),
+    };
     for (certificate, counted) in [(None, 1.0), (Some(forged), 2.0), (Some(member), 2.0)] {
         let mut request = tonic::Request::new(request_with_unknown_token());
-        request.metadata_mut().insert("phalanx-forwarded", "1".parse().unwrap());
+        request
+            .metadata_mut()
+            .insert("phalanx-forwarded", "1".parse().unwrap());
         let address = "192.0.2.1:1".parse().unwrap();
-        request.extensions_mut().insert(raft::PeerConnection { address, certificate });
+        request.extensions_mut().insert(raft::PeerConnection {
+            address,
+            certificate,
+        });
         let error = Join::join(&service, request).await.unwrap_err();
         assert_eq!(error.code(), tonic::Code::Unauthenticated);
-        assert!((refused() - counted).abs() < 0.1, "{} refused joins are counted", refused());
+        assert!(
+            (refused() - counted).abs() < 0.1,
+            "{} refused joins are counted",
+            refused()
+        );
     }
 }
 
@@ -92,9 +150,15 @@ async fn silent_connections_do_not_keep_the_leader_from_calling_back() {
     for _ in 0..2 * HANDSHAKES_MAX {
         silent.push(TcpStream::connect(&info.advertise).await.unwrap());
     }
-    join(data.path(), &fixture.address, &Invitation::Token(&fixture.token.text()), &info, &listener)
-        .await
-        .unwrap();
+    join(
+        data.path(),
+        &fixture.address,
+        &Invitation::Token(&fixture.token.text()),
+        &info,
+        &listener,
+    )
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -104,16 +168,40 @@ async fn every_field_of_a_request_has_a_size_limit() {
     let long = "x".repeat(301);
     let good = request_with_unknown_token();
     for request in [
-        JoinRequest { token_id: long.clone(), ..good.clone() },
-        JoinRequest { token_secret: long.clone(), ..good.clone() },
-        JoinRequest { csr_der: vec![0; 1_025].into(), ..good.clone() },
-        JoinRequest { name: long.clone(), ..good.clone() },
-        JoinRequest { advertise: long.clone(), ..good.clone() },
-        JoinRequest { admin: long.clone(), ..good.clone() },
-        JoinRequest { version: long, ..good },
+        JoinRequest {
+            token_id: long.clone(),
+            ..good.clone()
+        },
+        JoinRequest {
+            token_secret: long.clone(),
+            ..good.clone()
+        },
+        JoinRequest {
+            csr_der: vec![0; 1_025].into(),
+            ..good.clone()
+        },
+        JoinRequest {
+            name: long.clone(),
+            ..good.clone()
+        },
+        JoinRequest {
+            advertise: long.clone(),
+            ..good.clone()
+        },
+        JoinRequest {
+            admin: long.clone(),
+            ..good.clone()
+        },
+        JoinRequest {
+            version: long,
+            ..good
+        },
     ] {
         let refused = client.join(request).await.unwrap_err();
-        assert!(refused.message().contains("longer than 300 bytes") || refused.message().contains("1 KiB"));
+        assert!(
+            refused.message().contains("longer than 300 bytes")
+                || refused.message().contains("1 KiB")
+        );
     }
 }
 
@@ -122,7 +210,13 @@ fn follower_service(fixture: &Fixture) -> JoinService<Shared> {
     let mut identity = fixture.group.identity.clone();
     identity.node_id = NodeId(2);
     let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
-    JoinService::new(fixture.group.clone(), identity, fixture.group.cluster.subscribe(), auth_failures, None)
+    JoinService::new(
+        fixture.group.clone(),
+        identity,
+        fixture.group.cluster.subscribe(),
+        auth_failures,
+        None,
+    )
 }
 
 /// A request with the fixture's token, for a node at this address.
@@ -146,7 +240,10 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
     let is_limited = async |request: JoinRequest, number: u16| {
         let ([high, low], mut request) = (number.to_be_bytes(), tonic::Request::new(request));
         let address = ([10, 0, high, low], 1).into();
-        request.extensions_mut().insert(raft::PeerConnection { address, certificate: None });
+        request.extensions_mut().insert(raft::PeerConnection {
+            address,
+            certificate: None,
+        });
         status_to_code(&Join::join(&service, request).await.unwrap_err()) == Code::Exhausted
     };
     let mut addresses = 0;
@@ -155,9 +252,22 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
         assert!(addresses < 1_000, "each address has a limit of its own");
     }
     for uses_left in [1, 0] {
-        let (id, token) = (fixture.token.id.clone(), fixture.token.stored(u64::MAX, uses_left));
-        fixture.group.propose(ClusterChange::PutJoinToken { id, token }, "").await.unwrap();
-        assert!(!is_limited(request_of_invited(&fixture, "127.0.0.1:1".to_owned()), addresses).await);
+        let (id, token) = (
+            fixture.token.id.clone(),
+            fixture.token.stored(u64::MAX, uses_left),
+        );
+        fixture
+            .group
+            .propose(ClusterChange::PutJoinToken { id, token }, "")
+            .await
+            .unwrap();
+        assert!(
+            !is_limited(
+                request_of_invited(&fixture, "127.0.0.1:1".to_owned()),
+                addresses
+            )
+            .await
+        );
     }
 }
 
@@ -165,11 +275,22 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
 async fn a_follower_that_cannot_reach_the_leader_says_so() {
     let fixture = Fixture::new().await;
     fixture.group.cluster.send_modify(|cluster| {
-        "127.0.0.1:1".clone_into(&mut Arc::make_mut(cluster).nodes.get_mut(&NodeId(1)).unwrap().address);
+        "127.0.0.1:1".clone_into(
+            &mut Arc::make_mut(cluster)
+                .nodes
+                .get_mut(&NodeId(1))
+                .unwrap()
+                .address,
+        );
     });
     let request = tonic::Request::new(request_of_invited(&fixture, "127.0.0.1:1".to_owned()));
-    let error = Join::join(&follower_service(&fixture), request).await.unwrap_err();
-    assert!(error.message().starts_with("the leader can't be reached"), "{error}");
+    let error = Join::join(&follower_service(&fixture), request)
+        .await
+        .unwrap_err();
+    assert!(
+        error.message().starts_with("the leader can't be reached"),
+        "{error}"
+    );
 }
 
 /// After many cancelled calls, the leader would close the connection that Raft uses too.
@@ -178,6 +299,13 @@ async fn a_caller_cannot_cancel_the_call_to_the_leader() {
     let (fixture, listener) = (Fixture::new().await, listen().await);
     let request = request_of_invited(&fixture, listener.local_addr().unwrap().to_string());
     let service = follower_service(&fixture);
-    assert!(Join::join(&service, tonic::Request::new(request)).now_or_never().is_none());
-    timeout(Duration::from_secs(30), listener.accept()).await.expect("the leader calls back").unwrap();
+    assert!(
+        Join::join(&service, tonic::Request::new(request))
+            .now_or_never()
+            .is_none()
+    );
+    timeout(Duration::from_secs(30), listener.accept())
+        .await
+        .expect("the leader calls back")
+        .unwrap();
 }

@@ -39,20 +39,31 @@ impl Source<'_> {
     async fn query(self, name: &Name, kind: RecordType) -> Option<Vec<RData>> {
         let records = match self {
             Self::Primary(updater) => updater.query(name, kind).await,
-            Self::Resolver(resolver) => {
-                resolver.lookup_records(&name.to_ascii(), kind).await.map_err(anyhow::Error::from)
-            }
+            Self::Resolver(resolver) => resolver
+                .lookup_records(&name.to_ascii(), kind)
+                .await
+                .map_err(anyhow::Error::from),
         };
-        let records = records.inspect_err(|error| tracing::debug!(%name, %kind, %error, "a lookup failed"));
+        let records =
+            records.inspect_err(|error| tracing::debug!(%name, %kind, %error, "a lookup failed"));
         let is_match = |record: &Record| record.name == *name && record.record_type() == kind;
-        Some(records.ok()?.into_iter().filter(is_match).map(|record| record.data).collect())
+        Some(
+            records
+                .ok()?
+                .into_iter()
+                .filter(is_match)
+                .map(|record| record.data)
+                .collect(),
+        )
     }
 }
 
 /// Returns the name at the end of the CNAME records.
 pub(super) async fn follow_cnames(sources: &[Source<'_>], mut name: Name) -> anyhow::Result<Name> {
     for _ in 0..=CNAMES_MAX {
-        let Some(target) = find_cname(sources, &name).await else { return Ok(name) };
+        let Some(target) = find_cname(sources, &name).await else {
+            return Ok(name);
+        };
         name = target;
     }
     bail!("more than {CNAMES_MAX} CNAME records lead to {name}: check them for a loop")
@@ -62,10 +73,20 @@ pub(super) async fn follow_cnames(sources: &[Source<'_>], mut name: Name) -> any
 /// record hides a wildcard (RFC 4592, section 2.2.1).
 async fn find_cname(sources: &[Source<'_>], name: &Name) -> Option<Name> {
     for source in sources {
-        let Some(found) = source.query(name, RecordType::CNAME).await else { continue };
-        let Some(RData::CNAME(target)) = found.first() else { return None };
-        let sibling = name.base_name().prepend_label(format!("{:x}", random::number())).ok()?;
-        let of_sibling = source.query(&sibling, RecordType::CNAME).await.unwrap_or_default();
+        let Some(found) = source.query(name, RecordType::CNAME).await else {
+            continue;
+        };
+        let Some(RData::CNAME(target)) = found.first() else {
+            return None;
+        };
+        let sibling = name
+            .base_name()
+            .prepend_label(format!("{:x}", random::number()))
+            .ok()?;
+        let of_sibling = source
+            .query(&sibling, RecordType::CNAME)
+            .await
+            .unwrap_or_default();
         return (of_sibling != found).then(|| target.0.clone());
     }
     None
@@ -73,11 +94,18 @@ async fn find_cname(sources: &[Source<'_>], name: &Name) -> Option<Name> {
 
 /// Returns the closest name with an SOA record, and the source that has it. The SOA record in a
 /// negative response is no help: after a CNAME, it belongs to the zone of the target.
-pub(super) async fn find_zone<'a>(sources: &[Source<'a>], name: &Name) -> Option<(Name, Source<'a>)> {
+pub(super) async fn find_zone<'a>(
+    sources: &[Source<'a>],
+    name: &Name,
+) -> Option<(Name, Source<'a>)> {
     for source in sources {
         let mut zone = name.clone();
         while !zone.is_root() {
-            if source.query(&zone, RecordType::SOA).await.is_some_and(|found| !found.is_empty()) {
+            if source
+                .query(&zone, RecordType::SOA)
+                .await
+                .is_some_and(|found| !found.is_empty())
+            {
                 return Some((zone, *source));
             }
             zone = zone.base_name();
@@ -90,11 +118,19 @@ pub(super) async fn find_zone<'a>(sources: &[Source<'a>], name: &Name) -> Option
 pub(super) async fn find_name_servers(sources: &[Source<'_>], name: &Name) -> Option<Vec<String>> {
     let (zone, source) = find_zone(sources, name).await?;
     let mut servers = Vec::new();
-    for data in source.query(&zone, RecordType::NS).await?.into_iter().take(NAME_SERVERS_MAX) {
+    for data in source
+        .query(&zone, RecordType::NS)
+        .await?
+        .into_iter()
+        .take(NAME_SERVERS_MAX)
+    {
         let RData::NS(server) = data else { continue };
         // For the resolver, the same name may lead to a server with an internal copy of the zone.
         let addresses = match source {
-            Source::Primary(_) => source.query(&server.0, RecordType::A).await.unwrap_or_default(),
+            Source::Primary(_) => source
+                .query(&server.0, RecordType::A)
+                .await
+                .unwrap_or_default(),
             Source::Resolver(_) => Vec::new(),
         };
         let address = addresses.first().and_then(RData::ip_addr);
@@ -115,14 +151,18 @@ pub(super) async fn has_value(
     value: &str,
 ) -> anyhow::Result<bool> {
     let response = exchange(resolver, server, &encode_query(name, RecordType::TXT)?).await?;
-    Ok(read_answers(&response)?.iter().any(|record| match &record.data {
-        RData::TXT(found) => found.txt_data.concat() == value.as_bytes(),
-        _ => false,
-    }))
+    Ok(read_answers(&response)?
+        .iter()
+        .any(|record| match &record.data {
+            RData::TXT(found) => found.txt_data.concat() == value.as_bytes(),
+            _ => false,
+        }))
 }
 
 pub(super) fn encode_query(name: &Name, kind: RecordType) -> anyhow::Result<Vec<u8>> {
-    Ok(Message::query().add_query(Query::query(name.clone(), kind)).to_vec()?)
+    Ok(Message::query()
+        .add_query(Query::query(name.clone(), kind))
+        .to_vec()?)
 }
 
 /// Returns the answers of a response.
@@ -130,7 +170,9 @@ pub(super) fn encode_query(name: &Name, kind: RecordType) -> anyhow::Result<Vec<
 /// # Errors
 /// If the response is a failure, or is not authoritative.
 pub(super) fn read_answers(response: &[u8]) -> anyhow::Result<Vec<Record>> {
-    let Message { metadata, answers, .. } = Message::from_vec(response)?;
+    let Message {
+        metadata, answers, ..
+    } = Message::from_vec(response)?;
     let code = metadata.response_code;
     let is_answer = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
     ensure!(is_answer, "the server answers {}", code_name(code.into()));
@@ -139,8 +181,16 @@ pub(super) fn read_answers(response: &[u8]) -> anyhow::Result<Vec<Record>> {
 }
 
 /// Sends a message to `HOST:PORT` over TCP, and returns the response (RFC 1035, section 4.2.2).
-pub(super) async fn exchange(resolver: &Resolver, server: &str, request: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let framed = [u16::try_from(request.len())?.to_be_bytes().as_slice(), request].concat();
+pub(super) async fn exchange(
+    resolver: &Resolver,
+    server: &str,
+    request: &[u8],
+) -> anyhow::Result<Vec<u8>> {
+    let framed = [
+        u16::try_from(request.len())?.to_be_bytes().as_slice(),
+        request,
+    ]
+    .concat();
     let exchanging = async {
         let mut stream = resolver.connect(server).await?;
         stream.write_all(&framed).await?;
@@ -149,7 +199,8 @@ pub(super) async fn exchange(resolver: &Resolver, server: &str, request: &[u8]) 
         anyhow::Ok(response)
     };
     let response = tokio::time::timeout(EXCHANGE_TIMEOUT, exchanging).await;
-    let response = response.unwrap_or_else(|_| Err(anyhow!("no answer within {EXCHANGE_TIMEOUT:?}")));
+    let response =
+        response.unwrap_or_else(|_| Err(anyhow!("no answer within {EXCHANGE_TIMEOUT:?}")));
     response.with_context(|| format!("reach the DNS server {server} over TCP"))
 }
 

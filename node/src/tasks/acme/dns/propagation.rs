@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-const FIRST_WAIT: Wait = Wait { unknown: Duration::from_secs(120), lacking: Duration::from_secs(600) };
+const FIRST_WAIT: Wait = Wait {
+    unknown: Duration::from_secs(120),
+    lacking: Duration::from_secs(600),
+};
 const WAIT_MAX: Duration = Duration::from_secs(1_800);
 /// The time between two queries to a name server grows from the first of these to the second.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -26,7 +29,10 @@ pub(super) struct Wait {
 impl Wait {
     pub(super) fn after_attempts(attempts: usize) -> Self {
         let grow = |first: Duration| (first * (1_u32 << attempts.min(8))).min(WAIT_MAX);
-        Self { unknown: grow(FIRST_WAIT.unknown), lacking: grow(FIRST_WAIT.lacking) }
+        Self {
+            unknown: grow(FIRST_WAIT.unknown),
+            lacking: grow(FIRST_WAIT.lacking),
+        }
     }
 
     /// Asks a name server at least once. Returns `false` if the timeout since `start` ends first.
@@ -39,7 +45,9 @@ impl Wait {
             match has_value().await {
                 Ok(true) => return true,
                 Ok(false) => timeout = self.lacking,
-                Err(error) => tracing::debug!(error = format!("{error:#}"), "waiting for a name server"),
+                Err(error) => {
+                    tracing::debug!(error = format!("{error:#}"), "waiting for a name server")
+                }
             }
             if start.elapsed() >= timeout {
                 return false;
@@ -60,7 +68,11 @@ mod tests {
         let start = Instant::now();
         let has_value = || {
             let is_there = start.elapsed().as_secs() >= minutes * 60;
-            ready(if is_there || answers_before { Ok(is_there) } else { Err(anyhow::anyhow!("refused")) })
+            ready(if is_there || answers_before {
+                Ok(is_there)
+            } else {
+                Err(anyhow::anyhow!("refused"))
+            })
         };
         Wait::after_attempts(attempts).poll(start, has_value).await
     }

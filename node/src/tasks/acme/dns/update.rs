@@ -53,7 +53,9 @@ impl Updater {
         let found = find_zone(&self.sources(), &txt.name).await;
         // Most zones have two labels. If this guess is wrong, the server's error names the zone.
         let zone = found.map_or_else(|| txt.name.trim_to(2), |(zone, _)| zone);
-        let (request, mac) = self.key.sign(&encode_update(action, &zone, txt)?, clock::unix_s())?;
+        let (request, mac) = self
+            .key
+            .sign(&encode_update(action, &zone, txt)?, clock::unix_s())?;
         let response = exchange(&self.resolver, &self.server, &request).await?;
         let checked = self.key.check_response(&response, &mac);
         checked.with_context(|| format!("update the zone {zone} at {}", self.server))
@@ -74,14 +76,19 @@ impl Updater {
 
 /// Returns an unsigned update that adds or deletes one value (RFC 2136, sections 2.5.1 and 2.5.4).
 fn encode_update(action: Action, zone: &Name, txt: &Txt) -> anyhow::Result<Vec<u8>> {
-    let mut record =
-        Record::from_rdata(txt.name.clone(), TTL_S, RData::TXT(TXT::new(vec![txt.value.clone()])));
+    let mut record = Record::from_rdata(
+        txt.name.clone(),
+        TTL_S,
+        RData::TXT(TXT::new(vec![txt.value.clone()])),
+    );
     if matches!(action, Action::Delete) {
         (record.dns_class, record.ttl) = (DNSClass::NONE, 0);
     }
     let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
-    message.add_query(Query::query(zone.clone(), RecordType::SOA)).add_authority(record);
+    message
+        .add_query(Query::query(zone.clone(), RecordType::SOA))
+        .add_authority(record);
     Ok(message.to_vec()?)
 }
 
@@ -97,26 +104,46 @@ impl Key {
     /// If the secret is not in Base64.
     pub(super) fn new(name: &str, secret: &str, algorithm: TsigAlgorithm) -> anyhow::Result<Self> {
         // `base64` wraps long keys. The decoder's error would reveal a byte of the secret.
-        let secret = STANDARD.decode(secret.split_whitespace().collect::<String>()).ok();
-        let secret =
-            secret.context("acme.dns.secret is not in Base64: store only the secret of the TSIG key")?;
+        let secret = STANDARD
+            .decode(secret.split_whitespace().collect::<String>())
+            .ok();
+        let secret = secret
+            .context("acme.dns.secret is not in Base64: store only the secret of the TSIG key")?;
         let (algorithm, hash) = match algorithm {
             TsigAlgorithm::HmacSha256 => ("hmac-sha256", hmac::HMAC_SHA256),
             TsigAlgorithm::HmacSha512 => ("hmac-sha512", hmac::HMAC_SHA512),
         };
         let secret = hmac::Key::new(hash, &secret);
-        Ok(Self { name: encode_name(name)?, algorithm: encode_name(algorithm)?, secret })
+        Ok(Self {
+            name: encode_name(name)?,
+            algorithm: encode_name(algorithm)?,
+            secret,
+        })
     }
 
     /// Appends a TSIG record to a message without additional records. Also returns the MAC.
     fn sign(&self, message: &[u8], now_s: u64) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
         let times = encode_times(now_s, FUDGE_S);
-        let mac = hmac::sign(&self.secret, &[message, self.variables(&times).as_slice()].concat());
+        let mac = hmac::sign(
+            &self.secret,
+            &[message, self.variables(&times).as_slice()].concat(),
+        );
         let mac: Vec<u8> = mac.as_ref().to_vec();
         // The original id follows the MAC. There is no error, and no other data.
-        let data: [&[u8]; 5] = [&self.algorithm, &times, &with_length(&mac)?, &message[..2], &[0; 4]];
-        let parts: [&[u8]; 5] =
-            [message, &self.name, &TYPE_TSIG, &CLASS_AND_TTL, &with_length(&data.concat())?];
+        let data: [&[u8]; 5] = [
+            &self.algorithm,
+            &times,
+            &with_length(&mac)?,
+            &message[..2],
+            &[0; 4],
+        ];
+        let parts: [&[u8]; 5] = [
+            message,
+            &self.name,
+            &TYPE_TSIG,
+            &CLASS_AND_TTL,
+            &with_length(&data.concat())?,
+        ];
         let mut signed = parts.concat();
         signed[ADDITIONALS_AT + 1] = 1;
         Ok((signed, mac))
@@ -160,8 +187,9 @@ fn read_response(response: &[u8]) -> anyhow::Result<(Header, Option<(usize, TSIG
     let header = Header::read(&mut decoder)?;
     let counts = &header.counts;
     Message::read_queries(&mut decoder, usize::from(counts.queries))?;
-    let records =
-        usize::from(counts.answers) + usize::from(counts.authorities) + usize::from(counts.additionals);
+    let records = usize::from(counts.answers)
+        + usize::from(counts.authorities)
+        + usize::from(counts.additionals);
     let mut signature = None;
     for _ in 0..records {
         let offset = decoder.index();
@@ -225,8 +253,9 @@ mod tests {
     fn only_the_signed_response_to_the_request_is_a_success() {
         let (accepted, mac) = (hex::decode(ACCEPTED).unwrap(), hex::decode(MAC).unwrap());
         key().check_response(&accepted, &mac).unwrap();
-        let error =
-            |response: &[u8], mac: &[u8]| key().check_response(response, mac).unwrap_err().to_string();
+        let error = |response: &[u8], mac: &[u8]| {
+            key().check_response(response, mac).unwrap_err().to_string()
+        };
         assert!(error(&accepted, &[0; 32]).contains("wrong signature"));
         assert!(error(&[0; 12], &mac).contains("not signed"));
         assert!(error(&hex::decode(REJECTED).unwrap(), &mac).contains("NOTAUTH (BADSIG)"));

@@ -9,8 +9,12 @@ use serde_json::json;
 use super::{Action, Txt};
 use crate::tasks::acme::relay::REQUEST_TIMEOUT;
 
-const OPTIONS: RequestOptions<'static> =
-    RequestOptions { ca: None, timeout: REQUEST_TIMEOUT, bytes_max: 1 << 20, is_repeatable: false };
+const OPTIONS: RequestOptions<'static> = RequestOptions {
+    ca: None,
+    timeout: REQUEST_TIMEOUT,
+    bytes_max: 1 << 20,
+    is_repeatable: false,
+};
 
 /// A client for a webhook.
 pub(super) struct Webhook {
@@ -27,7 +31,11 @@ impl Webhook {
         let authorization = secret.map(HeaderValue::from_str).transpose();
         let authorization =
             authorization.context("acme.dns.secret is not a valid value for Authorization")?;
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), authorization, client })
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            authorization,
+            client,
+        })
     }
 
     /// Errors have only the host and the status. The rest of the URL may contain a token, and the
@@ -44,8 +52,16 @@ impl Webhook {
         let body = json!({"fqdn": txt.name.to_ascii(), "value": txt.value}).to_string();
         let request = request.body(Bytes::from(body))?;
         let host = request.uri().host().unwrap_or_default().to_owned();
-        let status = self.client.send(request, OPTIONS).await.context("reach the webhook")?.status();
-        ensure!(status.is_success(), "the webhook at {host} answers {status}");
+        let status = self
+            .client
+            .send(request, OPTIONS)
+            .await
+            .context("reach the webhook")?
+            .status();
+        ensure!(
+            status.is_success(),
+            "the webhook at {host} answers {status}"
+        );
         Ok(())
     }
 }
@@ -67,18 +83,37 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let proxy = HttpProxy::parse(&format!("http://{address}"));
-        let client = HttpClient::new(Connector { proxy, ..Connector::default() });
-        let txt = Txt { name: Name::root(), value: String::new() };
+        let client = HttpClient::new(Connector {
+            proxy,
+            ..Connector::default()
+        });
+        let txt = Txt {
+            name: Name::root(),
+            value: String::new(),
+        };
         for (origin, start, reason) in [
-            ("https://dns.invalid".to_owned(), "CONNECT dns.invalid:443 ", "answers CONNECT with 403"),
-            (format!("http://{address}"), "POST /hush/present ", "at 127.0.0.1 answers 403"),
+            (
+                "https://dns.invalid".to_owned(),
+                "CONNECT dns.invalid:443 ",
+                "answers CONNECT with 403",
+            ),
+            (
+                format!("http://{address}"),
+                "POST /hush/present ",
+                "at 127.0.0.1 answers 403",
+            ),
         ] {
             let webhook = Webhook::new(&format!("{origin}/hush"), None, client.clone()).unwrap();
             let refuse = async {
-                let (mut stream, mut line) =
-                    (BufReader::new(listener.accept().await.unwrap().0), String::new());
+                let (mut stream, mut line) = (
+                    BufReader::new(listener.accept().await.unwrap().0),
+                    String::new(),
+                );
                 stream.read_line(&mut line).await.unwrap();
-                stream.write_all(b"HTTP/1.1 403 X\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+                stream
+                    .write_all(b"HTTP/1.1 403 X\r\nContent-Length: 0\r\n\r\n")
+                    .await
+                    .unwrap();
                 (line, stream)
             };
             let (sent, (line, _stream)) = tokio::join!(webhook.send(Action::Add, &txt), refuse);

@@ -27,12 +27,21 @@ impl World {
     }
 
     fn put_with(&mut self, certificate: &str, host: &str, acme: &serde_json::Value) -> Target {
-        let chain = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap().cert.pem();
+        let chain = rcgen::generate_simple_self_signed(["a.example".to_owned()])
+            .unwrap()
+            .cert
+            .pem();
         let account = json!({"directory": AUTHORITY}).to_string();
         let spec = json!({"chain": chain, "key": "", "hosts": [host], "acme": acme, "acme_account": account});
-        let op =
-            Op::Put { kind: Kind::Certificate, name: name(certificate), doc: document::canonical(&spec) };
-        self.config.apply(&Change { base: self.config.revision, ops: vec![op] });
+        let op = Op::Put {
+            kind: Kind::Certificate,
+            name: name(certificate),
+            doc: document::canonical(&spec),
+        };
+        self.config.apply(&Change {
+            base: self.config.revision,
+            ops: vec![op],
+        });
         Target::find(&self.config, &name(certificate)).unwrap()
     }
 
@@ -41,15 +50,25 @@ impl World {
     }
 
     fn fail(&mut self, target: &Target, retry_at_s: u64) {
-        let order = Order { attempts: 1, retry_at_s, ..target.new_order() };
-        self.change(OrderChange::Put { name: target.name.clone(), order });
+        let order = Order {
+            attempts: 1,
+            retry_at_s,
+            ..target.new_order()
+        };
+        self.change(OrderChange::Put {
+            name: target.name.clone(),
+            order,
+        });
     }
 
     /// Starts all jobs, and returns the certificates of those with this kind.
     fn start(&mut self, kind: JobKind, now_s: u64) -> Vec<String> {
         self.schedule.update(&self.config);
         let jobs = std::iter::from_fn(|| self.schedule.start_next(&self.orders, now_s));
-        jobs.map(|(job, _)| job.id()).filter(|id| id.0 == kind).map(|id| id.1.to_string()).collect()
+        jobs.map(|(job, _)| job.id())
+            .filter(|id| id.0 == kind)
+            .map(|id| id.1.to_string())
+            .collect()
     }
 
     /// Returns the orders that a new leader starts.
@@ -59,8 +78,12 @@ impl World {
     }
 
     fn advise(&mut self, certificate: &str, renew_at_s: Option<u64>) {
-        let advice = Advice { renew_at_s, look_up_at_s: NOW_S + 60 };
-        self.schedule.finish(&(JobKind::LookUp, name(certificate)), Some(advice));
+        let advice = Advice {
+            renew_at_s,
+            look_up_at_s: NOW_S + 60,
+        };
+        self.schedule
+            .finish(&(JobKind::LookUp, name(certificate)), Some(advice));
     }
 }
 
@@ -98,7 +121,11 @@ fn orders_that_wait_for_name_servers_free_their_slots() {
     }
     assert_eq!(world.start(JobKind::Order, NOW_S).len(), JOBS_MAX);
     world.put("new", "c.example", AUTHORITY);
-    assert!(world.start(JobKind::Order, NOW_S + DNS_SLOT_S - 1).is_empty());
+    assert!(
+        world
+            .start(JobKind::Order, NOW_S + DNS_SLOT_S - 1)
+            .is_empty()
+    );
     assert_eq!(world.start(JobKind::Order, NOW_S + DNS_SLOT_S), ["new"]);
 }
 
@@ -109,7 +136,10 @@ fn a_backoff_holds_for_a_new_leader_until_an_admin_acts() {
     world.fail(&target, NOW_S + 600);
     assert!(world.orders_of_new_leader(NOW_S).is_empty());
     assert_eq!(world.orders_of_new_leader(NOW_S + 600), ["a"]);
-    world.change(OrderChange::Request { name: name("a"), leaf: target.leaf.clone() });
+    world.change(OrderChange::Request {
+        name: name("a"),
+        leaf: target.leaf.clone(),
+    });
     assert_eq!(world.orders_of_new_leader(NOW_S), ["a"]);
 
     // The clock of the previous leader was a year ahead.
@@ -122,14 +152,26 @@ fn a_wait_holds_for_the_same_hosts_whatever_an_admin_does() {
     let mut world = World::default();
     let target = world.put("a", "b.example", AUTHORITY);
     let key = Scope::Order(&target.hosts).key(&target.acme);
-    world.change(OrderChange::Wait { key, until_s: NOW_S + 3_600 });
-    world.change(OrderChange::Request { name: name("a"), leaf: target.leaf.clone() });
+    world.change(OrderChange::Wait {
+        key,
+        until_s: NOW_S + 3_600,
+    });
+    world.change(OrderChange::Request {
+        name: name("a"),
+        leaf: target.leaf.clone(),
+    });
     world.put("copy", "b.example", AUTHORITY);
     world.put("unrelated", "c.example", AUTHORITY);
     assert_eq!(world.orders_of_new_leader(NOW_S), ["unrelated"]);
-    assert_eq!(world.orders_of_new_leader(NOW_S + 3_600), ["a", "copy", "unrelated"]);
+    assert_eq!(
+        world.orders_of_new_leader(NOW_S + 3_600),
+        ["a", "copy", "unrelated"]
+    );
 
-    world.change(OrderChange::Wait { key: Scope::Authority.key(&target.acme), until_s: NOW_S + 60 });
+    world.change(OrderChange::Wait {
+        key: Scope::Authority.key(&target.acme),
+        until_s: NOW_S + 60,
+    });
     world.put("elsewhere", "b.example", "https://other.example");
     assert_eq!(world.orders_of_new_leader(NOW_S), ["elsewhere"]);
 }
@@ -154,7 +196,10 @@ fn the_authority_can_advance_a_renewal_but_not_cause_a_loop() {
     world.advise("a", Some(0));
     assert!(world.start(JobKind::Order, NOW_S + 100).is_empty());
 
-    world.change(OrderChange::Wait { key: renewed.early_key, until_s: NOW_S + 1_000 });
+    world.change(OrderChange::Wait {
+        key: renewed.early_key,
+        until_s: NOW_S + 1_000,
+    });
     world.advise("a", Some(0));
     assert!(world.start(JobKind::Order, NOW_S + 999).is_empty());
     assert_eq!(world.start(JobKind::Order, NOW_S + 1_000), ["a"]);

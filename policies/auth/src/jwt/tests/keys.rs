@@ -21,8 +21,7 @@ use crate::token::{
 /// The examples of RFC 7515 (appendix A) and RFC 7519 (sections 3.1 and 6.1).
 #[test]
 fn the_examples_of_the_standards_are_decided_as_expected() {
-    const CLAIMS: &str =
-        "eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
+    const CLAIMS: &str = "eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
     let keys = json!({"keys": [
         {"kty": "RSA", "e": "AQAB", "n": concat!(
             "ofgWCuLjybRlzo0tZWJjNiuSfb4p4fAkd_wWJcyQoTbji9k0l8W26mPddxHmfHQp-Vaw-4qPCJrcS2mJPMEzP1Pt0Bm4d4QlL-yRT-",
@@ -38,7 +37,17 @@ fn the_examples_of_the_standards_are_decided_as_expected() {
     let check = |head: &str, signature: &str| {
         let text = format!("{head}.{CLAIMS}.{signature}");
         let mut token = Token::read(&text).map_err(|reason| reason.as_str())?;
-        assert_eq!(token.claims().unwrap().0.member("iss").unwrap().as_text().unwrap(), "joe");
+        assert_eq!(
+            token
+                .claims()
+                .unwrap()
+                .0
+                .member("iss")
+                .unwrap()
+                .as_text()
+                .unwrap(),
+            "joe"
+        );
         Ok(keys.verify(token.algorithm, None, token.message, &token.signature))
     };
     for (example, head, signature, want) in [
@@ -66,7 +75,12 @@ fn the_examples_of_the_standards_are_decided_as_expected() {
             "DtEhU3ljbEg8L38VWAfUAqOyKAM6-Xx-F4GawxaepmXFCgfTjDxw5djxLa8ISlSApmWQxfKTUJqPP3-Kg6NU1Q",
             Ok(Signature::Valid),
         ),
-        ("7515 A.5 and 7519 6.1: none", "eyJhbGciOiJub25lIn0", "", Err("token_unsupported")),
+        (
+            "7515 A.5 and 7519 6.1: none",
+            "eyJhbGciOiJub25lIn0",
+            "",
+            Err("token_unsupported"),
+        ),
         // {"alg":"none","crit":["http://example.com/UNDEFINED"],…}
         (
             "7515 E: crit",
@@ -87,11 +101,15 @@ fn a_shared_secret_checks_hmac_signatures_only() {
     const TOKEN: &str = "eyJ0eXAiOiJKV1QiLA0KICJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ.dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
     let secret = URL_SAFE_NO_PAD.decode(SECRET).unwrap();
     let token = Token::read(TOKEN).unwrap();
-    let verify = |keys: &KeySet, algorithm| keys.verify(algorithm, None, token.message, &token.signature);
+    let verify =
+        |keys: &KeySet, algorithm| keys.verify(algorithm, None, token.message, &token.signature);
     let keys = KeySet::shared(&secret).unwrap();
     assert_eq!(verify(&keys, token.algorithm), Signature::Valid);
     assert_eq!(verify(&keys, Algorithm::RS256), Signature::UnknownKey);
-    assert_eq!(verify(&KeySet::shared(&[7; 32]).unwrap(), token.algorithm), Signature::UnknownKey);
+    assert_eq!(
+        verify(&KeySet::shared(&[7; 32]).unwrap(), token.algorithm),
+        Signature::UnknownKey
+    );
     assert!(KeySet::shared(&secret[..31]).is_none());
 }
 
@@ -122,16 +140,34 @@ fn unsafe_keys_are_left_out() {
     ] {
         let set = json!({"keys": [key, signer.jwk("k")]}).to_string();
         let (keys, skipped) = KeySet::read(set.as_bytes()).unwrap();
-        assert!(skipped.len() == 1 && skipped[0].reason.contains(want), "{skipped:?} {want}");
-        assert_eq!(keys.verify(Algorithm::ES256, Some("a"), b"", b""), Signature::UnknownKey);
+        assert!(
+            skipped.len() == 1 && skipped[0].reason.contains(want),
+            "{skipped:?} {want}"
+        );
+        assert_eq!(
+            keys.verify(Algorithm::ES256, Some("a"), b"", b""),
+            Signature::UnknownKey
+        );
     }
     let twice = json!({"keys": [signer.jwk("k"), Signer::new().jwk("k")]}).to_string();
-    assert!(KeySet::read(twice.as_bytes()).unwrap().1[0].reason.contains("another key"));
+    assert!(
+        KeySet::read(twice.as_bytes()).unwrap().1[0]
+            .reason
+            .contains("another key")
+    );
     let many = json!({"keys": vec![signer.jwk("k"); 101]}).to_string();
-    for (set, want) in
-        [(&*many, "at most 100"), (r#"{"keys": []}"#, "no key"), ("[]", "not a JSON Web Key Set")]
-    {
-        assert!(KeySet::read(set.as_bytes()).unwrap_err().to_string().contains(want), "{want}");
+    for (set, want) in [
+        (&*many, "at most 100"),
+        (r#"{"keys": []}"#, "no key"),
+        ("[]", "not a JSON Web Key Set"),
+    ] {
+        assert!(
+            KeySet::read(set.as_bytes())
+                .unwrap_err()
+                .to_string()
+                .contains(want),
+            "{want}"
+        );
     }
 }
 
@@ -139,11 +175,24 @@ fn unsafe_keys_are_left_out() {
 fn keys_with_padding_or_a_leading_zero_can_be_used() {
     let pair = rsa::KeyPair::generate(rsa::KeySize::Rsa2048).unwrap();
     let mut signature = vec![0; pair.public_modulus_len()];
-    pair.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), b"text", &mut signature).unwrap();
+    pair.sign(
+        &RSA_PKCS1_SHA256,
+        &SystemRandom::new(),
+        b"text",
+        &mut signature,
+    )
+    .unwrap();
     let modulus = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key()).n;
-    for n in [STANDARD.encode(&modulus), encode([&[0], &*modulus].concat())] {
+    for n in [
+        STANDARD.encode(&modulus),
+        encode([&[0], &*modulus].concat()),
+    ] {
         let set = json!({"keys": [{"kty": "RSA", "n": n, "e": "AAEAAQ=="}]}).to_string();
         let (keys, _) = KeySet::read(set.as_bytes()).unwrap();
-        assert_eq!(keys.verify(Algorithm::RS256, None, b"text", &signature), Signature::Valid, "{n}");
+        assert_eq!(
+            keys.verify(Algorithm::RS256, None, b"text", &signature),
+            Signature::Valid,
+            "{n}"
+        );
     }
 }

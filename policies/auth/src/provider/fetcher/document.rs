@@ -49,9 +49,15 @@ pub(super) async fn fetch(
     client: &Client,
 ) -> Result<Documents, FetchError> {
     if let Some(url) = &source.url {
-        return Ok(Documents { keys: client.get(url, source).await?, ..Documents::default() });
+        return Ok(Documents {
+            keys: client.get(url, source).await?,
+            ..Documents::default()
+        });
     }
-    let url = format!("{}/.well-known/openid-configuration", source.issuer.trim_end_matches('/'));
+    let url = format!(
+        "{}/.well-known/openid-configuration",
+        source.issuer.trim_end_matches('/')
+    );
     // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched at
     // the same time.
     let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
@@ -63,20 +69,42 @@ pub(super) async fn fetch(
         // A provider without a key set has only opaque tokens.
         (None, _) => Bytes::new(),
     };
-    Ok(Documents { keys, keys_url, endpoints: Some(endpoints) })
+    Ok(Documents {
+        keys,
+        keys_url,
+        endpoints: Some(endpoints),
+    })
 }
 
 /// Returns the URL of the key set, and the other endpoints.
 fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoints), FetchError> {
-    let Discovery { issuer, mut jwks_uri, mut endpoints } =
-        serde_json::from_slice(document).map_err(FetchError::Discovery)?;
+    let Discovery {
+        issuer,
+        mut jwks_uri,
+        mut endpoints,
+    } = serde_json::from_slice(document).map_err(FetchError::Discovery)?;
     // Otherwise, one provider could impersonate another (section 4.3).
     if issuer != *source.issuer {
         return Err(FetchError::Issuer(issuer));
     }
-    let Endpoints { authorization, token, introspection, userinfo, end_session, .. } = &mut endpoints;
-    for url in
-        [&mut jwks_uri, authorization, token, introspection, userinfo, end_session].into_iter().flatten()
+    let Endpoints {
+        authorization,
+        token,
+        introspection,
+        userinfo,
+        end_session,
+        ..
+    } = &mut endpoints;
+    for url in [
+        &mut jwks_uri,
+        authorization,
+        token,
+        introspection,
+        userinfo,
+        end_session,
+    ]
+    .into_iter()
+    .flatten()
     {
         // Some providers name the address at which they were asked. Browsers need the public one.
         if let Some(internal) = &source.internal_url
@@ -106,19 +134,40 @@ mod tests {
     async fn the_keys_are_fetched_while_the_discovery_document_is_on_its_way() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (issuer, keys_url) = (format!("http://{address}"), format!("http://{address}/keys"));
+        let (issuer, keys_url) = (
+            format!("http://{address}"),
+            format!("http://{address}/keys"),
+        );
         let body = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{keys_url}"}}"#);
-        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
         // The provider answers only when it has both requests.
         tokio::spawn(async move {
-            for (stream, _) in [listener.accept().await.unwrap(), listener.accept().await.unwrap()] {
+            for (stream, _) in [
+                listener.accept().await.unwrap(),
+                listener.accept().await.unwrap(),
+            ] {
                 let mut lines = BufReader::new(stream).lines();
-                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
-                lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+                while lines
+                    .next_line()
+                    .await
+                    .unwrap()
+                    .is_some_and(|line| !line.is_empty())
+                {}
+                lines
+                    .get_mut()
+                    .write_all(response.as_bytes())
+                    .await
+                    .unwrap();
             }
         });
         let source = KeySource::new(&issuer);
-        let last = Documents { keys_url: Some(keys_url), ..Documents::default() };
+        let last = Documents {
+            keys_url: Some(keys_url),
+            ..Documents::default()
+        };
         let client = Client::default();
         assert_eq!(fetch(&source, &last, &client).await.unwrap().keys, body);
     }
@@ -132,7 +181,10 @@ mod tests {
         let document =
             br#"{"issuer": "https://idp.example/a", "authorization_endpoint": "http://idp:8080/a/auth"}"#;
         let (_, endpoints) = read(&source, document).unwrap();
-        assert_eq!(endpoints.authorization.as_deref(), Some("https://idp.example/a/auth"));
+        assert_eq!(
+            endpoints.authorization.as_deref(),
+            Some("https://idp.example/a/auth")
+        );
     }
 
     #[test]
@@ -140,13 +192,29 @@ mod tests {
         let source = KeySource::new("https://idp.example/a");
         let url = |issuer: &str, url: &str| {
             let document = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{url}", "more": 1}}"#);
-            read(&source, document.as_bytes()).map(|(url, _)| url.unwrap()).map_err(|error| error.to_string())
+            read(&source, document.as_bytes())
+                .map(|(url, _)| url.unwrap())
+                .map_err(|error| error.to_string())
         };
-        assert_eq!(url("https://idp.example/a", "https://keys.example/").unwrap(), "https://keys.example/");
-        assert!(
-            url("https://idp.example/a/", "https://keys.example/").unwrap_err().contains("names the issuer")
+        assert_eq!(
+            url("https://idp.example/a", "https://keys.example/").unwrap(),
+            "https://keys.example/"
         );
-        assert!(url("https://idp.example/a", "http://127.0.0.1/").unwrap_err().contains("https://"));
-        assert!(read(&source, b"{}").unwrap_err().to_string().contains("issuer"));
+        assert!(
+            url("https://idp.example/a/", "https://keys.example/")
+                .unwrap_err()
+                .contains("names the issuer")
+        );
+        assert!(
+            url("https://idp.example/a", "http://127.0.0.1/")
+                .unwrap_err()
+                .contains("https://")
+        );
+        assert!(
+            read(&source, b"{}")
+                .unwrap_err()
+                .to_string()
+                .contains("issuer")
+        );
     }
 }

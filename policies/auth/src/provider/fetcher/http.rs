@@ -63,17 +63,26 @@ pub(super) fn wait_end(response: &Response<Bytes>) -> Option<Instant> {
 
 impl Client {
     pub(super) fn new(http: HttpClient) -> Self {
-        Self { http, waits: RefCell::default() }
+        Self {
+            http,
+            waits: RefCell::default(),
+        }
     }
 
     /// Fetches a document. Redirects are not followed. Fails at once during a wait.
     pub(super) async fn get(&self, url: &str, source: &KeySource) -> Result<Bytes, FetchError> {
-        self.waits.borrow_mut().retain(|_, end| *end > Instant::now());
+        self.waits
+            .borrow_mut()
+            .retain(|_, end| *end > Instant::now());
         if self.waits.borrow().contains_key(url) {
             return Err(FetchError::Wait(url.to_owned()));
         }
-        let response = self.send(url, source, Request::default(), false, WAIT_MAX).await?;
-        self.waits.borrow_mut().extend(wait_end(&response).map(|end| (url.to_owned(), end)));
+        let response = self
+            .send(url, source, Request::default(), false, WAIT_MAX)
+            .await?;
+        self.waits
+            .borrow_mut()
+            .extend(wait_end(&response).map(|end| (url.to_owned(), end)));
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
             status => Err(FetchError::Status(url.to_owned(), status)),
@@ -81,13 +90,25 @@ impl Client {
     }
 
     /// Sends a form, and returns the response whatever its status is.
-    pub(super) async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
-        let ProviderRequest { source, url, authorization, form, is_repeatable, timeout, .. } = request;
+    pub(super) async fn post(
+        &self,
+        request: ProviderRequest,
+    ) -> Result<Response<Bytes>, FetchError> {
+        let ProviderRequest {
+            source,
+            url,
+            authorization,
+            form,
+            is_repeatable,
+            timeout,
+            ..
+        } = request;
         let mut post = Request::new(Bytes::from(form));
         *post.method_mut() = Method::POST;
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         post.headers_mut().insert(header::CONTENT_TYPE, form_type);
-        post.headers_mut().extend(authorization.map(|value| (header::AUTHORIZATION, value)));
+        post.headers_mut()
+            .extend(authorization.map(|value| (header::AUTHORIZATION, value)));
         self.send(&url, &source, post, is_repeatable, timeout).await
     }
 
@@ -99,14 +120,19 @@ impl Client {
         is_repeatable: bool,
         timeout: Duration,
     ) -> Result<Response<Bytes>, FetchError> {
-        let uri = source.resolve(url).map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
+        let uri = source
+            .resolve(url)
+            .map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
         let headers = request.headers_mut();
         // A provider that derives its issuer from the request needs the public address, as from a proxy.
         if let Ok(public) = url.parse::<Uri>()
             && public.authority() != uri.authority()
         {
             let host = public.authority().map(|authority| authority.as_str());
-            for (name, text) in [("x-forwarded-host", host), ("x-forwarded-proto", public.scheme_str())] {
+            for (name, text) in [
+                ("x-forwarded-host", host),
+                ("x-forwarded-proto", public.scheme_str()),
+            ] {
                 if let Some(value) = text.and_then(|text| HeaderValue::from_str(text).ok()) {
                     headers.insert(name, value);
                 }
@@ -115,8 +141,12 @@ impl Client {
         headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static("phalanx"));
         *request.uri_mut() = uri;
-        let options =
-            RequestOptions { ca: source.ca.as_deref(), timeout, bytes_max: BYTES_MAX, is_repeatable };
+        let options = RequestOptions {
+            ca: source.ca.as_deref(),
+            timeout,
+            bytes_max: BYTES_MAX,
+            is_repeatable,
+        };
         let response = self.http.send(request, options).await?;
         check_values(url, response.body())?;
         Ok(response)
@@ -126,7 +156,11 @@ impl Client {
 /// Limits the number of values in a JSON document. Commas and brackets in strings count too.
 fn check_values(url: &str, json: &[u8]) -> Result<(), FetchError> {
     let values = memchr::memchr3_iter(b',', b'[', b'{', json).count();
-    if values > VALUES_MAX { Err(FetchError::Values(url.to_owned())) } else { Ok(()) }
+    if values > VALUES_MAX {
+        Err(FetchError::Values(url.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -144,13 +178,24 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
-            while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+            while lines
+                .next_line()
+                .await
+                .unwrap()
+                .is_some_and(|line| !line.is_empty())
+            {}
             let response = b"HTTP/1.1 429 X\r\nRetry-After: 600\r\nContent-Length: 0\r\n\r\n";
             lines.get_mut().write_all(response).await.unwrap();
         });
         let (client, url) = (Client::default(), format!("http://{address}/keys"));
-        assert!(matches!(client.get(&url, &KeySource::new(&url)).await, Err(FetchError::Status(..))));
-        assert!(matches!(client.get(&url, &KeySource::new(&url)).await, Err(FetchError::Wait(_))));
+        assert!(matches!(
+            client.get(&url, &KeySource::new(&url)).await,
+            Err(FetchError::Status(..))
+        ));
+        assert!(matches!(
+            client.get(&url, &KeySource::new(&url)).await,
+            Err(FetchError::Wait(_))
+        ));
     }
 
     #[test]

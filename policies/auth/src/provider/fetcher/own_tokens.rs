@@ -15,7 +15,10 @@ use super::{Fetcher, http::wait_end};
 use crate::provider::own_token::OwnToken;
 
 /// The backoff after a failure.
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(5) };
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(250),
+    max: Duration::from_secs(5),
+};
 /// The lifetime of a token if the provider does not send one.
 const LIFETIME_DEFAULT_S: u64 = 60;
 /// The longest time until a new token is fetched, in seconds.
@@ -53,7 +56,11 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
                 // Don't log the first failure: the discovery document may not be fetched yet.
                 if failures > 0 && error != last_error {
                     let issuer = &*token.provider.source.issuer;
-                    tracing::warn!(issuer, error, "can't get an access token for requests to targets");
+                    tracing::warn!(
+                        issuer,
+                        error,
+                        "can't get an access token for requests to targets"
+                    );
                     last_error = error;
                 }
                 if Instant::now() >= expires {
@@ -78,8 +85,13 @@ async fn fetch(
     if not_before.is_some_and(|end| Instant::now() < end) {
         return Err("the provider has asked for a wait (Retry-After)".to_owned());
     }
-    let request = token.request().ok_or("the provider's discovery document is not known")?;
-    let response = fetcher.post(request).await.map_err(|error| error.to_string())?;
+    let request = token
+        .request()
+        .ok_or("the provider's discovery document is not known")?;
+    let response = fetcher
+        .post(request)
+        .await
+        .map_err(|error| error.to_string())?;
     *not_before = wait_end(&response);
     read(&response)
 }
@@ -103,9 +115,14 @@ fn read(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), String> {
         serde_json::Value::String(text) => text.parse().ok(),
         value => value.as_f64(),
     });
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
-    let lifetime_s =
-        seconds.map_or(LIFETIME_DEFAULT_S, |seconds: f64| seconds as u64).clamp(1, LIFETIME_S_MAX);
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "saturates"
+    )]
+    let lifetime_s = seconds
+        .map_or(LIFETIME_DEFAULT_S, |seconds: f64| seconds as u64)
+        .clamp(1, LIFETIME_S_MAX);
     Ok((value, Duration::from_secs(lifetime_s)))
 }
 
@@ -116,17 +133,36 @@ mod tests {
     #[test]
     fn a_grant_becomes_a_header_and_errors_are_explained() {
         let read = |status: u16, body: &'static str| {
-            read(&Response::builder().status(status).body(Bytes::from_static(body.as_bytes())).unwrap())
+            read(
+                &Response::builder()
+                    .status(status)
+                    .body(Bytes::from_static(body.as_bytes()))
+                    .unwrap(),
+            )
         };
-        let (value, lifetime) =
-            read(200, r#"{"access_token":"t","token_type":"Bearer","expires_in":60}"#).unwrap();
-        assert_eq!((value.to_str().unwrap(), lifetime), ("Bearer t", Duration::from_secs(60)));
+        let (value, lifetime) = read(
+            200,
+            r#"{"access_token":"t","token_type":"Bearer","expires_in":60}"#,
+        )
+        .unwrap();
+        assert_eq!(
+            (value.to_str().unwrap(), lifetime),
+            ("Bearer t", Duration::from_secs(60))
+        );
         for seconds in [r#""60""#, "60.0", "60.9"] {
             let text = format!(r#"{{"access_token":"t","expires_in":{seconds}}}"#);
             let response = Response::new(Bytes::from(text));
-            assert_eq!(super::read(&response).unwrap().1, Duration::from_secs(60), "{seconds}");
+            assert_eq!(
+                super::read(&response).unwrap().1,
+                Duration::from_secs(60),
+                "{seconds}"
+            );
         }
-        assert!(read(401, r#"{"error":"invalid_client"}"#).unwrap_err().contains("invalid_client"));
+        assert!(
+            read(401, r#"{"error":"invalid_client"}"#)
+                .unwrap_err()
+                .contains("invalid_client")
+        );
         assert!(read(200, r#"{"access_token":"a\nb"}"#).is_err());
         assert!(read(200, "{}").is_err());
     }

@@ -50,29 +50,54 @@ impl Store {
     /// Returns this source's documents and their fetch time, unless they are missing or expired.
     pub(super) fn load(&self, source: &KeySource, now_s: u64) -> Option<(Documents, u64)> {
         let bytes = fs::read(self.path(source)?).ok()?;
-        let Stored { fetched_s, keys, keys_url, endpoints, .. } = serde_json::from_slice(&bytes).ok()?;
+        let Stored {
+            fetched_s,
+            keys,
+            keys_url,
+            endpoints,
+            ..
+        } = serde_json::from_slice(&bytes).ok()?;
         // A time in the future means that the clock was wrong once.
-        let is_recent = now_s.checked_sub(fetched_s).is_some_and(|age_s| age_s <= AGE_MAX_S);
-        let keys = keys.map(|keys| Bytes::from(keys.get().to_owned())).unwrap_or_default();
-        is_recent.then_some((Documents { keys, keys_url, endpoints }, fetched_s))
+        let is_recent = now_s
+            .checked_sub(fetched_s)
+            .is_some_and(|age_s| age_s <= AGE_MAX_S);
+        let keys = keys
+            .map(|keys| Bytes::from(keys.get().to_owned()))
+            .unwrap_or_default();
+        is_recent.then_some((
+            Documents {
+                keys,
+                keys_url,
+                endpoints,
+            },
+            fetched_s,
+        ))
     }
 
     /// Stores the documents of a source.
     pub(super) fn save(&self, source: &KeySource, documents: &Documents, fetched_s: u64) {
-        let Some(path) = self.path(source) else { return };
-        let Documents { keys, keys_url, endpoints } = documents;
+        let Some(path) = self.path(source) else {
+            return;
+        };
+        let Documents {
+            keys,
+            keys_url,
+            endpoints,
+        } = documents;
         // A provider without keys is stored with `null`.
         let keys: &[u8] = if keys.is_empty() { b"null" } else { keys };
-        let written = serde_json::from_slice(keys).map_err(io::Error::from).and_then(|keys| {
-            let stored = serde_json::to_vec(&Stored {
-                issuer: source.issuer.clone(),
-                fetched_s,
-                keys,
-                keys_url: keys_url.clone(),
-                endpoints: endpoints.clone(),
-            })?;
-            write_atomically(&path, &stored)
-        });
+        let written = serde_json::from_slice(keys)
+            .map_err(io::Error::from)
+            .and_then(|keys| {
+                let stored = serde_json::to_vec(&Stored {
+                    issuer: source.issuer.clone(),
+                    fetched_s,
+                    keys,
+                    keys_url: keys_url.clone(),
+                    endpoints: endpoints.clone(),
+                })?;
+                write_atomically(&path, &stored)
+            });
         if let Err(error) = written {
             report(&path, &error);
         }
@@ -89,7 +114,10 @@ impl Store {
 /// Removes expired files. Errors are ignored, because a leftover file is harmless.
 fn remove_old(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let age = entry.metadata().and_then(|data| data.modified()).map(|written| written.elapsed());
+        let age = entry
+            .metadata()
+            .and_then(|data| data.modified())
+            .map(|written| written.elapsed());
         if matches!(age, Ok(Ok(age)) if age.as_secs() > AGE_MAX_S) {
             let _ = fs::remove_file(entry.path());
         }
@@ -112,13 +140,29 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::new(Some(directory.path().join("keys")));
         let (one, other) = (KeySource::new("https://a"), KeySource::new("https://b"));
-        let endpoints = Some(Endpoints { token: Some("https://a/token".into()), ..Endpoints::default() });
-        let documents = Documents { keys: Bytes::from_static(br#"{"keys": []}"#), keys_url: None, endpoints };
+        let endpoints = Some(Endpoints {
+            token: Some("https://a/token".into()),
+            ..Endpoints::default()
+        });
+        let documents = Documents {
+            keys: Bytes::from_static(br#"{"keys": []}"#),
+            keys_url: None,
+            endpoints,
+        };
         store.save(&one, &documents, 100_000);
-        let loaded = store.load(&one, 100_000).map(|(documents, _)| documents.endpoints);
+        let loaded = store
+            .load(&one, 100_000)
+            .map(|(documents, _)| documents.endpoints);
         assert_eq!(loaded, Some(documents.endpoints));
-        let load = |source, now_s| store.load(source, now_s).map(|(documents, _)| documents.keys);
-        assert_eq!(load(&one, 100_000 + AGE_MAX_S).as_deref(), Some(&br#"{"keys": []}"#[..]));
+        let load = |source, now_s| {
+            store
+                .load(source, now_s)
+                .map(|(documents, _)| documents.keys)
+        };
+        assert_eq!(
+            load(&one, 100_000 + AGE_MAX_S).as_deref(),
+            Some(&br#"{"keys": []}"#[..])
+        );
         assert_eq!(load(&one, 100_001 + AGE_MAX_S), None);
         assert_eq!((load(&one, 99_999), load(&other, 100_000)), (None, None));
     }
@@ -128,13 +172,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, age_s| {
             let file = fs::File::create(directory.path().join(name)).unwrap();
-            file.set_modified(SystemTime::now() - Duration::from_secs(age_s)).unwrap();
+            file.set_modified(SystemTime::now() - Duration::from_secs(age_s))
+                .unwrap();
         };
         write("new.json", AGE_MAX_S - 60);
         write("old.json", AGE_MAX_S + 60);
         Store::new(Some(directory.path().to_owned()));
-        let names: Vec<_> =
-            fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+        let names: Vec<_> = fs::read_dir(directory.path())
+            .unwrap()
+            .map(|file| file.unwrap().file_name())
+            .collect();
         assert_eq!(names, ["new.json"]);
     }
 }

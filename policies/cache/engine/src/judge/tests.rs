@@ -2,19 +2,34 @@ use http::HeaderValue;
 
 use super::*;
 
-const TIMES: Times = Times { requested_ms: 784_111_777_000, received_ms: 784_111_777_000 };
+const TIMES: Times = Times {
+    requested_ms: 784_111_777_000,
+    received_ms: 784_111_777_000,
+};
 const NOW: (&str, &str) = ("date", "Sun, 06 Nov 1994 08:49:37 GMT");
 const NEXT_DAY: (&str, &str) = ("expires", "Mon, 07 Nov 1994 08:49:37 GMT");
 const DAY_BEFORE: (&str, &str) = ("last-modified", "Sat, 05 Nov 1994 08:49:37 GMT");
 
 type Lines = [(&'static str, &'static str)];
 
-fn judge(rules: &Rules, status: u16, lines: &Lines, needs_consent: bool) -> Result<Storable, Unstorable> {
+fn judge(
+    rules: &Rules,
+    status: u16,
+    lines: &Lines,
+    needs_consent: bool,
+) -> Result<Storable, Unstorable> {
     let mut headers = HeaderMap::new();
     for (name, value) in lines {
-        headers.try_append(*name, HeaderValue::from_static(value)).unwrap();
+        headers
+            .try_append(*name, HeaderValue::from_static(value))
+            .unwrap();
     }
-    rules.judge(StatusCode::from_u16(status).unwrap(), &headers, TIMES, needs_consent)
+    rules.judge(
+        StatusCode::from_u16(status).unwrap(),
+        &headers,
+        TIMES,
+        needs_consent,
+    )
 }
 
 fn lifetime(rules: &Rules, status: u16, lines: &Lines) -> Result<(u32, Source), Unstorable> {
@@ -28,9 +43,19 @@ fn cc(value: &'static str) -> (&'static str, &'static str) {
 
 #[test]
 fn the_first_statement_about_freshness_decides() {
-    let rules = Rules { ttl: vec![(StatusCode::OK, 7)], heuristic: 0.1, ..Rules::default() };
-    let all =
-        [("cdn-cache-control", "max-age=1"), cc("s-maxage=2"), cc("max-age=3"), NEXT_DAY, NOW, DAY_BEFORE];
+    let rules = Rules {
+        ttl: vec![(StatusCode::OK, 7)],
+        heuristic: 0.1,
+        ..Rules::default()
+    };
+    let all = [
+        ("cdn-cache-control", "max-age=1"),
+        cc("s-maxage=2"),
+        cc("max-age=3"),
+        NEXT_DAY,
+        NOW,
+        DAY_BEFORE,
+    ];
     for (skipped, status, want) in [
         (0, 200, (1, Source::Target)),
         (1, 200, (2, Source::Target)),
@@ -39,10 +64,17 @@ fn the_first_statement_about_freshness_decides() {
         (4, 200, (7, Source::Policy)),
         (4, 404, (8640, Source::Heuristic)),
     ] {
-        assert_eq!(lifetime(&rules, status, &all[skipped..]), Ok(want), "{skipped}");
+        assert_eq!(
+            lifetime(&rules, status, &all[skipped..]),
+            Ok(want),
+            "{skipped}"
+        );
     }
     assert_eq!(lifetime(&rules, 404, &[NOW]), Err(Unstorable::NoLifetime));
-    assert_eq!(lifetime(&rules, 403, &[NOW, DAY_BEFORE]), Err(Unstorable::NoLifetime));
+    assert_eq!(
+        lifetime(&rules, 403, &[NOW, DAY_BEFORE]),
+        Err(Unstorable::NoLifetime)
+    );
     assert!(lifetime(&rules, 403, &[NOW, DAY_BEFORE, cc("public")]).is_ok());
 }
 
@@ -59,11 +91,20 @@ fn targets_can_forbid_to_store() {
         assert_eq!(lifetime(&rules, 200, &[cc(line)]), Err(want), "{line}");
     }
     let tag = ("etag", "\"a\"");
-    assert_eq!(lifetime(&rules, 200, &[cc("no-cache, max-age=60"), tag]), Ok((0, Source::Target)));
-    assert_eq!(lifetime(&rules, 200, &[cc("max-age=60"), ("vary", "*")]), Err(Unstorable::Varies));
+    assert_eq!(
+        lifetime(&rules, 200, &[cc("no-cache, max-age=60"), tag]),
+        Ok((0, Source::Target))
+    );
+    assert_eq!(
+        lifetime(&rules, 200, &[cc("max-age=60"), ("vary", "*")]),
+        Err(Unstorable::Varies)
+    );
     let understood = cc("max-age=60, no-store, must-understand");
     assert!(lifetime(&rules, 200, &[understood]).is_ok());
-    assert_eq!(lifetime(&rules, 599, &[understood]), Err(Unstorable::NoStore));
+    assert_eq!(
+        lifetime(&rules, 599, &[understood]),
+        Err(Unstorable::NoStore)
+    );
 }
 
 #[test]
@@ -73,10 +114,16 @@ fn errors_that_a_client_can_cause_are_not_stored() {
         assert_eq!(judged, Err(Unstorable::Status), "{status}");
     }
     // The policy names this one.
-    let rules = Rules { ttl: vec![(StatusCode::BAD_REQUEST, 5)], ..Rules::default() };
+    let rules = Rules {
+        ttl: vec![(StatusCode::BAD_REQUEST, 5)],
+        ..Rules::default()
+    };
     assert_eq!(lifetime(&rules, 400, &[]), Ok((5, Source::Policy)));
     for status in [200, 204, 299, 301, 302, 404, 410, 499, 500, 503, 599] {
-        assert!(lifetime(&Rules::default(), status, &[cc("max-age=60")]).is_ok(), "{status}");
+        assert!(
+            lifetime(&Rules::default(), status, &[cc("max-age=60")]).is_ok(),
+            "{status}"
+        );
     }
 }
 
@@ -95,51 +142,106 @@ fn identified_requests_need_the_consent_of_the_target() {
     }
     let anonymous = judge(&rules, 200, &[cc("max-age=60")], false).unwrap();
     assert!(!anonymous.is_public);
-    let public = Rules { is_public: true, ..Rules::default() };
-    assert!(judge(&public, 200, &[cc("max-age=60")], true).unwrap().is_public);
-    assert_eq!(judge(&public, 200, &[cc("max-age=60, private")], true), Err(Unstorable::Private));
+    let public = Rules {
+        is_public: true,
+        ..Rules::default()
+    };
+    assert!(
+        judge(&public, 200, &[cc("max-age=60")], true)
+            .unwrap()
+            .is_public
+    );
+    assert_eq!(
+        judge(&public, 200, &[cc("max-age=60, private")], true),
+        Err(Unstorable::Private)
+    );
 }
 
 #[test]
 fn a_policy_can_replace_what_targets_say() {
-    let rules = Rules { ttl: vec![(StatusCode::OK, 7)], overrides: true, ..Rules::default() };
+    let rules = Rules {
+        ttl: vec![(StatusCode::OK, 7)],
+        overrides: true,
+        ..Rules::default()
+    };
     let wrong = cc("no-store, no-cache, must-revalidate, max-age=0");
     assert_eq!(lifetime(&rules, 200, &[wrong]), Ok((7, Source::Policy)));
-    assert_eq!(lifetime(&rules, 404, &[cc("max-age=60")]), Err(Unstorable::NoLifetime));
-    assert_eq!(lifetime(&rules, 200, &[cc("private")]), Err(Unstorable::Private));
-    let public = Rules { is_public: true, ..rules };
-    assert_eq!(lifetime(&public, 200, &[cc("private")]), Ok((7, Source::Policy)));
+    assert_eq!(
+        lifetime(&rules, 404, &[cc("max-age=60")]),
+        Err(Unstorable::NoLifetime)
+    );
+    assert_eq!(
+        lifetime(&rules, 200, &[cc("private")]),
+        Err(Unstorable::Private)
+    );
+    let public = Rules {
+        is_public: true,
+        ..rules
+    };
+    assert_eq!(
+        lifetime(&public, 200, &[cc("private")]),
+        Ok((7, Source::Policy))
+    );
 }
 
 #[test]
 fn cookies_are_stored_only_on_request() {
     let lines = [cc("max-age=60"), ("set-cookie", "a=b")];
-    for (cookies, is_stored) in [(Cookies::Pass, false), (Cookies::Strip, true), (Cookies::Store, true)] {
-        let rules = Rules { cookies, ..Rules::default() };
-        assert_eq!(lifetime(&rules, 200, &lines).is_ok(), is_stored, "{cookies:?}");
+    for (cookies, is_stored) in [
+        (Cookies::Pass, false),
+        (Cookies::Strip, true),
+        (Cookies::Store, true),
+    ] {
+        let rules = Rules {
+            cookies,
+            ..Rules::default()
+        };
+        assert_eq!(
+            lifetime(&rules, 200, &lines).is_ok(),
+            is_stored,
+            "{cookies:?}"
+        );
     }
 }
 
 #[test]
 fn the_target_decides_about_stale_responses() {
-    let rules = Rules { while_revalidate_s: 1, if_error_s: 2, ..Rules::default() };
+    let rules = Rules {
+        while_revalidate_s: 1,
+        if_error_s: 2,
+        ..Rules::default()
+    };
     for (line, want) in [
         ("max-age=60", (1, 2)),
-        ("max-age=60, stale-while-revalidate=5, stale-if-error=6", (5, 6)),
+        (
+            "max-age=60, stale-while-revalidate=5, stale-if-error=6",
+            (5, 6),
+        ),
         ("max-age=60, stale-while-revalidate=5", (5, 2)),
-        ("max-age=60, must-revalidate, stale-while-revalidate=5", (0, 0)),
+        (
+            "max-age=60, must-revalidate, stale-while-revalidate=5",
+            (0, 0),
+        ),
         ("max-age=60, proxy-revalidate", (0, 0)),
         ("s-maxage=60", (0, 0)),
         ("s-maxage=60, stale-while-revalidate=5", (5, 0)),
     ] {
         let freshness = judge(&rules, 200, &[cc(line)], false).unwrap().freshness;
-        assert_eq!((freshness.while_revalidate_s, freshness.if_error_s), want, "{line}");
+        assert_eq!(
+            (freshness.while_revalidate_s, freshness.if_error_s),
+            want,
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn server_sent_events_are_never_stored() {
-    let rules = Rules { ttl: vec![(StatusCode::OK, 7)], overrides: true, ..Rules::default() };
+    let rules = Rules {
+        ttl: vec![(StatusCode::OK, 7)],
+        overrides: true,
+        ..Rules::default()
+    };
     let lines = [("content-type", "Text/Event-Stream; charset=utf-8")];
     assert_eq!(lifetime(&rules, 200, &lines), Err(Unstorable::EventStream));
 }

@@ -78,7 +78,10 @@ impl Body for Reader {
         let part = part_at(arriving.parts.make_contiguous(), this.position);
         let end = arriving.end;
         let frame = part.map(|part| this.take(part));
-        if let Some((position, waker)) = this.slot.and_then(|slot| arriving.readers.get_mut(slot)?.as_mut()) {
+        if let Some((position, waker)) = this
+            .slot
+            .and_then(|slot| arriving.readers.get_mut(slot)?.as_mut())
+        {
             *position = this.position;
             *waker = frame.is_none().then(|| cx.waker().clone());
         }
@@ -91,7 +94,9 @@ impl Body for Reader {
             }
             None => match end {
                 None => Poll::Pending,
-                Some(End::Whole) => Poll::Ready(this.take_trailers(arriving.trailers.as_ref()).map(Ok)),
+                Some(End::Whole) => {
+                    Poll::Ready(this.take_trailers(arriving.trailers.as_ref()).map(Ok))
+                }
                 Some(End::Broken) => Poll::Ready(Some(Err(BodyError::Short))),
             },
         }
@@ -114,7 +119,11 @@ impl Body for Reader {
         let left = self.end().map_or(0, |end| end - self.position);
         hint.set_lower(left);
         // In HTTP/1.1, a body with a length has no trailers.
-        let has_trailers = self.content.complete.get().is_some_and(|complete| complete.trailers.is_some());
+        let has_trailers = self
+            .content
+            .complete
+            .get()
+            .is_some_and(|complete| complete.trailers.is_some());
         if self.end().is_some() && (self.end.is_some() || !has_trailers) {
             hint.set_exact(left);
         }

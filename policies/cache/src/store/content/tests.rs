@@ -35,11 +35,16 @@ type Parts = mpsc::UnboundedSender<Result<Frame<Bytes>, BodyError>>;
 fn body() -> (Parts, ResponseBody) {
     let (parts, mut sent) = mpsc::unbounded_channel();
     let sent = stream::poll_fn(move |cx| sent.poll_recv(cx));
-    (parts, ResponseBody::stream(Sent(Box::pin(StreamBody::new(sent)))))
+    (
+        parts,
+        ResponseBody::stream(Sent(Box::pin(StreamBody::new(sent)))),
+    )
 }
 
 fn send(parts: &Parts, bytes: &[u8]) {
-    parts.send(Ok(Frame::data(Bytes::copy_from_slice(bytes)))).unwrap();
+    parts
+        .send(Ok(Frame::data(Bytes::copy_from_slice(bytes))))
+        .unwrap();
 }
 
 /// Reads everything that has arrived. The flag is `true` at the end of the body.
@@ -72,7 +77,10 @@ fn readers_follow_the_arriving_body() {
     assert_eq!(read(&mut early), (b"ef".to_vec(), true));
     assert_eq!(read(&mut range), (b"e".to_vec(), true));
     assert_eq!(read(&mut late), (b"abcdef".to_vec(), true));
-    assert_eq!((content.length(), content.single().unwrap()), (Some(6), Bytes::from("abcdef")));
+    assert_eq!(
+        (content.length(), content.single().unwrap()),
+        (Some(6), Bytes::from("abcdef"))
+    );
 }
 
 #[test]
@@ -80,7 +88,10 @@ fn a_body_that_is_not_stored_waits_for_its_slowest_reader() {
     let window = usize::try_from(WINDOW_BYTES).unwrap();
     let (content, (parts, body)) = (Content::arriving(None), body());
     let mut filling = pin!(content.fill(body, 10, Memory::new(100).reserve(None)));
-    let (mut fast, mut slow) = (content.reader(0, None).unwrap(), content.reader(0, None).unwrap());
+    let (mut fast, mut slow) = (
+        content.reader(0, None).unwrap(),
+        content.reader(0, None).unwrap(),
+    );
     let all: Vec<u8> = (0..=u8::MAX).cycle().take(4 * window).collect();
     send(&parts, &all);
     drop(parts);
@@ -88,7 +99,11 @@ fn a_body_that_is_not_stored_waits_for_its_slowest_reader() {
     while got.len() < all.len() {
         filled = filled.or_else(|| filling.as_mut().now_or_never());
         let (more, _) = read(&mut fast);
-        assert!(more.len() <= window + PART_BYTES_MAX, "{} bytes are in memory", more.len());
+        assert!(
+            more.len() <= window + PART_BYTES_MAX,
+            "{} bytes are in memory",
+            more.len()
+        );
         let (more, _) = read(&mut slow);
         assert!(!more.is_empty());
         got.extend(more);
@@ -119,7 +134,9 @@ fn an_incomplete_body_ends_its_readers_with_an_error() {
             parts.send(Err(BodyError::Timeout)).unwrap();
         }
         drop(parts);
-        let filled = content.fill(body, 100, Memory::new(100).reserve(None)).now_or_never();
+        let filled = content
+            .fill(body, 100, Memory::new(100).reserve(None))
+            .now_or_never();
         assert_eq!(filled, Some(Err(Unstorable::Incomplete)));
         assert_eq!(read(&mut reader), (b"abcd".to_vec(), false));
         assert!(content.reader(0, None).is_none());
@@ -128,9 +145,13 @@ fn an_incomplete_body_ends_its_readers_with_an_error() {
 
 #[test]
 fn parts_of_any_size_are_joined() {
-    for sizes in
-        [vec![1; 300], vec![PART_BYTES_MAX - 1, 1, 1, 1, 1], vec![1, PART_BYTES_MAX, 3], vec![], vec![7]]
-    {
+    for sizes in [
+        vec![1; 300],
+        vec![PART_BYTES_MAX - 1, 1, 1, 1, 1],
+        vec![1, PART_BYTES_MAX, 3],
+        vec![],
+        vec![7],
+    ] {
         let all: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
         let (content, (parts, body)) = (Content::arriving(None), body());
         let mut rest = &all[..];
@@ -141,8 +162,15 @@ fn parts_of_any_size_are_joined() {
         }
         drop(parts);
         let memory = Memory::new(usize::MAX).reserve(None);
-        assert_eq!(content.fill(body, u64::MAX, memory).now_or_never(), Some(Ok(())));
-        assert_eq!(read(&mut content.reader(0, None).unwrap()), (all.clone(), true), "{sizes:?}");
+        assert_eq!(
+            content.fill(body, u64::MAX, memory).now_or_never(),
+            Some(Ok(()))
+        );
+        assert_eq!(
+            read(&mut content.reader(0, None).unwrap()),
+            (all.clone(), true),
+            "{sizes:?}"
+        );
         for start in (0..all.len()).step_by(97) {
             let end = (start + 100).min(all.len());
             let mut reader = content.reader(start as u64, Some(end as u64)).unwrap();

@@ -46,17 +46,37 @@ impl Body for Chunks {
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> FramePoll {
-        Poll::Ready(self.get_mut().0.pop_front().map(|chunk| chunk.map(Frame::data).ok_or(BodyError::Short)))
+        Poll::Ready(
+            self.get_mut()
+                .0
+                .pop_front()
+                .map(|chunk| chunk.map(Frame::data).ok_or(BodyError::Short)),
+        )
     }
 }
 
 fn response(status: u16, kind: &str, chunks: &[Option<&[u8]>]) -> Response<ResponseBody> {
-    let body = Chunks(chunks.iter().map(|chunk| chunk.map(Bytes::copy_from_slice)).collect());
-    Response::builder().status(status).header("content-type", kind).body(ResponseBody::stream(body)).unwrap()
+    let body = Chunks(
+        chunks
+            .iter()
+            .map(|chunk| chunk.map(Bytes::copy_from_slice))
+            .collect(),
+    );
+    Response::builder()
+        .status(status)
+        .header("content-type", kind)
+        .body(ResponseBody::stream(body))
+        .unwrap()
 }
 
 fn total(tokens: &str) -> Response<ResponseBody> {
-    response(200, JSON, &[Some(format!(r#"{{"usage":{{"total_tokens":{tokens}}}}}"#).as_bytes())])
+    response(
+        200,
+        JSON,
+        &[Some(
+            format!(r#"{{"usage":{{"total_tokens":{tokens}}}}}"#).as_bytes(),
+        )],
+    )
 }
 
 /// A node with a monthly quota of 1,000 tokens.
@@ -75,9 +95,14 @@ impl Node {
             "limits": {"month": {"requests": 1_000, "per": "month"}},
             "cost": {"response_body": {"reserve": RESERVE, "from": from, "value": VALUE}},
         });
-        spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        spec.as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
         Self {
-            world: World { rates: Some(RateLimits::standalone()), ..World::default() },
+            world: World {
+                rates: Some(RateLimits::standalone()),
+                ..World::default()
+            },
             plan: KIT.plan().install(&config(&[])).unwrap(),
             policy: KIT.policy(&spec.to_string()).unwrap(),
         }
@@ -103,7 +128,12 @@ impl Node {
     }
 
     /// Returns the cost after the client has polled the response this many times, and has left.
-    fn finish(&self, mut hooks: HookQueue, mut response: Response<ResponseBody>, polls: usize) -> u64 {
+    fn finish(
+        &self,
+        mut hooks: HookQueue,
+        mut response: Response<ResponseBody>,
+        polls: usize,
+    ) -> u64 {
         let facts = ResponseFacts {
             problem: None,
             id: &HeaderValue::from_static("id"),
@@ -118,7 +148,8 @@ impl Node {
         };
         testkit::apply_hooks(&mut hooks, &mut response, &facts);
         for _ in 0..polls {
-            let polled = Pin::new(response.body_mut()).poll_frame(&mut Context::from_waker(Waker::noop()));
+            let polled =
+                Pin::new(response.body_mut()).poll_frame(&mut Context::from_waker(Waker::noop()));
             assert!(polled.is_ready(), "no chunk is held back");
         }
         drop(response);
@@ -152,7 +183,11 @@ fn the_final_cost_replaces_the_reservation_also_above_the_limit() {
     assert_eq!(node.cost(total("5000")), 5_000);
     let refusal = node.admit(REQUEST).unwrap_err();
     assert_eq!(refusal.code, Code::Exhausted);
-    let (_, after) = refusal.headers.iter().find(|(name, _)| *name == RETRY_AFTER).unwrap();
+    let (_, after) = refusal
+        .headers
+        .iter()
+        .find(|(name, _)| *name == RETRY_AFTER)
+        .unwrap();
     assert!(after.to_str().unwrap().parse::<u64>().unwrap() <= RETRY_AFTER_S_MAX);
 }
 
@@ -163,11 +198,24 @@ fn leaving_early_saves_nothing() {
     for (tokens, expected) in [(7, 100), (700, 700)] {
         let event = event(tokens);
         let chunk = Some(event.as_bytes());
-        assert_eq!(node.finish(node.send(REQUEST), response(200, EVENTS, &[chunk]), 1), expected);
-        assert_eq!(node.finish(node.send(REQUEST), response(200, EVENTS, &[chunk, None]), 2), expected);
+        assert_eq!(
+            node.finish(node.send(REQUEST), response(200, EVENTS, &[chunk]), 1),
+            expected
+        );
+        assert_eq!(
+            node.finish(node.send(REQUEST), response(200, EVENTS, &[chunk, None]), 2),
+            expected
+        );
     }
     let whole = event(7) + "data: [DONE]\n\n";
-    assert_eq!(node.finish(node.send(REQUEST), response(200, EVENTS, &[Some(whole.as_bytes())]), 1), 7);
+    assert_eq!(
+        node.finish(
+            node.send(REQUEST),
+            response(200, EVENTS, &[Some(whole.as_bytes())]),
+            1
+        ),
+        7
+    );
 
     let node = Node::new(&json!({}));
     drop(node.send(REQUEST));
@@ -183,15 +231,24 @@ fn the_reservation_stays_if_the_usage_is_unknown() {
     assert_eq!(node.cost(response(200, JSON, &[])), 100);
     assert_eq!(node.cost(response(101, JSON, &[])), 100);
     let mut compressed = total("7");
-    compressed.headers_mut().insert("content-encoding", HeaderValue::from_static("gzip"));
+    compressed
+        .headers_mut()
+        .insert("content-encoding", HeaderValue::from_static("gzip"));
     assert_eq!(node.cost(compressed), 100);
 }
 
 #[test]
 fn errors_without_usage_and_requests_without_a_target_are_free() {
     let node = Node::new(&json!({}));
-    assert_eq!(node.cost(response(500, JSON, &[Some(br#"{"error":{}}"#.as_slice())])), 0);
-    assert_eq!(node.finish(node.admit(REQUEST).unwrap(), total("7"), 2), 0, "a stored response");
+    assert_eq!(
+        node.cost(response(500, JSON, &[Some(br#"{"error":{}}"#.as_slice())])),
+        0
+    );
+    assert_eq!(
+        node.finish(node.admit(REQUEST).unwrap(), total("7"), 2),
+        0,
+        "a stored response"
+    );
     drop(node.admit(REQUEST));
     assert_eq!(node.room(), 10);
     let mut failed = total("7");
@@ -202,16 +259,28 @@ fn errors_without_usage_and_requests_without_a_target_are_free() {
 #[test]
 fn a_bad_reservation_is_refused_unless_in_shadow_mode() {
     let cost = json!({"response_body": {"reserve": "body.n", "from": "usage", "value": VALUE}});
-    let (node, shadow) =
-        (Node::new(&json!({"cost": cost})), Node::new(&json!({"cost": cost, "shadow": true})));
-    for body in ["{}", r#"{"n":-1}"#, r#"{"n":1.5}"#, r#"{"n":"1"}"#, r#"{"n":1,"n":2}"#, "no JSON"] {
+    let (node, shadow) = (
+        Node::new(&json!({"cost": cost})),
+        Node::new(&json!({"cost": cost, "shadow": true})),
+    );
+    for body in [
+        "{}",
+        r#"{"n":-1}"#,
+        r#"{"n":1.5}"#,
+        r#"{"n":"1"}"#,
+        r#"{"n":1,"n":2}"#,
+        "no JSON",
+    ] {
         assert_eq!(node.admit(body).unwrap_err().code, Code::Invalid, "{body}");
         assert_eq!(shadow.finish(shadow.send(body), total("7"), 2), 7, "{body}");
     }
     assert!(node.admit(r#"{"n":0}"#).is_ok());
     let huge = r#"{"n":99999999999}"#;
     let refusal = node.admit(huge).unwrap_err();
-    assert!(refusal.detail.contains("more than the whole limit of 1000"), "{refusal:?}");
+    assert!(
+        refusal.detail.contains("more than the whole limit of 1000"),
+        "{refusal:?}"
+    );
     assert!(refusal.headers.iter().all(|(name, _)| *name != RETRY_AFTER));
     assert_eq!(shadow.finish(shadow.send(huge), total("7"), 2), 7);
 }
@@ -219,16 +288,22 @@ fn a_bad_reservation_is_refused_unless_in_shadow_mode() {
 #[test]
 fn a_refusal_by_one_limit_releases_the_others() {
     let month = json!({"requests": 1_000, "per": "month"});
-    let node = Node::new(&json!({"limits": {"month": month, "week": {"requests": 300, "per": "week"}}}));
+    let node =
+        Node::new(&json!({"limits": {"month": month, "week": {"requests": 300, "per": "week"}}}));
     assert_eq!((node.room(), node.room()), (3, 3));
 }
 
 #[test]
 fn errors_in_the_config_name_their_field() {
-    let cost = json!({"response_body": {"reserve": "usage.a", "from": ["a[].b"], "value": "body.a"}});
+    let cost =
+        json!({"response_body": {"reserve": "usage.a", "from": ["a[].b"], "value": "body.a"}});
     let spec = json!({"type": "quota", "limit": {"requests": 9, "per": "day"}, "cost": cost});
-    let paths: Vec<String> =
-        KIT.policy(&spec.to_string()).unwrap_err().into_iter().map(|one| one.path).collect();
+    let paths: Vec<String> = KIT
+        .policy(&spec.to_string())
+        .unwrap_err()
+        .into_iter()
+        .map(|one| one.path)
+        .collect();
     assert_eq!(
         paths,
         ["reserve", "value", "from"].map(|field| format!("policies.p.cost.response_body.{field}"))
@@ -243,7 +318,10 @@ fn recorded_responses_cost_the_same_wherever_they_are_split() {
     assert_eq!(expected.len(), 6);
     let node = large_node();
     for (name, cost) in expected {
-        let (body, kind) = (read(&name), if name.ends_with(".sse") { EVENTS } else { JSON });
+        let (body, kind) = (
+            read(&name),
+            if name.ends_with(".sse") { EVENTS } else { JSON },
+        );
         for at in 0..body.len() {
             let split = response(200, kind, &[Some(&body[..at]), Some(&body[at..])]);
             assert_eq!(node.cost(split), cost, "{name}, split at {at}");

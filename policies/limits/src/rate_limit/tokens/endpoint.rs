@@ -29,7 +29,10 @@ impl Endpoint {
         }
         let plain = plain.to_ascii_lowercase();
         let mut segments = plain.trim_end_matches('/').rsplit('/');
-        let (last, parent) = (segments.next().unwrap_or_default(), segments.next().unwrap_or_default());
+        let (last, parent) = (
+            segments.next().unwrap_or_default(),
+            segments.next().unwrap_or_default(),
+        );
         match (parent, last) {
             ("chat", "completions") => Self::Chat,
             (_, "completions") => Self::Completions,
@@ -48,15 +51,29 @@ impl Endpoint {
     /// True if the whole path is that of a call that generates nothing. The end alone could be a disguise.
     /// `is_read` stands for a GET without a body.
     pub(super) fn is_surely_free(path: &str, is_read: bool) -> bool {
-        let call = path.split_once("/v1/").map_or(path, |(_, call)| call).trim_start_matches('/');
-        let is_stored = ["models", "responses/", "conversations/"].iter().any(|at| call.starts_with(*at));
-        let free = ["messages/count_tokens", "responses/input_tokens", "tokenize", "files"];
+        let call = path
+            .split_once("/v1/")
+            .map_or(path, |(_, call)| call)
+            .trim_start_matches('/');
+        let is_stored = ["models", "responses/", "conversations/"]
+            .iter()
+            .any(|at| call.starts_with(*at));
+        let free = [
+            "messages/count_tokens",
+            "responses/input_tokens",
+            "tokenize",
+            "files",
+        ];
         !path.contains([';', '%']) && (free.contains(&call) || (is_read && is_stored))
     }
 
     /// Returns the form in which an estimate needs the request body.
     pub(crate) fn body_use(self) -> BodyUse {
-        if matches!(self, Self::Media | Self::Free) { BodyUse::None } else { BodyUse::Json }
+        if matches!(self, Self::Media | Self::Free) {
+            BodyUse::None
+        } else {
+            BodyUse::Json
+        }
     }
 
     /// Returns the fields that limit the output of this endpoint.

@@ -11,10 +11,20 @@ const MEMBERS_MAX: usize = 256;
 /// The maximum number of elements and members that are visited in a search.
 const VISITS_MAX: usize = 50_000;
 /// The fields with which some server limits its output.
-const MAXIMUM_FIELDS: [&str; 5] =
-    ["max_tokens", "max_completion_tokens", "max_output_tokens", "max_new_tokens", "n_predict"];
+const MAXIMUM_FIELDS: [&str; 5] = [
+    "max_tokens",
+    "max_completion_tokens",
+    "max_output_tokens",
+    "max_new_tokens",
+    "n_predict",
+];
 /// The paths of images and audio in a part of a message.
-const MEDIA_PATHS: [&str; 4] = ["image_url", "image_url.url", "input_audio.data", "source.data"];
+const MEDIA_PATHS: [&str; 4] = [
+    "image_url",
+    "image_url.url",
+    "input_audio.data",
+    "source.data",
+];
 
 /// The members of an object, with their duplicates.
 pub(super) struct RequestBody(Vec<(String, Value)>);
@@ -27,15 +37,23 @@ impl RequestBody {
 
     /// Any other value than an object has no members.
     fn from_object(object: Option<&Value>) -> Result<Self, Refusal> {
-        let members = object.and_then(Value::iter_members).into_iter().flatten().take(MEMBERS_MAX + 1);
-        let members = members.map(|(name, value)| (name.to_text().unwrap_or_default().into_owned(), value));
+        let members = object
+            .and_then(Value::iter_members)
+            .into_iter()
+            .flatten()
+            .take(MEMBERS_MAX + 1);
+        let members =
+            members.map(|(name, value)| (name.to_text().unwrap_or_default().into_owned(), value));
         let body = Some(Self(members.collect())).filter(|body| body.0.len() <= MEMBERS_MAX);
         body.ok_or_else(|| uncountable(&format!("a body with more than {MEMBERS_MAX} fields")))
     }
 
     /// Returns the values of a member in all spellings.
     fn values<'b>(&'b self, name: &'b str) -> impl Iterator<Item = &'b Value> {
-        self.0.iter().filter(move |(sent, _)| Spelling::Json.matches(sent, name)).map(|(_, value)| value)
+        self.0
+            .iter()
+            .filter(move |(sent, _)| Spelling::Json.matches(sent, name))
+            .map(|(_, value)| value)
     }
 
     /// Returns the value of a member that all servers read in the same way.
@@ -46,15 +64,21 @@ impl RequestBody {
 
     /// True if some server reads the member as true.
     pub(super) fn is_on(&self, name: &str) -> bool {
-        self.values(name)
-            .any(|value| !value.is_null() && !matches!(value.to_text().as_deref(), Some("false" | "0")))
+        self.values(name).any(|value| {
+            !value.is_null() && !matches!(value.to_text().as_deref(), Some("false" | "0"))
+        })
     }
 
     /// Returns the most tokens that one choice can have. `default` stands for no limit. Only `fields` can
     /// make the result smaller than that.
     pub(super) fn maximum(&self, fields: &[&str], default: u32) -> u32 {
-        let is_limited = fields.iter().any(|name| self.exact(name).and_then(positive).is_some());
-        let named = MAXIMUM_FIELDS.iter().flat_map(|name| self.values(name)).filter(|value| !value.is_null());
+        let is_limited = fields
+            .iter()
+            .any(|name| self.exact(name).and_then(positive).is_some());
+        let named = MAXIMUM_FIELDS
+            .iter()
+            .flat_map(|name| self.values(name))
+            .filter(|value| !value.is_null());
         named
             .map(|value| positive(value).unwrap_or(default))
             .fold(if is_limited { 0 } else { default }, u32::max)
@@ -62,27 +86,54 @@ impl RequestBody {
 
     /// Returns the number of outputs: the choices for each prompt, times the prompts.
     pub(super) fn choices(&self) -> u32 {
-        let each = ["n", "n_cmpl", "best_of"].into_iter().flat_map(|name| self.values(name));
+        let each = ["n", "n_cmpl", "best_of"]
+            .into_iter()
+            .flat_map(|name| self.values(name));
         // A list of numbers is one prompt of tokens.
-        let prompts = self.values("prompt").filter_map(Value::iter_elements).flatten().take(VISITS_MAX);
-        let prompts = prompts.filter(|prompt| prompt.as_int().is_none()).count().max(1);
-        each.filter_map(positive).fold(1, u32::max).saturating_mul(super::saturate(prompts as u64))
+        let prompts = self
+            .values("prompt")
+            .filter_map(Value::iter_elements)
+            .flatten()
+            .take(VISITS_MAX);
+        let prompts = prompts
+            .filter(|prompt| prompt.as_int().is_none())
+            .count()
+            .max(1);
+        each.filter_map(positive)
+            .fold(1, u32::max)
+            .saturating_mul(super::saturate(prompts as u64))
     }
 
     /// Returns the size of the images and audio in the messages. Documents may be text.
     pub(super) fn media_bytes(&self) -> u64 {
         let (mut bytes, mut visits) = (0, 0);
-        let mut lists: Vec<Value> =
-            ["messages", "input"].iter().filter_map(|name| self.exact(name)).cloned().collect();
+        let mut lists: Vec<Value> = ["messages", "input"]
+            .iter()
+            .filter_map(|name| self.exact(name))
+            .cloned()
+            .collect();
         while let Some(list) = lists.pop() {
-            for part in list.iter_elements().into_iter().flatten().take(VISITS_MAX - visits) {
+            for part in list
+                .iter_elements()
+                .into_iter()
+                .flatten()
+                .take(VISITS_MAX - visits)
+            {
                 visits += 1;
-                let find =
-                    |path: &&str| path.split('.').try_fold(part.clone(), |value, name| value.member(name));
-                let is_image = part.member("type").is_some_and(|kind| kind.to_json() == b"\"image\"");
-                let media =
-                    MEDIA_PATHS.iter().filter(|at| is_image || **at != "source.data").filter_map(find);
-                bytes += media.filter_map(|value| Some(value.as_text()?.len() as u64)).sum::<u64>();
+                let find = |path: &&str| {
+                    path.split('.')
+                        .try_fold(part.clone(), |value, name| value.member(name))
+                };
+                let is_image = part
+                    .member("type")
+                    .is_some_and(|kind| kind.to_json() == b"\"image\"");
+                let media = MEDIA_PATHS
+                    .iter()
+                    .filter(|at| is_image || **at != "source.data")
+                    .filter_map(find);
+                bytes += media
+                    .filter_map(|value| Some(value.as_text()?.len() as u64))
+                    .sum::<u64>();
                 lists.extend(part.member("content"));
             }
         }
@@ -95,10 +146,15 @@ impl RequestBody {
         if options.exact("include_usage").and_then(Value::as_bool) == Some(true) {
             return Ok(false);
         }
-        let body = self.to_json_with("stream_options", &options.to_json_with("include_usage", b"true"));
+        let body = self.to_json_with(
+            "stream_options",
+            &options.to_json_with("include_usage", b"true"),
+        );
         let length = body.len();
         if let Some(upload) = exchange.body.as_mut() {
-            upload.replace(body.into()).map_err(|_| Refusal::no_memory("to ask for the usage"))?;
+            upload
+                .replace(body.into())
+                .map_err(|_| Refusal::no_memory("to ask for the usage"))?;
         }
         correct_request(exchange.headers, length);
         Ok(true)
@@ -107,7 +163,11 @@ impl RequestBody {
     /// Returns the object as JSON, in which this member replaces all its spellings.
     fn to_json_with(&self, name: &str, value: &[u8]) -> Vec<u8> {
         let mut json = vec![b'{'];
-        for (other, value) in self.0.iter().filter(|(sent, _)| !Spelling::Json.matches(sent, name)) {
+        for (other, value) in self
+            .0
+            .iter()
+            .filter(|(sent, _)| !Spelling::Json.matches(sent, name))
+        {
             write_json_text(other, &mut json);
             json.push(b':');
             value.write_json(&mut json);

@@ -21,16 +21,22 @@ pub(super) fn merge<'b>(
     for (name, status, body) in bodies {
         let operation = name.split(SUFFIX_STARTS).next();
         for own in &body.types {
-            groups.entry((operation, status, &own.range)).or_default().extend(&own.schema);
+            groups
+                .entry((operation, status, &own.range))
+                .or_default()
+                .extend(&own.schema);
         }
     }
     for ((_, status, _), names) in groups {
-        let Some((last, others @ [_, ..])) = names.split_last() else { continue };
+        let Some((last, others @ [_, ..])) = names.split_last() else {
+            continue;
+        };
         let variants = others.iter().filter_map(|name| schemas.get(*name));
         let own = schemas.get(*last);
         let merged = if status.is_none() && !last.contains(SUFFIX_STARTS) {
             // Variants of a general operation describe only a few members. The others need checks too.
-            let closed = variants.map(|variant| json!({"allOf": [variant], "unevaluatedProperties": false}));
+            let closed =
+                variants.map(|variant| json!({"allOf": [variant], "unevaluatedProperties": false}));
             json!({"if": {"anyOf": Vec::from_iter(closed)}, "else": own})
         } else {
             json!({"anyOf": Vec::from_iter(variants.chain(own))})

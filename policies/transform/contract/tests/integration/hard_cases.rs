@@ -8,34 +8,54 @@ const JSON: &str = "application/json";
 
 /// Compiles a document whose only operation has these fields.
 fn operation(fields: &str, schemas: &str) -> Operation {
-    let document = format!("openapi: 3.0.3\nschemas: {{{schemas}}}\npaths: {{/a: {{post: {{{fields}}}}}}}");
-    Contract::compile(document.as_bytes(), &Options::default()).unwrap().find("POST", "/a").unwrap()
+    let document =
+        format!("openapi: 3.0.3\nschemas: {{{schemas}}}\npaths: {{/a: {{post: {{{fields}}}}}}}");
+    Contract::compile(document.as_bytes(), &Options::default())
+        .unwrap()
+        .find("POST", "/a")
+        .unwrap()
 }
 
 fn with_body(kind: &str, schema: &str, schemas: &str) -> impl Fn(&str) -> String + use<> {
-    let operation =
-        operation(&format!("requestBody: {{content: {{{kind}: {{schema: {schema}}}}}}}"), schemas);
+    let operation = operation(
+        &format!("requestBody: {{content: {{{kind}: {{schema: {schema}}}}}}}"),
+        schemas,
+    );
     let kind = kind.to_owned();
     move |body| first(&operation.check_body(Some(&kind), body.as_bytes(), &Unlimited))
 }
 
 fn first(violations: &[contract::Violation]) -> String {
-    violations.first().map(ToString::to_string).unwrap_or_default()
+    violations
+        .first()
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }
 
 #[test]
 fn alternatives_within_each_other_need_little_memory() {
-    let node =
-        |name| format!("{{type: object, required: [{name}], properties: {{c: {{$ref: '#/schemas/N'}}}}}}");
-    let check =
-        with_body(JSON, "{$ref: '#/schemas/N'}", &format!("N: {{oneOf: [{}, {}]}}", node("a"), node("b")));
+    let node = |name| {
+        format!("{{type: object, required: [{name}], properties: {{c: {{$ref: '#/schemas/N'}}}}}}")
+    };
+    let check = with_body(
+        JSON,
+        "{$ref: '#/schemas/N'}",
+        &format!("N: {{oneOf: [{}, {}]}}", node("a"), node("b")),
+    );
     let nested = |levels| format!("{}1{}", r#"{"c":"#.repeat(levels), "}".repeat(levels));
     assert_eq!(check(&nested(2)), "body must have one of the allowed forms");
     assert_eq!(check(&nested(40)), "body must match its schema");
 
-    let check = with_body(JSON, "{nullable: true, allOf: [{items: {required: [a, b, c]}}]}", "");
+    let check = with_body(
+        JSON,
+        "{nullable: true, allOf: [{items: {required: [a, b, c]}}]}",
+        "",
+    );
     assert_eq!(check("[{}]"), "body[0].a is required");
-    assert_eq!(check(&format!("[{}{{}}]", "{},".repeat(50_000))), "body must match its schema");
+    assert_eq!(
+        check(&format!("[{}{{}}]", "{},".repeat(50_000))),
+        "body must match its schema"
+    );
 }
 
 #[test]
@@ -66,11 +86,19 @@ fn no_value_hides_behind_another_one() {
         );
     }
     let check = |name: header::HeaderName, values: &[&[u8]]| {
-        let headers = values.iter().map(|value| (name.clone(), HeaderValue::from_bytes(value).unwrap()));
+        let headers = values
+            .iter()
+            .map(|value| (name.clone(), HeaderValue::from_bytes(value).unwrap()));
         first(&operation.check_head(None, &headers.collect(), &Unlimited))
     };
-    assert_eq!(check(header::COOKIE, &[b"c=x; other=\xe4"]), "cookies.c must be an integer");
-    assert_eq!(check(header::CONTENT_TYPE, &[b"a/b", b"c/d"]), "headers.content-type may occur only once");
+    assert_eq!(
+        check(header::COOKIE, &[b"c=x; other=\xe4"]),
+        "cookies.c must be an integer"
+    );
+    assert_eq!(
+        check(header::CONTENT_TYPE, &[b"a/b", b"c/d"]),
+        "headers.content-type may occur only once"
+    );
 }
 
 #[test]
@@ -83,13 +111,28 @@ fn brackets_in_forms_make_objects_and_lists() {
         items: {type: array, items: {type: object, properties: {price: {properties: {cents: {type: integer}}}}}}}}";
     let check = with_body(FORM, schema, "");
     for (form, violation) in [
-        ("own[]=1&tags[]=1&tags[]=2&counts[a]=1&items%5B0%5D[price][cents]=7", ""),
+        (
+            "own[]=1&tags[]=1&tags[]=2&counts[a]=1&items%5B0%5D[price][cents]=7",
+            "",
+        ),
         ("tags=", ""),
-        ("ids[0]=1&ids[10]=x&ids[2]=1", "body.ids[2] must be an integer"),
-        ("items[0][price][cents]=x", "body.items[0].price.cents must be an integer"),
+        (
+            "ids[0]=1&ids[10]=x&ids[2]=1",
+            "body.ids[2] must be an integer",
+        ),
+        (
+            "items[0][price][cents]=x",
+            "body.items[0].price.cents must be an integer",
+        ),
         ("items[a]=1", "body.items must be a list"),
-        ("counts[a]=1&counts[a]=2", "body.counts.a may occur only once"),
-        (&*format!("counts{}=1", "[a]".repeat(100_000)), "body has too many brackets in its names"),
+        (
+            "counts[a]=1&counts[a]=2",
+            "body.counts.a may occur only once",
+        ),
+        (
+            &*format!("counts{}=1", "[a]".repeat(100_000)),
+            "body has too many brackets in its names",
+        ),
     ] {
         assert_eq!(check(form), violation, "{form:.50}");
     }
@@ -97,9 +140,15 @@ fn brackets_in_forms_make_objects_and_lists() {
 
 #[test]
 fn an_upload_is_not_read_although_it_is_required() {
-    let upload = operation("requestBody: {required: true, content: {image/png: {}}}", "");
+    let upload = operation(
+        "requestBody: {required: true, content: {image/png: {}}}",
+        "",
+    );
     assert!(!upload.reads_body(Some("image/png")));
-    assert_eq!(first(&upload.check_body(Some("image/png"), b"", &Unlimited)), "body is required");
+    assert_eq!(
+        first(&upload.check_body(Some("image/png"), b"", &Unlimited)),
+        "body is required"
+    );
 }
 
 #[test]
@@ -125,21 +174,38 @@ fn no_member_gets_around_its_rules_by_another_spelling() {
         labels: {additionalProperties: {type: integer}}, parts: {items: {allOf: [{$ref: '#/schemas/P'}]}}},
         not: {required: [admin]}}";
     let schemas = "P: {properties: {size: {}}}";
-    let (json, form) = (with_body(JSON, schema, schemas), with_body(FORM, schema, schemas));
+    let (json, form) = (
+        with_body(JSON, schema, schemas),
+        with_body(FORM, schema, schemas),
+    );
     for (found, place) in [
-        (json(r#"{"amount": 1, "id": 1, "ID": 2, "Other": 1, "labels": {"Amount": 99, "amount": 99}}"#), ""),
+        (
+            json(
+                r#"{"amount": 1, "id": 1, "ID": 2, "Other": 1, "labels": {"Amount": 99, "amount": 99}}"#,
+            ),
+            "",
+        ),
         (json(r#"{"Amount": 99}"#), "body.Amount"),
         (json(r#"{"amount": 1, "AMOUNT": 99}"#), "body.AMOUNT"),
         (json(r#"{"\u212aind": 1}"#), "body.\u{212a}ind"),
         (json(r#"{"isPaid": 1}"#), "body.isPaid"),
         (json(r#"{"Admin": 1}"#), "body.Admin"),
-        (json(r#"{"parts": [{}, {"\u017fize": 1}]}"#), "body.parts[1].\u{17f}ize"),
+        (
+            json(r#"{"parts": [{}, {"\u017fize": 1}]}"#),
+            "body.parts[1].\u{17f}ize",
+        ),
         (form("is.paid=1"), "body['is.paid']"),
         (form("[amount]=99"), "body['[amount]']"),
     ] {
-        assert_eq!(found.trim_end_matches(" must be spelled exactly as in the description"), place);
+        assert_eq!(
+            found.trim_end_matches(" must be spelled exactly as in the description"),
+            place
+        );
     }
-    assert_eq!(form(&"a=1&".repeat(10_001)), "body must have at most 10000 fields");
+    assert_eq!(
+        form(&"a=1&".repeat(10_001)),
+        "body must have at most 10000 fields"
+    );
 }
 
 #[test]
@@ -155,19 +221,32 @@ fn no_parameter_gets_around_its_rules_by_another_spelling() {
         "",
     );
     for (query, violation) in [
-        ("tenant=a&tenant[name]=b&ids[]=1&ids[0]=2&tenants=b&deep[n]=1&max=1", ""),
-        ("tenant=a&tenant%5B%5D=b", "query['tenant[]'] must be spelled"),
+        (
+            "tenant=a&tenant[name]=b&ids[]=1&ids[0]=2&tenants=b&deep[n]=1&max=1",
+            "",
+        ),
+        (
+            "tenant=a&tenant%5B%5D=b",
+            "query['tenant[]'] must be spelled",
+        ),
         ("Tenant=b", "query.Tenant must be spelled"),
         ("ids[]=x", "query.ids[0] must be an integer"),
         ("ids[a]=x", "query['ids[a]'] must be spelled"),
         ("Deep[n]=x", "query['Deep[n]'] must be spelled"),
         ("deep[N]=x", "query.deep.N must be spelled"),
         ("other=1;2&tenant=a", ""),
-        ("other=1;tenant=b", "query must have `&` before each parameter, and `%3B` for `;` in a value"),
+        (
+            "other=1;tenant=b",
+            "query must have `&` before each parameter, and `%3B` for `;` in a value",
+        ),
         ("MAX=x", "query.MAX must be spelled"),
         ("pairs=a,1,a,2", "query.pairs must not have a member twice"),
     ] {
         let found = first(&operation.check_head(Some(query), &HeaderMap::new(), &Unlimited));
-        assert_eq!(found.trim_end_matches(" exactly as in the description"), violation, "{query}");
+        assert_eq!(
+            found.trim_end_matches(" exactly as in the description"),
+            violation,
+            "{query}"
+        );
     }
 }

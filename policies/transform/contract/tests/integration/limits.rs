@@ -31,8 +31,15 @@ fn compile(document: &str) -> Result<Contract, String> {
 
 /// Returns the first violation of a body, or an empty text.
 fn check(schema: &Value, body: &str, budget: &dyn Budget) -> String {
-    let operation = compile(&schema.to_string()).unwrap().find("POST", "/").unwrap();
-    operation.check_body(None, body.as_bytes(), budget).first().map(ToString::to_string).unwrap_or_default()
+    let operation = compile(&schema.to_string())
+        .unwrap()
+        .find("POST", "/")
+        .unwrap();
+    operation
+        .check_body(None, body.as_bytes(), budget)
+        .first()
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }
 
 fn list(elements: impl Iterator<Item = String>) -> String {
@@ -45,25 +52,39 @@ fn reference(number: usize) -> Value {
 
 /// Returns a schema that refers to the first of these numbered schemas.
 fn numbered(count: usize, schema: impl Fn(usize) -> Value) -> Value {
-    let schemas: Map<String, Value> = (0..count).map(|number| (number.to_string(), schema(number))).collect();
+    let schemas: Map<String, Value> = (0..count)
+        .map(|number| (number.to_string(), schema(number)))
+        .collect();
     json!({"$ref": "#/$defs/0", "$defs": schemas})
 }
 
 #[test]
 fn unique_items_takes_few_steps_for_lists_that_look_alike() {
     let schema = json!({"uniqueItems": true});
-    let tree = |number: usize| list((0..12).map(|bit| ["[]", "[[]]"][number >> bit & 1].to_owned()));
+    let tree =
+        |number: usize| list((0..12).map(|bit| ["[]", "[[]]"][number >> bit & 1].to_owned()));
     let (body, counter) = (list((0..4_096).map(tree)), Counter::default());
     assert_eq!(check(&schema, &body, &counter), "");
-    assert!(counter.steps.get() < 8 * body.len(), "{}", counter.steps.get());
+    assert!(
+        counter.steps.get() < 8 * body.len(),
+        "{}",
+        counter.steps.get()
+    );
     for (body, is_unique) in [
-        (r#"[1, "1", true, null, [1], {"1": 1}, 1.5, -1, 0, false]"#, true),
+        (
+            r#"[1, "1", true, null, [1], {"1": 1}, 1.5, -1, 0, false]"#,
+            true,
+        ),
         ("[9007199254740993, 9007199254740992]", true),
         ("[1, 2, 1.0]", false),
         ("[0, -0.0]", false),
         (r#"[{"a": 1, "b": [2]}, 3, {"b": [2e0], "a": 1}]"#, false),
     ] {
-        assert_eq!(check(&schema, body, &Unlimited).is_empty(), is_unique, "{body}");
+        assert_eq!(
+            check(&schema, body, &Unlimited).is_empty(),
+            is_unique,
+            "{body}"
+        );
     }
 }
 
@@ -77,24 +98,40 @@ fn constants_are_compared_by_their_values() {
         ("true", false),
         (r#"{"a": []}"#, false),
     ] {
-        assert_eq!(check(&schema, body, &Unlimited).is_empty(), is_valid, "{body}");
+        assert_eq!(
+            check(&schema, body, &Unlimited).is_empty(),
+            is_valid,
+            "{body}"
+        );
     }
 }
 
 #[test]
 fn a_check_ends_when_its_budget_says_so_and_the_message_is_refused() {
     let schema = json!({"not": {"items": {"type": "null"}}});
-    let counter = Counter { steps_max: Some(10_000), ..Counter::default() };
+    let counter = Counter {
+        steps_max: Some(10_000),
+        ..Counter::default()
+    };
     let body = format!("[{}1]", "null,".repeat(50_000));
-    assert_eq!(check(&schema, &body, &counter), "body is too complex to check");
+    assert_eq!(
+        check(&schema, &body, &counter),
+        "body is too complex to check"
+    );
     assert!(counter.steps.get() < 20_000);
     assert_eq!(check(&schema, &body, &Unlimited), "");
 }
 
 #[test]
 fn exponential_schemas_reach_the_limit_of_steps() {
-    let schema = numbered(14, |_| json!({"allOf": (0..14).map(reference).collect::<Value>()}));
-    assert_eq!(check(&schema, "1", &Unlimited), "body is too complex to check");
+    let schema = numbered(
+        14,
+        |_| json!({"allOf": (0..14).map(reference).collect::<Value>()}),
+    );
+    assert_eq!(
+        check(&schema, "1", &Unlimited),
+        "body is too complex to check"
+    );
 }
 
 #[test]
@@ -107,20 +144,37 @@ fn a_deep_body_and_a_deep_schema_do_not_overflow_the_stack() {
     assert_eq!(check(&schema, &nested(5), &Unlimited), "");
     // Whether the stack suffices depends on the build.
     check(&schema, &nested(127).replace("[]", "[1]"), &Unlimited);
-    assert_eq!(check(&json!({"items": {"$ref": "#"}}), &nested(127), &Unlimited), "");
+    assert_eq!(
+        check(&json!({"items": {"$ref": "#"}}), &nested(127), &Unlimited),
+        ""
+    );
 }
 
 #[test]
 fn values_and_errors_need_little_memory() {
-    let long_key = format!(r#"{{"{}": [{}1]}}"#, "k".repeat(100_000), "1,".repeat(50_000));
+    let long_key = format!(
+        r#"{{"{}": [{}1]}}"#,
+        "k".repeat(100_000),
+        "1,".repeat(50_000)
+    );
     let objects = list((0..30_000).map(|_| r#"{"":0}"#.to_owned()));
     for (schema, body) in [
-        (json!({"additionalProperties": {"items": {"type": "string"}}}), long_key),
-        (json!({"anyOf": [{"items": {"required": ["a", "b"]}}, false]}), objects),
+        (
+            json!({"additionalProperties": {"items": {"type": "string"}}}),
+            long_key,
+        ),
+        (
+            json!({"anyOf": [{"items": {"required": ["a", "b"]}}, false]}),
+            objects,
+        ),
     ] {
         let counter = Counter::default();
         assert_ne!(check(&schema, &body, &counter), "");
-        assert!(counter.bytes.get() < 9 * body.len() + (4 << 20), "{schema}: {}", counter.bytes.get());
+        assert!(
+            counter.bytes.get() < 9 * body.len() + (4 << 20),
+            "{schema}: {}",
+            counter.bytes.get()
+        );
     }
 }
 
@@ -134,23 +188,42 @@ fn chains_of_schemas_for_one_value_have_a_limit() {
     for form in forms {
         let chain = |length: usize| {
             let last = json!({"$anchor": format!("a{length}")});
-            numbered(length + 1, |number| if number < length { form(number + 1) } else { last.clone() })
+            numbered(length + 1, |number| {
+                if number < length {
+                    form(number + 1)
+                } else {
+                    last.clone()
+                }
+            })
         };
         assert_eq!(check(&chain(40), "1", &Unlimited), "");
-        assert!(compile(&chain(500).to_string()).unwrap_err().contains("shorten the chain"));
+        assert!(
+            compile(&chain(500).to_string())
+                .unwrap_err()
+                .contains("shorten the chain")
+        );
     }
 }
 
 #[test]
 fn deep_schemas_are_compiled_and_dropped_on_a_small_stack() {
     // Each schema is compiled after the schema that it refers to and owns.
-    let mut chain = numbered(2_000, |number| json!({"items": reference(number.saturating_sub(1))}));
+    let mut chain = numbered(
+        2_000,
+        |number| json!({"items": reference(number.saturating_sub(1))}),
+    );
     chain["prefixItems"] = (0..2_000).map(reference).collect();
     let nested = numbered(10, |number| {
-        (0..120).fold(reference((number + 1) % 10), |inner, _| json!({"items": inner}))
+        (0..120).fold(
+            reference((number + 1) % 10),
+            |inner, _| json!({"items": inner}),
+        )
     });
     for document in [chain, nested].map(|schema| schema.to_string()) {
-        assert!(panics::with_stack("small", 512 << 10, || compile(&document).is_ok()));
+        assert!(panics::with_stack("small", 512 << 10, || compile(
+            &document
+        )
+        .is_ok()));
     }
 }
 
@@ -158,14 +231,20 @@ fn deep_schemas_are_compiled_and_dropped_on_a_small_stack() {
 fn aliases_and_references_cannot_multiply_a_document() {
     let text = "x".repeat(200_000);
     let aliases = format!("a: &a {text}\nb: [{}]", "*a,".repeat(2_000));
-    let paths: Map<String, Value> =
-        (0..2_000).map(|number| (format!("/{number}"), json!({"$ref": "#/a"}))).collect();
-    let item = json!({"get": {"parameters": [{"name": "a", "in": "query", "schema": {"title": text}}]}});
+    let paths: Map<String, Value> = (0..2_000)
+        .map(|number| (format!("/{number}"), json!({"$ref": "#/a"})))
+        .collect();
+    let item =
+        json!({"get": {"parameters": [{"name": "a", "in": "query", "schema": {"title": text}}]}});
     let references = json!({"openapi": "3.1.0", "paths": paths, "a": item});
     let long_paths = json!({"properties": {text: {"allOf": vec![true; 2_000]}}});
     for document in [aliases, references.to_string(), long_paths.to_string()] {
         let problem = compile(&document).unwrap_err();
         assert!(problem.contains("more than 256 MiB"), "{problem:.200}");
     }
-    assert!(compile(&format!("a: {}", "[".repeat(100_000))).unwrap_err().contains("nested"));
+    assert!(
+        compile(&format!("a: {}", "[".repeat(100_000)))
+            .unwrap_err()
+            .contains("nested")
+    );
 }

@@ -16,8 +16,11 @@ pub(crate) struct Parameters {
 }
 
 /// No values.
-pub(crate) static NONE: Parameters =
-    Parameters { texts: Vec::new(), subject: String::new(), fields: BTreeMap::new() };
+pub(crate) static NONE: Parameters = Parameters {
+    texts: Vec::new(),
+    subject: String::new(),
+    fields: BTreeMap::new(),
+};
 
 impl Parameters {
     /// Adds a value for the field at the end of a path of indexes.
@@ -38,7 +41,10 @@ impl Parameters {
             if !field.texts.is_empty() {
                 return Err(repeated());
             }
-            let new = || Self { subject: subject.to_owned(), ..Self::default() };
+            let new = || Self {
+                subject: subject.to_owned(),
+                ..Self::default()
+            };
             field = field.fields.entry(*index).or_insert_with(new);
         }
         if !field.fields.is_empty() || !(is_list || field.texts.is_empty()) {

@@ -21,8 +21,10 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
     .with_decode_padding_mode(DecodePaddingMode::Indifferent);
 /// `bytes` fields accept standard and URL-safe base64, with or without padding.
-const BASE64: [GeneralPurpose; 2] =
-    [GeneralPurpose::new(&alphabet::STANDARD, LENIENT), GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT)];
+const BASE64: [GeneralPurpose; 2] = [
+    GeneralPurpose::new(&alphabet::STANDARD, LENIENT),
+    GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT),
+];
 
 impl Encoder<'_, '_> {
     /// Appends a value without its key. Returns true if it is the default value.
@@ -33,7 +35,9 @@ impl Encoder<'_, '_> {
             let bytes = match (&field.kind, token) {
                 (Kind::String, Token::Text(text)) => Cow::Borrowed(text.as_bytes()),
                 (Kind::Bytes, Token::Text(text)) => {
-                    let decoded = BASE64.iter().find_map(|engine| engine.decode(text.as_bytes()).ok());
+                    let decoded = BASE64
+                        .iter()
+                        .find_map(|engine| engine.decode(text.as_bytes()).ok());
                     Cow::Owned(decoded.ok_or_else(wrong)?)
                 }
                 _ => return Err(wrong()),
@@ -53,8 +57,17 @@ impl Encoder<'_, '_> {
 
     /// Converts a path variable, query value or map key to the JSON token for its field.
     pub(super) fn token_for_text<'t>(&self, field: &Field, text: &'t str) -> Token<'t> {
-        let wrapper = self.types.message_type(field).filter(|message| message.form == Form::Wrapper);
-        match (&wrapper.and_then(|wrapper| wrapper.field(1)).unwrap_or(field).kind, text) {
+        let wrapper = self
+            .types
+            .message_type(field)
+            .filter(|message| message.form == Form::Wrapper);
+        match (
+            &wrapper
+                .and_then(|wrapper| wrapper.field(1))
+                .unwrap_or(field)
+                .kind,
+            text,
+        ) {
             (Kind::Bool, "true" | "True") => Token::Bool(true),
             (Kind::Bool, "false" | "False") => Token::Bool(false),
             (Kind::Enum(_), _) if text.parse::<i32>().is_ok() => Token::Number(text),
@@ -72,7 +85,9 @@ fn bits(field: &Field, token: &Token<'_>) -> Option<u64> {
         (Kind::Float, _) => float(token, f32::is_finite)?.to_bits().into(),
         (Kind::Bool, Token::Bool(value)) => (*value).into(),
         (Kind::Enum(_), Token::Null) if field.is_null_value() => 0,
-        (Kind::Enum(values), Token::Text(name)) => signed(values.get_value_by_name(name)?.number().into()),
+        (Kind::Enum(values), Token::Text(name)) => {
+            signed(values.get_value_by_name(name)?.number().into())
+        }
         (Kind::Int32 | Kind::Sfixed32 | Kind::Enum(_), _) => signed(integer::<i32>(token)?.into()),
         (Kind::Int64 | Kind::Sfixed64, _) => signed(integer(token)?),
         (Kind::Uint32 | Kind::Fixed32, _) => integer::<u32>(token)?.into(),
@@ -94,10 +109,16 @@ fn float<F: FromStr + Copy>(token: &Token<'_>, is_finite: fn(F) -> bool) -> Opti
 
 /// Reads an integer. JSON can also write it as `1.0` or `1e3`.
 fn integer<I: TryFrom<i128>>(token: &Token<'_>) -> Option<I> {
-    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates, which is out of every range")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the cast saturates, which is out of every range"
+    )]
     let whole = |number: f64| (number.fract() == 0.0).then_some(number as i128);
     let number: i128 = match token {
-        Token::Number(number) => number.parse().ok().or_else(|| whole(number.parse().ok()?))?,
+        Token::Number(number) => number
+            .parse()
+            .ok()
+            .or_else(|| whole(number.parse().ok()?))?,
         Token::Text(text) => text.parse().ok()?,
         _ => return None,
     };

@@ -36,10 +36,13 @@ impl<'j> Tokens<'j> {
         };
         checked.map_err(|error| {
             let (line, column) = (error.line(), error.column());
-            InvalidRequest::Content(format!("The body is not valid JSON: see line {line}, column {column}."))
+            InvalidRequest::Content(format!(
+                "The body is not valid JSON: see line {line}, column {column}."
+            ))
         })?;
         let text = std::str::from_utf8(json);
-        text.map(Self).map_err(|_| InvalidRequest::Content("The body is not valid UTF-8.".to_owned()))
+        text.map(Self)
+            .map_err(|_| InvalidRequest::Content("The body is not valid UTF-8.".to_owned()))
     }
 
     /// Returns the number of unread bytes.
@@ -98,7 +101,8 @@ impl<'j> Iterator for Tokens<'j> {
             b't' => (Some(Token::Bool(true)), 4),
             b'f' => (Some(Token::Bool(false)), 5),
             _ => {
-                let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+                let is_digit =
+                    |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
                 return Some(Token::Number(
                     self.take_bytes(self.0.bytes().take_while(is_digit).count().max(1)),
                 ));

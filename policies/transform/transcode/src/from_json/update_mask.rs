@@ -21,11 +21,18 @@ impl Encoder<'_, '_> {
         let types = self.types;
         let mut masks = request.fields.iter().enumerate().filter(|(_, field)| {
             field.shape == Shape::Single
-                && types.message_type(field).is_some_and(|message| message.form == Form::FieldMask)
+                && types
+                    .message_type(field)
+                    .is_some_and(|message| message.form == Form::FieldMask)
         });
-        let (Some((index, mask)), None) = (masks.next(), masks.next()) else { return Ok(()) };
+        let (Some((index, mask)), None) = (masks.next(), masks.next()) else {
+            return Ok(());
+        };
         let field = &request.fields[part];
-        match types.message_type(field).filter(|message| has_paths(field, message)) {
+        match types
+            .message_type(field)
+            .filter(|message| has_paths(field, message))
+        {
             Some(resource) if !parameters.fields.contains_key(&index) => {
                 self.nested(mask, |this| this.append_paths(resource, body, ""))
             }
@@ -39,7 +46,8 @@ impl Encoder<'_, '_> {
         while let Some((name, token)) = self.next_member(&mut json)? {
             let value = json.clone();
             let tokens = json.skip_value(&token);
-            self.output.spend(value.unread() - json.unread() + tokens * VALUE_WORK / 2)?;
+            self.output
+                .spend(value.unread() - json.unread() + tokens * VALUE_WORK / 2)?;
             if let Some(index) = message.find(&name, self.options.has_strict_names) {
                 let has_members = token == Token::Object && value.clone().next().is_some();
                 members.push((&message.fields[index], has_members.then_some(value)));
@@ -48,7 +56,11 @@ impl Encoder<'_, '_> {
         members.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         for (field, object) in members {
             let path = format!("{prefix}{}", field.name);
-            match types.message_type(field).filter(|inner| has_paths(field, inner)).zip(object) {
+            match types
+                .message_type(field)
+                .filter(|inner| has_paths(field, inner))
+                .zip(object)
+            {
                 Some((inner, object)) => self.append_paths(inner, object, &format!("{path}."))?,
                 None => wire::write_bytes(self.output, 1, path.as_bytes())?,
             }

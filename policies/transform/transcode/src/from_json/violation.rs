@@ -25,7 +25,10 @@ pub(crate) enum Violation {
 impl Violation {
     /// `predicate` completes a sentence about the value, such as "is unknown".
     pub(super) fn new(predicate: impl Into<String>) -> Self {
-        Self::Value { location: String::new(), predicate: predicate.into() }
+        Self::Value {
+            location: String::new(),
+            predicate: predicate.into(),
+        }
     }
 
     /// The value must be of another type, such as "a list".
@@ -45,13 +48,17 @@ impl Violation {
 
     /// Turns the violation of a key into a violation of its entry in a map.
     pub(super) fn in_key(self) -> Self {
-        let Self::Value { predicate, .. } = self else { return self };
+        let Self::Value { predicate, .. } = self else {
+            return self;
+        };
         Self::new(format!("has a key that {predicate}"))
     }
 
     /// Turns this into a message about a path or query parameter.
     pub(super) fn about(self, subject: &str) -> Self {
-        let Self::Value { predicate, .. } = self else { return self };
+        let Self::Value { predicate, .. } = self else {
+            return self;
+        };
         Self::Other(InvalidRequest::Content(format!("{subject} {predicate}.")))
     }
 
@@ -73,9 +80,15 @@ impl From<Violation> for InvalidRequest {
     fn from(violation: Violation) -> Self {
         match violation {
             Violation::Other(error) => error,
-            Violation::Value { location, predicate } => Self::Content(match &*location {
+            Violation::Value {
+                location,
+                predicate,
+            } => Self::Content(match &*location {
                 "" => format!("The body {predicate}."),
-                path => format!("`{}` {predicate}.", shorten(path.strip_prefix('.').unwrap_or(path))),
+                path => format!(
+                    "`{}` {predicate}.",
+                    shorten(path.strip_prefix('.').unwrap_or(path))
+                ),
             }),
         }
     }
@@ -101,7 +114,11 @@ pub(super) fn expected(kind: &Kind) -> String {
         Kind::String => "a text",
         Kind::Bytes => "base64",
         Kind::Enum(values) => {
-            let names: Vec<String> = values.values().take(20).map(|value| value.name().to_owned()).collect();
+            let names: Vec<String> = values
+                .values()
+                .take(20)
+                .map(|value| value.name().to_owned())
+                .collect();
             return format!("one of {}", names.join(", "));
         }
         Kind::Message(_) => "an object",

@@ -25,7 +25,9 @@ impl Encoder<'_, '_> {
             json.next();
             return Ok(());
         }
-        let url = self.find_type(json.clone())?.ok_or_else(|| wrong_form(any))?;
+        let url = self
+            .find_type(json.clone())?
+            .ok_or_else(|| wrong_form(any))?;
         let message = self.types.by_url(&url).ok_or_else(|| wrong_form(any))?;
         wire::write_bytes(self.output, 1, url.as_bytes())?;
         wire::write_key(self.output, 2, WireType::LengthDelimited)?;
@@ -41,11 +43,13 @@ impl Encoder<'_, '_> {
     fn find_type<'j>(&mut self, mut json: Tokens<'j>) -> Result<Option<Cow<'j, str>>> {
         loop {
             let unread = json.unread();
-            let Some((name, value)) = json.next().and_then(|name| Some((name, json.next()?))) else {
+            let Some((name, value)) = json.next().and_then(|name| Some((name, json.next()?)))
+            else {
                 return Ok(None);
             };
             let tokens = 2 + json.skip_value(&value);
-            self.output.spend(unread - json.unread() + tokens * VALUE_WORK / 2)?;
+            self.output
+                .spend(unread - json.unread() + tokens * VALUE_WORK / 2)?;
             if let (Token::Text(name), Token::Text(url)) = (name, value)
                 && name == TYPE
             {
@@ -62,17 +66,29 @@ impl Encoder<'_, '_> {
                 TYPE if !has_type && matches!(token, Token::Text(_)) => has_type = true,
                 "value" if !has_value => {
                     has_value = true;
-                    self.content(message, token, json, &NONE).map_err(|error| error.in_member(&name))?;
+                    self.content(message, token, json, &NONE)
+                        .map_err(|error| error.in_member(&name))?;
                 }
-                TYPE | "value" => return Err(Violation::new("may occur only once").in_member(&name)),
+                TYPE | "value" => {
+                    return Err(Violation::new("may occur only once").in_member(&name));
+                }
                 _ => return Err(Violation::new("is unknown").in_member(&name)),
             }
         }
-        if has_value || message.form == Form::Empty { Ok(()) } else { Err(Violation::new("lacks `value`")) }
+        if has_value || message.form == Form::Empty {
+            Ok(())
+        } else {
+            Err(Violation::new("lacks `value`"))
+        }
     }
 
     /// Appends the content of a `google.protobuf.Value`.
-    pub(super) fn value(&mut self, value: &Message, token: Token<'_>, json: &mut Tokens<'_>) -> Result {
+    pub(super) fn value(
+        &mut self,
+        value: &Message,
+        token: Token<'_>,
+        json: &mut Tokens<'_>,
+    ) -> Result {
         let number = match token {
             Token::Null => 1,
             Token::Number(_) => 2,
@@ -81,7 +97,12 @@ impl Encoder<'_, '_> {
             Token::Object => 5,
             Token::List => 6,
         };
-        self.append_value(value.field(number).ok_or_else(|| wrong_form(value))?, token, json, &NONE)
+        self.append_value(
+            value.field(number).ok_or_else(|| wrong_form(value))?,
+            token,
+            json,
+            &NONE,
+        )
     }
 
     /// Appends the content of a `Timestamp` or a `Duration`.
@@ -89,7 +110,9 @@ impl Encoder<'_, '_> {
         self.output.spend(16 * VALUE_WORK)?;
         let text = StrDeserializer::<value::Error>::new(text);
         let time = DynamicMessage::deserialize(message.descriptor.clone(), text);
-        Ok(self.output.push(&time.map_err(|_| wrong_form(message))?.encode_to_vec())?)
+        Ok(self
+            .output
+            .push(&time.map_err(|_| wrong_form(message))?.encode_to_vec())?)
     }
 
     /// Appends the content of a `FieldMask`. `aB,c` has the paths `a_b` and `c`.
@@ -103,7 +126,8 @@ impl Encoder<'_, '_> {
             let start = self.output.len();
             for byte in path.bytes() {
                 let snake = [b'_', byte.to_ascii_lowercase()];
-                self.output.push(&snake[usize::from(!byte.is_ascii_uppercase())..])?;
+                self.output
+                    .push(&snake[usize::from(!byte.is_ascii_uppercase())..])?;
             }
             wire::insert_length(self.output, start)?;
         }

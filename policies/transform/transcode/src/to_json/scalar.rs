@@ -32,12 +32,19 @@ impl Decoder<'_, '_> {
     /// Appends a value. Returns true if it is the default value.
     pub(super) fn scalar(&mut self, field: &Field, record: Record<'_>) -> Result<bool> {
         let (output, long) = (&mut *self.output, record.bits);
-        #[expect(clippy::cast_possible_truncation, reason = "numbers with 32 bits ignore the other bits")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "numbers with 32 bits ignore the other bits"
+        )]
         let short = long as u32;
         let (written, is_default) = match &field.kind {
             Kind::Double | Kind::Float => {
                 let is_short = matches!(field.kind, Kind::Float);
-                let number = if is_short { f32::from_bits(short).into() } else { f64::from_bits(long) };
+                let number = if is_short {
+                    f32::from_bits(short).into()
+                } else {
+                    f64::from_bits(long)
+                };
                 let written = match number {
                     f64::INFINITY => output.push_json("Infinity"),
                     f64::NEG_INFINITY => output.push_json("-Infinity"),
@@ -51,16 +58,24 @@ impl Decoder<'_, '_> {
             Kind::Uint32 | Kind::Fixed32 => (output.push_json(short), short == 0),
             Kind::Sint32 => (output.push_json(from_zigzag(short.into())), short == 0),
             // 64-bit integers are written as strings, since JavaScript would round them.
-            Kind::Int64 | Kind::Sfixed64 => {
-                (output.push_json(format_args!("{}", long.cast_signed())), long == 0)
-            }
+            Kind::Int64 | Kind::Sfixed64 => (
+                output.push_json(format_args!("{}", long.cast_signed())),
+                long == 0,
+            ),
             Kind::Uint64 | Kind::Fixed64 => (output.push_json(format_args!("{long}")), long == 0),
-            Kind::Sint64 => (output.push_json(format_args!("{}", from_zigzag(long))), long == 0),
+            Kind::Sint64 => (
+                output.push_json(format_args!("{}", from_zigzag(long))),
+                long == 0,
+            ),
             Kind::Bool => (output.push_json(long != 0), long == 0),
             Kind::String => (output.push_json(text(record.bytes)?), long == 0),
-            Kind::Bytes => {
-                (output.push_json(format_args!("{}", Base64Display::new(record.bytes, &STANDARD))), long == 0)
-            }
+            Kind::Bytes => (
+                output.push_json(format_args!(
+                    "{}",
+                    Base64Display::new(record.bytes, &STANDARD)
+                )),
+                long == 0,
+            ),
             Kind::Enum(_) if field.is_null_value() => (output.push(b"null"), short == 0),
             Kind::Enum(values) => match values.get_value(short.cast_signed()) {
                 Some(value) => (output.push_json(value.name()), short == 0),

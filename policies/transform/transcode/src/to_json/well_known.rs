@@ -41,7 +41,9 @@ impl Decoder<'_, '_> {
     }
 
     pub(super) fn value(&mut self, value: &Message, runs: &[Run<'_>]) -> Result {
-        let Some(run) = runs.first() else { return self.push(b"null") };
+        let Some(run) = runs.first() else {
+            return self.push(b"null");
+        };
         let (field, start) = (&value.fields[run.field], self.output.len());
         self.append_value(field, runs_of(runs, Some(run.field)))?;
         // NaN and infinity are written as strings, which a `Value` would read as strings again.
@@ -54,17 +56,24 @@ impl Decoder<'_, '_> {
     /// Appends a `Timestamp` or a `Duration`.
     pub(super) fn time(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
         self.output.spend(4 * VALUE_WORK)?;
-        let seconds = self.last(runs_of(runs, message.index(1)), WireType::Varint)?.bits.cast_signed();
-        let nanos = self.last(runs_of(runs, message.index(2)), WireType::Varint)?.bits.cast_signed();
+        let seconds = self
+            .last(runs_of(runs, message.index(1)), WireType::Varint)?
+            .bits
+            .cast_signed();
+        let nanos = self
+            .last(runs_of(runs, message.index(2)), WireType::Varint)?
+            .bits
+            .cast_signed();
         let nanos = i32::try_from(nanos).map_err(|_| InvalidReply::Message)?;
-        let is_duration = seconds.unsigned_abs() <= DURATION_SECONDS_MAX && nanos.unsigned_abs() <= NANOS_MAX;
+        let is_duration =
+            seconds.unsigned_abs() <= DURATION_SECONDS_MAX && nanos.unsigned_abs() <= NANOS_MAX;
         let written = match message.form {
-            Form::Timestamp if TIMESTAMP_SECONDS.contains(&seconds) => {
-                self.output.push_json(format_args!("{}", Timestamp { seconds, nanos }))
-            }
-            Form::Duration if is_duration => {
-                self.output.push_json(format_args!("{}", Duration { seconds, nanos }))
-            }
+            Form::Timestamp if TIMESTAMP_SECONDS.contains(&seconds) => self
+                .output
+                .push_json(format_args!("{}", Timestamp { seconds, nanos })),
+            Form::Duration if is_duration => self
+                .output
+                .push_json(format_args!("{}", Duration { seconds, nanos })),
             _ => return Err(InvalidReply::Message),
         };
         Ok(written?)
@@ -94,7 +103,10 @@ fn push_camel_case(path: &str, paths: &mut String) -> Option<()> {
     while let Some(letter) = letters.next() {
         paths.push(match letter {
             'A'..='Z' => return None,
-            '_' => letters.next().filter(char::is_ascii_lowercase)?.to_ascii_uppercase(),
+            '_' => letters
+                .next()
+                .filter(char::is_ascii_lowercase)?
+                .to_ascii_uppercase(),
             _ => letter,
         });
     }

@@ -28,10 +28,13 @@ message Item {
   map<int32, bytes> images = 11;
 }"#;
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::compile(&[("shop.proto", PROTO)]).unwrap());
+static SCHEMA: LazyLock<Schema> =
+    LazyLock::new(|| Schema::compile(&[("shop.proto", PROTO)]).unwrap());
 
 fn put() -> Call {
-    let Match::Call(call) = SCHEMA.find("POST", "/Shop/Put") else { panic!() };
+    let Match::Call(call) = SCHEMA.find("POST", "/Shop/Put") else {
+        panic!()
+    };
     call
 }
 
@@ -41,7 +44,14 @@ fn request(body: &str) -> Result<Vec<u8>, InvalidRequest> {
 
 fn response(message: &[u8], has_defaults: bool) -> Result<String, InvalidReply> {
     let json = to_json(
-        &mut put().reply(Format::List, Style { has_defaults, ..Style::default() }, 1 << 20),
+        &mut put().reply(
+            Format::List,
+            Style {
+                has_defaults,
+                ..Style::default()
+            },
+            1 << 20,
+        ),
         &frame(message),
         usize::MAX,
     )?;
@@ -65,15 +75,20 @@ fn any(item: &[u8]) -> Vec<u8> {
 
 /// Returns an item in `count` values of `Any`, each of which is in `parents` levels of `parent`.
 fn nested_message(count: usize, parents: usize) -> Vec<u8> {
-    (0..count)
-        .fold(Vec::new(), |item, _| (0..parents).fold(record(2, &any(&item)), |item, _| record(5, &item)))
+    (0..count).fold(Vec::new(), |item, _| {
+        (0..parents).fold(record(2, &any(&item)), |item, _| record(5, &item))
+    })
 }
 
 /// Returns the same as JSON, with each type after the members.
 fn nested_json(count: usize, parents: usize) -> String {
     let open = format!(r#"{}"extra":{{"#, r#""parent":{"#.repeat(parents));
     let close = format!(r#","@type":"a/Item"}}{}"#, "}".repeat(parents));
-    format!(r#"{{{}"name":""{}}}"#, open.repeat(count), close.repeat(count))
+    format!(
+        r#"{{{}"name":""{}}}"#,
+        open.repeat(count),
+        close.repeat(count)
+    )
 }
 
 #[test]
@@ -84,10 +99,20 @@ fn depth_is_counted_across_any() {
         assert_eq!(request(&nested_json(count, parents)), Ok(frame(&message)));
     }
     for (count, parents) in [(50, 0), (1, 98), (30, 90), (2_000, 0)] {
-        assert_eq!(response(&nested_message(count, parents), false), Err(Exceeded::Depth.into()));
-        assert_eq!(request(&nested_json(count, parents)), Err(Exceeded::Depth.into()));
+        assert_eq!(
+            response(&nested_message(count, parents), false),
+            Err(Exceeded::Depth.into())
+        );
+        assert_eq!(
+            request(&nested_json(count, parents)),
+            Err(Exceeded::Depth.into())
+        );
     }
-    let lists = format!(r#"{{"meta":{{"a":{}{}}}}}"#, "[".repeat(50_000), "]".repeat(50_000));
+    let lists = format!(
+        r#"{{"meta":{{"a":{}{}}}}}"#,
+        "[".repeat(50_000),
+        "]".repeat(50_000)
+    );
     assert_eq!(request(&lists), Err(Exceeded::Depth.into()));
 }
 
@@ -100,10 +125,18 @@ fn unknown_groups_are_skipped_up_to_the_same_depth() {
 
 #[test]
 fn details_that_are_too_deep_keep_only_their_type() {
-    let status = SCHEMA.status(3, "", Some(&record(3, &any(&nested_message(30, 90)))), Style::default());
+    let status = SCHEMA.status(
+        3,
+        "",
+        Some(&record(3, &any(&nested_message(30, 90)))),
+        Style::default(),
+    );
     assert_eq!(status.details, [serde_json::json!({"@type": "a/Item"})]);
     assert_eq!(
-        SCHEMA.status(3, "", Some(&record(3, b"").repeat(5_000)), Style::default()).details.len(),
+        SCHEMA
+            .status(3, "", Some(&record(3, b"").repeat(5_000)), Style::default())
+            .details
+            .len(),
         100
     );
 }
@@ -115,7 +148,11 @@ fn measure(body: &str, work: usize) -> Result<usize, InvalidRequest> {
         total += bytes;
         true
     };
-    let budget = Budget { work, bytes: 4 * body.len(), meter: &mut meter };
+    let budget = Budget {
+        work,
+        bytes: 4 * body.len(),
+        meter: &mut meter,
+    };
     put().request("", "", body.as_bytes(), Options::default(), budget)?;
     Ok(total)
 }
@@ -123,13 +160,22 @@ fn measure(body: &str, work: usize) -> Result<usize, InvalidRequest> {
 #[test]
 fn work_and_memory_of_requests_are_linear() {
     let zeros = format!(r#"{{"meta":{{"a":[{}0]}}}}"#, "0,".repeat(10_000));
-    assert_eq!(measure(&zeros, 64 * zeros.len()), Err(Exceeded::Size.into()));
-    let late = format!(r#"{{"lists":{{"{}":{{"lines":[{}1]}}}}}}"#, "k".repeat(20_000), "{},".repeat(6_000));
+    assert_eq!(
+        measure(&zeros, 64 * zeros.len()),
+        Err(Exceeded::Size.into())
+    );
+    let late = format!(
+        r#"{{"lists":{{"{}":{{"lines":[{}1]}}}}}}"#,
+        "k".repeat(20_000),
+        "{},".repeat(6_000)
+    );
     let error = measure(&late, 16 * late.len()).unwrap_err().to_string();
     assert!(error.ends_with("kk…` must be an object."), "{error}");
     // Each `Any` looks for its type in all of its content.
-    let deep =
-        nested_json(40, 0).replace(r#""name":"""#, &format!(r#""numbers":[{}0]"#, "0,".repeat(10_000)));
+    let deep = nested_json(40, 0).replace(
+        r#""name":"""#,
+        &format!(r#""numbers":[{}0]"#, "0,".repeat(10_000)),
+    );
     assert_eq!(measure(&deep, 64 * deep.len()), Err(Exceeded::Work.into()));
     let line = r#"{"name":"a name","numbers":[1,2],"meta":{"size":7,"color":"red"}}"#;
     let ordinary = format!(r#"{{"lines":[{}]}}"#, [line; 1_000].join(","));
@@ -138,13 +184,34 @@ fn work_and_memory_of_requests_are_linear() {
 
 #[test]
 fn a_response_waits_for_a_budget_that_suffices() {
-    let mut reply = put().reply(Format::List, Style { has_defaults: true, ..Style::default() }, 1 << 20);
+    let mut reply = put().reply(
+        Format::List,
+        Style {
+            has_defaults: true,
+            ..Style::default()
+        },
+        1 << 20,
+    );
     reply.push(&frame(&record(6, b"").repeat(5_000)));
-    let mut convert =
-        |work, bytes, is_wanted: bool| reply.convert(Budget { work, bytes, meter: &mut |_| is_wanted });
-    assert_eq!(convert(100_000, usize::MAX, true), Err(Exceeded::Work.into()));
-    assert_eq!(convert(usize::MAX, 80_000, true), Err(Exceeded::Size.into()));
-    assert_eq!(convert(usize::MAX, usize::MAX, false), Err(Exceeded::Meter.into()));
+    let mut convert = |work, bytes, is_wanted: bool| {
+        reply.convert(Budget {
+            work,
+            bytes,
+            meter: &mut |_| is_wanted,
+        })
+    };
+    assert_eq!(
+        convert(100_000, usize::MAX, true),
+        Err(Exceeded::Work.into())
+    );
+    assert_eq!(
+        convert(usize::MAX, 80_000, true),
+        Err(Exceeded::Size.into())
+    );
+    assert_eq!(
+        convert(usize::MAX, usize::MAX, false),
+        Err(Exceeded::Meter.into())
+    );
     assert!(convert(usize::MAX, usize::MAX, true).unwrap().len() > 80_000);
     let alternating = [record(6, b""), record(1, b"")].concat().repeat(40_000);
     assert_eq!(response(&alternating, false), Err(Exceeded::Size.into()));
@@ -155,13 +222,27 @@ fn records_can_be_repeated_and_in_any_order() {
     let (a, b) = (record(1, b"a"), record(1, b"b"));
     for (records, json) in [
         (
-            vec![a.clone(), b"\x38\x01".to_vec(), b.clone(), record(7, b"\x02")],
+            vec![
+                a.clone(),
+                b"\x38\x01".to_vec(),
+                b.clone(),
+                record(7, b"\x02"),
+            ],
             r#"{"name":"b","numbers":[-1,1]}"#,
         ),
-        (vec![record(5, &a), record(1, b""), record(5, b"\x40\x00")], r#"{"parent":{"name":"a","price":0}}"#),
+        (
+            vec![record(5, &a), record(1, b""), record(5, b"\x40\x00")],
+            r#"{"parent":{"name":"a","price":0}}"#,
+        ),
         (vec![record(9, &a), b"\x40\x07".to_vec()], r#"{"price":7}"#),
-        (vec![record(9, &a), b"\x40\x07".to_vec(), record(9, b"")], r#"{"offer":{}}"#),
-        (vec![record(7, b""), record(11, b""), record(15, b"\xff")], r#"{"images":{"0":""}}"#),
+        (
+            vec![record(9, &a), b"\x40\x07".to_vec(), record(9, b"")],
+            r#"{"offer":{}}"#,
+        ),
+        (
+            vec![record(7, b""), record(11, b""), record(15, b"\xff")],
+            r#"{"images":{"0":""}}"#,
+        ),
     ] {
         assert_eq!(response(&records.concat(), false).unwrap(), json);
     }

@@ -19,8 +19,17 @@ fn frame(message: &[u8]) -> Vec<u8> {
     [&[0], &length[..], message].concat()
 }
 
-fn to_frames(call: &Call, query: &str, body: &str, options: Options) -> Result<Vec<u8>, InvalidRequest> {
-    let budget = Budget { work: WORK_MAX, bytes: BYTES_MAX, meter: &mut |_| true };
+fn to_frames(
+    call: &Call,
+    query: &str,
+    body: &str,
+    options: Options,
+) -> Result<Vec<u8>, InvalidRequest> {
+    let budget = Budget {
+        work: WORK_MAX,
+        bytes: BYTES_MAX,
+        meter: &mut |_| true,
+    };
     call.request(query, "application/json", body.as_bytes(), options, budget)
 }
 
@@ -30,7 +39,11 @@ fn to_json(reply: &mut Reply, frames: &[u8], size: usize) -> Result<Vec<u8>, Inv
     for part in frames.chunks(size) {
         reply.push(part);
         while reply.is_ready() {
-            json.extend(reply.convert(Budget { work: WORK_MAX, bytes: BYTES_MAX, meter: &mut |_| true })?);
+            json.extend(reply.convert(Budget {
+                work: WORK_MAX,
+                bytes: BYTES_MAX,
+                meter: &mut |_| true,
+            })?);
         }
     }
     json.extend(reply.finish()?);

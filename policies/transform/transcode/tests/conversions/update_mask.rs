@@ -21,7 +21,9 @@ message User { string first_name = 1; User boss = 2; repeated User team = 3; map
 fn the_mask_of_a_patch_names_the_values_in_its_body() {
     let schema = Schema::compile(&[("users.proto", PROTO)]).unwrap();
     let convert = |method: &str, query: &str, body: &str| {
-        let Match::Call(call) = schema.find(method, "/user") else { panic!("{method}") };
+        let Match::Call(call) = schema.find(method, "/user") else {
+            panic!("{method}")
+        };
         to_frames(&call, query, body, Options::default()).unwrap()
     };
     for (body, mask) in [
@@ -32,8 +34,19 @@ fn the_mask_of_a_patch_names_the_values_in_its_body() {
         ),
         (r#"{"labels": {"a": {"firstName": "b"}}}"#, "labels"),
     ] {
-        assert_eq!(convert("PATCH", "", body), convert("PUT", &format!("updateMask={mask}"), body), "{body}");
-        assert_ne!(convert("PATCH", "", body), convert("PUT", "", body), "{body}");
-        assert_eq!(convert("PATCH", "updateMask=team", body), convert("PUT", "updateMask=team", body));
+        assert_eq!(
+            convert("PATCH", "", body),
+            convert("PUT", &format!("updateMask={mask}"), body),
+            "{body}"
+        );
+        assert_ne!(
+            convert("PATCH", "", body),
+            convert("PUT", "", body),
+            "{body}"
+        );
+        assert_eq!(
+            convert("PATCH", "updateMask=team", body),
+            convert("PUT", "updateMask=team", body)
+        );
     }
 }

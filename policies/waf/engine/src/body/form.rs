@@ -10,7 +10,9 @@ use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yieldi
 pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let (mut yielding, mut read) = (YieldPoints::default(), 0);
     for pair in text.split(|byte| *byte == b'&') {
-        let parts = pair.contains(&b';').then(|| pair.split(|byte| *byte == b';'));
+        let parts = pair
+            .contains(&b';')
+            .then(|| pair.split(|byte| *byte == b';'));
         for reading in std::iter::once(pair).chain(parts.into_iter().flatten()) {
             read += reading.len() + 1;
             yielding.reach(read).await;
@@ -24,7 +26,9 @@ pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
 
 async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     if let Some((name, value)) = split_once(pair, b'=') {
-        return arguments.add(&decode_form(name).await, &decode_form(value).await).await;
+        return arguments
+            .add(&decode_form(name).await, &decode_form(value).await)
+            .await;
     }
     let text = decode_form(pair).await;
     // Alphanumeric text is harmless, as a name or as a value.
@@ -37,7 +41,10 @@ async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
 /// Fails if the `_charset_` field, in which browsers declare a form's charset, has a value that is
 /// not allowed.
 pub(super) fn check_charset(arguments: &Arguments) -> Result<(), Unclear> {
-    let charsets = arguments.fields().iter().filter(|(name, _)| *name == b"_charset_");
+    let charsets = arguments
+        .fields()
+        .iter()
+        .filter(|(name, _)| *name == b"_charset_");
     charsets
         .filter(|(_, value)| !value.is_empty())
         .try_for_each(|(_, value)| media_type::check_charset(value))

@@ -17,8 +17,16 @@ impl Syntax {
             None | Some(b'{' | b'[') => Self::Json,
             Some(b'<') => Self::Xml,
             _ => {
-                let name = text.iter().take(NAME_MAX).take_while(|byte| is_in_name(**byte)).count();
-                if name > 0 && text.get(name) == Some(&b'=') { Self::Form } else { Self::None }
+                let name = text
+                    .iter()
+                    .take(NAME_MAX)
+                    .take_while(|byte| is_in_name(**byte))
+                    .count();
+                if name > 0 && text.get(name) == Some(&b'=') {
+                    Self::Form
+                } else {
+                    Self::None
+                }
             }
         }
     }
@@ -69,12 +77,16 @@ fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
     };
     let characters = bytes.chunks_exact(width).map(move |unit| {
         let append = |code: u32, byte: &u8| code << 8 | u32::from(*byte);
-        let code =
-            if is_big_endian { unit.iter().fold(0, append) } else { unit.iter().rev().fold(0, append) };
+        let code = if is_big_endian {
+            unit.iter().fold(0, append)
+        } else {
+            unit.iter().rev().fold(0, append)
+        };
         char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)
     });
     // Binary formats, such as MP4, begin with a number that looks like one character.
-    let is_binary = |second: char| second == '\0' || (width == 4 && second == char::REPLACEMENT_CHARACTER);
+    let is_binary =
+        |second: char| second == '\0' || (width == 4 && second == char::REPLACEMENT_CHARACTER);
     (!characters.clone().nth(1).is_some_and(is_binary)).then_some(characters)
 }
 

@@ -18,7 +18,11 @@ pub(super) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
     check_utf8(text).await?;
     let mut reader = Reader::new(text);
     reader.read(arguments).await?;
-    if reader.next_byte().is_none() { Ok(()) } else { Err(INVALID) }
+    if reader.next_byte().is_none() {
+        Ok(())
+    } else {
+        Err(INVALID)
+    }
 }
 
 async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
@@ -40,11 +44,16 @@ async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
 /// `NaN`, comments or single quotes. So after the first error, all text between two quotes counts
 /// as a value. Bytes that are not UTF-8 are kept, as in forms. The text may end anywhere.
 pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    let mut reader = Reader { allows_open_string: true, ..Reader::new(text) };
+    let mut reader = Reader {
+        allows_open_string: true,
+        ..Reader::new(text)
+    };
     while reader.next_byte().is_some() {
         match reader.read(arguments).await {
             // The text may end within a name.
-            Err(INVALID) if reader.rest().is_empty() => return arguments.add(&reader.name, b"").await,
+            Err(INVALID) if reader.rest().is_empty() => {
+                return arguments.add(&reader.name, b"").await;
+            }
             Err(error) if error == INVALID || (error == TOO_DEEP && arguments.is_tolerant()) => {
                 let rest = reader.text.get(reader.value_end..).unwrap_or_default();
                 read_quoted(rest, b'"', arguments).await?;
@@ -59,7 +68,9 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
 /// Reads the text between each pair of consecutive quotes. A quote in a comment can swap opening
 /// and closing quotes, so text on both sides counts.
 async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
-    let Some(start) = memchr::memchr(quote, text) else { return Ok(()) };
+    let Some(start) = memchr::memchr(quote, text) else {
+        return Ok(());
+    };
     let mut bytes = text.get(start..).unwrap_or_default().iter().copied();
     let (mut value, mut yielding) = (Vec::new(), YieldPoints::default());
     while let Some(byte) = bytes.next() {
@@ -138,7 +149,9 @@ impl<'a> Reader<'a> {
                     return Ok(());
                 }
                 let next = self.next_byte();
-                let Some(container) = self.open.last_mut() else { return Ok(()) };
+                let Some(container) = self.open.last_mut() else {
+                    return Ok(());
+                };
                 self.name.truncate(container.name_len);
                 self.at += 1;
                 match (next, &mut container.index) {
@@ -176,7 +189,10 @@ impl<'a> Reader<'a> {
                     return Err(TOO_DEEP);
                 }
                 let index = (first == b'[').then_some(0);
-                self.open.push(Container { name_len: self.name.len(), index });
+                self.open.push(Container {
+                    name_len: self.name.len(),
+                    index,
+                });
                 if index.is_some() {
                     self.element(0)
                 } else {
@@ -186,7 +202,11 @@ impl<'a> Reader<'a> {
             }
             b'"' => Some(self.string().await?),
             _ => {
-                let text = if matches!(first, b'-' | b'0'..=b'9') { self.number() } else { self.literal() }?;
+                let text = if matches!(first, b'-' | b'0'..=b'9') {
+                    self.number()
+                } else {
+                    self.literal()
+                }?;
                 (!self.is_later_element()).then(|| text.to_vec())
             }
         };
@@ -200,7 +220,11 @@ impl<'a> Reader<'a> {
     /// True for an array element after the first whose name differs only in the index. Numbers
     /// there are harmless, and can be numerous, such as coordinates.
     fn is_later_element(&self) -> bool {
-        self.open.iter().rev().map_while(|container| container.index).any(|index| index > 0)
+        self.open
+            .iter()
+            .rev()
+            .map_while(|container| container.index)
+            .any(|index| index > 0)
     }
 
     /// Adds the index of an element to the name.
@@ -208,8 +232,10 @@ impl<'a> Reader<'a> {
         // A list can have 130,000 elements, for which `write!` would need milliseconds.
         self.name.push(b'.');
         let start = self.name.len();
-        let numbers = std::iter::successors(Some(index), |number| (*number >= 10).then_some(number / 10));
-        self.name.extend(numbers.map(|number| b'0' + (number % 10).to_le_bytes()[0]));
+        let numbers =
+            std::iter::successors(Some(index), |number| (*number >= 10).then_some(number / 10));
+        self.name
+            .extend(numbers.map(|number| b'0' + (number % 10).to_le_bytes()[0]));
         self.name.get_mut(start..).unwrap_or_default().reverse();
     }
 
@@ -234,7 +260,9 @@ impl<'a> Reader<'a> {
         loop {
             self.yielding.reach(self.at).await;
             let rest = self.rest();
-            let len = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..=31));
+            let len = rest
+                .iter()
+                .position(|byte| matches!(byte, b'"' | b'\\' | 0..=31));
             let len = len.unwrap_or(rest.len());
             let (plain, after) = rest.split_at_checked(len).ok_or(INVALID)?;
             value.extend_from_slice(plain);
@@ -298,10 +326,15 @@ impl<'a> Reader<'a> {
         let start = self.at;
         self.skip(|byte| byte == b'-', 1);
         let is_zero = self.rest().starts_with(b"0");
-        if self.skip(|byte| byte.is_ascii_digit(), if is_zero { 1 } else { usize::MAX }) == 0 {
+        if self.skip(
+            |byte| byte.is_ascii_digit(),
+            if is_zero { 1 } else { usize::MAX },
+        ) == 0
+        {
             return Err(INVALID);
         }
-        if self.skip(|byte| byte == b'.', 1) == 1 && self.skip(|byte| byte.is_ascii_digit(), usize::MAX) == 0
+        if self.skip(|byte| byte == b'.', 1) == 1
+            && self.skip(|byte| byte.is_ascii_digit(), usize::MAX) == 0
         {
             return Err(INVALID);
         }
@@ -327,14 +360,22 @@ impl<'a> Reader<'a> {
 
     /// Skips up to `max` matching bytes, and returns their count.
     fn skip(&mut self, is_skipped: impl Fn(u8) -> bool, max: usize) -> usize {
-        let count = self.rest().iter().take(max).take_while(|byte| is_skipped(**byte)).count();
+        let count = self
+            .rest()
+            .iter()
+            .take(max)
+            .take_while(|byte| is_skipped(**byte))
+            .count();
         self.at += count;
         count
     }
 
     /// Returns the next byte that is not a space.
     fn next_byte(&mut self) -> Option<u8> {
-        self.skip(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'), usize::MAX);
+        self.skip(
+            |byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'),
+            usize::MAX,
+        );
         self.rest().first().copied()
     }
 

@@ -3,7 +3,14 @@
 use crate::unclear::Unclear;
 
 /// The charsets that CRS allows. All are ASCII-compatible, so attacks can't hide in them.
-const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "iso-8859-1", "iso-8859-15", "windows-1252"];
+const CHARSETS: [&str; 6] = [
+    "utf-8",
+    "utf8",
+    "us-ascii",
+    "iso-8859-1",
+    "iso-8859-15",
+    "windows-1252",
+];
 
 /// The maximum number of parameters of a media type. Each one is compared with all earlier ones.
 const PARAMETERS_MAX: usize = 16;
@@ -49,16 +56,26 @@ impl MediaType {
                 return Err(Unclear::Malformed("its Content-Type repeats a parameter"));
             }
             if parameters.len() >= PARAMETERS_MAX {
-                return Err(Unclear::Malformed("its Content-Type has more than 16 parameters"));
+                return Err(Unclear::Malformed(
+                    "its Content-Type has more than 16 parameters",
+                ));
             }
             parameters.push((name, value.to_owned()));
             rest = after;
         }
-        let media_type = Self { essence, parameters };
-        if media_type.parameter("boundary").is_some_and(|boundary| !is_only_boundary(value, boundary)) {
+        let media_type = Self {
+            essence,
+            parameters,
+        };
+        if media_type
+            .parameter("boundary")
+            .is_some_and(|boundary| !is_only_boundary(value, boundary))
+        {
             return Err(Unclear::Malformed("its Content-Type has two boundaries"));
         }
-        media_type.parameter("charset").map_or(Ok(()), |charset| check_charset(charset.as_bytes()))?;
+        media_type
+            .parameter("charset")
+            .map_or(Ok(()), |charset| check_charset(charset.as_bytes()))?;
         Ok(media_type)
     }
 
@@ -68,7 +85,10 @@ impl MediaType {
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.parameters
+            .iter()
+            .find(|(found, _)| found == name)
+            .map(|(_, value)| value.as_str())
     }
 }
 
@@ -76,8 +96,13 @@ impl MediaType {
 /// takes the first occurrence and Rack the last, up to `;` or `,`.
 fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
     let lower = content_type.to_ascii_lowercase();
-    let first = content_type.find("boundary").or_else(|| lower.find("boundary")).unwrap_or_default();
-    let after = content_type.get(first..).and_then(|rest| rest.split_once('='));
+    let first = content_type
+        .find("boundary")
+        .or_else(|| lower.find("boundary"))
+        .unwrap_or_default();
+    let after = content_type
+        .get(first..)
+        .and_then(|rest| rest.split_once('='));
     lower.matches("boundary=").count() == 1
         && !boundary.contains([';', ','])
         && !boundary.ends_with(' ')
@@ -86,10 +111,15 @@ fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
 
 /// Returns an error for charsets in which attacks can hide, such as UTF-7.
 pub(super) fn check_charset(charset: &[u8]) -> Result<(), Unclear> {
-    if CHARSETS.iter().any(|known| charset.eq_ignore_ascii_case(known.as_bytes())) {
+    if CHARSETS
+        .iter()
+        .any(|known| charset.eq_ignore_ascii_case(known.as_bytes()))
+    {
         return Ok(());
     }
-    Err(Unclear::Unsupported("its charset is not UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252"))
+    Err(Unclear::Unsupported(
+        "its charset is not UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252",
+    ))
 }
 
 /// Returns the value of a parameter, and the text after its `;`.
@@ -103,7 +133,8 @@ fn parameter_value(text: &str) -> Option<(&str, &str)> {
     }
     let (value, after) = text.split_once(';').unwrap_or((text, ""));
     let value = value.trim_ascii_end();
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b',');
+    let is_plain =
+        |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b',');
     (!value.is_empty() && value.bytes().all(is_plain)).then_some((value, after))
 }
 
@@ -124,7 +155,10 @@ mod tests {
             MediaType::parse(format!("a/b{}", parameters.collect::<String>()).as_bytes())
         };
         assert!(parse(PARAMETERS_MAX).is_ok());
-        assert!(matches!(parse(PARAMETERS_MAX + 1), Err(Unclear::Malformed(_))));
+        assert!(matches!(
+            parse(PARAMETERS_MAX + 1),
+            Err(Unclear::Malformed(_))
+        ));
     }
 
     #[test]
@@ -157,11 +191,17 @@ mod tests {
             "a/b; charset*=utf-7",
             "a/b; charset=utf-8; charset=utf-7",
         ] {
-            assert!(matches!(parse(malformed), Err(Unclear::Malformed(_))), "{malformed}");
+            assert!(
+                matches!(parse(malformed), Err(Unclear::Malformed(_))),
+                "{malformed}"
+            );
         }
         for charset in ["utf-7", "utf-16", "ibm037", "shift_jis"] {
             assert!(
-                matches!(parse(&format!("a/b; charset={charset}")), Err(Unclear::Unsupported(_))),
+                matches!(
+                    parse(&format!("a/b; charset={charset}")),
+                    Err(Unclear::Unsupported(_))
+                ),
                 "{charset}"
             );
         }

@@ -71,7 +71,10 @@ impl Parts<'_> {
                     _ => self.read_part(after, 0).await,
                 };
             };
-            let part = after.get(..end).and_then(|part| part.strip_suffix(b"\r\n")).ok_or(BOUNDARY)?;
+            let part = after
+                .get(..end)
+                .and_then(|part| part.strip_suffix(b"\r\n"))
+                .ok_or(BOUNDARY)?;
             if !self.read_part(part, delimiter.len() + 4).await? {
                 return Ok(false);
             }
@@ -82,7 +85,10 @@ impl Parts<'_> {
     /// Reads a part, whose boundary takes `boundary_len` bytes. Returns `false` if it doesn't fit.
     async fn read_part(&mut self, raw: &[u8], boundary_len: usize) -> Result<bool, Unclear> {
         let (head, content) = split_part(raw)?;
-        let Some(left) = self.bytes_left.checked_sub(boundary_len + raw.len() - content.len()) else {
+        let Some(left) = self
+            .bytes_left
+            .checked_sub(boundary_len + raw.len() - content.len())
+        else {
             return Ok(false);
         };
         self.bytes_left = left;
@@ -91,7 +97,9 @@ impl Parts<'_> {
         let name = part.name.unwrap_or_default().into_bytes();
         for (header, value) in lines {
             let name = self.arguments.count_name(&name)?;
-            self.body.part_headers.push(name, format!("{header}: {value}").as_bytes());
+            self.body
+                .part_headers
+                .push(name, format!("{header}: {value}").as_bytes());
         }
         // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
         let is_file = part.file.is_some() || (name.is_empty() && !is_text);
@@ -117,7 +125,9 @@ impl Parts<'_> {
 /// Returns the position of the next delimiter. Yields within large files.
 async fn find(delimiter: &memmem::Finder<'_>, text: &[u8]) -> Option<usize> {
     for start in (0..text.len()).step_by(SEARCH_BYTES) {
-        let end = text.len().min(start + SEARCH_BYTES + delimiter.needle().len());
+        let end = text
+            .len()
+            .min(start + SEARCH_BYTES + delimiter.needle().len());
         if let Some(at) = delimiter.find(text.get(start..end)?) {
             return Some(start + at);
         }
@@ -143,10 +153,13 @@ fn split_part(part: &[u8]) -> Result<(&[u8], &[u8]), Unclear> {
     }
     let longest = part.get(..HEAD_BYTES_MAX + 4);
     match memmem::find(longest.unwrap_or(part), b"\r\n\r\n") {
-        Some(end) => Ok((part.get(..end).unwrap_or_default(), part.get(end + 4..).unwrap_or_default())),
-        None if longest.is_some() => {
-            Err(Unclear::Malformed("a part of its body has more than 8 KiB of headers"))
-        }
+        Some(end) => Ok((
+            part.get(..end).unwrap_or_default(),
+            part.get(end + 4..).unwrap_or_default(),
+        )),
+        None if longest.is_some() => Err(Unclear::Malformed(
+            "a part of its body has more than 8 KiB of headers",
+        )),
         None => Err(HEADER),
     }
 }
@@ -158,12 +171,19 @@ fn describe(lines: &[(String, String)]) -> Result<(PartHead, bool), Unclear> {
     for (name, value) in lines {
         match name.as_str() {
             "content-disposition" => part = disposition(value)?,
-            "content-type" => is_text = MediaType::parse(value.as_bytes())?.essence().starts_with("text/"),
+            "content-type" => {
+                is_text = MediaType::parse(value.as_bytes())?
+                    .essence()
+                    .starts_with("text/")
+            }
             "content-transfer-encoding" => {
-                let is_identity =
-                    ["binary", "8bit", "7bit"].iter().any(|known| value.eq_ignore_ascii_case(known));
+                let is_identity = ["binary", "8bit", "7bit"]
+                    .iter()
+                    .any(|known| value.eq_ignore_ascii_case(known));
                 if !is_identity {
-                    return Err(Unclear::Unsupported("a part of its body has a Content-Transfer-Encoding"));
+                    return Err(Unclear::Unsupported(
+                        "a part of its body has a Content-Transfer-Encoding",
+                    ));
                 }
             }
             _ => {}
@@ -177,14 +197,22 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
     let head = std::str::from_utf8(head).map_err(|_| HEADER)?;
     let mut lines: Vec<(String, String)> = Vec::new();
     for line in head.split("\r\n").filter(|line| !line.is_empty()) {
-        if line.bytes().any(|byte| byte < 32 && byte != b'\t' || byte == 127) {
+        if line
+            .bytes()
+            .any(|byte| byte < 32 && byte != b'\t' || byte == 127)
+        {
             return Err(HEADER);
         }
         // A folded line begins with a space, so it has no valid name.
-        let (name, value) = line.split_once(':').filter(|(name, _)| is_token(name)).ok_or(HEADER)?;
+        let (name, value) = line
+            .split_once(':')
+            .filter(|(name, _)| is_token(name))
+            .ok_or(HEADER)?;
         let name = name.to_ascii_lowercase();
         if lines.len() >= 16 {
-            return Err(Unclear::Malformed("a part of its body has more than 16 headers"));
+            return Err(Unclear::Malformed(
+                "a part of its body has more than 16 headers",
+            ));
         }
         if lines.iter().any(|(earlier, _)| *earlier == name) {
             return Err(Unclear::Malformed("a part of its body repeats a header"));
@@ -200,7 +228,10 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     if !is_token(kind.trim_ascii()) {
         return Err(HEADER);
     }
-    let mut part = PartHead { may_be_field: kind != "form-data", ..PartHead::default() };
+    let mut part = PartHead {
+        may_be_field: kind != "form-data",
+        ..PartHead::default()
+    };
     let mut encoded_file = None;
     let mut seen: Vec<String> = Vec::new();
     while !rest.trim_ascii().is_empty() {
@@ -230,7 +261,9 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     match (&part.file, encoded_file) {
         (None, Some(encoded)) => part.file = Some(encoded.to_owned()),
         // .NET sends the same name in both `filename` and `filename*`.
-        (Some(file), Some(encoded)) => part.file = Some(agreed_file_name(file, encoded).ok_or(TWO_NAMES)?),
+        (Some(file), Some(encoded)) => {
+            part.file = Some(agreed_file_name(file, encoded).ok_or(TWO_NAMES)?)
+        }
         (_, None) => {}
     }
     // Go and Node.js take a part with an empty `filename` for a field.
@@ -242,7 +275,9 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
 /// Returns the name of a file if `filename` and `filename*` agree. In `filename`, .NET writes names that are
 /// not ASCII as `=?utf-8?B?…?=` (RFC 2047).
 fn agreed_file_name(file: &str, encoded: &str) -> Option<String> {
-    let (_, name) = encoded.split_once("''").filter(|(charset, _)| charset.eq_ignore_ascii_case("utf-8"))?;
+    let (_, name) = encoded
+        .split_once("''")
+        .filter(|(charset, _)| charset.eq_ignore_ascii_case("utf-8"))?;
     let name = String::from_utf8(decode_path(name.as_bytes())).ok()?;
     (name == file || file == format!("=?utf-8?B?{}?=", STANDARD.encode(&name))).then_some(name)
 }
@@ -254,11 +289,16 @@ fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
         let (value, after) = text.split_once(';').unwrap_or((text, ""));
         let value = value.trim_ascii();
         // Some parsers treat single quotes as quoting.
-        return (is_token(value) && (is_encoded || !value.contains('\''))).then_some((value, after));
+        return (is_token(value) && (is_encoded || !value.contains('\'')))
+            .then_some((value, after));
     };
     let (value, after) = quoted.split_once('"')?;
     let after = after.trim_ascii_start();
-    let after = if after.is_empty() { after } else { after.strip_prefix(';')? };
+    let after = if after.is_empty() {
+        after
+    } else {
+        after.strip_prefix(';')?
+    };
     // Some parsers treat a backslash before the quote as an escape.
     (!value.ends_with('\\')).then_some((value, after))
 }

@@ -32,7 +32,8 @@ const GROWTH_BYTES_MAX: usize = 64 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid XML");
 const DEFINITION: Unclear = Unclear::Malformed("its body has a document type definition");
 const DECLARATION: Unclear = Unclear::Malformed("its body has a malformed XML declaration");
-const CHARSETS: Unclear = Unclear::Malformed("its body names another charset than its Content-Type");
+const CHARSETS: Unclear =
+    Unclear::Malformed("its body names another charset than its Content-Type");
 
 /// Reads the texts and attributes of a document. `charset` is the parameter of `Content-Type`.
 pub(super) async fn read(
@@ -45,7 +46,11 @@ pub(super) async fn read(
 }
 
 /// Reads a body that may be XML or HTML, up to its first error. Parsers for XML stop there, too.
-pub(super) async fn read_tolerantly(raw: &[u8], request: &Request, body: &mut Body) -> Result<(), Unclear> {
+pub(super) async fn read_tolerantly(
+    raw: &[u8],
+    request: &Request,
+    body: &mut Body,
+) -> Result<(), Unclear> {
     match read_document(raw, None, true, request, body).await {
         Err(INVALID) => Ok(()),
         result => result,
@@ -59,9 +64,17 @@ async fn read_document(
     request: &Request,
     body: &mut Body,
 ) -> Result<(), Unclear> {
-    let closed = if request.is_truncated { Some(truncated::close(raw).await) } else { None };
+    let closed = if request.is_truncated {
+        Some(truncated::close(raw).await)
+    } else {
+        None
+    };
     let text = decode(closed.as_deref().unwrap_or(raw), charset).await?;
-    let mut document = Document { body, text: String::new(), is_tolerant: request.is_tolerant };
+    let mut document = Document {
+        body,
+        text: String::new(),
+        is_tolerant: request.is_tolerant,
+    };
     let read = read_events(&text, allows_html, request.is_truncated, &mut document).await;
     read.and(document.end_text())
 }
@@ -84,15 +97,23 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
         return Err(INVALID);
     }
     if encoding == UTF_8 {
-        return std::str::from_utf8(raw).map(Cow::Borrowed).map_err(|_| INVALID);
+        return std::str::from_utf8(raw)
+            .map(Cow::Borrowed)
+            .map_err(|_| INVALID);
     }
     // The other allowed charsets have one byte for each character.
     let len_max = raw.len() + GROWTH_BYTES_MAX.max(raw.len() / 4);
     let mut text = String::with_capacity(raw.len());
     for chunk in raw.chunks(CHUNK_BYTES) {
-        text.push_str(&encoding.decode_without_bom_handling_and_without_replacement(chunk).ok_or(INVALID)?);
+        text.push_str(
+            &encoding
+                .decode_without_bom_handling_and_without_replacement(chunk)
+                .ok_or(INVALID)?,
+        );
         if text.len() > len_max {
-            return Err(Unclear::Unsupported("its body has too many letters that are not ASCII; use UTF-8"));
+            return Err(Unclear::Unsupported(
+                "its body has too many letters that are not ASCII; use UTF-8",
+            ));
         }
         yield_now().await;
     }
@@ -105,15 +126,22 @@ async fn read_events(
     is_truncated: bool,
     document: &mut Document<'_>,
 ) -> Result<(), Unclear> {
-    let (mut reader, mut buffer) = (Reader::from_reader(YieldingInput::new(text.as_bytes())), Vec::new());
+    let (mut reader, mut buffer) = (
+        Reader::from_reader(YieldingInput::new(text.as_bytes())),
+        Vec::new(),
+    );
     let mut depth = 0usize;
     loop {
         buffer.clear();
-        let event = reader.read_event_into_async(&mut buffer).await.map_err(|error| match error {
-            // The library can miss the end of a valid DTD that spans several reads.
-            Error::Syntax(SyntaxError::UnclosedDoctype) => DEFINITION,
-            _ => INVALID,
-        })?;
+        let event =
+            reader
+                .read_event_into_async(&mut buffer)
+                .await
+                .map_err(|error| match error {
+                    // The library can miss the end of a valid DTD that spans several reads.
+                    Error::Syntax(SyntaxError::UnclosedDoctype) => DEFINITION,
+                    _ => INVALID,
+                })?;
         if event.len() > CHUNK_BYTES {
             yield_now().await;
         }
@@ -168,13 +196,27 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
     let declaration = raw.trim_ascii_start().strip_prefix(b"<?xml");
     // `<?xml-stylesheet` is no declaration.
     let declaration = declaration.filter(|rest| rest.first().is_some_and(u8::is_ascii_whitespace));
-    let Some(declaration) = declaration else { return Ok(None) };
+    let Some(declaration) = declaration else {
+        return Ok(None);
+    };
     let end = memchr::memchr(b'>', declaration).ok_or(DECLARATION)?;
-    let declaration =
-        declaration.get(..end).and_then(|text| std::str::from_utf8(text).ok()).ok_or(DECLARATION)?;
-    let Some((_, after)) = declaration.split_once("encoding") else { return Ok(None) };
-    let value = after.trim_ascii_start().strip_prefix('=').ok_or(DECLARATION)?.trim_ascii_start();
-    let quote = value.chars().next().filter(|quote| matches!(quote, '"' | '\'')).ok_or(DECLARATION)?;
+    let declaration = declaration
+        .get(..end)
+        .and_then(|text| std::str::from_utf8(text).ok())
+        .ok_or(DECLARATION)?;
+    let Some((_, after)) = declaration.split_once("encoding") else {
+        return Ok(None);
+    };
+    let value = after
+        .trim_ascii_start()
+        .strip_prefix('=')
+        .ok_or(DECLARATION)?
+        .trim_ascii_start();
+    let quote = value
+        .chars()
+        .next()
+        .filter(|quote| matches!(quote, '"' | '\''))
+        .ok_or(DECLARATION)?;
     let name = value.split(quote).nth(1).ok_or(DECLARATION)?;
     media_type::check_charset(name.as_bytes())?;
     Ok(Encoding::for_label(name.as_bytes()))
@@ -186,21 +228,36 @@ fn split_chunk(text: &str, has_references: bool) -> (&str, &str) {
         return (text, "");
     }
     let (chunk, rest) = text.split_at(text.floor_char_boundary(CHUNK_BYTES));
-    let is_in_reference =
-        has_references && chunk.rsplit_once('&').is_some_and(|(_, reference)| !reference.contains(';'));
-    let more = if is_in_reference { rest.find(';').map_or(rest.len(), |at| at + 1) } else { 0 };
+    let is_in_reference = has_references
+        && chunk
+            .rsplit_once('&')
+            .is_some_and(|(_, reference)| !reference.contains(';'));
+    let more = if is_in_reference {
+        rest.find(';').map_or(rest.len(), |at| at + 1)
+    } else {
+        0
+    };
     let (chunk, rest) = text.split_at(chunk.len() + more);
     text.split_at(chunk.len() + usize::from(chunk.ends_with('\r') && rest.starts_with('\n')))
 }
 
 /// Normalises a text, or the value of an attribute with its references. Yields between chunks.
-async fn append_normalized(text: &str, is_attribute: bool, output: &mut String) -> Result<(), Unclear> {
+async fn append_normalized(
+    text: &str,
+    is_attribute: bool,
+    output: &mut String,
+) -> Result<(), Unclear> {
     let mut rest = text;
     loop {
         let (chunk, after) = split_chunk(rest, is_attribute);
         output.push_str(&if is_attribute {
-            let attribute = Attribute { key: QName(""), value: chunk.into() };
-            attribute.normalized_value(XmlVersion::Implicit1_0).map_err(|_| INVALID)?
+            let attribute = Attribute {
+                key: QName(""),
+                value: chunk.into(),
+            };
+            attribute
+                .normalized_value(XmlVersion::Implicit1_0)
+                .map_err(|_| INVALID)?
         } else {
             BytesText::from_escaped(chunk).xml10_content()
         });
@@ -254,6 +311,10 @@ impl Document<'_> {
 
     fn count(&self) -> Result<(), Unclear> {
         let count = self.body.xml_texts.len() + self.body.xml_attributes.len();
-        if count < VALUES_MAX || self.is_tolerant { Ok(()) } else { Err(TOO_MANY) }
+        if count < VALUES_MAX || self.is_tolerant {
+            Ok(())
+        } else {
+            Err(TOO_MANY)
+        }
     }
 }

@@ -43,9 +43,19 @@ const EVENTS: &str = "\
 
 /// The names in [`EVENTS`] by their first letter.
 static EVENTS_BY_LETTER: LazyLock<[Vec<&[u8]>; 26]> = LazyLock::new(|| {
-    let begins_with =
-        |letter: u8| EVENTS.split(' ').map(str::as_bytes).filter(move |name| name.first() == Some(&letter));
-    std::array::from_fn(|at| (b'a'..=b'z').nth(at).into_iter().flat_map(begins_with).collect())
+    let begins_with = |letter: u8| {
+        EVENTS
+            .split(' ')
+            .map(str::as_bytes)
+            .filter(move |name| name.first() == Some(&letter))
+    };
+    std::array::from_fn(|at| {
+        (b'a'..=b'z')
+            .nth(at)
+            .into_iter()
+            .flat_map(begins_with)
+            .collect()
+    })
 });
 
 /// Attributes with a URL, which a browser may load or run.
@@ -161,14 +171,26 @@ pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
     }
     // Some browsers ignored null bytes, and others began a new attribute at them.
     let mut parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
-    let found =
-        parts.by_ref().take(NAME_PARTS_MAX).map(classify_name).find(|effect| *effect != AttributeRisk::None);
-    found.unwrap_or_else(|| if parts.next().is_some() { AttributeRisk::Script } else { AttributeRisk::None })
+    let found = parts
+        .by_ref()
+        .take(NAME_PARTS_MAX)
+        .map(classify_name)
+        .find(|effect| *effect != AttributeRisk::None);
+    found.unwrap_or_else(|| {
+        if parts.next().is_some() {
+            AttributeRisk::Script
+        } else {
+            AttributeRisk::None
+        }
+    })
 }
 
 fn classify_name(name: &[u8]) -> AttributeRisk {
     let letters = NamePrefix::new(name);
-    let event = letters.get().strip_prefix(b"on").filter(|_| name.len() >= 5);
+    let event = letters
+        .get()
+        .strip_prefix(b"on")
+        .filter(|_| name.len() >= 5);
     if event.is_some_and(begins_event) {
         return AttributeRisk::Script;
     }
@@ -188,7 +210,10 @@ fn classify_name(name: &[u8]) -> AttributeRisk {
 
 /// True if a URL can run a script.
 pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
-    let start = address.iter().position(|byte| (33..127).contains(byte)).unwrap_or(address.len());
+    let start = address
+        .iter()
+        .position(|byte| (33..127).contains(byte))
+        .unwrap_or(address.len());
     let mut rest = address.get(start..).unwrap_or_default();
     let characters = std::iter::from_fn(|| {
         let (character, after) = character(rest)?;
@@ -197,23 +222,35 @@ pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
     });
     // Browsers ignore tabs and line breaks in URLs, and leading spaces.
     let characters = characters.filter(|character| *character > 32);
-    let letters = NamePrefix::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
-    SCHEMES.iter().any(|scheme| letters.get().starts_with(scheme))
+    let letters =
+        NamePrefix::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
+    SCHEMES
+        .iter()
+        .any(|scheme| letters.get().starts_with(scheme))
 }
 
 /// True for comments that old browsers read as code.
 pub(super) fn is_dangerous_comment(comment: &[u8]) -> bool {
     let letters = NamePrefix::new(comment);
     comment.contains(&b'`')
-        || [&b"[if"[..], b"xml", b"import", b"entity"].iter().any(|start| letters.get().starts_with(start))
+        || [&b"[if"[..], b"xml", b"import", b"entity"]
+            .iter()
+            .any(|start| letters.get().starts_with(start))
 }
 
 /// Returns the first character in lower case, and the text after it.
 fn character(text: &[u8]) -> Option<(u32, &[u8])> {
     let (first, after) = text.split_first()?;
-    let reference = if *first == b'&' { character_reference(after) } else { None };
+    let reference = if *first == b'&' {
+        character_reference(after)
+    } else {
+        None
+    };
     let (code, after) = reference.unwrap_or((u32::from(*first), after));
-    Some((char::from_u32(code).map_or(code, |character| u32::from(character.to_ascii_lowercase())), after))
+    Some((
+        char::from_u32(code).map_or(code, |character| u32::from(character.to_ascii_lowercase())),
+        after,
+    ))
 }
 
 /// Decodes a character reference after its `&`, such as `#x6a;` or `lt;`. Also returns the text after it.
@@ -224,12 +261,17 @@ pub(crate) fn character_reference(text: &[u8]) -> Option<(u32, &[u8])> {
         _ => {
             return NAMED_CHARACTERS.iter().find_map(|(name, character)| {
                 let (start, after) = text.split_at_checked(name.len())?;
-                start.eq_ignore_ascii_case(name.as_bytes()).then_some((u32::from(*character), after))
+                start
+                    .eq_ignore_ascii_case(name.as_bytes())
+                    .then_some((u32::from(*character), after))
             });
         }
     };
     let (mut code, mut len) = (0u32, 0);
-    for digit in digits.iter().map_while(|byte| char::from(*byte).to_digit(radix)) {
+    for digit in digits
+        .iter()
+        .map_while(|byte| char::from(*byte).to_digit(radix))
+    {
         code = code.saturating_mul(radix).saturating_add(digit);
         len += 1;
     }

@@ -72,7 +72,10 @@ impl<'a> Parts<'a> {
     }
 
     pub(super) fn position(&self) -> Position {
-        Position { at: self.at, state: self.state }
+        Position {
+            at: self.at,
+            state: self.state,
+        }
     }
 
     pub(super) fn is_at_end(&self) -> bool {
@@ -107,8 +110,11 @@ impl<'a> Parts<'a> {
     /// Returns the range up to the delimiter `end`, and skips the delimiter.
     fn until(&mut self, end: &[u8]) -> Range<usize> {
         let start = self.at.min(self.value.len());
-        let found =
-            if let [byte] = end { memchr(*byte, self.rest()) } else { memmem::find(self.rest(), end) };
+        let found = if let [byte] = end {
+            memchr(*byte, self.rest())
+        } else {
+            memmem::find(self.rest(), end)
+        };
         let (len, skipped) = match found {
             Some(len) => (len, end.len()),
             None => (self.rest().len(), 0),
@@ -120,7 +126,11 @@ impl<'a> Parts<'a> {
     /// Returns the range up to the first byte for which `is_end` is true.
     fn take(&mut self, is_end: impl Fn(u8) -> bool) -> Range<usize> {
         let start = self.at.min(self.value.len());
-        let len = self.rest().iter().position(|byte| is_end(*byte)).unwrap_or(self.rest().len());
+        let len = self
+            .rest()
+            .iter()
+            .position(|byte| is_end(*byte))
+            .unwrap_or(self.rest().len());
         self.at = start + len;
         start..self.at
     }
@@ -170,7 +180,10 @@ impl<'a> Parts<'a> {
     /// Reads the declaration after `<!`.
     fn declaration(&mut self) -> Option<Part> {
         let rest = self.rest();
-        if rest.get(..7).is_some_and(|name| name.eq_ignore_ascii_case(b"doctype")) {
+        if rest
+            .get(..7)
+            .is_some_and(|name| name.eq_ignore_ascii_case(b"doctype"))
+        {
             return Some(Part::Doctype(self.until(b">")));
         }
         if rest.starts_with(b"[CDATA[") {
@@ -183,7 +196,10 @@ impl<'a> Parts<'a> {
         self.at += 2;
         let start = self.at;
         // The whole comments `<!-->` and `<!--->`.
-        if let Some(len) = [&b">"[..], b"->"].iter().find(|end| comment.starts_with(end)).map(|end| end.len())
+        if let Some(len) = [&b">"[..], b"->"]
+            .iter()
+            .find(|end| comment.starts_with(end))
+            .map(|end| end.len())
         {
             self.at += len;
             return Some(Part::Comment(start..start));
@@ -216,7 +232,9 @@ impl<'a> Parts<'a> {
         }
         let start = self.at;
         self.at += 1;
-        let end = self.take(|byte| is_space(byte) || matches!(byte, b'/' | b'=' | b'>')).end;
+        let end = self
+            .take(|byte| is_space(byte) || matches!(byte, b'/' | b'=' | b'>'))
+            .end;
         self.state = State::AfterAttributeName;
         Some(Part::Attribute(start..end))
     }
@@ -228,7 +246,9 @@ impl<'a> Parts<'a> {
             self.at += 1;
             self.skip_spaces();
             // Old browsers also accept backticks as quotes.
-            let quote = self.byte().filter(|byte| matches!(byte, b'"' | b'\'' | b'`'));
+            let quote = self
+                .byte()
+                .filter(|byte| matches!(byte, b'"' | b'\'' | b'`'));
             self.at += usize::from(quote.is_some());
             self.state = State::Value(quote.unwrap_or_default());
         }

@@ -75,10 +75,15 @@ proptest! {
 
 #[test]
 fn no_attribute_hides_behind_many_zeros() {
-    let is_found =
-        |count, last: &str| find_script(format!("<a {}{last}=1>", "ab\0".repeat(count)).as_bytes()).is_some();
+    let is_found = |count, last: &str| {
+        find_script(format!("<a {}{last}=1>", "ab\0".repeat(count)).as_bytes()).is_some()
+    };
     assert_eq!(
-        [is_found(900, "title"), is_found(900, "onload"), is_found(2_000, "onload")],
+        [
+            is_found(900, "title"),
+            is_found(900, "onload"),
+            is_found(2_000, "onload")
+        ],
         [false, true, true]
     );
 }

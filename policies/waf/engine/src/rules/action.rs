@@ -53,8 +53,9 @@ impl Actions {
         match name.to_ascii_lowercase().as_str() {
             "id" => {
                 let id = value.parse().ok().filter(|id| *id > 0);
-                self.id =
-                    id.ok_or_else(|| Problem::new(format!("the id {value:?} must be a number from 1 on")))?;
+                self.id = id.ok_or_else(|| {
+                    Problem::new(format!("the id {value:?} must be a number from 1 on"))
+                })?;
             }
             "phase" => self.phase = Some(parse_phase(value)?),
             "msg" => self.message = Template::parse(value, names)?,
@@ -67,7 +68,8 @@ impl Actions {
             "block" => self.decision = None,
             "skipafter" => self.skip_after = Some(value.to_owned()),
             "skip" => {
-                let wrong = || Problem::new(format!("skip needs a number of rules, and not {value:?}"));
+                let wrong =
+                    || Problem::new(format!("skip needs a number of rules, and not {value:?}"));
                 self.skip = Some(value.parse().map_err(|_| wrong())?);
             }
             "chain" => self.is_chain = true,
@@ -86,9 +88,13 @@ impl Actions {
             "setvar" => self.effects.push(Effect::parse_variable(value, names)?),
             "ctl" => self.effects.extend(Effect::parse_control(value, names)?),
             // These actions are only metadata, or request logs that the gateway doesn't write.
-            "accuracy" | "auditlog" | "logdata" | "maturity" | "noauditlog" | "rev" | "severity"
-            | "status" | "ver" => {}
-            _ => return Err(Problem::unsupported(&format!("the action {name} is not supported"))),
+            "accuracy" | "auditlog" | "logdata" | "maturity" | "noauditlog" | "rev"
+            | "severity" | "status" | "ver" => {}
+            _ => {
+                return Err(Problem::unsupported(&format!(
+                    "the action {name} is not supported"
+                )));
+            }
         }
         Ok(())
     }
@@ -101,7 +107,11 @@ fn parse_phase(text: &str) -> Result<Phase, Problem> {
         "3" => Phase::ResponseHead,
         "4" | "response" => Phase::ResponseBody,
         "5" | "logging" => Phase::End,
-        _ => return Err(Problem::new(format!("the phase {text:?} must be a number from 1 to 5"))),
+        _ => {
+            return Err(Problem::new(format!(
+                "the phase {text:?} must be a number from 1 to 5"
+            )));
+        }
     })
 }
 
@@ -120,13 +130,25 @@ fn split(text: &str) -> Result<Vec<(String, String)>, Problem> {
         };
         if let Some(quoted) = value.strip_prefix('\'') {
             let is_end = |at: usize| !quoted.get(..at).unwrap_or_default().ends_with('\\');
-            let end = quoted.match_indices('\'').map(|(at, _)| at).find(|at| is_end(*at));
+            let end = quoted
+                .match_indices('\'')
+                .map(|(at, _)| at)
+                .find(|at| is_end(*at));
             let end = end.ok_or_else(|| {
-                Problem::new(format!("the value of the action {name} has no closing quote"))
+                Problem::new(format!(
+                    "the value of the action {name} has no closing quote"
+                ))
             })?;
-            actions.push((name, quoted.get(..end).unwrap_or_default().replace("\\'", "'")));
-            rest =
-                quoted.get(end + 1..).unwrap_or_default().trim_start().trim_start_matches(',').trim_start();
+            actions.push((
+                name,
+                quoted.get(..end).unwrap_or_default().replace("\\'", "'"),
+            ));
+            rest = quoted
+                .get(end + 1..)
+                .unwrap_or_default()
+                .trim_start()
+                .trim_start_matches(',')
+                .trim_start();
         } else {
             let (value, after) = value.split_once(',').unwrap_or((value, ""));
             actions.push((name, value.trim().to_owned()));

@@ -25,16 +25,28 @@ impl Run<'_> {
         if let Some(known) = self.state.variables.get(id) {
             return known;
         }
-        let initial = self.program.initial(id).map(|value| Content::Text(self.state.texts.store(value)));
+        let initial = self
+            .program
+            .initial(id)
+            .map(|value| Content::Text(self.state.texts.store(value)));
         (initial.unwrap_or(Content::Absent), Origin::default())
     }
 
     pub(super) fn apply(&mut self, effect: &Effect) {
         match effect {
-            Effect::Variable { name: VariableName::Fixed(id), change } => self.change(*id, change),
-            Effect::Variable { name: VariableName::Template(template), change } => {
+            Effect::Variable {
+                name: VariableName::Fixed(id),
+                change,
+            } => self.change(*id, change),
+            Effect::Variable {
+                name: VariableName::Template(template),
+                change,
+            } => {
                 let name = self.render(template).to_ascii_lowercase();
-                self.state.texts.work.add(VARIABLE_COST + name.len() * MACRO_BYTE_COST);
+                self.state
+                    .texts
+                    .work
+                    .add(VARIABLE_COST + name.len() * MACRO_BYTE_COST);
                 if let Some(id) = self.program.names.find(&name) {
                     self.change(id, change);
                     return;
@@ -65,7 +77,12 @@ impl Run<'_> {
 
     /// Returns a variable's content after a change, and the request value that caused it.
     fn changed(&mut self, before: Content, change: &Change) -> (Content, Origin) {
-        let origin = self.state.matches.last().map(|found| found.origin).unwrap_or_default();
+        let origin = self
+            .state
+            .matches
+            .last()
+            .map(|found| found.origin)
+            .unwrap_or_default();
         let content = match change {
             Change::Set(template) => {
                 let value = self.render(template);
@@ -73,7 +90,11 @@ impl Run<'_> {
                 Content::Text(self.state.texts.store(&value))
             }
             Change::Add(template) | Change::Subtract(template) => {
-                let sign = if matches!(change, Change::Add(_)) { 1 } else { -1 };
+                let sign = if matches!(change, Change::Add(_)) {
+                    1
+                } else {
+                    -1
+                };
                 let amount = number(&self.render(template)).saturating_mul(sign);
                 Content::Number(before.number(&self.state.texts).saturating_add(amount))
             }
@@ -86,11 +107,14 @@ impl Run<'_> {
     pub(super) fn set_captures(&mut self, found: Match, groups: &[Option<Range<usize>>]) {
         let group = |index: usize| groups.get(index).cloned().flatten();
         for number in 0..CAPTURES as usize {
-            let Some(id) = TxId::capture(number) else { continue };
+            let Some(id) = TxId::capture(number) else {
+                continue;
+            };
             let content = match number.checked_sub(1) {
                 None => Content::Text(found.part),
-                Some(index) => group(index)
-                    .map_or(Content::Absent, |range| Content::Text(Texts::part(found.value, &range))),
+                Some(index) => group(index).map_or(Content::Absent, |range| {
+                    Content::Text(Texts::part(found.value, &range))
+                }),
             };
             self.state.variables.set(id, content, found.origin);
         }
@@ -119,7 +143,9 @@ impl Run<'_> {
             rule: rule.id,
             target,
             value: start(texts.bytes(origin.value)),
-            matched: found.map(|found| start(texts.bytes(found.part))).unwrap_or_default(),
+            matched: found
+                .map(|found| start(texts.bytes(found.part)))
+                .unwrap_or_default(),
             score,
             message,
             has_macros: rule.message.constant().is_none(),
@@ -150,16 +176,23 @@ impl Run<'_> {
                     let (name, work) = texts.bytes_and_work(value.name);
                     target.selects_metered(name, work).then_some(value.content)
                 });
-                output.extend(first.map(|value| texts.bytes(texts.value_span(value))).unwrap_or_default());
+                output.extend(
+                    first
+                        .map(|value| texts.bytes(texts.value_span(value)))
+                        .unwrap_or_default(),
+                );
             }
-            (Source::Tx, Selector::Tx(id)) => match self.state.variables.get(*id).map(|(content, _)| content)
-            {
-                Some(content) => content.append(texts, output),
-                None => output.extend(self.program.initial(*id).unwrap_or_default()),
-            },
+            (Source::Tx, Selector::Tx(id)) => {
+                match self.state.variables.get(*id).map(|(content, _)| content) {
+                    Some(content) => content.append(texts, output),
+                    None => output.extend(self.program.initial(*id).unwrap_or_default()),
+                }
+            }
             (Source::Tx, _) => {}
             (Source::Matched { names, .. }, _) => {
-                let Some(found) = self.state.matches.last() else { return };
+                let Some(found) = self.state.matches.last() else {
+                    return;
+                };
                 if names {
                     texts.append_label(found.variable, found.name, output);
                 } else {

@@ -24,7 +24,9 @@ impl Files {
     /// If the archive is malformed, or is larger than [`UNPACKED_MAX`].
     pub fn from_archive(archive: &[u8]) -> Result<Self, Problem> {
         let damaged = |error: io::Error| {
-            Problem::new(format!("the file is no complete .tar.gz archive ({error}); download it again"))
+            Problem::new(format!(
+                "the file is no complete .tar.gz archive ({error}); download it again"
+            ))
         };
         let mut unpacked = Vec::new();
         let mut reader = flate2::read::MultiGzDecoder::new(archive).take(UNPACKED_MAX + 1);
@@ -35,7 +37,10 @@ impl Files {
             ));
         }
         let mut files = Self::default();
-        for entry in tar::Archive::new(unpacked.as_slice()).entries().map_err(damaged)? {
+        for entry in tar::Archive::new(unpacked.as_slice())
+            .entries()
+            .map_err(damaged)?
+        {
             let mut entry = entry.map_err(damaged)?;
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             if entry.header().entry_type().is_file()
@@ -75,7 +80,9 @@ impl Files {
 
     /// Returns all files with their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.0.iter().map(|(name, content)| (name.as_str(), content.as_slice()))
+        self.0
+            .iter()
+            .map(|(name, content)| (name.as_str(), content.as_slice()))
     }
 
     /// Returns the content of a file.
@@ -95,14 +102,21 @@ impl Files {
             Some(("plugins", file)) if file.ends_with("-before.conf") => 2,
             Some(("plugins", file)) if file.ends_with("-after.conf") => 6,
             Some(("plugins", _)) => 1,
-            Some((_, file)) if file.starts_with("REQUEST-900") || file.starts_with("REQUEST-901") => 3,
+            Some((_, file))
+                if file.starts_with("REQUEST-900") || file.starts_with("REQUEST-901") =>
+            {
+                3
+            }
             Some(_) => 5,
         };
         // The example holds the defaults, which a file without `.example` replaces.
-        let is_replaced = |name: &str| name.ends_with(".example") && self.0.contains_key("crs-setup.conf");
+        let is_replaced =
+            |name: &str| name.ends_with(".example") && self.0.contains_key("crs-setup.conf");
         let is_rules = |name: &str| !name.ends_with(".data") && !is_replaced(name);
         let mut files: Vec<_> = self.0.iter().filter(|(name, _)| is_rules(name)).collect();
         files.sort_by_key(|(name, _)| order(name));
-        files.into_iter().map(|(name, text)| (name.as_str(), text.as_slice()))
+        files
+            .into_iter()
+            .map(|(name, text)| (name.as_str(), text.as_slice()))
     }
 }

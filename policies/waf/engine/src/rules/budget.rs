@@ -31,7 +31,8 @@ impl Budget {
     /// # Errors
     /// If the budget is used up, now or by an earlier call.
     pub(super) fn spend(&self, cost: usize) -> Result<(), Problem> {
-        self.0.set(self.0.get().and_then(|left| left.checked_sub(cost)));
+        self.0
+            .set(self.0.get().and_then(|left| left.checked_sub(cost)));
         self.check()
     }
 
@@ -54,5 +55,8 @@ pub(super) fn targets_cost(targets: &[Target]) -> usize {
             NamePattern::Regex(_) => 2 << 10,
         },
     };
-    targets.iter().map(|target| TARGET_COST + name_bytes(target)).sum()
+    targets
+        .iter()
+        .map(|target| TARGET_COST + name_bytes(target))
+        .sum()
 }

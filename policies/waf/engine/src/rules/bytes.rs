@@ -57,12 +57,21 @@ impl ByteSet {
         } else {
             // Flags avoid the data dependency between consecutive updates of one word.
             let mut flags = [false; 256];
-            let mut set =
-                |byte: &u8| flags.get_mut(usize::from(*byte)).into_iter().for_each(|flag| *flag = true);
+            let mut set = |byte: &u8| {
+                flags
+                    .get_mut(usize::from(*byte))
+                    .into_iter()
+                    .for_each(|flag| *flag = true)
+            };
             let (blocks, rest) = text.as_chunks::<8>();
-            blocks.iter().for_each(|block| block.iter().for_each(&mut set));
+            blocks
+                .iter()
+                .for_each(|block| block.iter().for_each(&mut set));
             rest.iter().for_each(set);
-            (0..=u8::MAX).zip(flags).filter(|(_, is_set)| *is_set).for_each(|(byte, _)| insert(byte));
+            (0..=u8::MAX)
+                .zip(flags)
+                .filter(|(_, is_set)| *is_set)
+                .for_each(|(byte, _)| insert(byte));
         }
         Self(words)
     }
@@ -90,7 +99,9 @@ impl ByteSet {
 
     #[inline]
     pub(super) fn contains(self, byte: u8) -> bool {
-        self.0.get(usize::from(byte / 64)).is_some_and(|word| word & (1 << (byte % 64)) != 0)
+        self.0
+            .get(usize::from(byte / 64))
+            .is_some_and(|word| word & (1 << (byte % 64)) != 0)
     }
 
     /// Calls a function for each byte. It is faster than [`iter`](Self::iter).

@@ -52,7 +52,12 @@ impl Derived {
 
 impl Run<'_> {
     /// Returns a value of the request if the target selects it.
-    pub(super) fn candidate(&mut self, target: &Target, list: List, index: usize) -> Option<Candidate> {
+    pub(super) fn candidate(
+        &mut self,
+        target: &Target,
+        list: List,
+        index: usize,
+    ) -> Option<Candidate> {
         let value = self.state.values.get(index)?;
         if !matches!(target.selector, Selector::All) {
             let (name, work) = self.state.texts.bytes_and_work(value.name);
@@ -62,8 +67,19 @@ impl Run<'_> {
         let State { texts, mark, .. } = &mut *self.state;
         *mark = matches!(value.content, ValueContent::Short { .. }).then(|| texts.mark());
         let text = texts.open(value.content);
-        let origin = Origin { variable, name, value: texts.span(text), is_count: false };
-        Some(Candidate { variable, name, text, list: Some(list), origin })
+        let origin = Origin {
+            variable,
+            name,
+            value: texts.span(text),
+            is_count: false,
+        };
+        Some(Candidate {
+            variable,
+            name,
+            text,
+            list: Some(list),
+            origin,
+        })
     }
 
     /// Collects a target's derived values. After a yield, call it again with the same `derived`.
@@ -77,18 +93,24 @@ impl Run<'_> {
         if !derived.is_complete {
             match (target.source, &target.selector) {
                 (Source::Request(lists), _) => self.count_values(target, lists, derived)?,
-                (Source::Matched { all, names }, _) => self.add_matches(target, all, names, derived)?,
+                (Source::Matched { all, names }, _) => {
+                    self.add_matches(target, all, names, derived)?
+                }
                 (Source::Tx, Selector::Tx(id)) => {
                     let (content, origin) = self.variable(*id);
                     let (name, texts) = (self.program.names.name(*id), &mut self.state.texts);
                     if content != Content::Absent {
-                        derived.add(target, || store_variable(target, name, content, origin, texts));
+                        derived.add(target, || {
+                            store_variable(target, name, content, origin, texts)
+                        });
                     }
                 }
                 (Source::Tx, _) => self.add_variables(target, derived)?,
             }
             if target.is_count {
-                derived.candidates.extend(self.store_count(link, target, parameter, derived.count));
+                derived
+                    .candidates
+                    .extend(self.store_count(link, target, parameter, derived.count));
             }
             derived.is_complete = true;
         }
@@ -106,7 +128,9 @@ impl Run<'_> {
         for range in lists.iter().map(|list| values.range(*list)) {
             for index in range.start.max(derived.next)..range.end {
                 texts.work.check().inspect_err(|_| derived.next = index)?;
-                let Some(value) = values.get(index) else { break };
+                let Some(value) = values.get(index) else {
+                    break;
+                };
                 let (name, work) = texts.bytes_and_work(value.name);
                 derived.count += usize::from(target.selects_metered(name, work));
             }
@@ -123,14 +147,34 @@ impl Run<'_> {
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let State { texts, matches, .. } = &mut *self.state;
-        let first = if all { derived.next } else { matches.len().saturating_sub(1) };
+        let first = if all {
+            derived.next
+        } else {
+            matches.len().saturating_sub(1)
+        };
         derived.candidates.reserve(matches.len() - first);
         for (index, found) in matches.iter().enumerate().skip(first) {
             texts.work.check().inspect_err(|_| derived.next = index)?;
-            let Match { variable, name, value, origin, .. } = *found;
+            let Match {
+                variable,
+                name,
+                value,
+                origin,
+                ..
+            } = *found;
             derived.add(target, || {
-                let value = if names { texts.store_label(variable, name) } else { value };
-                Some(Candidate { variable, name, text: texts.add(value), list: None, origin })
+                let value = if names {
+                    texts.store_label(variable, name)
+                } else {
+                    value
+                };
+                Some(Candidate {
+                    variable,
+                    name,
+                    text: texts.add(value),
+                    list: None,
+                    origin,
+                })
             });
         }
         Ok(())
@@ -138,12 +182,16 @@ impl Run<'_> {
 
     /// Adds the variables whose names a pattern selects.
     fn add_variables(&mut self, target: &Target, derived: &mut Derived) -> Result<(), Yielded> {
-        let State { texts, variables, .. } = &mut *self.state;
+        let State {
+            texts, variables, ..
+        } = &mut *self.state;
         for (index, name, content, origin) in variables.changed(&self.program.names, derived.next) {
             texts.work.check().inspect_err(|_| derived.next = index)?;
             texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
             if target.selects_metered(name, &mut texts.work) {
-                derived.add(target, || store_variable(target, name, content, origin, texts));
+                derived.add(target, || {
+                    store_variable(target, name, content, origin, texts)
+                });
             }
         }
         Ok(())
@@ -171,10 +219,24 @@ impl Run<'_> {
             return None;
         }
         let value = texts.store_number(count);
-        let name =
-            if let Selector::Name(name) = &target.selector { texts.store(name) } else { Span::default() };
-        let origin = Origin { variable: target.variable, name, value, is_count: true };
-        Some(Candidate { variable: target.variable, name, text: texts.add(value), list: None, origin })
+        let name = if let Selector::Name(name) = &target.selector {
+            texts.store(name)
+        } else {
+            Span::default()
+        };
+        let origin = Origin {
+            variable: target.variable,
+            name,
+            value,
+            is_count: true,
+        };
+        Some(Candidate {
+            variable: target.variable,
+            name,
+            text: texts.add(value),
+            list: None,
+            origin,
+        })
     }
 
     /// True if the rule must ignore this value.
@@ -186,7 +248,9 @@ impl Run<'_> {
             let (name, work) = self.state.texts.bytes_and_work(name);
             let is_ignored = |exception: &Exception| {
                 exception.applies_to(rule)
-                    && lists_of(variable).iter().any(|list| exception.excludes(*list, name, work))
+                    && lists_of(variable)
+                        .iter()
+                        .any(|list| exception.excludes(*list, name, work))
             };
             return self.exceptions.iter().any(is_ignored);
         };
@@ -195,7 +259,10 @@ impl Run<'_> {
             Effect::Exclude(filter, targets) if filter.is_match(rule) => targets.as_ref(),
             _ => &[][..],
         });
-        link.excluded.iter().chain(by_changes).any(|target| target.excludes(list, name, work))
+        link.excluded
+            .iter()
+            .chain(by_changes)
+            .any(|target| target.excludes(list, name, work))
             || self
                 .exceptions
                 .iter()
@@ -212,5 +279,11 @@ fn store_variable(
 ) -> Option<Candidate> {
     let value = content.store(texts)?;
     let (name, text) = (texts.store(name), texts.add(value));
-    Some(Candidate { variable: target.variable, name, text, list: None, origin })
+    Some(Candidate {
+        variable: target.variable,
+        name,
+        text,
+        list: None,
+        origin,
+    })
 }

@@ -46,16 +46,22 @@ impl Condition {
     /// Returns the condition for a match of an operator. It is weaker once the budget is used up.
     pub(super) fn from_operator(operator: &Operator, budget: &Budget) -> Self {
         match operator {
-            Operator::Regex(pattern) => {
-                pattern.tree().map_or(Self::Always, |tree| Self::from_pattern(&tree, budget))
-            }
+            Operator::Regex(pattern) => pattern
+                .tree()
+                .map_or(Self::Always, |tree| Self::from_pattern(&tree, budget)),
             Operator::Phrases(phrases) => Self::any(
-                phrases.phrases.iter().map(|phrase| Self::from_text(phrase.to_ascii_lowercase())).collect(),
+                phrases
+                    .phrases
+                    .iter()
+                    .map(|phrase| Self::from_text(phrase.to_ascii_lowercase()))
+                    .collect(),
             ),
-            Operator::Text(test, parameter) if *test != TextTest::Within => match parameter.constant() {
-                Some(text) => Self::from_text(text.to_ascii_lowercase()),
-                None => Self::Always,
-            },
+            Operator::Text(test, parameter) if *test != TextTest::Within => {
+                match parameter.constant() {
+                    Some(text) => Self::from_text(text.to_ascii_lowercase()),
+                    None => Self::Always,
+                }
+            }
             Operator::OnlyBytes(allowed) => Self::Byte(allowed.complement()),
             Operator::Sql => {
                 let letters = ByteSet::range(b'a', b'z').union(ByteSet::range(b'A', b'Z'));
@@ -64,9 +70,10 @@ impl Condition {
             Operator::Script => Self::Byte(ByteSet::from_const(b"<=")),
             Operator::UrlEncoding => Self::Byte(ByteSet::from_const(b"%")),
             Operator::Utf8 => Self::Byte(ByteSet::range(0x80, 0xff)),
-            Operator::Text(..) | Operator::Number(..) | Operator::ClientIn(_) | Operator::Always => {
-                Self::Always
-            }
+            Operator::Text(..)
+            | Operator::Number(..)
+            | Operator::ClientIn(_)
+            | Operator::Always => Self::Always,
         }
     }
 
@@ -79,7 +86,10 @@ impl Condition {
         if text.len() >= LITERAL_MIN {
             return Self::Literal(text);
         }
-        let rarest = text.iter().copied().min_by_key(|byte| byte_frequency(*byte));
+        let rarest = text
+            .iter()
+            .copied()
+            .min_by_key(|byte| byte_frequency(*byte));
         rarest.map_or(Self::Always, |byte| {
             Self::Byte(ByteSet::EMPTY.with(byte).with(byte.to_ascii_uppercase()))
         })
@@ -110,7 +120,11 @@ impl Condition {
         if bytes != ByteSet::EMPTY {
             others.push(Self::Byte(bytes));
         }
-        if others.len() == 1 { others.remove(0) } else { Self::Any(others) }
+        if others.len() == 1 {
+            others.remove(0)
+        } else {
+            Self::Any(others)
+        }
     }
 
     /// Estimates how many of a million typical texts satisfy the condition.
@@ -120,7 +134,11 @@ impl Condition {
             Self::Literal(text) => 64_000 >> (text.len() * 2).min(12),
             Self::Byte(set) => set.iter().map(byte_frequency).sum::<u32>().min(999_999),
             Self::All(inner) => inner.iter().map(Self::frequency).min().unwrap_or(1_000_000),
-            Self::Any(inner) => inner.iter().map(Self::frequency).fold(0, u32::saturating_add).min(1_000_000),
+            Self::Any(inner) => inner
+                .iter()
+                .map(Self::frequency)
+                .fold(0, u32::saturating_add)
+                .min(1_000_000),
         }
     }
 
@@ -136,7 +154,12 @@ impl Condition {
     pub(super) fn shortest_match(operator: &Operator) -> usize {
         match operator {
             Operator::Regex(pattern) => pattern.shortest,
-            Operator::Phrases(phrases) => phrases.phrases.iter().map(Vec::len).min().unwrap_or_default(),
+            Operator::Phrases(phrases) => phrases
+                .phrases
+                .iter()
+                .map(Vec::len)
+                .min()
+                .unwrap_or_default(),
             _ => 0,
         }
     }
@@ -170,7 +193,12 @@ fn byte_frequency(byte: u8) -> u32 {
 
 /// Returns the cost of appending each of `ends` to each of `starts`.
 fn joining_cost(starts: &[Vec<u8>], ends: &[Vec<u8>]) -> usize {
-    let bytes = |texts: &[Vec<u8>]| texts.iter().map(|text| size_of::<Vec<u8>>() + text.len()).sum::<usize>();
+    let bytes = |texts: &[Vec<u8>]| {
+        texts
+            .iter()
+            .map(|text| size_of::<Vec<u8>>() + text.len())
+            .sum::<usize>()
+    };
     bytes(starts) * ends.len() + bytes(ends) * starts.len()
 }
 
@@ -185,7 +213,11 @@ impl Matches {
                 let inner = Self::from_hir(&repetition.sub, budget);
                 if repetition.min > 0 {
                     let is_once = repetition.max == Some(1);
-                    return if is_once { inner } else { Self::Many(inner.into_condition()) };
+                    return if is_once {
+                        inner
+                    } else {
+                        Self::Many(inner.into_condition())
+                    };
                 }
                 match inner.rare_bytes() {
                     Some(rare_bytes) => Self::Texts(vec![Vec::new()], rare_bytes),
@@ -202,10 +234,18 @@ impl Matches {
     }
 
     fn from_class(class: &Class) -> Self {
-        let Class::Bytes(class) = class else { return Self::Many(Condition::Always) };
-        let ranges = class.ranges().iter().map(|range| ByteSet::range(range.start(), range.end()));
+        let Class::Bytes(class) = class else {
+            return Self::Many(Condition::Always);
+        };
+        let ranges = class
+            .ranges()
+            .iter()
+            .map(|range| ByteSet::range(range.start(), range.end()));
         let set = ranges.fold(ByteSet::EMPTY, ByteSet::union);
-        let mut texts: Vec<_> = set.iter().map(|byte| vec![byte.to_ascii_lowercase()]).collect();
+        let mut texts: Vec<_> = set
+            .iter()
+            .map(|byte| vec![byte.to_ascii_lowercase()])
+            .collect();
         texts.sort_unstable();
         texts.dedup();
         if texts.len() <= CLASS_MAX {
@@ -248,7 +288,10 @@ impl Matches {
                         && budget.spend(joining_cost(&joined, &texts)).is_ok() =>
                 {
                     let join = |start: &Vec<u8>| {
-                        texts.iter().map(|end| [start.as_slice(), end].concat()).collect::<Vec<_>>()
+                        texts
+                            .iter()
+                            .map(|end| [start.as_slice(), end].concat())
+                            .collect::<Vec<_>>()
                     };
                     joined = joined.iter().flat_map(join).collect();
                     rare_bytes = rare_bytes.union(more_rare_bytes);
@@ -296,6 +339,12 @@ impl Matches {
             Self::Many(condition) => return condition,
         };
         let rare_bytes = (rare_bytes != ByteSet::EMPTY).then_some(Condition::Byte(rare_bytes));
-        Condition::any(texts.into_iter().map(Condition::from_text).chain(rare_bytes).collect())
+        Condition::any(
+            texts
+                .into_iter()
+                .map(Condition::from_text)
+                .chain(rare_bytes)
+                .collect(),
+        )
     }
 }

@@ -48,7 +48,10 @@ pub(super) struct Constants {
 impl Constants {
     /// `pinned` are variables that rules can't change. Without a value, a variable depends on the request.
     pub(super) fn new(mut names: Names, pinned: &[(String, Option<String>)]) -> Self {
-        let pinned: Vec<_> = pinned.iter().map(|(name, value)| (names.id(name.as_bytes()), value)).collect();
+        let pinned: Vec<_> = pinned
+            .iter()
+            .map(|(name, value)| (names.id(name.as_bytes()), value))
+            .collect();
         let count = names.len();
         let mut constants = Self {
             budget: Budget::default(),
@@ -113,9 +116,14 @@ impl Constants {
     pub(super) fn exclude(&self, rule: &mut Rule) {
         for (filter, targets) in &self.excluded {
             if self.selects(filter, rule)
-                && self.budget.spend(targets_cost(targets) * rule.links.len()).is_ok()
+                && self
+                    .budget
+                    .spend(targets_cost(targets) * rule.links.len())
+                    .is_ok()
             {
-                rule.links.iter_mut().for_each(|link| link.excluded.extend_from_slice(targets));
+                rule.links
+                    .iter_mut()
+                    .for_each(|link| link.excluded.extend_from_slice(targets));
             }
         }
     }
@@ -123,7 +131,9 @@ impl Constants {
     /// Replaces macros whose values are known.
     pub(super) fn fold(&self, link: &mut Link) {
         let known = |target: &Target| match (target.is_count, self.get(target)) {
-            (false, TxValue::Value(value)) => self.budget.spend(value.len()).ok().map(|()| value.clone()),
+            (false, TxValue::Value(value)) => {
+                self.budget.spend(value.len()).ok().map(|()| value.clone())
+            }
             (false, TxValue::Absent) => Some(Vec::new()),
             _ => None,
         };
@@ -131,7 +141,9 @@ impl Constants {
             parameter.fold(known);
         }
         for effect in &mut link.effects {
-            let Effect::Variable { name, change } = effect else { continue };
+            let Effect::Variable { name, change } = effect else {
+                continue;
+            };
             if let VariableName::Template(name) = name {
                 name.fold(known);
             }
@@ -163,7 +175,10 @@ impl Constants {
         if values.is_empty() {
             return Some(false);
         }
-        let parameter = link.operator.parameter().map_or(Some(&b""[..]), Template::constant)?;
+        let parameter = link
+            .operator
+            .parameter()
+            .map_or(Some(&b""[..]), Template::constant)?;
         let is_match = |value: Cow<'_, [u8]>| {
             self.budget.spend(value.len() + parameter.len()).ok()?;
             let value = link.transforms.iter().try_fold(value, |value, transform| {
@@ -179,14 +194,19 @@ impl Constants {
             };
             Some(is_match != link.is_negated)
         };
-        values.into_iter().try_fold(false, |any, value| Some(any | is_match(value)?))
+        values
+            .into_iter()
+            .try_fold(false, |any, value| Some(any | is_match(value)?))
     }
 
     /// Records an effect that applies to every request. Returns `false` if it must still run for
     /// each request.
     pub(super) fn apply(&mut self, effect: &Effect) -> bool {
         match effect {
-            Effect::Variable { name: VariableName::Fixed(id), change } => {
+            Effect::Variable {
+                name: VariableName::Fixed(id),
+                change,
+            } => {
                 let id = *id;
                 if self.pinned.get(id.index()) == Some(&true) {
                     return true;
@@ -197,7 +217,8 @@ impl Constants {
                     return false;
                 };
                 // The first assignment becomes the initial value. Later ones run in rule order.
-                let is_first = before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
+                let is_first =
+                    before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
                 match after {
                     TxValue::Value(value) if is_first => {
                         self.set_initial(id, value);
@@ -238,9 +259,9 @@ impl Constants {
             Some(TxValue::Value(sum.to_string().into_bytes()))
         };
         match change {
-            Change::Set(template) => {
-                value(template).filter(|value| value.len() <= VALUE_BYTES_MAX).map(TxValue::Value)
-            }
+            Change::Set(template) => value(template)
+                .filter(|value| value.len() <= VALUE_BYTES_MAX)
+                .map(TxValue::Value),
             Change::Add(template) => sum(template, 1),
             Change::Subtract(template) => sum(template, -1),
             Change::Unset => Some(TxValue::Absent),
@@ -249,13 +270,18 @@ impl Constants {
 
     /// Records an effect that applies only to some requests.
     pub(super) fn forget(&mut self, effect: &Effect) {
-        let Effect::Variable { name, .. } = effect else { return };
+        let Effect::Variable { name, .. } = effect else {
+            return;
+        };
         match name {
             VariableName::Fixed(id) => self.set(*id, TxValue::No),
             VariableName::Template(_) if self.budget.spend(self.names.len()).is_err() => {}
             VariableName::Template(template) => {
                 let prefix = template.prefix().to_ascii_lowercase();
-                let names = self.names.all().filter(|(_, name)| name.starts_with(&prefix));
+                let names = self
+                    .names
+                    .all()
+                    .filter(|(_, name)| name.starts_with(&prefix));
                 let ids: Vec<_> = names.map(|(id, _)| id).collect();
                 ids.into_iter().for_each(|id| self.set(id, TxValue::No));
             }

@@ -52,9 +52,15 @@ impl RuleFilter {
     pub(super) fn parse_ids(text: &str) -> Result<Self, Problem> {
         let range = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let range = first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last);
+            let range = first
+                .parse()
+                .ok()
+                .zip(last.parse().ok())
+                .map(|(first, last)| first..=last);
             range.ok_or_else(|| {
-                Problem::new(format!("{part:?} is no id of a rule, and no range such as 942100-942199"))
+                Problem::new(format!(
+                    "{part:?} is no id of a rule, and no range such as 942100-942199"
+                ))
             })
         };
         let parts = text.split([' ', ',']).filter(|part| !part.is_empty());
@@ -63,7 +69,11 @@ impl RuleFilter {
 
     /// Returns the number of ranges and tags with which a rule is compared.
     pub(super) fn size(&self) -> usize {
-        1 + if let Self::Ids(ranges) = self { ranges.len() } else { 0 }
+        1 + if let Self::Ids(ranges) = self {
+            ranges.len()
+        } else {
+            0
+        }
     }
 
     pub(super) fn is_match(&self, rule: &Rule) -> bool {
@@ -86,17 +96,25 @@ impl Effect {
             Self::Variable { name, change } => (Some(name), Some(change)),
             _ => (None, None),
         };
-        let name =
-            name.and_then(|name| if let VariableName::Template(name) = name { Some(name) } else { None });
-        name.into_iter().chain(change.and_then(|change| match change {
-            Change::Set(value) | Change::Add(value) | Change::Subtract(value) => Some(value),
-            Change::Unset => None,
-        }))
+        let name = name.and_then(|name| {
+            if let VariableName::Template(name) = name {
+                Some(name)
+            } else {
+                None
+            }
+        });
+        name.into_iter()
+            .chain(change.and_then(|change| match change {
+                Change::Set(value) | Change::Add(value) | Change::Subtract(value) => Some(value),
+                Change::Unset => None,
+            }))
     }
 
     /// Parses `setvar:'tx.score=+5'`.
     pub(super) fn parse_variable(text: &str, names: &mut Names) -> Result<Self, Problem> {
-        let (unset, text) = text.strip_prefix('!').map_or((false, text), |rest| (true, rest));
+        let (unset, text) = text
+            .strip_prefix('!')
+            .map_or((false, text), |rest| (true, rest));
         let (name, value) = text.split_once('=').unwrap_or((text, "1"));
         let is_tx = |(collection, _): &(&str, &str)| collection.eq_ignore_ascii_case("tx");
         let Some((_, name)) = name.split_once(['.', ':']).filter(is_tx) else {
@@ -111,7 +129,9 @@ impl Effect {
         let change = match value.as_bytes() {
             _ if unset => Change::Unset,
             [b'+', ..] => Change::Add(Template::parse(value.get(1..).unwrap_or_default(), names)?),
-            [b'-', ..] => Change::Subtract(Template::parse(value.get(1..).unwrap_or_default(), names)?),
+            [b'-', ..] => {
+                Change::Subtract(Template::parse(value.get(1..).unwrap_or_default(), names)?)
+            }
             _ => Change::Set(Template::parse(value, names)?),
         };
         Ok(Self::Variable { name, change })
@@ -121,7 +141,11 @@ impl Effect {
     pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, Problem> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));
-        let target = if target == "XML" { "XML:/*|XML://@*" } else { target };
+        let target = if target == "XML" {
+            "XML:/*|XML://@*"
+        } else {
+            target
+        };
         let exclude = |filter, names: &mut Names| {
             // Some rule sets write `!ARGS:x`, as in other directives.
             let (mut targets, excluded) = parse_targets(target, names)?;
@@ -134,7 +158,9 @@ impl Effect {
             "ruleremovetargetbyid" => exclude(RuleFilter::parse_ids(filter)?, names),
             "ruleremovetargetbytag" => exclude(RuleFilter::Tag(filter.to_owned()), names),
             "ruleengine" if value.eq_ignore_ascii_case("off") => Ok(Some(Self::Stop)),
-            "ruleengine" if value.eq_ignore_ascii_case("detectiononly") => Ok(Some(Self::OnlyDetect)),
+            "ruleengine" if value.eq_ignore_ascii_case("detectiononly") => {
+                Ok(Some(Self::OnlyDetect))
+            }
             // The gateway recognises these bodies by their content.
             "requestbodyprocessor" if matches!(value, "JSON" | "URLENCODED" | "XML") => Ok(None),
             // The gateway writes no audit log, and inspects each body that it can parse.
@@ -144,7 +170,9 @@ impl Effect {
             | "forcerequestbodyvariable"
             | "requestbodyaccess"
             | "responsebodyaccess" => Ok(None),
-            _ => Err(Problem::unsupported(&format!("ctl:{name} is not supported"))),
+            _ => Err(Problem::unsupported(&format!(
+                "ctl:{name} is not supported"
+            ))),
         }
     }
 }

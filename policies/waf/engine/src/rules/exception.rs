@@ -34,7 +34,10 @@ impl Exception {
     ///
     /// If the target does not name a request value.
     pub fn for_rules(ids: &[u32], target: Option<&str>) -> Result<Self, Problem> {
-        Self::new(RuleFilter::Ids(ids.iter().map(|id| *id..=*id).collect()), target)
+        Self::new(
+            RuleFilter::Ids(ids.iter().map(|id| *id..=*id).collect()),
+            target,
+        )
     }
 
     /// Makes an exception for rules with a tag, such as `attack-rce`.
@@ -48,17 +51,25 @@ impl Exception {
 
     fn new(rules: RuleFilter, target: Option<&str>) -> Result<Self, Problem> {
         let has_array_names = target.is_some_and(|target| target.contains("array_"));
-        Ok(Self { rules, target: target.map(Self::parse).transpose()?, has_array_names })
+        Ok(Self {
+            rules,
+            target: target.map(Self::parse).transpose()?,
+            has_array_names,
+        })
     }
 
     fn parse(target: &str) -> Result<Target, Problem> {
         let mut names = Names::default();
         names.regex_bytes_max = REGEX_BYTES_MAX;
         // `ARGS:` selects the values without a name. Stored configs have this form.
-        let unnamed = target.strip_suffix(':').filter(|variable| !variable.contains(':'));
+        let unnamed = target
+            .strip_suffix(':')
+            .filter(|variable| !variable.contains(':'));
         let pattern = unnamed.map(|variable| format!("{variable}:/^$/"));
         match Target::parse(pattern.as_deref().unwrap_or(target), &mut names) {
-            Ok(parsed) if !parsed.is_count && matches!(parsed.source, Source::Request(_)) => Ok(parsed),
+            Ok(parsed) if !parsed.is_count && matches!(parsed.source, Source::Request(_)) => {
+                Ok(parsed)
+            }
             // An error in the regular expression. The other problems have advice for rule files.
             Err(problem) if !problem.is_unsupported => Err(problem),
             _ => Err(Problem::new(format!(
@@ -75,14 +86,19 @@ impl Exception {
     pub fn check_built_in(&self) -> Result<(), String> {
         let is_unknown = |id: &u32| RULES.iter().all(|rule| rule.id != *id);
         match (&self.rules, &self.target) {
-            (RuleFilter::Ids(ids), _) if let Some(id) = ids.iter().cloned().flatten().find(is_unknown) => {
+            (RuleFilter::Ids(ids), _)
+                if let Some(id) = ids.iter().cloned().flatten().find(is_unknown) =>
+            {
                 Err(format!(
                     "there is no rule {id}, only {}",
                     RULES.map(|rule| rule.id.to_string()).join(", ")
                 ))
             }
             (RuleFilter::Tag(tag), _) if RULES.iter().all(|rule| rule.tag != tag.as_str()) => {
-                Err(format!("no rule has the tag {tag:?}, only {}", RULES.map(|rule| rule.tag).join(", ")))
+                Err(format!(
+                    "no rule has the tag {tag:?}, only {}",
+                    RULES.map(|rule| rule.tag).join(", ")
+                ))
             }
             (_, Some(Target { variable, .. })) if !VARIABLES.contains(variable) => Err(format!(
                 "the built-in rules don't inspect {variable}: use one of {}",
@@ -114,13 +130,22 @@ impl Exception {
     }
 
     pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut WorkMeter) -> bool {
-        self.target.as_ref().is_some_and(|target| target.excludes(list, name, work))
+        self.target
+            .as_ref()
+            .is_some_and(|target| target.excludes(list, name, work))
     }
 
     /// True if this excludes a count, as `REQUEST_HEADERS:host` does `&REQUEST_HEADERS:Host`.
     pub(super) fn excludes_count(&self, counted: &Target, work: &mut WorkMeter) -> bool {
-        let name = if let Selector::Name(name) = &counted.selector { name.as_slice() } else { b"" };
-        counted.lists().iter().any(|list| self.excludes(*list, name, work))
+        let name = if let Selector::Name(name) = &counted.selector {
+            name.as_slice()
+        } else {
+            b""
+        };
+        counted
+            .lists()
+            .iter()
+            .any(|list| self.excludes(*list, name, work))
     }
 }
 
@@ -131,21 +156,45 @@ mod tests {
 
     #[test]
     fn errors_name_the_choices() {
-        let error = Exception::for_rules(&[942_100, 1], Some("ARGS")).unwrap().check_built_in().unwrap_err();
+        let error = Exception::for_rules(&[942_100, 1], Some("ARGS"))
+            .unwrap()
+            .check_built_in()
+            .unwrap_err();
         assert_eq!(error, "there is no rule 1, only 942100, 941100, 200002");
         let for_tag = |tag: &str, target: &str| Exception::for_tag(tag, Some(target));
-        let error = for_tag("attack-rce", "ARGS").unwrap().check_built_in().unwrap_err();
+        let error = for_tag("attack-rce", "ARGS")
+            .unwrap()
+            .check_built_in()
+            .unwrap_err();
         assert!(error.contains("attack-sqli, attack-xss"), "{error}");
-        let error = for_tag("attack-sqli", "REQUEST_URI").unwrap().check_built_in().unwrap_err();
+        let error = for_tag("attack-sqli", "REQUEST_URI")
+            .unwrap()
+            .check_built_in()
+            .unwrap_err();
         assert!(error.contains("ARGS, ARGS_NAMES"), "{error}");
-        assert!(for_tag("attack-sqli", "ARG:x").unwrap_err().message.contains("such as ARGS:comment"));
-        assert!(for_tag("attack-sqli", "ARGS:/(/").unwrap_err().message.contains("expression is wrong"));
+        assert!(
+            for_tag("attack-sqli", "ARG:x")
+                .unwrap_err()
+                .message
+                .contains("such as ARGS:comment")
+        );
+        assert!(
+            for_tag("attack-sqli", "ARGS:/(/")
+                .unwrap_err()
+                .message
+                .contains("expression is wrong")
+        );
     }
 
     #[test]
     fn each_variable_of_the_built_in_rules_is_a_target() {
         for variable in VARIABLES {
-            assert_eq!(Exception::for_tag("attack-sqli", Some(variable)).unwrap().check_built_in(), Ok(()));
+            assert_eq!(
+                Exception::for_tag("attack-sqli", Some(variable))
+                    .unwrap()
+                    .check_built_in(),
+                Ok(())
+            );
         }
     }
 
@@ -160,8 +209,14 @@ mod tests {
     fn built_in_rules_know_both_names_of_array_elements() {
         for target in ["ARGS:json.items.0.name", "ARGS:json.items.array_0.name"] {
             let exception = Exception::for_rules(&[SQL.id], Some(target)).unwrap();
-            assert!(exception.covers(SQL, List::BodyArguments, b"json.items.0.name"), "{target}");
-            assert!(!exception.covers(SQL, List::BodyArguments, b"json.items.1.name"), "{target}");
+            assert!(
+                exception.covers(SQL, List::BodyArguments, b"json.items.0.name"),
+                "{target}"
+            );
+            assert!(
+                !exception.covers(SQL, List::BodyArguments, b"json.items.1.name"),
+                "{target}"
+            );
         }
     }
 }

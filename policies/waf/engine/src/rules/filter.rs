@@ -38,7 +38,9 @@ impl ConditionSet {
     }
 
     pub(super) fn contains(&self, bit: usize) -> bool {
-        self.0.get(bit / 64).is_some_and(|word| word & (1 << (bit % 64)) != 0)
+        self.0
+            .get(bit / 64)
+            .is_some_and(|word| word & (1 << (bit % 64)) != 0)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -52,7 +54,11 @@ impl ConditionSet {
     }
 
     fn intersects(&self, other: &Self) -> bool {
-        self.0.iter().zip(other.0).fold(0, |common, (word, other)| common | word & other) != 0
+        self.0
+            .iter()
+            .zip(other.0)
+            .fold(0, |common, (word, other)| common | word & other)
+            != 0
     }
 
     fn retain(&mut self, other: &Self) {
@@ -118,7 +124,12 @@ pub(super) struct LiteralSearch {
 
 impl fmt::Debug for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Filter({} literals, {} conditions)", self.groups.len(), self.checks.len())
+        write!(
+            f,
+            "Filter({} literals, {} conditions)",
+            self.groups.len(),
+            self.checks.len()
+        )
     }
 }
 
@@ -130,7 +141,9 @@ impl LiteralSearch {
     }
 
     fn has_found(&self, group: usize) -> bool {
-        self.groups.get(group / 64).is_some_and(|word| word & (1 << (group % 64)) != 0)
+        self.groups
+            .get(group / 64)
+            .is_some_and(|word| word & (1 << (group % 64)) != 0)
     }
 }
 
@@ -153,7 +166,10 @@ impl<'a> LiteralInterner<'a> {
                 self.groups.push(Vec::new());
                 self.literals.len() - 1
             });
-            let groups = self.groups.get_mut(number).filter(|groups| groups.last() != Some(&group));
+            let groups = self
+                .groups
+                .get_mut(number)
+                .filter(|groups| groups.last() != Some(&group));
             groups.into_iter().for_each(|groups| groups.push(group));
         }
     }
@@ -176,8 +192,12 @@ impl<'a> LiteralInterner<'a> {
 impl Filter {
     pub(super) fn new(conditions: &[Condition], budget: &Budget) -> Result<Self, Problem> {
         let mut numbers = LiteralInterner::default();
-        let checks = conditions.iter().map(|condition| Check::new(condition, &mut numbers)).collect();
-        let (mut needs_search, mut has_literal) = (ConditionSet::default(), ConditionSet::default());
+        let checks = conditions
+            .iter()
+            .map(|condition| Check::new(condition, &mut numbers))
+            .collect();
+        let (mut needs_search, mut has_literal) =
+            (ConditionSet::default(), ConditionSet::default());
         let mut key_bytes = ByteSet::EMPTY;
         let mut by_byte = vec![ConditionSet::default(); 256];
         for (bit, condition) in conditions.iter().enumerate() {
@@ -192,14 +212,32 @@ impl Filter {
             numbers.add_to_group(&keys, bit);
             key_bytes = key_bytes.union(bytes);
             for byte in bytes.iter() {
-                by_byte.get_mut(usize::from(byte)).into_iter().for_each(|bits| bits.insert(bit));
+                by_byte
+                    .get_mut(usize::from(byte))
+                    .into_iter()
+                    .for_each(|bits| bits.insert(bit));
             }
         }
-        budget.spend(numbers.literals.iter().map(|literal| literal.len() * PHRASE_BYTE_COST).sum())?;
+        budget.spend(
+            numbers
+                .literals
+                .iter()
+                .map(|literal| literal.len() * PHRASE_BYTE_COST)
+                .sum(),
+        )?;
         let searcher = Literals::new(&numbers.literals)
             .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
         let (group_count, groups) = (numbers.group_count(), numbers.groups);
-        Ok(Self { searcher, groups, group_count, by_byte, key_bytes, checks, needs_search, has_literal })
+        Ok(Self {
+            searcher,
+            groups,
+            group_count,
+            by_byte,
+            key_bytes,
+            checks,
+            needs_search,
+            has_literal,
+        })
     }
 
     /// Returns the number of conditions.
@@ -239,7 +277,8 @@ impl Filter {
         }
         let mut candidates = self.candidates(bytes);
         candidates.retain(wanted);
-        (!candidates.intersects(&self.has_literal)).then(|| self.select(&candidates, bytes, &|_| false, work))
+        (!candidates.intersects(&self.has_literal))
+            .then(|| self.select(&candidates, bytes, &|_| false, work))
     }
 
     /// Continues the search for the literals in a text.
@@ -254,7 +293,10 @@ impl Filter {
         let searched = self.searcher.search(text, position, work, |found| {
             groups.resize(self.group_count.div_ceil(64), 0);
             for group in self.groups.get(found.literal).into_iter().flatten() {
-                groups.get_mut(group / 64).into_iter().for_each(|word| *word |= 1 << (group % 64));
+                groups
+                    .get_mut(group / 64)
+                    .into_iter()
+                    .for_each(|word| *word |= 1 << (group % 64));
                 count += 1;
             }
             false
@@ -289,7 +331,11 @@ impl Filter {
     ) -> ConditionSet {
         let mut met = ConditionSet::default();
         candidates.for_each(|bit| {
-            if self.checks.get(bit).is_some_and(|check| check.is_met(bytes, is_found, work)) {
+            if self
+                .checks
+                .get(bit)
+                .is_some_and(|check| check.is_met(bytes, is_found, work))
+            {
                 met.insert(bit);
             }
         });
@@ -317,7 +363,10 @@ impl Check {
                 other => others.push(Self::new(other, numbers)),
             }
         }
-        let one = Self::Occurs { bytes, group: (!literals.is_empty()).then(|| numbers.group(literals)) };
+        let one = Self::Occurs {
+            bytes,
+            group: (!literals.is_empty()).then(|| numbers.group(literals)),
+        };
         if others.is_empty() {
             return one;
         }
@@ -329,7 +378,13 @@ impl Check {
         // Checking the key usually saves checking all alternatives.
         let (mut literals, mut bytes) = (Vec::new(), ByteSet::EMPTY);
         condition.key(&mut literals, &mut bytes);
-        Self::All(vec![Self::Occurs { bytes, group: Some(numbers.group(literals)) }, any])
+        Self::All(vec![
+            Self::Occurs {
+                bytes,
+                group: Some(numbers.group(literals)),
+            },
+            any,
+        ])
     }
 
     /// Estimates the cost of this check.
@@ -341,7 +396,12 @@ impl Check {
     }
 
     #[inline]
-    fn is_met(&self, found: ByteSet, is_found: &impl Fn(usize) -> bool, work: &mut WorkMeter) -> bool {
+    fn is_met(
+        &self,
+        found: ByteSet,
+        is_found: &impl Fn(usize) -> bool,
+        work: &mut WorkMeter,
+    ) -> bool {
         work.add(CHECK_COST);
         match self {
             Self::Always => true,

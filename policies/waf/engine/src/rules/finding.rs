@@ -35,7 +35,10 @@ pub struct Finding {
 /// would not parse back unchanged becomes a regex: `ARGS:/^\x27a$/`.
 pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
     // A bare `ARGS` would exclude all arguments, and not only the unnamed ones.
-    let has_names = matches!(variable, "ARGS" | "ARGS_GET" | "ARGS_POST" | "REQUEST_COOKIES" | "FILES");
+    let has_names = matches!(
+        variable,
+        "ARGS" | "ARGS_GET" | "ARGS_POST" | "REQUEST_COOKIES" | "FILES"
+    );
     if name.is_empty() && !has_names {
         return variable.to_owned();
     }
@@ -52,7 +55,10 @@ pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
                 _ => format!("\\x{byte:02x}"),
             };
             let end = if is_long { "" } else { "$" };
-            format!("{variable}:/^{}{end}/", name.iter().map(escape).collect::<String>())
+            format!(
+                "{variable}:/^{}{end}/",
+                name.iter().map(escape).collect::<String>()
+            )
         }
     }
 }
@@ -68,7 +74,9 @@ mod tests {
     };
 
     fn covers(target: &str, name: &[u8]) -> bool {
-        Exception::for_rules(&[SQL.id], Some(target)).unwrap().covers(SQL, List::QueryArguments, name)
+        Exception::for_rules(&[SQL.id], Some(target))
+            .unwrap()
+            .covers(SQL, List::QueryArguments, name)
     }
 
     #[test]

@@ -32,7 +32,14 @@ impl Inspection {
     /// Starts an inspection that denies the request once its score reaches `threshold`.
     pub fn new(program: Arc<Program>, exceptions: Arc<[Exception]>, threshold: i64) -> Self {
         let state = State::new(&program, threshold);
-        Self { program, exceptions, state, threshold, next_step: 0, end: 0 }
+        Self {
+            program,
+            exceptions,
+            state,
+            threshold,
+            next_step: 0,
+            end: 0,
+        }
     }
 
     /// Multiplies the default work limit, which is enough for a body of 256 KiB.
@@ -56,7 +63,12 @@ impl Inspection {
     /// inspects must not change until the phase is done.
     pub fn advance(&mut self, request: &Request, scratch: &mut Scratch, work: usize) -> Progress {
         scratch.prepare(&self.program);
-        let State { survey, values, texts, .. } = &mut self.state;
+        let State {
+            survey,
+            values,
+            texts,
+            ..
+        } = &mut self.state;
         texts.work.begin_time_slice(work);
         // If adding values yields, the loop below returns early.
         if values.is_adding() && values.advance(request, texts).is_ok() {
@@ -69,10 +81,17 @@ impl Inspection {
             if self.state.texts.work.check().is_err() {
                 return Progress::More;
             }
-            let State { survey, values, texts, .. } = &mut self.state;
+            let State {
+                survey,
+                values,
+                texts,
+                ..
+            } = &mut self.state;
             if let Some(value) = values.get(survey.next_value()) {
                 let _ = survey.add(value, texts, &self.program, scratch);
-            } else if self.next_step < self.end && (!self.state.is_stopped || self.state.is_suspended()) {
+            } else if self.next_step < self.end
+                && (!self.state.is_stopped || self.state.is_suspended())
+            {
                 self.run_step(scratch);
             } else {
                 return Progress::Done;
@@ -83,8 +102,20 @@ impl Inspection {
     fn run_step(&mut self, scratch: &mut Scratch) {
         let (program, at) = (&*self.program, self.next_step);
         self.next_step += 1;
-        let Some(step) = program.steps.get(at).filter(|step| self.state.may_match(step)) else { return };
-        let mut run = Run { state: &mut self.state, program, step, exceptions: &self.exceptions, scratch };
+        let Some(step) = program
+            .steps
+            .get(at)
+            .filter(|step| self.state.may_match(step))
+        else {
+            return;
+        };
+        let mut run = Run {
+            state: &mut self.state,
+            program,
+            step,
+            exceptions: &self.exceptions,
+            scratch,
+        };
         self.next_step = match run.run() {
             Ok(true) => step.next.unwrap_or(at + 1),
             Ok(false) => at + 1,
@@ -95,7 +126,13 @@ impl Inspection {
     /// Frees the values, which takes milliseconds for a large body. Only the results can be used
     /// afterwards.
     pub fn release(&mut self) {
-        let State { texts, values, variables, survey, .. } = &mut self.state;
+        let State {
+            texts,
+            values,
+            variables,
+            survey,
+            ..
+        } = &mut self.state;
         *texts = Texts::without_memory(texts.work);
         (*values, *variables, *survey) = Default::default();
     }

@@ -50,14 +50,19 @@ pub(super) struct Occurrence {
 impl Literals {
     /// Compiles literals. They must not be empty.
     pub(super) fn new(literals: &[impl AsRef<[u8]>]) -> Result<Self, BuildError> {
-        let trie =
-            NFA::builder().ascii_case_insensitive(true).prefilter(false).dense_depth(3).build(literals)?;
+        let trie = NFA::builder()
+            .ascii_case_insensitive(true)
+            .prefilter(false)
+            .dense_depth(3)
+            .build(literals)?;
         let (mut first, mut second) = (Box::new([0; TABLE_BYTES]), Box::new([0; TABLE_BYTES]));
         let mut short = ByteSet::EMPTY;
         for literal in literals.iter().map(AsRef::as_ref) {
             let Some(len) = PREFIXES.into_iter().rfind(|len| *len <= literal.len()) else {
                 let byte = literal.first().copied().unwrap_or_default();
-                short = short.with(byte.to_ascii_lowercase()).with(byte.to_ascii_uppercase());
+                short = short
+                    .with(byte.to_ascii_lowercase())
+                    .with(byte.to_ascii_uppercase());
                 continue;
             };
             let window = window(&padded::<WINDOW>(literal));
@@ -67,9 +72,17 @@ impl Literals {
                 .into_iter()
                 .for_each(|flags| *flags |= if len > 3 { 1 << bit } else { u8::MAX });
             let (index, bit) = second_hash(window, len);
-            second.get_mut(index).into_iter().for_each(|flags| *flags |= 1 << bit);
+            second
+                .get_mut(index)
+                .into_iter()
+                .for_each(|flags| *flags |= 1 << bit);
         }
-        Ok(Self { trie, first, second, short })
+        Ok(Self {
+            trie,
+            first,
+            second,
+            short,
+        })
     }
 
     /// Calls `visit` for the literals that begin at `position` or later, in the order of their
@@ -107,30 +120,39 @@ impl Literals {
                 &copy
             }
         };
-        let window_at = |offset: usize| block.get(offset..).and_then(<[u8]>::first_chunk).map_or(0, window);
-        let look_up = |table: &[u8; TABLE_BYTES], (index, bit): (usize, u32)| {
-            table.get(index).map_or(0, |flags| u64::from(*flags) >> bit & 1)
+        let window_at = |offset: usize| {
+            block
+                .get(offset..)
+                .and_then(<[u8]>::first_chunk)
+                .map_or(0, window)
         };
-        let add = |offsets: u64, offset| offsets << 1 | look_up(&self.first, first_hash(window_at(offset)));
+        let look_up = |table: &[u8; TABLE_BYTES], (index, bit): (usize, u32)| {
+            table
+                .get(index)
+                .map_or(0, |flags| u64::from(*flags) >> bit & 1)
+        };
+        let add = |offsets: u64, offset| {
+            offsets << 1 | look_up(&self.first, first_hash(window_at(offset)))
+        };
         // The compiler unrolls the loop for a whole block.
         let len = text.len().min(BLOCK);
-        let candidates =
-            if len == BLOCK { (0..BLOCK).rev().fold(0, add) } else { (0..len).rev().fold(0, add) };
+        let candidates = if len == BLOCK {
+            (0..BLOCK).rev().fold(0, add)
+        } else {
+            (0..len).rev().fold(0, add)
+        };
         let mut offsets = 0;
         for offset in bits(candidates) {
             let window = window_at(offset.into());
-            offsets |= PREFIXES
-                .iter()
-                .fold(0, |found, len| found | look_up(&self.second, second_hash(window, *len)))
-                << offset;
+            offsets |= PREFIXES.iter().fold(0, |found, len| {
+                found | look_up(&self.second, second_hash(window, *len))
+            }) << offset;
             work.add(CANDIDATE_COST);
         }
         if self.short.intersects(ByteSet::ALL) {
-            offsets |= block
-                .iter()
-                .take(len)
-                .rev()
-                .fold(0, |offsets, byte| offsets << 1 | u64::from(self.short.contains(*byte)));
+            offsets |= block.iter().take(len).rev().fold(0, |offsets, byte| {
+                offsets << 1 | u64::from(self.short.contains(*byte))
+            });
         }
         offsets
     }
@@ -143,7 +165,9 @@ impl Literals {
         work: &mut WorkMeter,
         visit: &mut impl FnMut(Occurrence) -> bool,
     ) -> bool {
-        let Ok(mut state) = self.trie.start_state(Anchored::Yes) else { return false };
+        let Ok(mut state) = self.trie.start_state(Anchored::Yes) else {
+            return false;
+        };
         work.add(TRIE_COST);
         for (byte, len) in text.get(start..).unwrap_or_default().iter().zip(1..) {
             work.add(STEP_COST);
@@ -151,11 +175,19 @@ impl Literals {
             if self.trie.is_dead(state) {
                 break;
             }
-            let count = if self.trie.is_match(state) { self.trie.match_len(state) } else { 0 };
+            let count = if self.trie.is_match(state) {
+                self.trie.match_len(state)
+            } else {
+                0
+            };
             for literal in (0..count).map(|index| self.trie.match_pattern(state, index)) {
                 work.add(STEP_COST);
                 // A state also lists literals that are only suffixes of the path to it.
-                let found = Occurrence { literal: literal.as_usize(), start, end: start + len };
+                let found = Occurrence {
+                    literal: literal.as_usize(),
+                    start,
+                    end: start + len,
+                };
                 if self.trie.pattern_len(literal) == len && visit(found) {
                     return true;
                 }
@@ -168,7 +200,10 @@ impl Literals {
 /// Returns the first bytes of a text, padded with zeros.
 fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
     let mut bytes = [0; LEN];
-    bytes.iter_mut().zip(text).for_each(|(to, from)| *to = *from);
+    bytes
+        .iter_mut()
+        .zip(text)
+        .for_each(|(to, from)| *to = *from);
     bytes
 }
 
@@ -181,7 +216,10 @@ fn window(bytes: &[u8; WINDOW]) -> u64 {
 /// Returns the index and the bit of a window in the first table.
 #[inline]
 fn first_hash(window: u64) -> (usize, u32) {
-    (second_hash(window, 3).0, u32::from(window.to_le_bytes()[3] % 8))
+    (
+        second_hash(window, 3).0,
+        u32::from(window.to_le_bytes()[3] % 8),
+    )
 }
 
 /// Returns the index and the bit for the first bytes of a window. The factor is shifted so that the
@@ -189,7 +227,10 @@ fn first_hash(window: u64) -> (usize, u32) {
 #[inline]
 fn second_hash(window: u64, len: usize) -> (usize, u32) {
     let hash = window.wrapping_mul(0x9e37_79b9_7f4a_7c15_u64 << (64 - 8 * len));
-    ((hash >> (64 - HASH_BITS)) as usize, (hash >> (61 - HASH_BITS)) as u32 % 8)
+    (
+        (hash >> (64 - HASH_BITS)) as usize,
+        (hash >> (61 - HASH_BITS)) as u32 % 8,
+    )
 }
 
 #[cfg(test)]

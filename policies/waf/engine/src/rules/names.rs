@@ -16,7 +16,10 @@ pub(super) struct TxId(u32);
 impl TxId {
     /// Returns the variable for a capture group. Group 0 is the whole match.
     pub(super) fn capture(group: usize) -> Option<Self> {
-        u32::try_from(group).ok().filter(|group| *group < CAPTURES).map(Self)
+        u32::try_from(group)
+            .ok()
+            .filter(|group| *group < CAPTURES)
+            .map(Self)
     }
 
     pub(super) fn index(self) -> usize {
@@ -39,8 +42,12 @@ pub(super) struct Names {
 
 impl Default for Names {
     fn default() -> Self {
-        let mut names =
-            Self { ids: AHashMap::new(), names: Vec::new(), regexes: 0, regex_bytes_max: REGEX_BYTES_MAX };
+        let mut names = Self {
+            ids: AHashMap::new(),
+            names: Vec::new(),
+            regexes: 0,
+            regex_bytes_max: REGEX_BYTES_MAX,
+        };
         for group in 0..CAPTURES {
             names.id(group.to_string().as_bytes());
         }
@@ -65,7 +72,9 @@ impl Names {
     pub(super) fn count_regex(&mut self) -> Result<(), Problem> {
         self.regexes += 1;
         if self.regexes > REGEXES_MAX {
-            return Err(Problem::new(format!("at most {REGEXES_MAX} targets may have a regular expression")));
+            return Err(Problem::new(format!(
+                "at most {REGEXES_MAX} targets may have a regular expression"
+            )));
         }
         Ok(())
     }
@@ -76,7 +85,10 @@ impl Names {
     }
 
     pub(super) fn name(&self, id: TxId) -> &[u8] {
-        self.names.get(id.index()).map(AsRef::as_ref).unwrap_or_default()
+        self.names
+            .get(id.index())
+            .map(AsRef::as_ref)
+            .unwrap_or_default()
     }
 
     pub(super) fn len(&self) -> usize {

@@ -83,7 +83,11 @@ impl Operator {
             return Ok(Self::Regex(Arc::new(Pattern::parse(text)?)));
         };
         let (name, parameter) = text.split_once(' ').unwrap_or((text, ""));
-        let parameter = if name == "rx" { parameter } else { parameter.trim() };
+        let parameter = if name == "rx" {
+            parameter
+        } else {
+            parameter.trim()
+        };
         let mut compare = |test| Ok(Self::Text(test, Template::parse(parameter, names)?));
         Ok(match name.to_ascii_lowercase().as_str() {
             // Rules use it to capture each value.
@@ -98,7 +102,9 @@ impl Operator {
                 let mut phrases = Vec::new();
                 for name in parameter.split_ascii_whitespace() {
                     let file = files.get(&format!("{folder}{name}")).ok_or_else(|| {
-                        Problem::new(format!("the file {folder}{name} is missing; add it to the archive"))
+                        Problem::new(format!(
+                            "the file {folder}{name} is missing; add it to the archive"
+                        ))
                     })?;
                     budget.spend(file.len() * PHRASE_BYTE_COST)?;
                     phrases.extend(file.split(|byte| *byte == b'\n'));
@@ -114,8 +120,16 @@ impl Operator {
             "lt" => Self::Number(NumberTest::Less, Template::parse(parameter, names)?),
             "le" => Self::Number(NumberTest::LessOrEqual, Template::parse(parameter, names)?),
             "gt" => Self::Number(NumberTest::Greater, Template::parse(parameter, names)?),
-            "ge" => Self::Number(NumberTest::GreaterOrEqual, Template::parse(parameter, names)?),
-            "ipmatch" => Self::ClientIn(parameter.split(',').map(Network::parse).collect::<Result<_, _>>()?),
+            "ge" => Self::Number(
+                NumberTest::GreaterOrEqual,
+                Template::parse(parameter, names)?,
+            ),
+            "ipmatch" => Self::ClientIn(
+                parameter
+                    .split(',')
+                    .map(Network::parse)
+                    .collect::<Result<_, _>>()?,
+            ),
             "detectsqli" => Self::Sql,
             "detectxss" => Self::Script,
             "validatebyterange" => Self::OnlyBytes(parse_bytes(parameter)?),
@@ -123,24 +137,41 @@ impl Operator {
             "validateutf8encoding" => Self::Utf8,
             "unconditionalmatch" => Self::Always,
             "nomatch" => Self::OnlyBytes(ByteSet::ALL),
-            _ => return Err(Problem::unsupported(&format!("the operator @{name} is not supported"))),
+            _ => {
+                return Err(Problem::unsupported(&format!(
+                    "the operator @{name} is not supported"
+                )));
+            }
         })
     }
 
     /// Returns the template that values are compared with.
     pub(super) fn parameter(&self) -> Option<&Template> {
-        if let Self::Text(_, template) | Self::Number(_, template) = self { Some(template) } else { None }
+        if let Self::Text(_, template) | Self::Number(_, template) = self {
+            Some(template)
+        } else {
+            None
+        }
     }
 
     pub(super) fn parameter_mut(&mut self) -> Option<&mut Template> {
-        if let Self::Text(_, template) | Self::Number(_, template) = self { Some(template) } else { None }
+        if let Self::Text(_, template) | Self::Number(_, template) = self {
+            Some(template)
+        } else {
+            None
+        }
     }
 
     /// Compares a value, and returns the range of the match. [`Regex`](Self::Regex) never matches
     /// here, since a regex search needs scratch memory.
     pub(super) fn find(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
-        self.advance(value, parameter, &mut OperatorPosition::default(), &mut WorkMeter::unlimited())
-            .unwrap_or_default()
+        self.advance(
+            value,
+            parameter,
+            &mut OperatorPosition::default(),
+            &mut WorkMeter::unlimited(),
+        )
+        .unwrap_or_default()
     }
 
     /// Like [`find`](Self::find), but can yield. To resume, pass the same value and position.
@@ -171,13 +202,21 @@ impl Operator {
             Self::Text(test, _) => return test.find(value, parameter),
             Self::Number(test, _) => test.is_match(number(value), number(parameter)),
             Self::ClientIn(networks) => {
-                let address = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-                address.is_some_and(|address| networks.iter().any(|network| network.contains(address)))
+                let address = std::str::from_utf8(value)
+                    .ok()
+                    .and_then(|text| text.parse().ok());
+                address
+                    .is_some_and(|address| networks.iter().any(|network| network.contains(address)))
             }
             Self::OnlyBytes(allowed) => {
-                return value.iter().position(|byte| !allowed.contains(*byte)).map(|at| at..at + 1);
+                return value
+                    .iter()
+                    .position(|byte| !allowed.contains(*byte))
+                    .map(|at| at..at + 1);
             }
-            Self::UrlEncoding => return find_invalid_escape(value).map(|at| at..value.len().min(at + 3)),
+            Self::UrlEncoding => {
+                return find_invalid_escape(value).map(|at| at..value.len().min(at + 3));
+            }
             Self::Utf8 => {
                 let error = std::str::from_utf8(value).err()?;
                 let at = error.valid_up_to();
@@ -196,7 +235,9 @@ impl TextTest {
             Self::Equals => (value == parameter).then_some(0..len),
             Self::Contains => memmem::find(value, parameter).map(|at| at..at + len),
             Self::StartsWith => value.starts_with(parameter).then_some(0..len),
-            Self::EndsWith => value.ends_with(parameter).then(|| value.len() - len..value.len()),
+            Self::EndsWith => value
+                .ends_with(parameter)
+                .then(|| value.len() - len..value.len()),
             Self::Within => memmem::find(parameter, value).map(|_| 0..value.len()),
         }
     }
@@ -223,8 +264,11 @@ pub(super) fn number(text: &[u8]) -> i64 {
         digits => (false, digits),
     };
     let digits = digits.iter().take_while(|byte| byte.is_ascii_digit());
-    let number =
-        digits.fold(0_i64, |number, digit| number.saturating_mul(10).saturating_add(i64::from(digit - b'0')));
+    let number = digits.fold(0_i64, |number, digit| {
+        number
+            .saturating_mul(10)
+            .saturating_add(i64::from(digit - b'0'))
+    });
     if is_negative { -number } else { number }
 }
 
@@ -240,11 +284,16 @@ fn find_invalid_escape(value: &[u8]) -> Option<usize> {
 fn parse_bytes(text: &str) -> Result<ByteSet, Problem> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        Some(ByteSet::range(first.trim().parse().ok()?, last.trim().parse().ok()?))
+        Some(ByteSet::range(
+            first.trim().parse().ok()?,
+            last.trim().parse().ok()?,
+        ))
     };
     text.split(',').try_fold(ByteSet::EMPTY, |set, part| {
         let range = range(part).ok_or_else(|| {
-            Problem::new(format!("{part:?} is no range of bytes; write a list such as 9,10,32-126"))
+            Problem::new(format!(
+                "{part:?} is no range of bytes; write a list such as 9,10,32-126"
+            ))
         })?;
         Ok(set.union(range))
     })
@@ -259,15 +308,27 @@ pub(super) struct Network {
 
 impl Network {
     fn parse(text: &str) -> Result<Self, Problem> {
-        let wrong = || Problem::new(format!("{text:?} is no address; write a list such as 10.0.0.0/8,::1"));
-        let (address, bits) =
-            text.trim().split_once('/').map_or((text.trim(), None), |(address, bits)| (address, Some(bits)));
+        let wrong = || {
+            Problem::new(format!(
+                "{text:?} is no address; write a list such as 10.0.0.0/8,::1"
+            ))
+        };
+        let (address, bits) = text
+            .trim()
+            .split_once('/')
+            .map_or((text.trim(), None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.parse().map_err(|_| wrong())?;
         let bits_max = if address.is_ipv4() { 32_u32 } else { 128 };
-        let bits =
-            bits.map_or(Ok(bits_max), str::parse).ok().filter(|bits| *bits <= bits_max).ok_or_else(wrong)?;
+        let bits = bits
+            .map_or(Ok(bits_max), str::parse)
+            .ok()
+            .filter(|bits| *bits <= bits_max)
+            .ok_or_else(wrong)?;
         let mask = u128::MAX.checked_shl(bits_max - bits).unwrap_or_default();
-        Ok(Self { address: address_bits(address) & mask, mask })
+        Ok(Self {
+            address: address_bits(address) & mask,
+            mask,
+        })
     }
 
     fn contains(self, address: IpAddr) -> bool {

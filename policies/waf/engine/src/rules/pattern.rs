@@ -24,19 +24,33 @@ pub(super) struct Pattern {
 impl Pattern {
     /// Translates a regular expression of PCRE.
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
-        let mut pattern = Self { text: translate(text)?, shortest: 0 };
-        pattern.shortest = pattern.tree()?.properties().minimum_len().unwrap_or_default();
+        let mut pattern = Self {
+            text: translate(text)?,
+            shortest: 0,
+        };
+        pattern.shortest = pattern
+            .tree()?
+            .properties()
+            .minimum_len()
+            .unwrap_or_default();
         Ok(pattern)
     }
 
     /// Returns the syntax tree. It is not cached, since it is far larger than the pattern.
     pub(super) fn tree(&self) -> Result<Hir, Problem> {
         let mut parser = regex_syntax::ParserBuilder::new();
-        let parser =
-            parser.nest_limit(REGEX_LEVELS_MAX).utf8(false).unicode(false).dot_matches_new_line(true);
+        let parser = parser
+            .nest_limit(REGEX_LEVELS_MAX)
+            .utf8(false)
+            .unicode(false)
+            .dot_matches_new_line(true);
         parser.build().parse(&self.text).map_err(|error| {
             let reason = error.to_string();
-            let reason = reason.lines().last().unwrap_or_default().trim_start_matches("error: ");
+            let reason = reason
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .trim_start_matches("error: ");
             Problem::new(format!("the regular expression is wrong: {reason}"))
         })
     }
@@ -58,7 +72,9 @@ impl Pattern {
             .unicode(false)
             .dot_matches_new_line(true)
             .case_insensitive(ignores_case);
-        builder.build().map_err(|error| Problem::new(format!("the regular expression is too large: {error}")))
+        builder
+            .build()
+            .map_err(|error| Problem::new(format!("the regular expression is too large: {error}")))
     }
 }
 
@@ -68,7 +84,9 @@ pub(super) fn is_word(byte: u8) -> bool {
 
 fn unsupported(what: &str) -> Problem {
     let reason = "because such searches can take very long";
-    Problem::unsupported(&format!("{what} in regular expressions is not supported, {reason}"))
+    Problem::unsupported(&format!(
+        "{what} in regular expressions is not supported, {reason}"
+    ))
 }
 
 type Bytes<'a> = Peekable<std::str::Bytes<'a>>;
@@ -93,10 +111,15 @@ fn translate(text: &str) -> Result<String, Problem> {
                 is_repetition = !(byte == b'?' && after_repetition);
             }
             b'{' => {
-                let rest: Vec<u8> =
-                    bytes.clone().take_while(|byte| byte.is_ascii_digit() || *byte == b',').collect();
+                let rest: Vec<u8> = bytes
+                    .clone()
+                    .take_while(|byte| byte.is_ascii_digit() || *byte == b',')
+                    .collect();
                 is_repetition = rest.first().is_some_and(u8::is_ascii_digit)
-                    && bytes.clone().nth(rest.len()).is_none_or(|byte| byte == b'}');
+                    && bytes
+                        .clone()
+                        .nth(rest.len())
+                        .is_none_or(|byte| byte == b'}');
                 if is_repetition {
                     output.push('{');
                     output.extend(bytes.by_ref().take(rest.len() + 1).map(char::from));
@@ -116,7 +139,9 @@ fn translate(text: &str) -> Result<String, Problem> {
 fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
     let start: Vec<u8> = bytes.clone().take(3).collect();
     match start.as_slice() {
-        [b'?', b'=' | b'!', ..] | [b'?', b'<', b'=' | b'!'] => Err(unsupported("look-around, as `(?=…)`,")),
+        [b'?', b'=' | b'!', ..] | [b'?', b'<', b'=' | b'!'] => {
+            Err(unsupported("look-around, as `(?=…)`,"))
+        }
         [b'?', b'>', ..] => Err(unsupported("an atomic group, `(?>…)`,")),
         [b'?', b'(' | b'|' | b'R' | b'&' | b'0'..=b'9', ..] | [b'*', ..] => {
             Err(unsupported("a condition or recursion"))
@@ -146,7 +171,9 @@ fn hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
 }
 
 fn escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
-    let byte = bytes.next().ok_or_else(|| Problem::new("the regular expression ends with a backslash"))?;
+    let byte = bytes
+        .next()
+        .ok_or_else(|| Problem::new("the regular expression ends with a backslash"))?;
     match byte {
         b'x' => output.push_str(&format!("\\x{:02x}", hexadecimal(bytes)?)),
         b'0' => output.push_str("\\x00"),
@@ -154,13 +181,15 @@ fn escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
         b'e' => output.push_str("\\x1b"),
         b'h' => output.push_str("[ \\t]"),
         b'v' => output.push_str("[\\n-\\r]"),
-        b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'b' | b'B' | b'A' | b'z' | b'n' | b'r' | b't' | b'f'
-        | b'a' => {
+        b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'b' | b'B' | b'A' | b'z' | b'n' | b'r'
+        | b't' | b'f' | b'a' => {
             output.push('\\');
             output.push(char::from(byte));
         }
         b'Z' => output.push_str("\\n?\\z"),
-        _ if byte.is_ascii_alphanumeric() => return Err(unsupported(&format!("`\\{}`", char::from(byte)))),
+        _ if byte.is_ascii_alphanumeric() => {
+            return Err(unsupported(&format!("`\\{}`", char::from(byte))));
+        }
         _ => output.push_str(&format!("\\x{byte:02x}")),
     }
     Ok(())
@@ -174,8 +203,9 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     }
     let (mut is_first, mut after_class) = (true, false);
     loop {
-        let byte =
-            bytes.next().ok_or_else(|| Problem::new("a class in the regular expression lacks its `]`"))?;
+        let byte = bytes
+            .next()
+            .ok_or_else(|| Problem::new("a class in the regular expression lacks its `]`"))?;
         let is_class = byte == b'\\' && bytes.peek().is_some_and(|next| b"dDsSwWhv".contains(next));
         match byte {
             b']' if !is_first => break,

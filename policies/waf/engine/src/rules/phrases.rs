@@ -18,10 +18,13 @@ impl Phrases {
         let mut phrase = Vec::new();
         for (index, part) in text.split('|').enumerate() {
             if index % 2 == 1 {
-                let bytes = part.split_ascii_whitespace().map(|byte| u8::from_str_radix(byte, 16));
+                let bytes = part
+                    .split_ascii_whitespace()
+                    .map(|byte| u8::from_str_radix(byte, 16));
                 let bytes: Result<Vec<u8>, _> = bytes.collect();
-                let bytes =
-                    bytes.map_err(|_| Problem::new(format!("|{part}| must have bytes such as |41 42|")))?;
+                let bytes = bytes.map_err(|_| {
+                    Problem::new(format!("|{part}| must have bytes such as |41 42|"))
+                })?;
                 phrase.extend(bytes);
                 continue;
             }
@@ -39,7 +42,12 @@ impl Phrases {
     /// Makes a list from the lines of a file. Lines that begin with `#` are comments.
     pub(super) fn from_lines(lines: &[&[u8]]) -> Result<Self, Problem> {
         let lines = lines.iter().map(|line| line.trim_ascii());
-        Self::new(lines.filter(|line| !line.starts_with(b"#")).map(<[u8]>::to_vec).collect())
+        Self::new(
+            lines
+                .filter(|line| !line.starts_with(b"#"))
+                .map(<[u8]>::to_vec)
+                .collect(),
+        )
     }
 
     fn new(mut phrases: Vec<Vec<u8>>) -> Result<Self, Problem> {
@@ -62,15 +70,25 @@ impl Phrases {
             first = Some(found.start..found.end);
             true
         })?;
-        let Some(mut first) = first else { return Ok(None) };
+        let Some(mut first) = first else {
+            return Ok(None);
+        };
         // Another phrase may lie inside this one, and so end earlier.
-        let (beginning, mut inside) = (value.get(..first.end - 1).unwrap_or_default(), first.start + 1);
-        self.searcher.search(beginning, &mut inside, &mut WorkMeter::unlimited(), |found| {
-            if found.end < first.end {
-                first = found.start..found.end;
-            }
-            false
-        })?;
+        let (beginning, mut inside) = (
+            value.get(..first.end - 1).unwrap_or_default(),
+            first.start + 1,
+        );
+        self.searcher.search(
+            beginning,
+            &mut inside,
+            &mut WorkMeter::unlimited(),
+            |found| {
+                if found.end < first.end {
+                    first = found.start..found.end;
+                }
+                false
+            },
+        )?;
         Ok(Some(first))
     }
 }

@@ -32,17 +32,28 @@ pub struct Problem {
 
 impl Problem {
     pub(super) fn new(message: impl Into<String>) -> Self {
-        Self { location: None, rule: None, message: message.into(), is_unsupported: false }
+        Self {
+            location: None,
+            rule: None,
+            message: message.into(),
+            is_unsupported: false,
+        }
     }
 
     /// Returns the problem of a rule that is not supported, with advice after the reason.
     pub(super) fn unsupported(reason: &str) -> Self {
         let message = format!("{reason}; remove the rule, or import with --skip-unsupported");
-        Self { is_unsupported: true, ..Self::new(message) }
+        Self {
+            is_unsupported: true,
+            ..Self::new(message)
+        }
     }
 
     pub(super) fn at(self, location: &SourceLocation) -> Self {
-        Self { location: Some(location.clone()), ..self }
+        Self {
+            location: Some(location.clone()),
+            ..self
+        }
     }
 }
 

@@ -87,8 +87,12 @@ pub(super) struct Step {
 /// The variable with the score at which CRS denies a request.
 const THRESHOLD: &str = "inbound_anomaly_score_threshold";
 const RESPONSE_THRESHOLD: &str = "outbound_anomaly_score_threshold";
-const PARANOIA: [&str; 4] =
-    ["blocking_paranoia_level", "detection_paranoia_level", "paranoia_level", "executing_paranoia_level"];
+const PARANOIA: [&str; 4] = [
+    "blocking_paranoia_level",
+    "detection_paranoia_level",
+    "paranoia_level",
+    "executing_paranoia_level",
+];
 
 impl Program {
     /// Compiles the rules.
@@ -98,10 +102,17 @@ impl Program {
     /// All rules that are in use but not supported, unless [`Settings::skips_unsupported`] is set.
     pub fn compile(rules: &RuleSet, settings: &Settings) -> Result<Self, Vec<Problem>> {
         let level = settings.paranoia.to_string();
-        let mut pinned: Vec<_> =
-            PARANOIA.iter().map(|name| ((*name).to_owned(), Some(level.clone()))).collect();
+        let mut pinned: Vec<_> = PARANOIA
+            .iter()
+            .map(|name| ((*name).to_owned(), Some(level.clone())))
+            .collect();
         pinned.push((THRESHOLD.to_owned(), None));
-        pinned.extend(settings.variables.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
+        pinned.extend(
+            settings
+                .variables
+                .iter()
+                .map(|(name, value)| (name.clone(), Some(value.clone()))),
+        );
         let mut compiler = Compiler {
             constants: Constants::new(rules.names.clone(), &pinned),
             steps: Vec::new(),
@@ -181,8 +192,8 @@ impl Compiler<'_> {
                     });
                 }
                 Item::Rule(rule) => {
-                    let is_ignored =
-                        self.settings.ignored_rules.contains(&rule.id) || self.constants.is_removed(rule);
+                    let is_ignored = self.settings.ignored_rules.contains(&rule.id)
+                        || self.constants.is_removed(rule);
                     if rule.phase != phase || skip.is_some() || is_ignored {
                         continue;
                     }
@@ -200,7 +211,10 @@ impl Compiler<'_> {
         // Without the marker, no further rule of the phase runs.
         let end = self.steps.len();
         for (step, _) in jumps {
-            self.steps.get_mut(step).into_iter().for_each(|step| step.next = Some(end));
+            self.steps
+                .get_mut(step)
+                .into_iter()
+                .for_each(|step| step.next = Some(end));
         }
     }
 
@@ -209,20 +223,27 @@ impl Compiler<'_> {
     fn add_rule(&mut self, rule: &Rule, is_certain: bool) -> Match {
         let mut rule = rule.clone();
         self.constants.exclude(&mut rule);
-        let reads_matches =
-            |link: &Link| link.targets.iter().any(|target| matches!(target.source, Source::Matched { .. }));
+        let reads_matches = |link: &Link| {
+            link.targets
+                .iter()
+                .any(|target| matches!(target.source, Source::Matched { .. }))
+        };
         let reads_matches = rule.links.iter().any(reads_matches);
         let mut links: Vec<Link> = Vec::new();
         for mut link in rule.links {
             self.constants.fold(&mut link);
             let is_always = links.iter().all(Link::is_always);
             match self.constants.result(&link) {
-                Some(false) if links.iter().all(|link| link.effects.is_empty()) => return Match::Never,
+                Some(false) if links.iter().all(|link| link.effects.is_empty()) => {
+                    return Match::Never;
+                }
                 Some(true) if is_always && !link.captures && !reads_matches => {
                     if is_certain {
                         link.effects.retain(|effect| !self.constants.apply(effect));
                     } else {
-                        link.effects.iter().for_each(|effect| self.constants.forget(effect));
+                        link.effects
+                            .iter()
+                            .for_each(|effect| self.constants.forget(effect));
                     }
                     if !link.effects.is_empty() || link.unsupported.is_some() {
                         links.push(Link {
@@ -233,7 +254,9 @@ impl Compiler<'_> {
                     }
                 }
                 _ => {
-                    link.effects.iter().for_each(|effect| self.constants.forget(effect));
+                    link.effects
+                        .iter()
+                        .for_each(|effect| self.constants.forget(effect));
                     links.push(link);
                 }
             }
@@ -241,24 +264,42 @@ impl Compiler<'_> {
         rule.links = links;
         let is_always = is_certain && rule.links.iter().all(Link::is_always);
         if is_always && rule.decision == Decision::Deny {
-            let message = rule.message.constant().map(String::from_utf8_lossy).unwrap_or_default();
+            let message = rule
+                .message
+                .constant()
+                .map(String::from_utf8_lossy)
+                .unwrap_or_default();
             self.problems.push(
-                Problem::new(format!("rule {} refuses each request: {message}", rule.id)).at(&rule.location),
+                Problem::new(format!("rule {} refuses each request: {message}", rule.id))
+                    .at(&rule.location),
             );
             return Match::Never;
         }
         if (!rule.links.is_empty() || !is_always) && !self.add_step(rule) {
             return Match::Never;
         }
-        if is_always { Match::Always } else { Match::Sometimes }
+        if is_always {
+            Match::Always
+        } else {
+            Match::Sometimes
+        }
     }
 
     /// Adds a step, or records a problem and returns `false`.
     fn add_step(&mut self, mut rule: Rule) -> bool {
         if let Some(problem) = rule.links.iter().find_map(|link| link.unsupported.clone()) {
             let message = format!("rule {}: {}", rule.id, problem.message);
-            let problem = Problem { rule: Some(rule.id), message, ..problem }.at(&rule.location);
-            let list = if self.settings.skips_unsupported { &mut self.skipped } else { &mut self.problems };
+            let problem = Problem {
+                rule: Some(rule.id),
+                message,
+                ..problem
+            }
+            .at(&rule.location);
+            let list = if self.settings.skips_unsupported {
+                &mut self.skipped
+            } else {
+                &mut self.problems
+            };
             list.push(problem);
             return false;
         }
@@ -267,16 +308,27 @@ impl Compiler<'_> {
         }
         // Most CRS rules capture groups only for ModSecurity's log.
         let needs_groups = self.shares_groups || rule.reads_groups();
-        let regexes = rule.links.iter().map(|link| self.regex(link, needs_groups)).collect::<Result<_, _>>();
+        let regexes = rule
+            .links
+            .iter()
+            .map(|link| self.regex(link, needs_groups))
+            .collect::<Result<_, _>>();
         let regexes = regexes.map_err(|problem| self.problems.push(problem.at(&rule.location)));
         let Ok(regexes) = regexes else { return false };
-        self.steps.push(Step { rule, bit: None, regexes, next: None });
+        self.steps.push(Step {
+            rule,
+            bit: None,
+            regexes,
+            next: None,
+        });
         true
     }
 
     /// Compiles the regex of a link, if it has one.
     fn regex(&mut self, link: &Link, needs_groups: bool) -> Result<Option<Regex>, Problem> {
-        let Operator::Regex(pattern) = &link.operator else { return Ok(None) };
+        let Operator::Regex(pattern) = &link.operator else {
+            return Ok(None);
+        };
         let detail = match (link.is_negated, link.captures && needs_groups) {
             (true, _) => Detail::Existence,
             (false, false) => Detail::Range,
@@ -285,7 +337,9 @@ impl Compiler<'_> {
         self.regexes += 1;
         let regex = Regex::new(&pattern.tree()?, detail, self.regexes - 1);
         // A regex that exceeds the size limit is charged the maximum.
-        self.constants.budget.spend(regex.as_ref().map_or(NFA_BYTES_MAX, Regex::bytes))?;
+        self.constants
+            .budget
+            .spend(regex.as_ref().map_or(NFA_BYTES_MAX, Regex::bytes))?;
         regex.map(Some)
     }
 
@@ -298,16 +352,22 @@ impl Compiler<'_> {
             if conditions.len() == CONDITIONS_MAX {
                 break;
             }
-            let Some(link) = step.rule.links.first().filter(|link| is_filtered(link)) else { continue };
+            let Some(link) = step.rule.links.first().filter(|link| is_filtered(link)) else {
+                continue;
+            };
             let condition = Condition::from_operator(&link.operator, &budget);
             if condition != Condition::Always {
                 step.bit = Some(conditions.len());
                 conditions.push(condition);
             }
         }
-        let filtered = self.steps.iter().filter_map(|step| Some((step.rule.links.first()?, step.bit?)));
+        let filtered = self
+            .steps
+            .iter()
+            .filter_map(|step| Some((step.rule.links.first()?, step.bit?)));
         let readers = Readers::for_lists(filtered, &budget).map_err(|problem| vec![problem])?;
-        let filter = Filter::new(&conditions, &self.constants.budget).map_err(|problem| vec![problem])?;
+        let filter =
+            Filter::new(&conditions, &self.constants.budget).map_err(|problem| vec![problem])?;
         if !self.problems.is_empty() {
             return Err(self.problems);
         }
@@ -319,7 +379,11 @@ impl Compiler<'_> {
             phases,
             paranoia: self.settings.paranoia,
             threshold: names.find(THRESHOLD.as_bytes()),
-            scores: names.all().filter(|(_, name)| is_score(name)).map(|(id, _)| id).collect(),
+            scores: names
+                .all()
+                .filter(|(_, name)| is_score(name))
+                .map(|(id, _)| id)
+                .collect(),
             names,
             initial,
             filter,
@@ -344,6 +408,7 @@ enum Match {
 /// True if the prefilter applies to this link. It can't apply to derived values, which are unknown
 /// before the rules run.
 fn is_filtered(link: &Link) -> bool {
-    let is_known = |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
+    let is_known =
+        |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
     !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(is_known)
 }

@@ -64,16 +64,25 @@ impl Readers {
     ) -> Result<Vec<Self>, Problem> {
         let mut readers: Vec<Vec<Reader<'a>>> = (0..List::COUNT).map(|_| Vec::new()).collect();
         for (link, condition) in links {
-            let first = if link.is_multi_match { 0 } else { link.transforms.len() };
+            let first = if link.is_multi_match {
+                0
+            } else {
+                link.transforms.len()
+            };
             let shortest = Condition::shortest_match(&link.operator);
             for target in &link.targets {
                 budget.spend((link.transforms.len() + 1 - first) * size_of::<Reader<'_>>())?;
-                let name =
-                    if let Selector::Name(name) = &target.selector { Some(name.as_slice()) } else { None };
+                let name = if let Selector::Name(name) = &target.selector {
+                    Some(name.as_slice())
+                } else {
+                    None
+                };
                 for list in target.lists() {
-                    let Some(readers) = readers.get_mut(*list as usize) else { continue };
-                    let transforms =
-                        (first..=link.transforms.len()).filter_map(|len| link.transforms.get(..len));
+                    let Some(readers) = readers.get_mut(*list as usize) else {
+                        continue;
+                    };
+                    let transforms = (first..=link.transforms.len())
+                        .filter_map(|len| link.transforms.get(..len));
                     readers.extend(transforms.map(|transforms| Reader {
                         name,
                         transforms,
@@ -84,7 +93,10 @@ impl Readers {
             }
         }
         budget.check()?;
-        readers.iter().map(|readers| Self::new(readers, budget)).collect()
+        readers
+            .iter()
+            .map(|readers| Self::new(readers, budget))
+            .collect()
     }
 
     fn new(readers: &[Reader<'_>], budget: &Budget) -> Result<Self, Problem> {
@@ -95,8 +107,13 @@ impl Readers {
         budget.spend(names.len() * readers.len() * READER_COST)?;
         let sequences = |name: Option<&[u8]>| {
             let mut sequences: Vec<Sequence> = Vec::new();
-            for reader in readers.iter().filter(|reader| reader.name.is_none() || reader.name == name) {
-                let known = sequences.iter().position(|sequence| sequence.transforms == reader.transforms);
+            for reader in readers
+                .iter()
+                .filter(|reader| reader.name.is_none() || reader.name == name)
+            {
+                let known = sequences
+                    .iter()
+                    .position(|sequence| sequence.transforms == reader.transforms);
                 let index = known.unwrap_or_else(|| {
                     sequences.push(Sequence::new(reader.transforms));
                     sequences.len() - 1
@@ -110,15 +127,24 @@ impl Readers {
             Group::new(sequences)
         };
         Ok(Self {
-            named: names.iter().map(|name| (name.to_vec(), sequences(Some(name)))).collect(),
+            named: names
+                .iter()
+                .map(|name| (name.to_vec(), sequences(Some(name))))
+                .collect(),
             others: sequences(None),
         })
     }
 
     /// Returns the group for a value with this name, and the group's index.
     pub(super) fn group(&self, name: &[u8]) -> (usize, &Group) {
-        let named = self.named.iter().enumerate().find(|(_, (known, _))| known.eq_ignore_ascii_case(name));
-        named.map_or((self.named.len(), &self.others), |(number, (_, group))| (number, group))
+        let named = self
+            .named
+            .iter()
+            .enumerate()
+            .find(|(_, (known, _))| known.eq_ignore_ascii_case(name));
+        named.map_or((self.named.len(), &self.others), |(number, (_, group))| {
+            (number, group)
+        })
     }
 }
 
@@ -127,8 +153,15 @@ impl Group {
         // Some transformations, such as `base64Decode`, change any value.
         let always = TransformSet::triggered_by(ByteSet::EMPTY);
         sequences.sort_by_key(|sequence| sequence.transform_set.intersects(always));
-        let len = sequences.iter().take_while(|sequence| !sequence.transform_set.intersects(always)).count();
-        let mut group = Self { sequences, len, ..Self::default() };
+        let len = sequences
+            .iter()
+            .take_while(|sequence| !sequence.transform_set.intersects(always))
+            .count();
+        let mut group = Self {
+            sequences,
+            len,
+            ..Self::default()
+        };
         for sequence in group.sequences.iter().take(len) {
             group.transform_set = group.transform_set.union(sequence.transform_set);
             group.conditions.add(&sequence.conditions);

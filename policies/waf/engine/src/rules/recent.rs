@@ -9,7 +9,14 @@ const SLOTS: usize = 1024;
 /// The maximum length of a cached value, in bytes.
 const BYTES_MAX: usize = 256;
 /// The name prefixes of the headers whose values repeat and contain no secrets.
-const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"sec-ch-", b"user-agent"];
+const HEADERS: [&[u8]; 6] = [
+    b"accept",
+    b"content-type",
+    b"host",
+    b"origin",
+    b"sec-ch-",
+    b"user-agent",
+];
 
 /// A direct-mapped cache of one thread or one request, for one program. A new value evicts the old
 /// value in its slot.
@@ -37,7 +44,10 @@ pub(super) struct Key<'a> {
 impl<'a> Key<'a> {
     /// Returns `None` for a value that is too long.
     pub(super) fn new(list: List, group: usize, value: &'a [u8]) -> Option<Self> {
-        (value.len() <= BYTES_MAX).then_some(Self { readers: (list as usize, group), value })
+        (value.len() <= BYTES_MAX).then_some(Self {
+            readers: (list as usize, group),
+            value,
+        })
     }
 }
 

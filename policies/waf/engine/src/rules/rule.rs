@@ -27,8 +27,13 @@ pub enum Phase {
 }
 
 impl Phase {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Head, Self::Body, Self::ResponseHead, Self::ResponseBody, Self::End];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Head,
+        Self::Body,
+        Self::ResponseHead,
+        Self::ResponseBody,
+        Self::End,
+    ];
 }
 
 /// The disruptive action of a matching rule.
@@ -83,7 +88,9 @@ impl Rule {
 
     /// True if the rule reads `TX:1` or a later group.
     pub(super) fn reads_groups(&self) -> bool {
-        self.links.iter().any(|link| link.compares_groups() || link.copies_groups())
+        self.links
+            .iter()
+            .any(|link| link.compares_groups() || link.copies_groups())
             || self.message.targets().any(Target::reads_groups)
     }
 
@@ -92,7 +99,10 @@ impl Rule {
         let Some(capturing) = self.links.iter().position(|link| link.captures) else {
             return self.reads_groups();
         };
-        self.links.iter().take(capturing + 1).any(Link::compares_groups)
+        self.links
+            .iter()
+            .take(capturing + 1)
+            .any(Link::compares_groups)
             || self.links.iter().take(capturing).any(Link::copies_groups)
     }
 }
@@ -104,11 +114,19 @@ impl Link {
     }
 
     fn compares_groups(&self) -> bool {
-        let macros = self.operator.parameter().into_iter().flat_map(Template::targets);
+        let macros = self
+            .operator
+            .parameter()
+            .into_iter()
+            .flat_map(Template::targets);
         self.targets.iter().chain(macros).any(Target::reads_groups)
     }
 
     fn copies_groups(&self) -> bool {
-        self.effects.iter().flat_map(Effect::templates).flat_map(Template::targets).any(Target::reads_groups)
+        self.effects
+            .iter()
+            .flat_map(Effect::templates)
+            .flat_map(Template::targets)
+            .any(Target::reads_groups)
     }
 }

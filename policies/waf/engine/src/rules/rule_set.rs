@@ -64,9 +64,13 @@ impl RuleSet {
         let mut parser = Parser::default();
         let mut problems = Vec::new();
         for (name, text) in files.rule_files() {
-            parser.folder = name.rsplit_once('/').map_or(String::new(), |(folder, _)| format!("{folder}/"));
+            parser.folder = name
+                .rsplit_once('/')
+                .map_or(String::new(), |(folder, _)| format!("{folder}/"));
             let Ok(text) = std::str::from_utf8(text) else {
-                problems.push(Problem::new(format!("the file {name} must be text in UTF-8")));
+                problems.push(Problem::new(format!(
+                    "the file {name} must be text in UTF-8"
+                )));
                 continue;
             };
             let directives = directives(name, text, &parser.budget).unwrap_or_else(|errors| {
@@ -75,24 +79,42 @@ impl RuleSet {
             });
             for directive in directives {
                 let location = directive.location.clone();
-                problems.extend(parser.add(directive, files).err().map(|problem| problem.at(&location)));
-                parser.budget.check().map_err(|problem| vec![problem.at(&location)])?;
+                problems.extend(
+                    parser
+                        .add(directive, files)
+                        .err()
+                        .map(|problem| problem.at(&location)),
+                );
+                parser
+                    .budget
+                    .check()
+                    .map_err(|problem| vec![problem.at(&location)])?;
             }
             if parser.budget.check().is_err() {
                 return Err(problems);
             }
             if let Some(rule) = parser.chain.take() {
-                problems
-                    .push(Problem::new("the rule ends with `chain`, but no rule follows").at(&rule.location));
+                problems.push(
+                    Problem::new("the rule ends with `chain`, but no rule follows")
+                        .at(&rule.location),
+                );
             }
         }
-        if problems.is_empty() { parser.finish().map_err(|problem| vec![problem]) } else { Err(problems) }
+        if problems.is_empty() {
+            parser.finish().map_err(|problem| vec![problem])
+        } else {
+            Err(problems)
+        }
     }
 }
 
 impl Parser {
     fn add(&mut self, directive: Directive, files: &Files) -> Result<(), Problem> {
-        let Directive { location, name, arguments } = directive;
+        let Directive {
+            location,
+            name,
+            arguments,
+        } = directive;
         let mut arguments = arguments.iter().map(String::as_str);
         let mut next = || arguments.next().unwrap_or_default();
         match name.to_ascii_lowercase().as_str() {
@@ -127,16 +149,26 @@ impl Parser {
                 let rules = RuleFilter::Tag(next().to_owned());
                 self.update(rules, next())?;
             }
-            "include" => return Err(Problem::new("Include is not needed; add the file to the folder rules")),
+            "include" => {
+                return Err(Problem::new(
+                    "Include is not needed; add the file to the folder rules",
+                ));
+            }
             "secruleupdateactionbyid"
             | "secruleremovebymsg"
             | "secrulescript"
             | "secruleupdatetargetbymsg" => {
-                return Err(Problem::new(format!("the directive {name} is not supported; remove it")));
+                return Err(Problem::new(format!(
+                    "the directive {name} is not supported; remove it"
+                )));
             }
             // ModSecurity engine settings, which the gateway ignores.
             name if name.starts_with("sec") => {}
-            _ => return Err(Problem::new(format!("{name} is no directive of rules; remove it"))),
+            _ => {
+                return Err(Problem::new(format!(
+                    "{name} is no directive of rules; remove it"
+                )));
+            }
         }
         Ok(())
     }
@@ -149,9 +181,13 @@ impl Parser {
 
     /// Parses the targets and the operator of a link.
     fn link(&mut self, targets: &str, operator: &str, files: &Files) -> Result<Link, Problem> {
-        let (is_negated, operator) =
-            operator.strip_prefix('!').map_or((false, operator), |rest| (true, rest));
-        let mut link = Link { is_negated, ..Link::default() };
+        let (is_negated, operator) = operator
+            .strip_prefix('!')
+            .map_or((false, operator), |rest| (true, rest));
+        let mut link = Link {
+            is_negated,
+            ..Link::default()
+        };
         let parsed = parse_targets(targets, &mut self.names).and_then(|(targets, excluded)| {
             (link.targets, link.excluded) = (targets, excluded);
             Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)
@@ -171,11 +207,18 @@ impl Parser {
         actions: Actions,
     ) -> Result<(), Problem> {
         let is_first = self.chain.is_none();
-        let phase = self.chain.as_ref().map_or(actions.phase.unwrap_or(Phase::Body), |rule| rule.phase);
+        let phase = self
+            .chain
+            .as_ref()
+            .map_or(actions.phase.unwrap_or(Phase::Body), |rule| rule.phase);
         self.budget.spend(self.skips.len())?;
         let none = Actions::default();
         let default = self.defaults.get(phase as usize).unwrap_or(&none);
-        link.transforms = if actions.is_reset { Vec::new() } else { default.transforms.clone() };
+        link.transforms = if actions.is_reset {
+            Vec::new()
+        } else {
+            default.transforms.clone()
+        };
         link.transforms.extend(actions.transforms);
         link.transform_set = TransformSet::from_transforms(&link.transforms);
         link.is_multi_match = actions.is_multi_match;
@@ -189,7 +232,10 @@ impl Parser {
             message: actions.message,
             tags: actions.tags.into(),
             is_logged: actions.is_logged.or(default.is_logged).unwrap_or(true),
-            decision: actions.decision.or(default.decision).unwrap_or(Decision::Pass),
+            decision: actions
+                .decision
+                .or(default.decision)
+                .unwrap_or(Decision::Pass),
             skip_after: actions.skip_after,
             links: Vec::new(),
         });
@@ -200,7 +246,11 @@ impl Parser {
             let marker = format!("after the rules that rule {} skips", rule.id);
             rule.skip_after = Some(marker.clone());
             // The rule itself comes before the marker, too.
-            self.skips.push(Skip { phase, left: count.saturating_add(1), marker });
+            self.skips.push(Skip {
+                phase,
+                left: count.saturating_add(1),
+                marker,
+            });
         }
         rule.links.push(link);
         if actions.is_chain {
@@ -220,7 +270,10 @@ impl Parser {
 
     /// Applies rule removals and updates, regardless of the order of their directives.
     fn finish(mut self) -> Result<RuleSet, Problem> {
-        let filters = self.removed.iter().chain(self.updated.iter().map(|(filter, ..)| filter));
+        let filters = self
+            .removed
+            .iter()
+            .chain(self.updated.iter().map(|(filter, ..)| filter));
         let filters_size: usize = filters.map(RuleFilter::size).sum();
         for item in &self.items {
             let Item::Rule(rule) = item else { continue };
@@ -236,7 +289,8 @@ impl Parser {
                 if !filter.is_match(rule) {
                     continue;
                 }
-                self.budget.spend(targets_cost(targets) + targets_cost(excluded) * rule.links.len())?;
+                self.budget
+                    .spend(targets_cost(targets) + targets_cost(excluded) * rule.links.len())?;
                 let rule = Arc::make_mut(rule);
                 for link in &mut rule.links {
                     link.excluded.extend(excluded.iter().cloned());
@@ -246,6 +300,9 @@ impl Parser {
                 }
             }
         }
-        Ok(RuleSet { items: self.items, names: self.names })
+        Ok(RuleSet {
+            items: self.items,
+            names: self.names,
+        })
     }
 }

@@ -123,10 +123,15 @@ struct Comparison<'a> {
 
 impl State {
     pub(super) fn new(program: &Program, threshold: i64) -> Self {
-        let mut state = Self { texts: Texts::new(), ..Self::default() };
+        let mut state = Self {
+            texts: Texts::new(),
+            ..Self::default()
+        };
         state.texts.work = WorkMeter::for_level(program.paranoia);
         if let Some(id) = program.threshold {
-            state.variables.set(id, Content::Number(threshold), Origin::default());
+            state
+                .variables
+                .set(id, Content::Number(threshold), Origin::default());
         }
         state
     }
@@ -170,7 +175,10 @@ impl Run<'_> {
             }
         };
         for (number, link) in rule.links.iter().enumerate().skip(first) {
-            if !self.run_link(number, link).inspect_err(|_| self.state.position.link = Some(number))? {
+            if !self
+                .run_link(number, link)
+                .inspect_err(|_| self.state.position.link = Some(number))?
+            {
                 return Ok(false);
             }
         }
@@ -185,14 +193,20 @@ impl Run<'_> {
     /// True if an earlier rule or an exception has switched the rule off.
     fn is_removed(&self) -> bool {
         let rule = &self.step.rule;
-        let removes = |effect: &Effect| matches!(effect, Effect::Remove(filter) if filter.is_match(rule));
-        let ignores = |exception: &Exception| exception.is_for_whole_request() && exception.applies_to(rule);
+        let removes =
+            |effect: &Effect| matches!(effect, Effect::Remove(filter) if filter.is_match(rule));
+        let ignores =
+            |exception: &Exception| exception.is_for_whole_request() && exception.applies_to(rule);
         self.state.changes.iter().any(removes) || self.exceptions.iter().any(ignores)
     }
 
     /// Compares all values of a link. Returns true if one matches.
     fn run_link(&mut self, number: usize, link: &Link) -> Result<bool, Yielded> {
-        let mut comparison = Comparison { number, link, parameter: Cow::default() };
+        let mut comparison = Comparison {
+            number,
+            link,
+            parameter: Cow::default(),
+        };
         if link.is_always() {
             self.record_match(&comparison, None);
         } else {
@@ -200,12 +214,18 @@ impl Run<'_> {
                 let kept = self.state.position.parameter.take();
                 comparison.parameter = kept.map_or_else(|| self.render(template), Cow::Owned);
             }
-            for (index, target) in link.targets.iter().enumerate().skip(take(&mut self.state.position.target))
+            for (index, target) in link
+                .targets
+                .iter()
+                .enumerate()
+                .skip(take(&mut self.state.position.target))
             {
                 if self.compare_target(&comparison, target).is_err() {
                     self.state.position.target = index;
-                    self.state.position.parameter =
-                        link.operator.parameter().map(|_| comparison.parameter.into_owned());
+                    self.state.position.parameter = link
+                        .operator
+                        .parameter()
+                        .map(|_| comparison.parameter.into_owned());
                     return Err(Yielded);
                 }
             }
@@ -213,15 +233,29 @@ impl Run<'_> {
         Ok(take(&mut self.state.position.has_match))
     }
 
-    fn compare_target(&mut self, comparison: &Comparison<'_>, target: &Target) -> Result<(), Yielded> {
+    fn compare_target(
+        &mut self,
+        comparison: &Comparison<'_>,
+        target: &Target,
+    ) -> Result<(), Yielded> {
         if let (false, Source::Request(lists)) = (target.is_count, target.source) {
-            for (index, list) in lists.iter().enumerate().skip(take(&mut self.state.position.list)) {
+            for (index, list) in lists
+                .iter()
+                .enumerate()
+                .skip(take(&mut self.state.position.list))
+            {
                 self.compare_list(comparison, target, *list)
                     .inspect_err(|_| self.state.position.list = index)?;
             }
             return Ok(());
         }
-        let mut derived = self.state.position.derived.take().map(|derived| *derived).unwrap_or_default();
+        let mut derived = self
+            .state
+            .position
+            .derived
+            .take()
+            .map(|derived| *derived)
+            .unwrap_or_default();
         let compared = self.compare_derived(comparison, target, &mut derived);
         compared.inspect_err(|_| self.state.position.derived = Some(Box::new(derived)))
     }
@@ -234,8 +268,13 @@ impl Run<'_> {
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let candidates = self.derive(comparison.link, target, &comparison.parameter, derived)?;
-        for (index, candidate) in candidates.iter().enumerate().skip(take(&mut self.state.position.value)) {
-            self.compare(comparison, *candidate).inspect_err(|_| self.state.position.value = index)?;
+        for (index, candidate) in candidates
+            .iter()
+            .enumerate()
+            .skip(take(&mut self.state.position.value))
+        {
+            self.compare(comparison, *candidate)
+                .inspect_err(|_| self.state.position.value = index)?;
         }
         Ok(())
     }
@@ -270,8 +309,15 @@ impl Run<'_> {
         index: usize,
     ) -> Result<(), Yielded> {
         self.state.texts.work.check()?;
-        let selected = self.state.position.candidate.take().or_else(|| self.candidate(target, list, index));
-        let Some(candidate) = selected else { return Ok(()) };
+        let selected = self
+            .state
+            .position
+            .candidate
+            .take()
+            .or_else(|| self.candidate(target, list, index));
+        let Some(candidate) = selected else {
+            return Ok(());
+        };
         self.compare(comparison, candidate)
             .inspect_err(|_| self.state.position.candidate = Some(candidate))?;
         if let Some(mark) = self.state.mark.take() {
@@ -282,18 +328,30 @@ impl Run<'_> {
 
     /// Transforms and compares a value. Transformations are cached, so resuming does not repeat
     /// them.
-    fn compare(&mut self, comparison: &Comparison<'_>, candidate: Candidate) -> Result<(), Yielded> {
+    fn compare(
+        &mut self,
+        comparison: &Comparison<'_>,
+        candidate: Candidate,
+    ) -> Result<(), Yielded> {
         let (link, mut text) = (comparison.link, candidate.text);
         // A transformation can prove to be a no-op just before a yield. The next value must still
         // start at 0.
         let tested = take(&mut self.state.position.tested);
-        if !self.state.texts.changed_by(text).intersects(link.transform_set) {
+        if !self
+            .state
+            .texts
+            .changed_by(text)
+            .intersects(link.transform_set)
+        {
             return self.test(comparison, candidate, text);
         }
         for (index, transform) in link.transforms.iter().enumerate() {
             let before = text;
             let texts = &mut self.state.texts;
-            let transformed = texts.work.check().and_then(|()| texts.transform(text, *transform));
+            let transformed = texts
+                .work
+                .check()
+                .and_then(|()| texts.transform(text, *transform));
             text = transformed.inspect_err(|_| self.state.position.tested = tested.max(index))?;
             // With `multiMatch`, a text is also compared before a transformation changes it.
             if link.is_multi_match && text != before && index >= tested {
@@ -323,25 +381,49 @@ impl Run<'_> {
         {
             return Ok(());
         }
-        let found =
-            self.search(comparison, value).inspect_err(|_| self.state.position.is_included = is_long)?;
+        let found = self
+            .search(comparison, value)
+            .inspect_err(|_| self.state.position.is_included = is_long)?;
         let FirstMatch { range, groups } = match (found, link.is_negated) {
             (Some(found), false) => found,
-            (None, true) => FirstMatch { range: 0..value.len(), groups: Groups::new() },
+            (None, true) => FirstMatch {
+                range: 0..value.len(),
+                groups: Groups::new(),
+            },
             _ => return Ok(()),
         };
         if !is_long && self.is_excluded(link, candidate) {
             return Ok(());
         }
-        let Candidate { variable, name, origin, .. } = candidate;
-        let found = Match { variable, name, value, part: Texts::part(value, &range), origin };
+        let Candidate {
+            variable,
+            name,
+            origin,
+            ..
+        } = candidate;
+        let found = Match {
+            variable,
+            name,
+            value,
+            part: Texts::part(value, &range),
+            origin,
+        };
         self.record_match(comparison, Some((found, &groups)));
         Ok(())
     }
 
     /// Runs the operator on a text, or continues it.
-    fn search(&mut self, comparison: &Comparison<'_>, value: Span) -> Result<Option<FirstMatch>, Yielded> {
-        let State { texts, position, searches, .. } = &mut *self.state;
+    fn search(
+        &mut self,
+        comparison: &Comparison<'_>,
+        value: Span,
+    ) -> Result<Option<FirstMatch>, Yielded> {
+        let State {
+            texts,
+            position,
+            searches,
+            ..
+        } = &mut *self.state;
         let (bytes, work) = texts.bytes_and_work(value);
         work.check()?;
         let found = if let Some(Some(regex)) = self.step.regexes.get(comparison.number) {
@@ -355,7 +437,10 @@ impl Run<'_> {
                 &mut position.operator,
                 work,
             )?;
-            found.map(|range| FirstMatch { range, groups: Groups::new() })
+            found.map(|range| FirstMatch {
+                range,
+                groups: Groups::new(),
+            })
         };
         work.add(COMPARISON_COST);
         Ok(found)
@@ -366,7 +451,12 @@ impl Run<'_> {
         let Comparison { number, link, .. } = *comparison;
         self.state.position.has_match = true;
         if let Some((found, groups)) = found {
-            let State { matches, texts, mark, .. } = &mut *self.state;
+            let State {
+                matches,
+                texts,
+                mark,
+                ..
+            } = &mut *self.state;
             // A later link may compare the same value again.
             if number > 0 {
                 texts.work.add(matches.len() * EARLIER_MATCH_COST);
@@ -378,7 +468,11 @@ impl Run<'_> {
             }
             if matches.len() == matches.capacity() {
                 if self.step.rule.reads_all_matches() {
-                    matches.reserve(texts.work.items_to_reserve::<Match>(matches.len(), 1, MATCH_COST));
+                    matches.reserve(texts.work.items_to_reserve::<Match>(
+                        matches.len(),
+                        1,
+                        MATCH_COST,
+                    ));
                 } else {
                     matches.clear();
                 }

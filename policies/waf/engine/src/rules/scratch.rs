@@ -15,7 +15,10 @@ pub struct Scratch {
 impl Scratch {
     pub(super) fn prepare(&mut self, program: &Program) {
         if self.program != program.number {
-            *self = Self { program: program.number, ..Self::default() };
+            *self = Self {
+                program: program.number,
+                ..Self::default()
+            };
         }
     }
 }

@@ -64,21 +64,39 @@ impl Regex {
     pub(super) fn new(pattern: &Hir, detail: Detail, number: usize) -> Result<Self, Problem> {
         let looks = pattern.properties().look_set();
         if looks.contains_word_unicode() || looks.contains_anchor_crlf() {
-            return Err(Problem::new("the flags `u` and `R` don't exist in PCRE; remove them"));
+            return Err(Problem::new(
+                "the flags `u` and `R` don't exist in PCRE; remove them",
+            ));
         }
         let has_groups = pattern.properties().explicit_captures_len() > 0;
-        let detail = if detail == Detail::Groups && !has_groups { Detail::Range } else { detail };
-        let captures = if detail == Detail::Groups { WhichCaptures::All } else { WhichCaptures::None };
+        let detail = if detail == Detail::Groups && !has_groups {
+            Detail::Range
+        } else {
+            detail
+        };
+        let captures = if detail == Detail::Groups {
+            WhichCaptures::All
+        } else {
+            WhichCaptures::None
+        };
         let forward = Automaton::new(compile(pattern, captures, false)?, 2 * number);
         let backward = (detail != Detail::Existence && !forward.is_anchored)
             .then(|| compile(pattern, WhichCaptures::None, true))
             .transpose()?;
-        Ok(Self { forward, backward: backward.map(|nfa| Automaton::new(nfa, 2 * number + 1)), detail })
+        Ok(Self {
+            forward,
+            backward: backward.map(|nfa| Automaton::new(nfa, 2 * number + 1)),
+            detail,
+        })
     }
 
     /// Returns the memory of the automata, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.backward.iter().chain([&self.forward]).map(|automaton| automaton.nfa.memory_usage()).sum()
+        self.backward
+            .iter()
+            .chain([&self.forward])
+            .map(|automaton| automaton.nfa.memory_usage())
+            .sum()
     }
 
     /// Searches a text. If the search yields, `suspended` keeps it for the next call, which must have
@@ -113,9 +131,14 @@ impl Regex {
         loop {
             let range = match (&mut *search, &self.backward) {
                 (Search::End(scan), backward) => {
-                    let Some(end) = scan.advance(&self.forward, text, tables, work)? else { return Ok(None) };
+                    let Some(end) = scan.advance(&self.forward, text, tables, work)? else {
+                        return Ok(None);
+                    };
                     if backward.is_some() {
-                        *search = Search::Start { scan: Scan::new(text.len() - end, false), end };
+                        *search = Search::Start {
+                            scan: Scan::new(text.len() - end, false),
+                            end,
+                        };
                         continue;
                     }
                     0..end
@@ -137,15 +160,24 @@ impl Regex {
                 // Later rules would miss the capture groups, so the inspection ends.
                 work.exhaust();
             }
-            return Ok(Some(FirstMatch { range, groups: Groups::new() }));
+            return Ok(Some(FirstMatch {
+                range,
+                groups: Groups::new(),
+            }));
         }
     }
 }
 
 fn compile(pattern: &Hir, captures: WhichCaptures, is_backward: bool) -> Result<NFA, Problem> {
-    let config = thompson::Config::new().utf8(false).nfa_size_limit(Some(NFA_BYTES_MAX));
+    let config = thompson::Config::new()
+        .utf8(false)
+        .nfa_size_limit(Some(NFA_BYTES_MAX));
     thompson::Compiler::new()
         .configure(config.which_captures(captures).reverse(is_backward))
         .build_from_hir(pattern)
-        .map_err(|error| Problem::new(format!("the regular expression is too large ({error}); split it")))
+        .map_err(|error| {
+            Problem::new(format!(
+                "the regular expression is too large ({error}); split it"
+            ))
+        })
 }

@@ -32,20 +32,32 @@ const MACROS: [(&str, &str); 3] = [
 pub(crate) struct Signatures(LazyLock<Option<Regex>>);
 
 /// The signatures of SQL injection.
-pub(crate) static SQL: Signatures =
-    Signatures(LazyLock::new(|| compile(include_str!("signatures/sql.txt"), 0)));
+pub(crate) static SQL: Signatures = Signatures(LazyLock::new(|| {
+    compile(include_str!("signatures/sql.txt"), 0)
+}));
 /// The signatures of cross-site scripting.
-pub(crate) static SCRIPT: Signatures =
-    Signatures(LazyLock::new(|| compile(include_str!("signatures/script.txt"), 1)));
+pub(crate) static SCRIPT: Signatures = Signatures(LazyLock::new(|| {
+    compile(include_str!("signatures/script.txt"), 1)
+}));
 
 thread_local! {
     static TABLES: RefCell<DfaCache> = RefCell::default();
 }
 
 fn compile(list: &str, number: usize) -> Option<Regex> {
-    let lines: Vec<&str> = list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    let text = MACROS.iter().fold(lines.join("|"), |text, (name, part)| text.replace(name, part));
-    Regex::new(&Pattern::parse(&text).ok()?.tree().ok()?, Detail::Range, number).ok()
+    let lines: Vec<&str> = list
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
+    let text = MACROS.iter().fold(lines.join("|"), |text, (name, part)| {
+        text.replace(name, part)
+    });
+    Regex::new(
+        &Pattern::parse(&text).ok()?.tree().ok()?,
+        Detail::Range,
+        number,
+    )
+    .ok()
 }
 
 /// A search for signatures in one value.
@@ -64,13 +76,16 @@ impl SignatureSearch {
         value: &[u8],
         work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
-        let Some(regex) = &*signatures.0 else { return Ok(None) };
+        let Some(regex) = &*signatures.0 else {
+            return Ok(None);
+        };
         while !self.normalized.is_complete(value) {
             work.check()?;
             work.add(self.normalized.step(normalize, value).len() * BYTE_COST);
         }
         let text = &self.normalized.output;
-        let found = TABLES.with_borrow_mut(|tables| regex.find(text, &mut self.suspended, tables, work))?;
+        let found =
+            TABLES.with_borrow_mut(|tables| regex.find(text, &mut self.suspended, tables, work))?;
         Ok(found.map(|found| found.range))
     }
 
@@ -89,11 +104,14 @@ fn normalize(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
             (b'&', _) => html::character_reference(after),
             (b'\\', [b'x', digits @ ..]) => number(digits, 2).map(widen),
             (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(widen),
-            (b'/', [b'*', comment @ ..]) => skip_comment(comment).map(|after| (u32::from(b' '), after)),
+            (b'/', [b'*', comment @ ..]) => {
+                skip_comment(comment).map(|after| (u32::from(b' '), after))
+            }
             _ => None,
         };
-        let (byte, after) =
-            decoded.map_or((first, after), |(code, after)| (u8::try_from(code).unwrap_or(u8::MAX), after));
+        let (byte, after) = decoded.map_or((first, after), |(code, after)| {
+            (u8::try_from(code).unwrap_or(u8::MAX), after)
+        });
         if byte > b' ' {
             output.push(byte.to_ascii_lowercase());
         } else if output.last() != Some(&b' ') {
@@ -105,7 +123,11 @@ fn normalize(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
 
 /// Returns the text after a comment that has only letters and digits, and so can't hide an attack.
 fn skip_comment(comment: &[u8]) -> Option<&[u8]> {
-    let len = comment.iter().take(COMMENT_BYTES_MAX).take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    let len = comment
+        .iter()
+        .take(COMMENT_BYTES_MAX)
+        .take_while(|byte| byte.is_ascii_alphanumeric())
+        .count();
     comment.get(len..)?.strip_prefix(b"*/")
 }
 
@@ -115,7 +137,8 @@ mod tests {
 
     fn is_found(signatures: &Signatures, value: &str) -> bool {
         let mut search = SignatureSearch::default();
-        WorkMeter::in_shortest_slices(|work| search.advance(signatures, value.as_bytes(), work)).is_some()
+        WorkMeter::in_shortest_slices(|work| search.advance(signatures, value.as_bytes(), work))
+            .is_some()
     }
 
     #[test]

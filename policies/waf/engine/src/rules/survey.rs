@@ -69,7 +69,8 @@ impl Survey {
     /// Prepares for the values that were added to the request. `values` is their total number.
     pub(super) fn prepare(&mut self, values: usize, filter: &Filter) {
         self.width = filter.len();
-        self.words.reserve((values.div_ceil(WORD_VALUES) * self.width).saturating_sub(self.words.len()));
+        self.words
+            .reserve((values.div_ceil(WORD_VALUES) * self.width).saturating_sub(self.words.len()));
         if values >= CACHED_VALUES_MIN {
             self.recent.get_or_insert_default();
         }
@@ -106,15 +107,26 @@ impl Survey {
         program: &Program,
         scratch: &mut Scratch,
     ) -> Result<(), Yielded> {
-        self.words.resize((self.len / WORD_VALUES + 1) * self.width, 0);
+        self.words
+            .resize((self.len / WORD_VALUES + 1) * self.width, 0);
         let readers = program.readers.get(value.list as usize);
-        if let Some((number, group)) = readers.map(|readers| readers.group(texts.bytes(value.name))) {
+        if let Some((number, group)) = readers.map(|readers| readers.group(texts.bytes(value.name)))
+        {
             let is_shared = is_shared(value.list, texts.bytes(value.name));
-            let recent = if is_shared { Some(&mut scratch.recent) } else { self.recent.as_mut() };
-            let met = match recent.as_ref().and_then(|recent| recent.get(key(value, number, texts)?)) {
+            let recent = if is_shared {
+                Some(&mut scratch.recent)
+            } else {
+                self.recent.as_mut()
+            };
+            let met = match recent
+                .as_ref()
+                .and_then(|recent| recent.get(key(value, number, texts)?))
+            {
                 Some(met) => met,
                 None => {
-                    let met = self.current.advance(value.content, group, texts, &program.filter)?;
+                    let met = self
+                        .current
+                        .advance(value.content, group, texts, &program.filter)?;
                     if let Some((recent, key)) = recent.zip(key(value, number, texts)) {
                         recent.insert(key, met);
                     }
@@ -122,8 +134,16 @@ impl Survey {
                 }
             };
             self.all.add(&met);
-            let (first, flag) = (self.len / WORD_VALUES * self.width, 1 << (self.len % WORD_VALUES));
-            met.for_each(|bit| self.words.get_mut(first + bit).into_iter().for_each(|word| *word |= flag));
+            let (first, flag) = (
+                self.len / WORD_VALUES * self.width,
+                1 << (self.len % WORD_VALUES),
+            );
+            met.for_each(|bit| {
+                self.words
+                    .get_mut(first + bit)
+                    .into_iter()
+                    .for_each(|word| *word |= flag)
+            });
         }
         self.current.finish(texts);
         texts.work.add(VALUE_COST);
@@ -172,8 +192,10 @@ impl ValueSurvey {
             self.met.add(&met);
             self.unchecked.pop();
             // Prefers a text that differs only in case, which can reuse the literal search.
-            if let Some(at) =
-                self.unchecked.iter().position(|(other, _)| texts.same_letters(*other) == letters)
+            if let Some(at) = self
+                .unchecked
+                .iter()
+                .position(|(other, _)| texts.same_letters(*other) == letters)
             {
                 let last = self.unchecked.len() - 1;
                 self.unchecked.swap(at, last);
@@ -184,7 +206,12 @@ impl ValueSurvey {
 
     /// Applies all sequences of transformations, and records which conditions to check for their
     /// results.
-    fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Yielded> {
+    fn transform(
+        &mut self,
+        value: TextId,
+        group: &Group,
+        texts: &mut Texts,
+    ) -> Result<(), Yielded> {
         if self.next_sequence == 0
             && group.len > 0
             && !texts.changed_by(value).intersects(group.transform_set)
@@ -201,10 +228,12 @@ impl ValueSurvey {
             }
             let mut text = value;
             if changed_by.intersects(sequence.transform_set) {
-                text = texts.transform_all(value, &sequence.transforms).inspect_err(|_| {
-                    self.next_sequence = index;
-                    self.want(last.0, &last.1);
-                })?;
+                text = texts
+                    .transform_all(value, &sequence.transforms)
+                    .inspect_err(|_| {
+                        self.next_sequence = index;
+                        self.want(last.0, &last.1);
+                    })?;
                 if texts.span(text).len() < sequence.shortest_result {
                     continue;
                 }
@@ -216,7 +245,9 @@ impl ValueSurvey {
             last.1.add(&sequence.conditions);
         }
         self.want(last.0, &last.1);
-        texts.work.add((group.sequences.len() - self.next_sequence) * SEQUENCE_COST);
+        texts
+            .work
+            .add((group.sequences.len() - self.next_sequence) * SEQUENCE_COST);
         self.next_sequence = group.sequences.len();
         Ok(())
     }
@@ -243,5 +274,9 @@ impl ValueSurvey {
 }
 
 fn key(value: Value, group: usize, texts: &Texts) -> Option<Key<'_>> {
-    Key::new(value.list, group, texts.bytes(texts.value_span(value.content)))
+    Key::new(
+        value.list,
+        group,
+        texts.bytes(texts.value_span(value.content)),
+    )
 }

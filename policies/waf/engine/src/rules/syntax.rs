@@ -25,7 +25,11 @@ pub(super) struct Directive {
 
 /// Splits a file into its directives. A line that ends with `\` continues on the next line, and a line
 /// that begins with `#` is a comment.
-pub(super) fn directives(file: &str, text: &str, budget: &Budget) -> Result<Vec<Directive>, Vec<Problem>> {
+pub(super) fn directives(
+    file: &str,
+    text: &str,
+    budget: &Budget,
+) -> Result<Vec<Directive>, Vec<Problem>> {
     let file: Arc<str> = file.into();
     let mut directives = Vec::new();
     let mut problems = Vec::new();
@@ -41,7 +45,10 @@ pub(super) fn directives(file: &str, text: &str, budget: &Budget) -> Result<Vec<
             part = lines.next().map_or("", |(_, next)| next);
         }
         text.push_str(part);
-        let location = SourceLocation { file: file.clone(), line };
+        let location = SourceLocation {
+            file: file.clone(),
+            line,
+        };
         budget
             .spend(DIRECTIVE_COST + text.len() * BYTE_COST)
             .map_err(|problem| vec![problem.at(&location)])?;
@@ -49,19 +56,29 @@ pub(super) fn directives(file: &str, text: &str, budget: &Budget) -> Result<Vec<
             Ok(words) => {
                 let mut words = words.into_iter();
                 if let Some(name) = words.next() {
-                    directives.push(Directive { location, name, arguments: words.collect() });
+                    directives.push(Directive {
+                        location,
+                        name,
+                        arguments: words.collect(),
+                    });
                 }
             }
             Err(problem) => problems.push(problem.at(&location)),
         }
     }
-    if problems.is_empty() { Ok(directives) } else { Err(problems) }
+    if problems.is_empty() {
+        Ok(directives)
+    } else {
+        Err(problems)
+    }
 }
 
 /// Splits a line at spaces. A quoted word may contain spaces and backslash-escaped quotes.
 fn split(text: &str) -> Result<Vec<String>, Problem> {
     if text.len() > DIRECTIVE_BYTES_MAX {
-        return Err(Problem::new("the directive is longer than 128 KiB; split it into several rules"));
+        return Err(Problem::new(
+            "the directive is longer than 128 KiB; split it into several rules",
+        ));
     }
     let mut words = Vec::new();
     let mut rest = text.trim();

@@ -56,8 +56,12 @@ impl List {
 
     /// Returns the first variable that has this list, such as `ARGS`.
     pub(crate) fn variable(self) -> &'static str {
-        let has_list = |source: &Source| matches!(source, Source::Request(lists) if lists.contains(&self));
-        VARIABLES.iter().find(|(_, source)| has_list(source)).map_or("", |(name, _)| name)
+        let has_list =
+            |source: &Source| matches!(source, Source::Request(lists) if lists.contains(&self));
+        VARIABLES
+            .iter()
+            .find(|(_, source)| has_list(source))
+            .map_or("", |(name, _)| name)
     }
 }
 
@@ -120,7 +124,11 @@ const VARIABLES: &[(&str, Source)] = &[
 /// Returns the lists of a variable such as `ARGS`.
 pub(super) fn lists_of(variable: &str) -> &'static [List] {
     let known = VARIABLES.iter().find(|(known, _)| *known == variable);
-    if let Some((_, Source::Request(lists))) = known { lists } else { &[] }
+    if let Some((_, Source::Request(lists))) = known {
+        lists
+    } else {
+        &[]
+    }
 }
 
 /// Selects values of a variable.
@@ -147,23 +155,43 @@ pub(super) struct Target {
 impl Target {
     /// Parses `ARGS`, `&ARGS:name` or `ARGS:/pattern/`.
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
-        let (is_count, text) = text.strip_prefix('&').map_or((false, text), |rest| (true, rest));
-        let known = |name: &str| VARIABLES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+        let (is_count, text) = text
+            .strip_prefix('&')
+            .map_or((false, text), |rest| (true, rest));
+        let known = |name: &str| {
+            VARIABLES
+                .iter()
+                .find(|(known, _)| known.eq_ignore_ascii_case(name))
+        };
         if let Some((variable, source)) = known(text) {
-            return Ok(Self { variable, source: *source, selector: Selector::All, is_count });
+            return Ok(Self {
+                variable,
+                source: *source,
+                selector: Selector::All,
+                is_count,
+            });
         }
         let (name, selector) = text.split_once(':').unwrap_or((text, ""));
         let Some((variable, source)) = known(name).filter(|_| !selector.is_empty()) else {
-            return Err(Problem::unsupported(&format!("the variable {text} is not supported")));
+            return Err(Problem::unsupported(&format!(
+                "the variable {text} is not supported"
+            )));
         };
         let selector = selector.trim_matches('\'');
-        let pattern = selector.strip_prefix('/').and_then(|rest| rest.strip_suffix('/'));
+        let pattern = selector
+            .strip_prefix('/')
+            .and_then(|rest| rest.strip_suffix('/'));
         let selector = match pattern {
             Some(pattern) => Selector::Pattern(Box::new(NamePattern::parse(pattern, names)?)),
             None if *source == Source::Tx => Selector::Tx(names.id(selector.as_bytes())),
             None => Selector::Name(selector.to_ascii_lowercase().into_bytes()),
         };
-        Ok(Self { variable, source: *source, selector, is_count })
+        Ok(Self {
+            variable,
+            source: *source,
+            selector,
+            is_count,
+        })
     }
 
     /// True if this target selects a value with this name. Selectors of TX variables are not
@@ -179,7 +207,11 @@ impl Target {
 
     /// As [`selects`](Self::selects), and counts the work. Attackers choose the length of a name.
     pub(super) fn selects_metered(&self, name: &[u8], work: &mut WorkMeter) -> bool {
-        let searched = if matches!(self.selector, Selector::Pattern(_)) { name.len() } else { 0 };
+        let searched = if matches!(self.selector, Selector::Pattern(_)) {
+            name.len()
+        } else {
+            0
+        };
         work.add(NAME_COST + searched * SEARCH_COST);
         self.selects(name)
     }
@@ -214,7 +246,11 @@ impl Target {
 
     /// Returns the lists of the request that the target reads.
     pub(super) fn lists(&self) -> &'static [List] {
-        if let Source::Request(lists) = self.source { lists } else { &[] }
+        if let Source::Request(lists) = self.source {
+            lists
+        } else {
+            &[]
+        }
     }
 }
 
@@ -235,7 +271,10 @@ fn with_array_names(name: &[u8]) -> Vec<u8> {
 
 /// Splits a list of targets at `|`, except within quotes and patterns. Returns the targets, and the
 /// excluded targets, which begin with `!`.
-pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<(Vec<Target>, Vec<Target>), Problem> {
+pub(super) fn parse_targets(
+    text: &str,
+    names: &mut Names,
+) -> Result<(Vec<Target>, Vec<Target>), Problem> {
     let (mut targets, mut excluded) = (Vec::new(), Vec::new());
     let mut rest = text;
     while !rest.is_empty() {
@@ -262,10 +301,17 @@ fn end_of_target(text: &str) -> usize {
         Some(quote @ ('\'' | '/'))
             if colon < first && !text.trim_start_matches(['!', '&']).starts_with("XML") =>
         {
-            let quote = if selector.starts_with("'/") { "/'" } else { &quote.to_string() };
-            let mut ends = selector.match_indices(quote).map(|(at, _)| colon + 1 + at + quote.len());
+            let quote = if selector.starts_with("'/") {
+                "/'"
+            } else {
+                &quote.to_string()
+            };
+            let mut ends = selector
+                .match_indices(quote)
+                .map(|(at, _)| colon + 1 + at + quote.len());
             let is_end = |end: &usize| {
-                text.get(*end..).is_none_or(|rest| rest.is_empty() || rest.starts_with(['|', ',']))
+                text.get(*end..)
+                    .is_none_or(|rest| rest.is_empty() || rest.starts_with(['|', ',']))
             };
             ends.find(is_end).unwrap_or(first)
         }
@@ -298,11 +344,14 @@ impl NamePattern {
 
     pub(super) fn is_match(&self, name: &[u8]) -> bool {
         match self {
-            Self::Prefix(prefix) => {
-                name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
-            }
+            Self::Prefix(prefix) => name
+                .get(..prefix.len())
+                .is_some_and(|start| start.eq_ignore_ascii_case(prefix)),
             Self::Part(part) => {
-                part.is_empty() || name.windows(part.len()).any(|window| window.eq_ignore_ascii_case(part))
+                part.is_empty()
+                    || name
+                        .windows(part.len())
+                        .any(|window| window.eq_ignore_ascii_case(part))
             }
             Self::Regex(regex) => regex.is_match(name),
         }

@@ -19,11 +19,15 @@ impl Template {
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let mut parts = Vec::new();
         let mut rest = text;
-        while let Some((before, (name, after))) =
-            rest.split_once("%{").and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+        while let Some((before, (name, after))) = rest
+            .split_once("%{")
+            .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
         {
             parts.push(Part::Text(before.into()));
-            parts.push(Part::Value(Box::new(Target::parse(&name.replacen('.', ":", 1), names)?)));
+            parts.push(Part::Value(Box::new(Target::parse(
+                &name.replacen('.', ":", 1),
+                names,
+            )?)));
             rest = after;
         }
         parts.push(Part::Text(rest.into()));
@@ -56,12 +60,22 @@ impl Template {
 
     /// Returns the text before the first macro.
     pub(super) fn prefix(&self) -> &[u8] {
-        if let Some(Part::Text(text)) = self.0.first() { text } else { b"" }
+        if let Some(Part::Text(text)) = self.0.first() {
+            text
+        } else {
+            b""
+        }
     }
 
     /// Returns the targets of the macros.
     pub(super) fn targets(&self) -> impl Iterator<Item = &Target> {
-        self.0.iter().filter_map(|part| if let Part::Value(target) = part { Some(&**target) } else { None })
+        self.0.iter().filter_map(|part| {
+            if let Part::Value(target) = part {
+                Some(&**target)
+            } else {
+                None
+            }
+        })
     }
 
     /// Replaces macros whose values are known with literals.

@@ -18,7 +18,10 @@ use crate::{
 };
 
 fn field(name: &str, value: &str) -> Field {
-    Field { name: name.into(), value: value.into() }
+    Field {
+        name: name.into(),
+        value: value.into(),
+    }
 }
 
 /// A request with a value in each part.
@@ -29,7 +32,10 @@ fn request() -> Request {
         target: b"/shop/a%20b.php?q=one&q=two".to_vec(),
         protocol: "HTTP/1.1",
         client_address: "192.0.2.7".to_owned(),
-        headers: vec![field("host", "shop.example"), field("referer", "https://a.example/")],
+        headers: vec![
+            field("host", "shop.example"),
+            field("referer", "https://a.example/"),
+        ],
         cookies: vec![field("session", "c0ffee")],
         query: vec![field("q", "one"), field("q", "two")],
         excess: None,
@@ -38,7 +44,11 @@ fn request() -> Request {
             raw: b"name=Ann".to_vec(),
             multipart_len: 0,
             arguments: Fields::from_iter([field("name", "Ann")]),
-            files: vec![File { field: b"photo".to_vec(), name: b"me.png".to_vec(), len: 2048 }],
+            files: vec![File {
+                field: b"photo".to_vec(),
+                name: b"me.png".to_vec(),
+                len: 2048,
+            }],
             part_headers: Fields::from_iter([field("photo", "Content-Type: image/png")]),
             xml_texts: vec![b"text".to_vec()],
             xml_attributes: vec![b"attribute".to_vec()],
@@ -58,7 +68,11 @@ fn compile(rules: &str) -> Result<Program, Vec<Problem>> {
     Program::compile(&rule_set(rules), &Settings::new(1))
 }
 
-fn inspect_with(program: Program, exceptions: Vec<super::Exception>, request: &Request) -> Inspection {
+fn inspect_with(
+    program: Program,
+    exceptions: Vec<super::Exception>,
+    request: &Request,
+) -> Inspection {
     let mut inspection = Inspection::new(Arc::new(program), exceptions.into(), 5);
     let mut scratch = Scratch::default();
     inspection.begin(Phase::Head);
@@ -74,12 +88,25 @@ fn inspect(rules: &str, request: &Request) -> Inspection {
 
 /// Returns the ids of the rules that match [`request`].
 fn ids(rules: &str) -> Vec<u32> {
-    inspect(rules, &request()).findings().iter().map(|finding| finding.rule).collect()
+    inspect(rules, &request())
+        .findings()
+        .iter()
+        .map(|finding| finding.rule)
+        .collect()
 }
 
 /// Returns the targets that a rule finds in [`request`], and the matching parts.
 fn targets(rule: &str) -> Vec<String> {
-    let show =
-        |finding: &Finding| format!("{}={}", finding.target, String::from_utf8_lossy(&finding.matched));
-    inspect(rule, &request()).findings().iter().map(show).collect()
+    let show = |finding: &Finding| {
+        format!(
+            "{}={}",
+            finding.target,
+            String::from_utf8_lossy(&finding.matched)
+        )
+    };
+    inspect(rule, &request())
+        .findings()
+        .iter()
+        .map(show)
+        .collect()
 }

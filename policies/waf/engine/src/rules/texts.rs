@@ -35,7 +35,10 @@ pub(super) struct Span {
 impl Span {
     /// Returns a part of the buffer that was given to [`Texts::share_arguments`].
     pub(super) fn in_arguments(range: &Range<usize>) -> Self {
-        Self { start: index(ARGUMENTS_START + range.start), end: index(ARGUMENTS_START + range.end) }
+        Self {
+            start: index(ARGUMENTS_START + range.start),
+            end: index(ARGUMENTS_START + range.end),
+        }
     }
 
     pub(super) fn len(self) -> usize {
@@ -133,12 +136,22 @@ pub(super) struct Texts {
 
 impl Texts {
     pub(super) fn new() -> Self {
-        let buffer = Buffer { own: Vec::with_capacity(4096), arguments: None };
-        Self { buffer, texts: Vec::with_capacity(96), ..Self::default() }
+        let buffer = Buffer {
+            own: Vec::with_capacity(4096),
+            arguments: None,
+        };
+        Self {
+            buffer,
+            texts: Vec::with_capacity(96),
+            ..Self::default()
+        }
     }
 
     pub(super) fn without_memory(work: WorkMeter) -> Self {
-        Self { work, ..Self::default() }
+        Self {
+            work,
+            ..Self::default()
+        }
     }
 
     /// Makes the names and values of a body available without a copy.
@@ -150,10 +163,16 @@ impl Texts {
         let own = &mut self.buffer.own;
         let start = own.len();
         if bytes.len() > own.capacity() - start {
-            own.reserve(self.work.items_to_reserve::<u8>(start, bytes.len(), BYTE_COST));
+            own.reserve(
+                self.work
+                    .items_to_reserve::<u8>(start, bytes.len(), BYTE_COST),
+            );
         }
         own.extend_from_slice(bytes);
-        Span { start: index(start), end: index(own.len()) }
+        Span {
+            start: index(start),
+            end: index(own.len()),
+        }
     }
 
     pub(super) fn store_number(&mut self, number: i64) -> Span {
@@ -187,19 +206,32 @@ impl Texts {
     /// Returns a part of a stored text.
     pub(super) fn part(span: Span, range: &Range<usize>) -> Span {
         let at = |offset: usize| {
-            span.start.saturating_add(u32::try_from(offset).unwrap_or(u32::MAX)).min(span.end)
+            span.start
+                .saturating_add(u32::try_from(offset).unwrap_or(u32::MAX))
+                .min(span.end)
         };
-        Span { start: at(range.start), end: at(range.end) }
+        Span {
+            start: at(range.start),
+            end: at(range.end),
+        }
     }
 
     /// Stores and adds a text. If it yields, call it again before anything else is stored.
     #[inline]
     pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Yielded> {
-        let (mut span, mut bytes) =
-            self.suspended_insert.take().unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
-        for chunk in text.get(span.len()..).unwrap_or_default().chunks(STORED_BYTES_MAX) {
+        let (mut span, mut bytes) = self
+            .suspended_insert
+            .take()
+            .unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
+        for chunk in text
+            .get(span.len()..)
+            .unwrap_or_default()
+            .chunks(STORED_BYTES_MAX)
+        {
             if span.len() > 0 {
-                self.work.check().inspect_err(|_| self.suspended_insert = Some((span, bytes)))?;
+                self.work
+                    .check()
+                    .inspect_err(|_| self.suspended_insert = Some((span, bytes)))?;
             }
             (span.end, bytes) = (self.store(chunk).end, bytes.union(ByteSet::scan(chunk)));
             self.work.add(chunk.len() * BYTE_COST);
@@ -220,9 +252,14 @@ impl Texts {
 
     /// Adds an already stored value in compact form.
     pub(super) fn add_compactly(&mut self, span: Span) -> ValueContent {
-        let Ok(len) = u8::try_from(span.len()) else { return ValueContent::Text(self.add(span)) };
+        let Ok(len) = u8::try_from(span.len()) else {
+            return ValueContent::Text(self.add(span));
+        };
         self.work.add(SHORT_COST + span.len() / 4);
-        ValueContent::Short { start: span.start, len }
+        ValueContent::Short {
+            start: span.start,
+            len,
+        }
     }
 
     /// Returns a value's text. A short value gets a temporary one, which the caller should drop.
@@ -236,7 +273,10 @@ impl Texts {
     pub(super) fn value_span(&self, value: ValueContent) -> Span {
         match value {
             ValueContent::Text(id) => self.span(id),
-            ValueContent::Short { start, len } => Span { start, end: start.saturating_add(len.into()) },
+            ValueContent::Short { start, len } => Span {
+                start,
+                end: start.saturating_add(len.into()),
+            },
         }
     }
 
@@ -245,7 +285,11 @@ impl Texts {
         let id = TextId(index(self.texts.len()));
         let changed_by = TransformSet::triggered_by(bytes);
         if self.texts.len() == self.texts.capacity() {
-            self.texts.reserve(self.work.items_to_reserve::<Text>(self.texts.len(), 1, TEXT_COST_MIN));
+            self.texts.reserve(self.work.items_to_reserve::<Text>(
+                self.texts.len(),
+                1,
+                TEXT_COST_MIN,
+            ));
         }
         self.texts.push(Text {
             span,
@@ -260,22 +304,34 @@ impl Texts {
 
     /// Returns the bytes that occur in a text.
     pub(super) fn byte_set(&self, id: TextId) -> ByteSet {
-        self.texts.get(id.0 as usize).map_or(ByteSet::EMPTY, |text| text.bytes)
+        self.texts
+            .get(id.0 as usize)
+            .map_or(ByteSet::EMPTY, |text| text.bytes)
     }
 
     /// Returns the first text that differs from this one at most in case.
     pub(super) fn same_letters(&self, id: TextId) -> TextId {
-        self.texts.get(id.0 as usize).map_or(id, |text| text.same_letters)
+        self.texts
+            .get(id.0 as usize)
+            .map_or(id, |text| text.same_letters)
     }
 
     pub(super) fn span(&self, id: TextId) -> Span {
-        self.texts.get(id.0 as usize).map_or(Span::default(), |text| text.span)
+        self.texts
+            .get(id.0 as usize)
+            .map_or(Span::default(), |text| text.span)
     }
 
     /// Returns the transformation of a text. If it yields, call it again to continue.
     #[inline]
-    pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
-        let Some(text) = self.texts.get(id.0 as usize) else { return Ok(id) };
+    pub(super) fn transform(
+        &mut self,
+        id: TextId,
+        transform: Transform,
+    ) -> Result<TextId, Yielded> {
+        let Some(text) = self.texts.get(id.0 as usize) else {
+            return Ok(id);
+        };
         if !text.changed_by.contains(transform) {
             return Ok(id);
         }
@@ -292,7 +348,9 @@ impl Texts {
     /// Applies a transformation, and caches the result.
     #[inline(never)]
     fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
-        let Some(text) = self.texts.get_mut(id.0 as usize) else { return Ok(id) };
+        let Some(text) = self.texts.get_mut(id.0 as usize) else {
+            return Ok(id);
+        };
         let before = self.buffer.get(text.span);
         if self.suspended_transform.take() != Some((id, transform)) {
             if !transform.may_change(before, text.bytes) {
@@ -300,17 +358,24 @@ impl Texts {
                 return Ok(id);
             }
             self.conversion.clear();
-            self.work.add(transform.cost(self.conversion.step(transform.convert(), before)));
+            self.work
+                .add(transform.cost(self.conversion.step(transform.convert(), before)));
         }
         while !self.conversion.is_complete(before) {
-            self.work.check().inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
-            self.work.add(transform.cost(self.conversion.step(transform.convert(), before)));
+            self.work
+                .check()
+                .inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
+            self.work
+                .add(transform.cost(self.conversion.step(transform.convert(), before)));
         }
         if self.suspended_insert.is_none() && self.conversion.output == before {
             text.changed_by.remove(transform);
             return Ok(id);
         }
-        let (same_letters, after) = (text.same_letters, std::mem::take(&mut self.conversion.output));
+        let (same_letters, after) = (
+            text.same_letters,
+            std::mem::take(&mut self.conversion.output),
+        );
         let result = self.insert(&after);
         self.conversion.output = after;
         let result = result.inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
@@ -321,7 +386,11 @@ impl Texts {
         }
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
             let earlier = text.latest_result.replace(index(self.results.len()));
-            self.results.push(Transformed { transform, text: result, earlier });
+            self.results.push(Transformed {
+                transform,
+                text: result,
+                earlier,
+            });
         }
         Ok(result)
     }
@@ -347,16 +416,25 @@ impl Texts {
     /// Returns the transformations that may change a text.
     #[inline]
     pub(super) fn changed_by(&self, id: TextId) -> TransformSet {
-        self.texts.get(id.0 as usize).map(|text| text.changed_by).unwrap_or_default()
+        self.texts
+            .get(id.0 as usize)
+            .map(|text| text.changed_by)
+            .unwrap_or_default()
     }
 
     /// Returns the memory for texts and their transformations, in bytes.
     pub(super) fn memory(&self) -> usize {
-        self.buffer.own.len() + size_of_val(self.texts.as_slice()) + size_of_val(self.results.as_slice())
+        self.buffer.own.len()
+            + size_of_val(self.texts.as_slice())
+            + size_of_val(self.results.as_slice())
     }
 
     pub(super) fn mark(&self) -> Mark {
-        Mark { bytes: self.buffer.own.len(), texts: self.texts.len(), results: self.results.len() }
+        Mark {
+            bytes: self.buffer.own.len(),
+            texts: self.texts.len(),
+            results: self.results.len(),
+        }
     }
 
     /// Rolls back to a mark. Only this text and its transformations may have been added since then.
@@ -364,7 +442,10 @@ impl Texts {
         self.buffer.own.truncate(mark.bytes);
         self.texts.truncate(mark.texts);
         self.results.truncate(mark.results);
-        self.texts.get_mut(id.0 as usize).into_iter().for_each(|text| text.latest_result = None);
+        self.texts
+            .get_mut(id.0 as usize)
+            .into_iter()
+            .for_each(|text| text.latest_result = None);
     }
 
     /// Caches the conditions that a text satisfies.
@@ -377,8 +458,10 @@ impl Texts {
 
     /// True if the text satisfies a condition, or its conditions are not known.
     pub(super) fn may_match(&self, id: TextId, bit: usize) -> bool {
-        let conditions =
-            self.texts.get(id.0 as usize).and_then(|text| self.conditions.get(text.conditions? as usize));
+        let conditions = self
+            .texts
+            .get(id.0 as usize)
+            .and_then(|text| self.conditions.get(text.conditions? as usize));
         conditions.is_none_or(|met| met.contains(bit))
     }
 }

@@ -93,8 +93,9 @@ transforms! {
 
 impl Transform {
     pub(super) fn parse(name: &str) -> Result<Self, Problem> {
-        Self::find(&name.to_ascii_lowercase())
-            .ok_or_else(|| Problem::unsupported(&format!("the transformation t:{name} is not supported")))
+        Self::find(&name.to_ascii_lowercase()).ok_or_else(|| {
+            Problem::unsupported(&format!("the transformation t:{name} is not supported"))
+        })
     }
 
     /// Returns the changed value.
@@ -109,7 +110,9 @@ impl Transform {
         match self {
             Self::ReplaceComments => has(b"*"),
             Self::RemoveCommentsChar => has(b"#*") || (has(b"-") && has_pair(value, b'-')),
-            Self::CompressWhitespace => has(b"\t\n\x0b\x0c\r\xa0") || (has(b" ") && has_pair(value, b' ')),
+            Self::CompressWhitespace => {
+                has(b"\t\n\x0b\x0c\r\xa0") || (has(b" ") && has_pair(value, b' '))
+            }
             Self::NormalizePath => has(b"/") || value == b".",
             Self::NormalizePathWin => has(b"/\\") || value == b".",
             _ => true,
@@ -130,10 +133,16 @@ impl Transform {
             Self::NormalizePathWin => b"/\\",
             _ => b"",
         };
-        let count: usize = signs.iter().map(|sign| memchr::memchr_iter(*sign, value).count()).sum();
+        let count: usize = signs
+            .iter()
+            .map(|sign| memchr::memchr_iter(*sign, value).count())
+            .sum();
         let byte_cost = match self {
             Self::Utf8ToUnicode => 5,
-            Self::RemoveComments | Self::RemoveCommentsChar | Self::SqlHexDecode | Self::UrlEncode => 4,
+            Self::RemoveComments
+            | Self::RemoveCommentsChar
+            | Self::SqlHexDecode
+            | Self::UrlEncode => 4,
             Self::CommandLine | Self::CompressWhitespace => 2,
             _ => 1,
         };
@@ -166,7 +175,11 @@ fn map<R: IntoIterator<Item = u8>>(
     output: &mut Vec<u8>,
     change: impl Fn(u8) -> R,
 ) -> usize {
-    output.extend(slice(value, chunk.clone()).iter().flat_map(|byte| change(*byte)));
+    output.extend(
+        slice(value, chunk.clone())
+            .iter()
+            .flat_map(|byte| change(*byte)),
+    );
     chunk.end
 }
 
@@ -175,7 +188,9 @@ fn has_pair(value: &[u8], byte: u8) -> bool {
     value
         .iter()
         .zip(value.iter().skip(1))
-        .fold(false, |found, pair| found | ((*pair.0 == byte) & (*pair.1 == byte)))
+        .fold(false, |found, pair| {
+            found | ((*pair.0 == byte) & (*pair.1 == byte))
+        })
 }
 
 #[cfg(test)]

@@ -35,7 +35,11 @@ const BODY: &[List] = &[
     List::BodyArguments, List::BodyNames, List::ArgumentsSize, List::Files, List::FileFields, List::FilesSize,
     List::PartHeaders, List::XmlTexts, List::XmlAttributes, List::Body, List::BodySize,
 ];
-const RESPONSE_HEAD: &[List] = &[List::ResponseStatus, List::ResponseHeaders, List::ResponseHeaderNames];
+const RESPONSE_HEAD: &[List] = &[
+    List::ResponseStatus,
+    List::ResponseHeaders,
+    List::ResponseHeaderNames,
+];
 const RESPONSE_BODY: &[List] = &[List::ResponseBody];
 
 /// One value, with its name if it has one.
@@ -72,7 +76,9 @@ impl Values {
     }
 
     pub(super) fn range(&self, list: List) -> Range<usize> {
-        self.lists.get(list as usize).map_or(0..0, |range| range.start as usize..range.end as usize)
+        self.lists
+            .get(list as usize)
+            .map_or(0..0, |range| range.start as usize..range.end as usize)
     }
 
     /// Begins to add the values of a phase.
@@ -87,7 +93,8 @@ impl Values {
     }
 
     fn begin_lists(&mut self, lists: &'static [List]) {
-        (self.missing, self.start, self.read) = (lists, u32::try_from(self.len()).unwrap_or(u32::MAX), 0);
+        (self.missing, self.start, self.read) =
+            (lists, u32::try_from(self.len()).unwrap_or(u32::MAX), 0);
         if !self.known_names.is_empty() {
             self.known_names = AHashMap::new();
         }
@@ -112,12 +119,27 @@ impl Values {
         Ok(())
     }
 
-    fn add_list(&mut self, list: List, request: &Request, texts: &mut Texts) -> Result<(), Yielded> {
+    fn add_list(
+        &mut self,
+        list: List,
+        request: &Request,
+        texts: &mut Texts,
+    ) -> Result<(), Yielded> {
         let Request { body, response, .. } = request;
-        let mut adder = ListBuilder { values: self, texts, list };
+        let mut adder = ListBuilder {
+            values: self,
+            texts,
+            list,
+        };
         match list {
-            List::RequestLine => adder
-                .add_computed(&[&request.method, &request.target, request.protocol.as_bytes()].join(&b' ')),
+            List::RequestLine => adder.add_computed(
+                &[
+                    &request.method,
+                    &request.target,
+                    request.protocol.as_bytes(),
+                ]
+                .join(&b' '),
+            ),
             List::Method => adder.add_one(&request.method),
             List::Protocol => adder.add_one(request.protocol.as_bytes()),
             List::Uri => adder.add_one(&request.target),
@@ -146,8 +168,11 @@ impl Values {
             }
             List::BodyNames => adder.add_names(List::BodyArguments),
             List::ArgumentsSize => {
-                let query: usize =
-                    request.query.iter().map(|field| field.name.len() + field.value.len()).sum();
+                let query: usize = request
+                    .query
+                    .iter()
+                    .map(|field| field.name.len() + field.value.len())
+                    .sum();
                 adder.add_number(query + body.arguments.bytes().len())
             }
             List::Files => adder.add_all(&body.files, |file| (&file.field, &file.name)),
@@ -157,7 +182,9 @@ impl Values {
             List::XmlTexts => adder.add_all(&body.xml_texts, |text| (b"", text)),
             List::XmlAttributes => adder.add_all(&body.xml_attributes, |text| (b"", text)),
             // As in ModSecurity 2, a parsed body is not inspected again as raw bytes.
-            List::Body if body.raw.is_empty() || !matches!(body.syntax, Syntax::None | Syntax::Form) => {
+            List::Body
+                if body.raw.is_empty() || !matches!(body.syntax, Syntax::None | Syntax::Form) =>
+            {
                 Ok(())
             }
             List::Body => adder.add_one(&body.raw),
@@ -184,7 +211,11 @@ impl ListBuilder<'_> {
         } else {
             self.texts.add_compactly(value)
         };
-        self.values.values.push(Value { list: self.list, name, content });
+        self.values.values.push(Value {
+            list: self.list,
+            name,
+            content,
+        });
     }
 
     fn add_one(&mut self, value: &[u8]) -> Result<(), Yielded> {
@@ -202,7 +233,11 @@ impl ListBuilder<'_> {
     fn add_named(&mut self, name: &[u8], value: &[u8]) -> Result<(), Yielded> {
         if value.len() > STORED_BYTES_MAX {
             let content = ValueContent::Text(self.texts.insert(value)?);
-            self.values.values.push(Value { list: self.list, name: self.texts.store(name), content });
+            self.values.values.push(Value {
+                list: self.list,
+                name: self.texts.store(name),
+                content,
+            });
         } else {
             let (name, value) = (self.texts.store(name), self.texts.store(value));
             self.push(name, value);
@@ -219,12 +254,19 @@ impl ListBuilder<'_> {
     }
 
     /// Adds a name and a value for each item.
-    fn add_all<T>(&mut self, items: &[T], read: impl Fn(&T) -> (&[u8], &[u8])) -> Result<(), Yielded> {
+    fn add_all<T>(
+        &mut self,
+        items: &[T],
+        read: impl Fn(&T) -> (&[u8], &[u8]),
+    ) -> Result<(), Yielded> {
         self.add_each(|index| items.get(index).map(&read))
     }
 
     /// Adds the name and the value that `get` returns for each index.
-    fn add_each<'f>(&mut self, get: impl Fn(usize) -> Option<(&'f [u8], &'f [u8])>) -> Result<(), Yielded> {
+    fn add_each<'f>(
+        &mut self,
+        get: impl Fn(usize) -> Option<(&'f [u8], &'f [u8])>,
+    ) -> Result<(), Yielded> {
         while let Some((name, value)) = get(self.values.read) {
             self.texts.work.check()?;
             self.add_named(name, value)?;
@@ -240,9 +282,15 @@ impl ListBuilder<'_> {
             self.texts.work.check()?;
             let name = Span::in_arguments(&name);
             if value.len() > STORED_BYTES_MAX {
-                let content =
-                    ValueContent::Text(self.texts.insert(fields.bytes().get(value).unwrap_or_default())?);
-                self.values.values.push(Value { list: self.list, name, content });
+                let content = ValueContent::Text(
+                    self.texts
+                        .insert(fields.bytes().get(value).unwrap_or_default())?,
+                );
+                self.values.values.push(Value {
+                    list: self.list,
+                    name,
+                    content,
+                });
             } else {
                 self.push(name, Span::in_arguments(&value));
             }
@@ -257,8 +305,15 @@ impl ListBuilder<'_> {
         for index in self.values.range(list).skip(self.values.read) {
             self.texts.work.check()?;
             self.values.read += 1;
-            let Some(Value { name, .. }) = self.values.get(index) else { break };
-            let Values { values, short_names, known_names, .. } = &mut *self.values;
+            let Some(Value { name, .. }) = self.values.get(index) else {
+                break;
+            };
+            let Values {
+                values,
+                short_names,
+                known_names,
+                ..
+            } = &mut *self.values;
             let (bytes, work) = self.texts.bytes_and_work(name);
             let Some(short) = short_names.shorten(bytes, work) else {
                 self.push(name, name);
@@ -269,7 +324,8 @@ impl ListBuilder<'_> {
                 let value = values.get(*known_names.get(&key)? as usize)?;
                 Some(texts.bytes(texts.value_span(value.content)))
             };
-            let mut key = u32::try_from(known_names.hasher().hash_one(short) >> 32).unwrap_or_default();
+            let mut key =
+                u32::try_from(known_names.hasher().hash_one(short) >> 32).unwrap_or_default();
             while known(key).is_some_and(|other| other != short) {
                 key = key.wrapping_add(1);
             }
@@ -287,13 +343,21 @@ impl ListBuilder<'_> {
     fn add_segments(&mut self) -> Result<(), Yielded> {
         let is_usual =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
-        let Some(path) = self.values.get(self.values.range(List::Path).start) else { return Ok(()) };
+        let Some(path) = self.values.get(self.values.range(List::Path).start) else {
+            return Ok(());
+        };
         let path = self.texts.value_span(path.content);
         while let Some(end) = path.len().checked_sub(self.values.read) {
             self.texts.work.check()?;
             let before = self.texts.bytes(Texts::part(path, &(0..end)));
-            let segment = before.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-            let (len, is_wanted) = (segment.len(), end == path.len() || !segment.iter().all(is_usual));
+            let segment = before
+                .rsplit(|byte| *byte == b'/')
+                .next()
+                .unwrap_or_default();
+            let (len, is_wanted) = (
+                segment.len(),
+                end == path.len() || !segment.iter().all(is_usual),
+            );
             if is_wanted {
                 self.push(Span::default(), Texts::part(path, &(end - len..end)));
             } else {
@@ -307,7 +371,10 @@ impl ListBuilder<'_> {
 
 /// Returns ModSecurity's name for the body processor. The body may not have been read yet.
 fn syntax_name(request: &Request) -> &'static str {
-    let has_type = request.headers.iter().any(|header| header.name == b"content-type");
+    let has_type = request
+        .headers
+        .iter()
+        .any(|header| header.name == b"content-type");
     let syntax = match request.body.syntax {
         Syntax::None if has_type => request.body_syntax().unwrap_or_default(),
         syntax => syntax,
@@ -341,7 +408,8 @@ impl NameShortener {
         }
         // A part is shared only if the dot after it is shared too.
         let same = self.ends.partition_point(|(end, _)| {
-            name.get(..=*end).is_some_and(|start| self.previous.starts_with(start))
+            name.get(..=*end)
+                .is_some_and(|start| self.previous.starts_with(start))
         });
         name.clone_into(&mut self.previous);
         self.ends.truncate(same);
@@ -351,7 +419,11 @@ impl NameShortener {
         if short_end == 0 {
             self.short.extend(b"json");
         }
-        for part in name.get(end + 1..).unwrap_or_default().split(|byte| *byte == b'.') {
+        for part in name
+            .get(end + 1..)
+            .unwrap_or_default()
+            .split(|byte| *byte == b'.')
+        {
             if part.is_empty() || !part.iter().all(u8::is_ascii_digit) {
                 self.short.push(b'.');
                 self.short.extend(part);
@@ -373,7 +445,12 @@ mod tests {
     fn each_list_is_added_in_one_phase() {
         let mut lists: Vec<_> = [HEAD, BODY, RESPONSE_HEAD, RESPONSE_BODY].concat();
         lists.sort_by_key(|list| *list as usize);
-        assert!(lists.into_iter().map(|list| list as usize).eq(0..List::COUNT));
+        assert!(
+            lists
+                .into_iter()
+                .map(|list| list as usize)
+                .eq(0..List::COUNT)
+        );
     }
 
     proptest! {

@@ -44,12 +44,19 @@ impl Variables {
 
     /// Returns a variable with a name that no rule mentions.
     pub(super) fn get_other(&self, name: &[u8]) -> Content {
-        let variable = self.indexes.get(name).and_then(|index| self.others.get(*index));
+        let variable = self
+            .indexes
+            .get(name)
+            .and_then(|index| self.others.get(*index));
         variable.map_or(Content::Absent, |(_, content, _)| *content)
     }
 
     pub(super) fn set_other(&mut self, name: &[u8], content: Content, origin: Origin) {
-        if let Some(variable) = self.indexes.get(name).and_then(|index| self.others.get_mut(*index)) {
+        if let Some(variable) = self
+            .indexes
+            .get(name)
+            .and_then(|index| self.others.get_mut(*index))
+        {
             (variable.1, variable.2) = (content, origin);
             return;
         }
@@ -67,10 +74,17 @@ impl Variables {
         let fixed = fixed.filter_map(|(index, ((_, name), variable))| {
             variable.map(|(content, origin)| (index, name, content, origin))
         });
-        let others = self.others.iter().enumerate().skip(first.saturating_sub(self.fixed.len()));
-        let others = others
-            .map(|(index, (name, content, origin))| (self.fixed.len() + index, &**name, *content, *origin));
-        fixed.chain(others).filter(|(_, _, content, _)| *content != Content::Absent)
+        let others = self
+            .others
+            .iter()
+            .enumerate()
+            .skip(first.saturating_sub(self.fixed.len()));
+        let others = others.map(|(index, (name, content, origin))| {
+            (self.fixed.len() + index, &**name, *content, *origin)
+        });
+        fixed
+            .chain(others)
+            .filter(|(_, _, content, _)| *content != Content::Absent)
     }
 }
 

@@ -92,7 +92,8 @@ pub(super) struct SuspendedFold {
 impl SuspendedFold {
     /// Continues with the same value.
     pub(super) fn resume<'a>(&'a self, value: &'a [u8]) -> Fold<'a> {
-        self.fold.with_memory(value, self.texts.iter().map(Vec::as_slice))
+        self.fold
+            .with_memory(value, self.texts.iter().map(Vec::as_slice))
     }
 }
 
@@ -110,16 +111,42 @@ impl<'a> Fold<'a> {
     }
 
     pub(super) fn suspend(&self) -> SuspendedFold {
-        let texts = self.tokens.iter().chain(&self.comment).map(|token| token.text().to_vec()).collect();
-        SuspendedFold { fold: self.with_memory(&[], std::iter::empty()), texts }
+        let texts = self
+            .tokens
+            .iter()
+            .chain(&self.comment)
+            .map(|token| token.text().to_vec())
+            .collect();
+        SuspendedFold {
+            fold: self.with_memory(&[], std::iter::empty()),
+            texts,
+        }
     }
 
     /// Returns the same state, borrowing the value and the token texts from other buffers.
-    fn with_memory<'b>(&self, value: &'b [u8], mut texts: impl Iterator<Item = &'b [u8]>) -> Fold<'b> {
+    fn with_memory<'b>(
+        &self,
+        value: &'b [u8],
+        mut texts: impl Iterator<Item = &'b [u8]>,
+    ) -> Fold<'b> {
         let mut moved = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
         let (tokens, comment) = (self.tokens.map(&mut moved), self.comment.map(&mut moved));
-        let Self { stage, len, done, is_at_end, .. } = *self;
-        Fold { stage, lexer: self.lexer.with_value(value), tokens, len, done, comment, is_at_end }
+        let Self {
+            stage,
+            len,
+            done,
+            is_at_end,
+            ..
+        } = *self;
+        Fold {
+            stage,
+            lexer: self.lexer.with_value(value),
+            tokens,
+            len,
+            done,
+            comment,
+            is_at_end,
+        }
     }
 
     /// Continues until no further token can change the result.
@@ -138,7 +165,11 @@ impl<'a> Fold<'a> {
     /// Returns the result, once [`advance`](Self::advance) has succeeded.
     pub(super) fn folded(&self) -> Folded<'_> {
         let tokens = self.tokens.get(..self.len).unwrap_or_default();
-        Folded { tokens, count: self.lexer.count, depends_on_dialect: self.lexer.depends_on_dialect }
+        Folded {
+            tokens,
+            count: self.lexer.count,
+            depends_on_dialect: self.lexer.depends_on_dialect,
+        }
     }
 
     fn run(&mut self, work: &mut WorkMeter) -> Result<(), Yielded> {
@@ -147,8 +178,12 @@ impl<'a> Fold<'a> {
             self.stage = match stage {
                 Stage::Beginning => {
                     work.check()?;
-                    let Some(token) = self.read(work) else { return Ok(()) };
-                    if matches!(token.kind, Kind::Comment | Kind::Open | Kind::Type) || token.is_unary() {
+                    let Some(token) = self.read(work) else {
+                        return Ok(());
+                    };
+                    if matches!(token.kind, Kind::Comment | Kind::Open | Kind::Type)
+                        || token.is_unary()
+                    {
                         continue;
                     }
                     self.put(0, token);
@@ -194,9 +229,14 @@ impl<'a> Fold<'a> {
     fn read(&mut self, work: &mut WorkMeter) -> Option<Token<'a>> {
         let start = self.lexer.position();
         let token = self.lexer.next();
-        let word =
-            token.filter(|token| token.kind == Kind::Word).map(|token| token.text()).unwrap_or_default();
-        let dots = word.iter().filter(|byte| matches!(byte, b'.' | b'`')).count();
+        let word = token
+            .filter(|token| token.kind == Kind::Word)
+            .map(|token| token.text())
+            .unwrap_or_default();
+        let dots = word
+            .iter()
+            .filter(|byte| matches!(byte, b'.' | b'`'))
+            .count();
         work.add(TOKEN_COST + (self.lexer.position() - start) * BYTE_COST + dots * DOT_COST);
         token
     }
@@ -244,8 +284,8 @@ impl<'a> Fold<'a> {
     /// Reduces the next two tokens.
     fn fold_pair(&mut self) -> Next {
         use Kind::{
-            Backslash, Close, CloseBrace, Collate, Evil, Function, Keyword, Logic, Number, Open, OpenBrace,
-            Operator, Semicolon, Text, Transact, Type, Variable, Word,
+            Backslash, Close, CloseBrace, Collate, Evil, Function, Keyword, Logic, Number, Open,
+            OpenBrace, Operator, Semicolon, Text, Transact, Type, Variable, Word,
         };
         let (left, right) = (self.token(self.done), self.token(self.done + 1));
         let is_unary = right.is_unary();
@@ -261,11 +301,16 @@ impl<'a> Fold<'a> {
         match (left.kind, right.kind) {
             // `IF` begins a statement in Transact-SQL.
             (Semicolon, Function)
-                if right.text().get(..2).is_some_and(|text| text.eq_ignore_ascii_case(b"if")) =>
+                if right
+                    .text()
+                    .get(..2)
+                    .is_some_and(|text| text.eq_ignore_ascii_case(b"if")) =>
             {
                 self.set_kind(self.done + 1, Transact)
             }
-            (Word | Variable, Open) if left.is_any(&FUNCTIONS) => self.set_kind(self.done, Function),
+            (Word | Variable, Open) if left.is_any(&FUNCTIONS) => {
+                self.set_kind(self.done, Function)
+            }
             (Keyword, _) if left.is_any(&["in", "not in"]) => {
                 self.set_kind(self.done, if right.kind == Open { Operator } else { Word })
             }
@@ -307,8 +352,8 @@ impl<'a> Fold<'a> {
     /// Reduces the next three tokens.
     fn fold_triple(&mut self) -> Next {
         use Kind::{
-            Comma, Dot, Function, Group, Keyword, Logic, Number, Open, Operator, Statement, Text, Type,
-            Variable, Word,
+            Comma, Dot, Function, Group, Keyword, Logic, Number, Open, Operator, Statement, Text,
+            Type, Variable, Word,
         };
         let [first, second, third] = [0, 1, 2].map(|index| self.token(self.done + index));
         let is_unary = second.is_unary();
@@ -324,7 +369,9 @@ impl<'a> Fold<'a> {
                 self.drop_last_two()
             }
             (Statement | Group | Comma, _, Open) if is_unary => self.drop_second(third),
-            (Keyword | Statement | Group, _, Number | Word | Variable | Text | Function) if is_unary => {
+            (Keyword | Statement | Group, _, Number | Word | Variable | Text | Function)
+                if is_unary =>
+            {
                 self.drop_second(third)
             }
             (Comma, _, Number | Word | Variable | Text) if is_unary => {
@@ -347,8 +394,12 @@ impl<'a> Fold<'a> {
     /// Joins two words that are a phrase, such as `UNION ALL`.
     fn join_words(&mut self, left: Token<'a>, right: Token<'a>) -> bool {
         use Kind::{Function, Keyword, Logic, Operator, Statement, Transact, Type, Union, Word};
-        let is_joined =
-            |kind| matches!(kind, Keyword | Word | Operator | Union | Function | Statement | Transact | Type);
+        let is_joined = |kind| {
+            matches!(
+                kind,
+                Keyword | Word | Operator | Union | Function | Statement | Transact | Type
+            )
+        };
         // No keyword phrase contains symbols.
         let is_word = |token: &Token<'_>| token.first().is_ascii_alphanumeric();
         if !is_joined(left.kind)
@@ -358,7 +409,9 @@ impl<'a> Fold<'a> {
         {
             return false;
         }
-        let Some((phrase, kind)) = words::phrase(left.text(), right.text()) else { return false };
+        let Some((phrase, kind)) = words::phrase(left.text(), right.text()) else {
+            return false;
+        };
         if let Some(token) = self.tokens.get_mut(self.done) {
             token.join(&right, phrase, kind);
         }

@@ -31,13 +31,31 @@ pub(super) struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(value: &'a [u8], context: Context) -> Self {
-        Self { value, context, at: 0, depends_on_dialect: false, count: 0 }
+        Self {
+            value,
+            context,
+            at: 0,
+            depends_on_dialect: false,
+            count: 0,
+        }
     }
 
     /// Returns a lexer that resumes at the same offset, in another copy of the value.
     pub(super) fn with_value<'b>(&self, value: &'b [u8]) -> Lexer<'b> {
-        let Self { context, at, depends_on_dialect, count, .. } = *self;
-        Lexer { value, context, at, depends_on_dialect, count }
+        let Self {
+            context,
+            at,
+            depends_on_dialect,
+            count,
+            ..
+        } = *self;
+        Lexer {
+            value,
+            context,
+            at,
+            depends_on_dialect,
+            count,
+        }
     }
 
     /// Returns the number of bytes that were read.
@@ -73,7 +91,11 @@ impl<'a> Lexer<'a> {
             b'/' => self.slash(),
             b'#' => {
                 self.depends_on_dialect = true;
-                if self.context.is_mysql { self.comment_line() } else { self.take(Kind::Operator, 1) }
+                if self.context.is_mysql {
+                    self.comment_line()
+                } else {
+                    self.take(Kind::Operator, 1)
+                }
             }
             b'!' | b'&' | b'*' | b':' | b'<' | b'=' | b'>' | b'|' => self.operator(first),
             b'%' | b'+' | b'^' | b'~' => self.take(Kind::Operator, 1),
@@ -104,7 +126,9 @@ impl<'a> Lexer<'a> {
         let (at, second, third) = (self.at, self.byte(self.at + 1), self.byte(self.at + 2));
         match (first.to_ascii_lowercase(), second, third) {
             (b'e' | b'n', Some(b'\''), Some(_)) => self.quoted(at + 2, b'\'', b'\''),
-            (b'b', Some(b'\''), Some(_)) => self.digits_in_quotes(|byte| matches!(byte, b'0' | b'1')),
+            (b'b', Some(b'\''), Some(_)) => {
+                self.digits_in_quotes(|byte| matches!(byte, b'0' | b'1'))
+            }
             (b'x', Some(b'\''), Some(_)) => self.digits_in_quotes(|byte| byte.is_ascii_hexdigit()),
             (b'u', Some(b'&'), Some(b'\'')) => {
                 let (mut token, next) = self.quoted(at + 3, b'\'', b'u');
@@ -152,20 +176,31 @@ impl<'a> Lexer<'a> {
             if byte == b'\\' || (byte == quote && self.byte(at + 1) == Some(quote)) {
                 at += 2;
             } else if byte == quote {
-                return (Token::new(Kind::Text, self.value, start, at).with_quotes(opening, quote), at + 1);
+                return (
+                    Token::new(Kind::Text, self.value, start, at).with_quotes(opening, quote),
+                    at + 1,
+                );
             } else {
-                at = memchr2(quote, b'\\', self.rest(at)).map_or(self.value.len(), |found| at + found);
+                at = memchr2(quote, b'\\', self.rest(at))
+                    .map_or(self.value.len(), |found| at + found);
             }
         }
         let end = self.value.len();
-        (Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(opening, 0), end)
+        (
+            Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(opening, 0),
+            end,
+        )
     }
 
     /// A name in backticks, which can be a function.
     fn backticks(&self, at: usize) -> (Token<'a>, usize) {
         let (mut token, next) = self.quoted(at + 1, b'`', b'`');
         let is_function = words::kind(token.text()) == Some(Kind::Function);
-        token.kind = if is_function { Kind::Function } else { Kind::Word };
+        token.kind = if is_function {
+            Kind::Function
+        } else {
+            Kind::Word
+        };
         (token, next)
     }
 
@@ -190,7 +225,10 @@ impl<'a> Lexer<'a> {
             Some(found) => (start + found, mark, start + found + delimiter.len()),
             None => (self.value.len(), 0, self.value.len()),
         };
-        (Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(mark, closing), next)
+        (
+            Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(mark, closing),
+            next,
+        )
     }
 
     fn digits_in_quotes(&self, is_digit: fn(u8) -> bool) -> (Token<'a>, usize) {
@@ -205,7 +243,9 @@ impl<'a> Lexer<'a> {
     /// `$1,000.00`, `$$text$$`, `$tag$text$tag$`, or a word.
     fn dollar(&self) -> (Token<'a>, usize) {
         let at = self.at;
-        let digits = self.count_from(at + 1, |byte| byte.is_ascii_digit() || matches!(byte, b'.' | b','));
+        let digits = self.count_from(at + 1, |byte| {
+            byte.is_ascii_digit() || matches!(byte, b'.' | b',')
+        });
         if digits == 1 && self.byte(at + 1) == Some(b'.') {
             return self.word();
         }
@@ -213,21 +253,31 @@ impl<'a> Lexer<'a> {
             return self.take(Kind::Number, 1 + digits);
         }
         let letters = self.count_from(at + 1, |byte| byte.is_ascii_alphabetic());
-        match (self.byte(at + 1 + letters), self.value.get(at..at + 2 + letters)) {
+        match (
+            self.byte(at + 1 + letters),
+            self.value.get(at..at + 2 + letters),
+        ) {
             (Some(b'$'), Some(tag)) => self.delimited(at + 2 + letters, tag, b'$'),
             _ => self.take(Kind::Word, 1),
         }
     }
 
     fn variable(&self) -> (Token<'a>, usize) {
-        let signs = if self.byte(self.at + 1) == Some(b'@') { 2 } else { 1 };
+        let signs = if self.byte(self.at + 1) == Some(b'@') {
+            2
+        } else {
+            1
+        };
         let start = self.at + signs;
         let (mut token, next) = match self.byte(start) {
             Some(b'`') => self.backticks(start),
             Some(quote @ (b'\'' | b'"')) => self.quoted(start + 1, quote, quote),
             _ => {
                 let len = self.count_from(start, |byte| !ends_variable(byte));
-                (Token::new(Kind::Variable, self.value, start, start + len), start + len)
+                (
+                    Token::new(Kind::Variable, self.value, start, start + len),
+                    start + len,
+                )
             }
         };
         token.kind = Kind::Variable;
@@ -236,7 +286,10 @@ impl<'a> Lexer<'a> {
 
     fn number(&self) -> (Token<'a>, usize) {
         let at = self.at;
-        let prefix = (self.byte(at), self.byte(at + 1).map(|byte| byte.to_ascii_lowercase()));
+        let prefix = (
+            self.byte(at),
+            self.byte(at + 1).map(|byte| byte.to_ascii_lowercase()),
+        );
         let is_digit: Option<fn(u8) -> bool> = match prefix {
             (Some(b'0'), Some(b'x')) => Some(|byte| byte.is_ascii_hexdigit()),
             (Some(b'0'), Some(b'b')) => Some(|byte| matches!(byte, b'0' | b'1')),
@@ -244,7 +297,14 @@ impl<'a> Lexer<'a> {
         };
         if let Some(is_digit) = is_digit {
             let digits = self.count_from(at + 2, is_digit);
-            return self.take(if digits == 0 { Kind::Word } else { Kind::Number }, 2 + digits);
+            return self.take(
+                if digits == 0 {
+                    Kind::Word
+                } else {
+                    Kind::Number
+                },
+                2 + digits,
+            );
         }
         let digits = |from| self.count_from(from, |byte| byte.is_ascii_digit());
         let mut end = at + digits(at);
@@ -268,7 +328,9 @@ impl<'a> Lexer<'a> {
         }
         // Oracle's float suffixes: `1.5f`. But `1from` is a number and a word.
         if let Some(b'd' | b'D' | b'f' | b'F') = self.byte(end)
-            && self.byte(end + 1).is_none_or(|next| is_space(next) || matches!(next, b';' | b'u' | b'U'))
+            && self
+                .byte(end + 1)
+                .is_none_or(|next| is_space(next) || matches!(next, b';' | b'u' | b'U'))
         {
             end += 1;
         }
@@ -301,7 +363,11 @@ impl<'a> Lexer<'a> {
         };
         // PostgreSQL nests comments, and MySQL runs comments that begin with `!`.
         let is_nested = find_pair(rest.get(..=end).unwrap_or_default(), *b"/*").is_some();
-        let kind = if is_nested || rest.first() == Some(&b'!') { Kind::Evil } else { Kind::Comment };
+        let kind = if is_nested || rest.first() == Some(&b'!') {
+            Kind::Evil
+        } else {
+            Kind::Comment
+        };
         self.take(kind, end + 4)
     }
 
@@ -327,7 +393,10 @@ impl<'a> Lexer<'a> {
 
     /// Returns a token that consists of the next bytes.
     fn take(&self, kind: Kind, len: usize) -> (Token<'a>, usize) {
-        (Token::new(kind, self.value, self.at, self.at + len), self.at + len)
+        (
+            Token::new(kind, self.value, self.at, self.at + len),
+            self.at + len,
+        )
     }
 
     fn byte(&self, at: usize) -> Option<u8> {
@@ -339,7 +408,10 @@ impl<'a> Lexer<'a> {
     }
 
     fn count_from(&self, from: usize, is_counted: impl Fn(u8) -> bool) -> usize {
-        self.rest(from).iter().take_while(|byte| is_counted(**byte)).count()
+        self.rest(from)
+            .iter()
+            .take_while(|byte| is_counted(**byte))
+            .count()
     }
 }
 
@@ -359,9 +431,8 @@ fn is_skipped(byte: u8) -> bool {
 }
 
 fn ends_word(byte: u8) -> bool {
-    const ENDS: [bool; 256] = byte_table!(
-        |byte| (is_separator(byte) && byte != b'`') || matches!(byte, b'[' | b']' | b'{' | b'}' | 0xa0)
-    );
+    const ENDS: [bool; 256] = byte_table!(|byte| (is_separator(byte) && byte != b'`')
+        || matches!(byte, b'[' | b']' | b'{' | b'}' | 0xa0));
     ENDS.get(usize::from(byte)) == Some(&true)
 }
 

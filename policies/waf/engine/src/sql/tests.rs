@@ -38,12 +38,24 @@ fn harmless_texts_are_not_found() {
 #[test]
 fn a_tolerant_search_accepts_globs_and_code_but_no_padded_attack() {
     let is_found = |value: &str| {
-        SqlSearch::tolerant().advance(value.as_bytes(), &mut WorkMeter::unlimited()).unwrap().is_some()
+        SqlSearch::tolerant()
+            .advance(value.as_bytes(), &mut WorkMeter::unlimited())
+            .unwrap()
+            .is_some()
     };
     for text in ["images/*", "if a == '-':\n    stop()"] {
-        assert!(find_sql(text.as_bytes()).is_some() && !is_found(text), "{text}");
+        assert!(
+            find_sql(text.as_bytes()).is_some() && !is_found(text),
+            "{text}"
+        );
     }
-    for attack in ["a\nb' or 'x", "a\nb'='", "a\nb'--", "a\nb'+ascii(c)+'d", "1/*"] {
+    for attack in [
+        "a\nb' or 'x",
+        "a\nb'='",
+        "a\nb'--",
+        "a\nb'+ascii(c)+'d",
+        "1/*",
+    ] {
         assert!(is_found(attack), "{attack}");
     }
 }

@@ -83,19 +83,46 @@ pub(super) struct Token<'a> {
 impl<'a> Token<'a> {
     /// A token whose text is the given part of a value.
     pub(super) fn new(kind: Kind, value: &'a [u8], start: usize, end: usize) -> Self {
-        let text = value.get(start..end.min(start + TEXT_MAX)).unwrap_or_default();
-        Self { kind, start, end, opening: 0, closing: 0, text }
+        let text = value
+            .get(start..end.min(start + TEXT_MAX))
+            .unwrap_or_default();
+        Self {
+            kind,
+            start,
+            end,
+            opening: 0,
+            closing: 0,
+            text,
+        }
     }
 
     /// Sets the opening and closing quotes. 0 means that a quote is missing.
     pub(super) fn with_quotes(self, opening: u8, closing: u8) -> Self {
-        Self { opening, closing, ..self }
+        Self {
+            opening,
+            closing,
+            ..self
+        }
     }
 
     /// Returns the same token, borrowing its text from another buffer.
     pub(super) fn with_text(self, text: &[u8]) -> Token<'_> {
-        let Self { kind, start, end, opening, closing, .. } = self;
-        Token { kind, start, end, opening, closing, text }
+        let Self {
+            kind,
+            start,
+            end,
+            opening,
+            closing,
+            ..
+        } = self;
+        Token {
+            kind,
+            start,
+            end,
+            opening,
+            closing,
+            text,
+        }
     }
 
     /// The first bytes of the text.

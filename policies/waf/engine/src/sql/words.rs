@@ -12,15 +12,23 @@ use super::token::{Kind, TEXT_MAX};
 /// The letter in the table that marks fingerprints. Their keys begin with `0`.
 const FINGERPRINT: u8 = b'F';
 
-static WORDS: LazyLock<HashMap<&'static [u8], u8, ahash::RandomState>> =
-    LazyLock::new(|| SQL_KEYWORDS.iter().map(|word| (word.word.as_bytes(), word.token_type)).collect());
+static WORDS: LazyLock<HashMap<&'static [u8], u8, ahash::RandomState>> = LazyLock::new(|| {
+    SQL_KEYWORDS
+        .iter()
+        .map(|word| (word.word.as_bytes(), word.token_type))
+        .collect()
+});
 
 /// For each upper-case first byte, a bitmap of keyword lengths. It rules out most other words
 /// without a search.
 static LENGTHS: LazyLock<[u32; 256]> = LazyLock::new(|| {
     let mut lengths = [0; 256];
     for word in SQL_KEYWORDS {
-        if let Some(lengths) = word.word.bytes().next().and_then(|first| lengths.get_mut(usize::from(first)))
+        if let Some(lengths) = word
+            .word
+            .bytes()
+            .next()
+            .and_then(|first| lengths.get_mut(usize::from(first)))
         {
             *lengths |= 1 << (word.word.len() % 32);
         }
@@ -30,7 +38,9 @@ static LENGTHS: LazyLock<[u32; 256]> = LazyLock::new(|| {
 
 /// Returns the kind of a word or phrase, in any case. `None` if it has no meaning in SQL.
 pub(super) fn kind(word: &[u8]) -> Option<Kind> {
-    letter(word).filter(|letter| *letter != FINGERPRINT).map(Kind::from_letter)
+    letter(word)
+        .filter(|letter| *letter != FINGERPRINT)
+        .map(Kind::from_letter)
 }
 
 /// Returns the phrase that two words form, and its kind. `None` if they are no phrase of SQL.
@@ -49,7 +59,9 @@ pub(super) fn phrase(left: &[u8], right: &[u8]) -> Option<(&'static [u8], Kind)>
 
 /// True if a keyword with the same first byte has this length.
 fn has_length(word: &[u8], len: usize) -> bool {
-    let lengths = word.first().and_then(|first| LENGTHS.get(usize::from(first.to_ascii_uppercase())));
+    let lengths = word
+        .first()
+        .and_then(|first| LENGTHS.get(usize::from(first.to_ascii_uppercase())));
     lengths.is_some_and(|lengths| lengths & (1 << (len % 32)) != 0)
 }
 

@@ -7,7 +7,9 @@ pub(crate) fn url_decode(text: &[u8]) -> Vec<u8> {
     let mut output = Vec::new();
     let mut rest = text;
     while let Some((first, after)) = rest.split_first() {
-        let code = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
+        let code = after
+            .get(..2)
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         let code = code
             .filter(|_| *first == b'%')
             .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
@@ -19,17 +21,30 @@ pub(crate) fn url_decode(text: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn form(text: &[u8]) -> Vec<Field> {
-    let parts = text.split(|byte| *byte == b'&').filter(|part| !part.is_empty());
+    let parts = text
+        .split(|byte| *byte == b'&')
+        .filter(|part| !part.is_empty());
     let field = |part: &[u8]| {
         let mut parts = part.splitn(2, |byte| *byte == b'=').map(url_decode);
-        Field { name: parts.next().unwrap_or_default(), value: parts.next().unwrap_or_default() }
+        Field {
+            name: parts.next().unwrap_or_default(),
+            value: parts.next().unwrap_or_default(),
+        }
     };
     parts.map(field).collect()
 }
 
 pub(crate) fn parse(content_type: &str, raw: Vec<u8>) -> Body {
-    let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let mut body = Body { raw, ..Body::default() };
+    let media_type = content_type
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
+    let mut body = Body {
+        raw,
+        ..Body::default()
+    };
     match &*media_type {
         "application/x-www-form-urlencoded" => {
             body.syntax = Syntax::Form;
@@ -37,8 +52,15 @@ pub(crate) fn parse(content_type: &str, raw: Vec<u8>) -> Body {
         }
         "multipart/form-data" => {
             body.syntax = Syntax::Multipart;
-            let boundary = content_type.split_once("boundary=").map_or("", |(_, rest)| rest);
-            let boundary = boundary.split(';').next().unwrap_or_default().trim_matches('"').to_owned();
+            let boundary = content_type
+                .split_once("boundary=")
+                .map_or("", |(_, rest)| rest);
+            let boundary = boundary
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .trim_matches('"')
+                .to_owned();
             multipart(&boundary, &mut body);
         }
         _ if media_type.ends_with("json") => {
@@ -58,9 +80,9 @@ pub(crate) fn parse(content_type: &str, raw: Vec<u8>) -> Body {
 
 fn json(name: &str, value: &Value, fields: &mut Fields) {
     match value {
-        Value::Object(members) => {
-            members.iter().for_each(|(key, value)| json(&format!("{name}.{key}"), value, fields))
-        }
+        Value::Object(members) => members
+            .iter()
+            .for_each(|(key, value)| json(&format!("{name}.{key}"), value, fields)),
         Value::Array(items) => {
             items
                 .iter()
@@ -68,17 +90,24 @@ fn json(name: &str, value: &Value, fields: &mut Fields) {
                 .for_each(|(index, value)| json(&format!("{name}.{index}"), value, fields));
         }
         _ => {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let text = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
             fields.push(name.as_bytes(), text.as_bytes());
         }
     }
 }
 
 fn parameter(header: &str, name: &str) -> Option<String> {
-    let start =
-        [" ", ";"].iter().find_map(|before| header.find(&format!("{before}{name}=")))? + name.len() + 2;
+    let start = [" ", ";"]
+        .iter()
+        .find_map(|before| header.find(&format!("{before}{name}=")))?
+        + name.len()
+        + 2;
     let value = header.get(start..)?;
-    let quoted = value.strip_prefix('"').and_then(|value| value.rsplit_once('"').map(|(value, _)| value));
+    let quoted = value
+        .strip_prefix('"')
+        .and_then(|value| value.rsplit_once('"').map(|(value, _)| value));
     let is_next = |value: &str| value.find("\"; ").map(|end| value[..end].to_owned());
     Some(match quoted {
         Some(quoted) => is_next(quoted).unwrap_or_else(|| quoted.to_owned()),
@@ -88,19 +117,31 @@ fn parameter(header: &str, name: &str) -> Option<String> {
 
 fn multipart(boundary: &str, body: &mut Body) {
     let text: String = body.raw.iter().map(|byte| char::from(*byte)).collect();
-    let bytes =
-        |text: &str| text.chars().filter_map(|character| u8::try_from(character).ok()).collect::<Vec<u8>>();
+    let bytes = |text: &str| {
+        text.chars()
+            .filter_map(|character| u8::try_from(character).ok())
+            .collect::<Vec<u8>>()
+    };
     for part in text.split(&format!("--{boundary}")).skip(1) {
-        let Some((head, content)) = part.trim_start_matches("\r\n").split_once("\r\n\r\n") else { continue };
+        let Some((head, content)) = part.trim_start_matches("\r\n").split_once("\r\n\r\n") else {
+            continue;
+        };
         let headers: Vec<&str> = head.split("\r\n").collect();
-        let disposition =
-            headers.iter().find(|line| line.to_ascii_lowercase().starts_with("content-disposition"));
+        let disposition = headers
+            .iter()
+            .find(|line| line.to_ascii_lowercase().starts_with("content-disposition"));
         let disposition = disposition.copied().unwrap_or_default();
         let name = bytes(&parameter(disposition, "name").unwrap_or_default());
         let content = bytes(content.strip_suffix("\r\n").unwrap_or(content));
-        headers.iter().for_each(|line| body.part_headers.push(&name, &bytes(line)));
+        headers
+            .iter()
+            .for_each(|line| body.part_headers.push(&name, &bytes(line)));
         match parameter(disposition, "filename") {
-            Some(file) => body.files.push(File { field: name, name: bytes(&file), len: content.len() }),
+            Some(file) => body.files.push(File {
+                field: name,
+                name: bytes(&file),
+                len: content.len(),
+            }),
             None => body.arguments.push(&name, &content),
         }
     }
@@ -111,14 +152,28 @@ fn xml(body: &mut Body) {
     let decode = |text: &str| {
         let mut output = String::new();
         let mut rest = text;
-        while let Some((before, (entity, after))) =
-            rest.split_once('&').and_then(|(a, b)| Some((a, b.split_once(';')?)))
+        while let Some((before, (entity, after))) = rest
+            .split_once('&')
+            .and_then(|(a, b)| Some((a, b.split_once(';')?)))
         {
             output.push_str(before);
-            let code = entity.strip_prefix("#x").map(|digits| u32::from_str_radix(digits, 16).ok());
-            let code = code.or_else(|| entity.strip_prefix('#').map(|digits| digits.parse().ok())).flatten();
-            let named = [("lt", '<'), ("gt", '>'), ("quot", '"'), ("apos", '\''), ("amp", '&')];
-            let named = named.into_iter().find(|(name, _)| *name == entity).map(|(_, character)| character);
+            let code = entity
+                .strip_prefix("#x")
+                .map(|digits| u32::from_str_radix(digits, 16).ok());
+            let code = code
+                .or_else(|| entity.strip_prefix('#').map(|digits| digits.parse().ok()))
+                .flatten();
+            let named = [
+                ("lt", '<'),
+                ("gt", '>'),
+                ("quot", '"'),
+                ("apos", '\''),
+                ("amp", '&'),
+            ];
+            let named = named
+                .into_iter()
+                .find(|(name, _)| *name == entity)
+                .map(|(_, character)| character);
             output.extend(code.and_then(char::from_u32).or(named));
             rest = after;
         }
@@ -132,8 +187,10 @@ fn xml(body: &mut Body) {
             let mut rest = tag;
             while let Some((_, value)) = rest.split_once('=') {
                 let quote = value.chars().next().unwrap_or('"');
-                let (value, after) =
-                    value.get(1..).and_then(|value| value.split_once(quote)).unwrap_or_default();
+                let (value, after) = value
+                    .get(1..)
+                    .and_then(|value| value.split_once(quote))
+                    .unwrap_or_default();
                 body.xml_attributes.push(decode(value));
                 rest = after;
             }

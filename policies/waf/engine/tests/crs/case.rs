@@ -47,41 +47,68 @@ fn expectation(output: &Value) -> Expectation {
         return Expectation::ServerRefuses;
     }
     let ids = |value: &Value| {
-        let ids = value.as_array().into_iter().flatten().filter_map(Value::as_u64);
+        let ids = value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_u64);
         ids.map(|id| u32::try_from(id).unwrap()).collect::<Vec<_>>()
     };
     let log = &output["log"];
     // The other way to name a rule: `match_regex: id "920100"`.
     let id_in = |value: &Value| {
-        let digits: String = value.as_str()?.chars().filter(char::is_ascii_digit).collect();
+        let digits: String = value
+            .as_str()?
+            .chars()
+            .filter(char::is_ascii_digit)
+            .collect();
         digits.get(..6)?.parse().ok()
     };
-    let matching = ids(&log["expect_ids"]).into_iter().chain(id_in(&log["match_regex"])).collect();
-    let others = ids(&log["no_expect_ids"]).into_iter().chain(id_in(&log["no_match_regex"])).collect();
+    let matching = ids(&log["expect_ids"])
+        .into_iter()
+        .chain(id_in(&log["match_regex"]))
+        .collect();
+    let others = ids(&log["no_expect_ids"])
+        .into_iter()
+        .chain(id_in(&log["no_match_regex"]))
+        .collect();
     Expectation::Rules { matching, others }
 }
 
 fn field(name: &str, value: impl Into<Vec<u8>>) -> Field {
-    Field { name: name.to_ascii_lowercase().into_bytes(), value: value.into() }
+    Field {
+        name: name.to_ascii_lowercase().into_bytes(),
+        value: value.into(),
+    }
 }
 
 fn request(input: &Value) -> Request {
     if let Some(encoded) = input["encoded_request"].as_str() {
         let encoded: String = encoded.split_whitespace().collect();
-        let raw = base64::engine::general_purpose::STANDARD.decode(encoded).unwrap();
+        let raw = base64::engine::general_purpose::STANDARD
+            .decode(encoded)
+            .unwrap();
         return parse(&raw);
     }
     let text = |name: &str, default: &str| match &input[name] {
         Value::Null => default.to_owned(),
-        value => value.as_str().map_or_else(|| value.to_string(), str::to_owned),
+        value => value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned),
     };
     let mut headers = Vec::new();
     for (name, value) in input["headers"].as_object().into_iter().flatten() {
-        headers.push(field(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned)));
+        headers.push(field(
+            name,
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned),
+        ));
     }
     let mut data = text("data", "").into_bytes();
     let method = text("method", "GET");
-    let has = |headers: &[Field], name: &str| headers.iter().any(|field| field.name == name.as_bytes());
+    let has =
+        |headers: &[Field], name: &str| headers.iter().any(|field| field.name == name.as_bytes());
     let completes = input["autocomplete_headers"] != false;
     if completes && !data.is_empty() {
         if !has(&headers, "content-type") {
@@ -92,8 +119,16 @@ fn request(input: &Value) -> Request {
             data = encode(&data);
         }
     }
-    if headers.iter().any(|field| field.value.windows(20).any(|window| window == b"multipart/form-data;")) {
-        data = data.split(|byte| *byte == b'\n').collect::<Vec<_>>().join(&b"\r\n"[..]);
+    if headers.iter().any(|field| {
+        field
+            .value
+            .windows(20)
+            .any(|window| window == b"multipart/form-data;")
+    }) {
+        data = data
+            .split(|byte| *byte == b'\n')
+            .collect::<Vec<_>>()
+            .join(&b"\r\n"[..]);
     }
     if completes {
         if !has(&headers, "connection") {
@@ -106,7 +141,13 @@ fn request(input: &Value) -> Request {
         }
     }
     let protocol = text("version", "HTTP/1.1");
-    build(method.into_bytes(), text("uri", "/").into_bytes(), &protocol, headers, data)
+    build(
+        method.into_bytes(),
+        text("uri", "/").into_bytes(),
+        &protocol,
+        headers,
+        data,
+    )
 }
 
 /// Encodes the names and values of a form.
@@ -132,7 +173,10 @@ fn encode(data: &[u8]) -> Vec<u8> {
 
 /// Parses a request that is written byte by byte.
 fn parse(raw: &[u8]) -> Request {
-    let end = raw.windows(4).position(|window| window == b"\r\n\r\n").unwrap_or(raw.len());
+    let end = raw
+        .windows(4)
+        .position(|window| window == b"\r\n\r\n")
+        .unwrap_or(raw.len());
     let head = String::from_utf8_lossy(&raw[..end]).into_owned();
     let mut lines = head.split("\r\n");
     let mut line = lines.next().unwrap_or_default().splitn(3, ' ');
@@ -143,21 +187,49 @@ fn parse(raw: &[u8]) -> Request {
         .map(|(name, value)| field(name, value.trim()))
         .collect();
     let data = raw.get(end + 4..).unwrap_or_default().to_vec();
-    build(method.into_bytes(), target.into_bytes(), &protocol, headers, data)
+    build(
+        method.into_bytes(),
+        target.into_bytes(),
+        &protocol,
+        headers,
+        data,
+    )
 }
 
-fn build(method: Vec<u8>, target: Vec<u8>, protocol: &str, headers: Vec<Field>, data: Vec<u8>) -> Request {
-    let query = target.iter().position(|byte| *byte == b'?').map(|at| target[at + 1..].to_vec());
+fn build(
+    method: Vec<u8>,
+    target: Vec<u8>,
+    protocol: &str,
+    headers: Vec<Field>,
+    data: Vec<u8>,
+) -> Request {
+    let query = target
+        .iter()
+        .position(|byte| *byte == b'?')
+        .map(|at| target[at + 1..].to_vec());
     let query = body::form(&query.unwrap_or_default());
     let cookies = headers.iter().filter(|field| field.name == b"cookie");
-    let cookies = cookies.flat_map(|field| field.value.split(|byte| *byte == b';')).map(|cookie| {
-        let mut parts = cookie.trim_ascii().splitn(2, |byte| *byte == b'=').map(<[u8]>::to_vec);
-        Field { name: parts.next().unwrap_or_default(), value: parts.next().unwrap_or_default() }
-    });
+    let cookies = cookies
+        .flat_map(|field| field.value.split(|byte| *byte == b';'))
+        .map(|cookie| {
+            let mut parts = cookie
+                .trim_ascii()
+                .splitn(2, |byte| *byte == b'=')
+                .map(<[u8]>::to_vec);
+            Field {
+                name: parts.next().unwrap_or_default(),
+                value: parts.next().unwrap_or_default(),
+            }
+        });
     let cookies = cookies.filter(|cookie| !cookie.name.is_empty()).collect();
-    let content_type =
-        headers.iter().find(|field| field.name == b"content-type").map(|field| field.value.clone());
-    let body = body::parse(&String::from_utf8_lossy(&content_type.unwrap_or_default()), data);
+    let content_type = headers
+        .iter()
+        .find(|field| field.name == b"content-type")
+        .map(|field| field.value.clone());
+    let body = body::parse(
+        &String::from_utf8_lossy(&content_type.unwrap_or_default()),
+        data,
+    );
     Request {
         id: "aZ3f".to_owned(),
         method,
@@ -175,18 +247,28 @@ fn build(method: Vec<u8>, target: Vec<u8>, protocol: &str, headers: Vec<Field>, 
 impl Case {
     /// Returns the response of the server that CRS uses. It answers with a part of the request.
     pub(crate) fn response(&self) -> Response {
-        let mut response = Response { status: 200, ..Response::default() };
+        let mut response = Response {
+            status: 200,
+            ..Response::default()
+        };
         if self.request.target.starts_with(b"/reflect")
             && let Ok(wanted) = serde_json::from_slice::<Value>(&self.request.body.raw)
         {
-            response.status =
-                wanted["status"].as_u64().and_then(|status| status.try_into().ok()).unwrap_or(200);
+            response.status = wanted["status"]
+                .as_u64()
+                .and_then(|status| status.try_into().ok())
+                .unwrap_or(200);
             let headers = wanted["headers"].as_object().into_iter().flatten();
-            response.headers =
-                headers.map(|(name, value)| field(name, value.as_str().unwrap_or_default())).collect();
+            response.headers = headers
+                .map(|(name, value)| field(name, value.as_str().unwrap_or_default()))
+                .collect();
             let encoded = wanted["encodedBody"].as_str().unwrap_or_default();
-            let decoded = base64::engine::general_purpose::STANDARD.decode(encoded).unwrap_or_default();
-            response.body = wanted["body"].as_str().map_or(decoded, |body| body.as_bytes().to_vec());
+            let decoded = base64::engine::general_purpose::STANDARD
+                .decode(encoded)
+                .unwrap_or_default();
+            response.body = wanted["body"]
+                .as_str()
+                .map_or(decoded, |body| body.as_bytes().to_vec());
         }
         response
     }

@@ -41,10 +41,16 @@ const VARIABLES: [(&str, &str); 7] = [
 
 fn read_rules(folder: &Path) -> Files {
     let mut files = Files::default();
-    files.insert("crs-setup.conf", std::fs::read(folder.join("crs-setup.conf.example")).unwrap());
+    files.insert(
+        "crs-setup.conf",
+        std::fs::read(folder.join("crs-setup.conf.example")).unwrap(),
+    );
     for entry in std::fs::read_dir(folder.join("rules")).unwrap() {
         let path = entry.unwrap().path();
-        if path.extension().is_some_and(|end| end == "conf" || end == "data") {
+        if path
+            .extension()
+            .is_some_and(|end| end == "conf" || end == "data")
+        {
             let name = path.file_name().unwrap().to_string_lossy();
             files.insert(format!("rules/{name}"), std::fs::read(&path).unwrap());
         }
@@ -71,8 +77,17 @@ fn inspect(
     scratch: &mut Scratch,
 ) -> Inspection {
     let mut inspection = Inspection::new(program.clone(), exceptions.into(), 5);
-    let request = Request { response: case.response(), ..case.request.clone() };
-    for phase in [Phase::Head, Phase::Body, Phase::ResponseHead, Phase::ResponseBody, Phase::End] {
+    let request = Request {
+        response: case.response(),
+        ..case.request.clone()
+    };
+    for phase in [
+        Phase::Head,
+        Phase::Body,
+        Phase::ResponseHead,
+        Phase::ResponseBody,
+        Phase::End,
+    ] {
         inspection.begin(phase);
         while inspection.advance(&request, scratch, 100_000) == Progress::More {}
     }
@@ -94,7 +109,10 @@ fn read_suite() -> (RuleSet, Vec<Case>) {
 #[test]
 fn exceptions_for_all_findings_let_a_request_pass() {
     let (rules, cases) = read_suite();
-    let settings = Settings { last_phase: Phase::ResponseBody, ..Settings::new(4) };
+    let settings = Settings {
+        last_phase: Phase::ResponseBody,
+        ..Settings::new(4)
+    };
     let program = Arc::new(Program::compile(&rules, &settings).unwrap());
     let mut scratch = Scratch::default();
     let (mut denied, mut failed) = (0, Vec::new());
@@ -105,7 +123,10 @@ fn exceptions_for_all_findings_let_a_request_pass() {
         }
         denied += 1;
         let is_sum = |tags: &[String]| tags.iter().any(|tag| tag == "anomaly-evaluation");
-        let findings = found.findings().iter().filter(|finding| !is_sum(&finding.tags));
+        let findings = found
+            .findings()
+            .iter()
+            .filter(|finding| !is_sum(&finding.tags));
         let exceptions: Vec<Exception> = findings
             .map(|finding| {
                 let target = (!finding.target.is_empty()).then_some(&*finding.target);
@@ -114,14 +135,19 @@ fn exceptions_for_all_findings_let_a_request_pass() {
             .collect();
         let rest = inspect(&program, &exceptions, case, &mut scratch);
         if rest.is_denied() {
-            let describe =
-                |finding: &waf_engine::rules::Finding| format!("{} {}", finding.rule, finding.target);
+            let describe = |finding: &waf_engine::rules::Finding| {
+                format!("{} {}", finding.rule, finding.target)
+            };
             let rest: Vec<String> = rest.findings().iter().map(describe).collect();
             failed.push(format!("{}: {}", case.name, rest.join(", ")));
         }
     }
     assert!(denied > cases.len() / 5, "{denied}");
-    assert!(failed.is_empty(), "{} of {denied}: {failed:#?}", failed.len());
+    assert!(
+        failed.is_empty(),
+        "{} of {denied}: {failed:#?}",
+        failed.len()
+    );
 }
 
 #[test]
@@ -130,7 +156,9 @@ fn regression_tests_pass() {
     let settings = Settings {
         last_phase: Phase::End,
         ignored_rules: Vec::new(),
-        variables: VARIABLES.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
+        variables: VARIABLES
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .to_vec(),
         ..Settings::new(4)
     };
     let program = Arc::new(Program::compile(&rules, &settings).unwrap());
@@ -138,17 +166,25 @@ fn regression_tests_pass() {
     let (mut passed, mut failed) = (0, BTreeMap::new());
     for case in &cases {
         let inspection = inspect(&program, &[], case, &mut scratch);
-        let ids: Vec<u32> = inspection.findings().iter().map(|finding| finding.rule).collect();
+        let ids: Vec<u32> = inspection
+            .findings()
+            .iter()
+            .map(|finding| finding.rule)
+            .collect();
         let is_met = match &case.expectation {
             Expectation::Rules { matching, others } => {
-                matching.iter().all(|id| ids.contains(id)) && !others.iter().any(|id| ids.contains(id))
+                matching.iter().all(|id| ids.contains(id))
+                    && !others.iter().any(|id| ids.contains(id))
             }
             Expectation::ServerRefuses => true,
         };
         if is_met {
             passed += 1;
         } else {
-            failed.insert(case.name.clone(), format!("{:?}, but found {ids:?}", case.expectation));
+            failed.insert(
+                case.name.clone(),
+                format!("{:?}, but found {ids:?}", case.expectation),
+            );
         }
     }
     for (name, difference) in &failed {

@@ -54,7 +54,9 @@ impl Store for Hooked<Arc<dyn Store>> {
 
     fn write(&self, step: Step) -> Result<(), Error> {
         if let Some(left) = &mut self.1.lock().writes_left {
-            *left = left.checked_sub(1).ok_or_else(|| Error::Fatal("the process has ended".into()))?;
+            *left = left
+                .checked_sub(1)
+                .ok_or_else(|| Error::Fatal("the process has ended".into()))?;
         }
         self.0.write(step)
     }
@@ -75,10 +77,18 @@ impl Store for Hooked<Arc<dyn Store>> {
 /// Returns a writer with a new, empty store.
 fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
     let hooks = Arc::<Mutex<Hooks>>::default();
-    let stores =
-        Arc::new(Hooked(SledStores { dir: dir.join("store"), watch: Default::default() }, hooks.clone()));
+    let stores = Arc::new(Hooked(
+        SledStores {
+            dir: dir.join("store"),
+            watch: Default::default(),
+        },
+        hooks.clone(),
+    ));
     let boot = Boot::new(Arc::new(SystemFiles), dir.join("store-boot"));
-    let limits = StoreLimits { slack_bytes: 1 << 20, ..StoreLimits::default() };
+    let limits = StoreLimits {
+        slack_bytes: 1 << 20,
+        ..StoreLimits::default()
+    };
     let writer = StoreWriter::new(stores, boot, Some("boot".into()), limits);
     writer.replace(&State::default()).unwrap();
     (Arc::new(writer), hooks)
@@ -86,16 +96,32 @@ fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
 
 /// Applies a change to `state`, and writes it.
 fn change(writer: &StoreWriter, state: &mut State, ops: Vec<Op>) -> Result<(), Error> {
-    let request = Request::new("test", Command::Change(Change { base: state.config.revision, ops }));
+    let request = Request::new(
+        "test",
+        Command::Change(Change {
+            base: state.config.revision,
+            ops,
+        }),
+    );
     let log_id = log_id(1, state.config.revision.0 + 1);
     let mut steps = Vec::new();
-    state.apply(&Entry { log_id, payload: EntryPayload::Normal(request) }, &mut steps);
+    state.apply(
+        &Entry {
+            log_id,
+            payload: EntryPayload::Normal(request),
+        },
+        &mut steps,
+    );
     writer.write(steps, state)
 }
 
 fn consumers(count: usize) -> Vec<Op> {
     let name = |number| Name::new(&format!("c{number}")).unwrap();
-    let put = |number| Op::Put { kind: Kind::Consumer, name: name(number), doc: b"{}".as_slice().into() };
+    let put = |number| Op::Put {
+        kind: Kind::Consumer,
+        name: name(number),
+        doc: b"{}".as_slice().into(),
+    };
     (0..count).map(put).collect()
 }
 
@@ -111,7 +137,10 @@ fn a_large_change_is_stored_without_a_large_batch() {
     for count in [10, 1_000] {
         change(&writer, &mut state, consumers(count)).unwrap();
         let stored = stored(&writer);
-        assert_eq!((stored.applied, stored.config.consumers.len()), (state.applied, count));
+        assert_eq!(
+            (stored.applied, stored.config.consumers.len()),
+            (state.applied, count)
+        );
     }
     assert!((1..=writer.limits.batch_steps).contains(&hooks.lock().largest_batch));
 }
@@ -132,17 +161,33 @@ fn a_rebuild_returns_disk_space_and_keeps_the_changes_that_are_made_meanwhile() 
     let (writer, hooks) = start(dir.path());
     let (kind, name) = (Kind::Schema, Name::new("shop").unwrap());
     let doc = format!(r#"{{"packed":"{}"}}"#, "x".repeat(4 << 20));
-    change(&writer, &mut state, vec![Op::Put { kind, name: name.clone(), doc: doc.as_bytes().into() }])
-        .unwrap();
+    change(
+        &writer,
+        &mut state,
+        vec![Op::Put {
+            kind,
+            name: name.clone(),
+            doc: doc.as_bytes().into(),
+        }],
+    )
+    .unwrap();
     change(&writer, &mut state, vec![Op::Delete { kind, name }]).unwrap();
     writer.open.lock().as_ref().unwrap().store.flush().unwrap();
     let meanwhile = writer.clone();
-    hooks.lock().on_make = Some(Box::new(move || change(&meanwhile, &mut state, consumers(3)).unwrap()));
+    hooks.lock().on_make = Some(Box::new(move || {
+        change(&meanwhile, &mut state, consumers(3)).unwrap()
+    }));
 
     writer.shrink(64 << 20).unwrap();
-    assert!(writer.bytes() > 2 << 20, "a store is kept if it is in proportion to the snapshot");
+    assert!(
+        writer.bytes() > 2 << 20,
+        "a store is kept if it is in proportion to the snapshot"
+    );
     writer.shrink(0).unwrap();
     assert!(writer.bytes() <= 1 << 20, "{}", writer.bytes());
     let stored = stored(&writer);
-    assert_eq!((stored.applied, stored.config.consumers.len()), (Some(log_id(1, 3)), 3));
+    assert_eq!(
+        (stored.applied, stored.config.consumers.len()),
+        (Some(log_id(1, 3)), 3)
+    );
 }

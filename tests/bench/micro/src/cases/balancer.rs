@@ -31,9 +31,16 @@ pub(super) fn run(bench: &Bench) {
             ("maglev", json!({"maglev": {"by": {"header": "x-trace"}}})),
         ] {
             let mut config = Config::default();
-            put(&mut config, Kind::Upstream, "u", &json!({"balance": balance, "targets": targets}));
+            put(
+                &mut config,
+                Kind::Upstream,
+                "u",
+                &json!({"balance": balance, "targets": targets}),
+            );
             let plan = compile(&config);
-            let upstream = plan.upstream(&"u".parse().expect("a name")).expect("an upstream");
+            let upstream = plan
+                .upstream(&"u".parse().expect("a name"))
+                .expect("an upstream");
             bench.measure(&format!("{name}, {count} targets"), || {
                 choose(black_box(upstream), black_box(&headers)).expect("a target")
             });
@@ -44,7 +51,11 @@ pub(super) fn run(bench: &Bench) {
 /// Selects the first target for a request with these headers.
 fn choose<'u>(upstream: &'u CompiledUpstream, headers: &HeaderMap) -> Option<&'u str> {
     let client = || IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let affinity =
-        upstream.affinity.as_ref().map_or_else(Affinity::default, |rules| rules.read(headers, None, client));
-    Choice::with_affinity(upstream, affinity).pick().map(|picked| &*picked.endpoint.label)
+    let affinity = upstream
+        .affinity
+        .as_ref()
+        .map_or_else(Affinity::default, |rules| rules.read(headers, None, client));
+    Choice::with_affinity(upstream, affinity)
+        .pick()
+        .map(|picked| &*picked.endpoint.label)
 }

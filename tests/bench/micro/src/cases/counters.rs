@@ -28,7 +28,8 @@ fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], rng: &mut Rng) -> Recor
     let spread = (0..6).map(|_| rng.below(1_000)).sum::<u64>() as f64 / 1_000.0 - 3.0;
     #[allow(clippy::cast_possible_truncation, reason = "the duration is short")]
     let duration_us = (4_000.0 * (1.4 * spread).exp()) as u64;
-    let id = |kind: usize, at: u64| ids[kind][usize::try_from(at).unwrap_or_default() % ids[kind].len()];
+    let id =
+        |kind: usize, at: u64| ids[kind][usize::try_from(at).unwrap_or_default() % ids[kind].len()];
     Record {
         ended_ms: number * 1_000 / load.requests_per_s,
         duration_us,
@@ -45,11 +46,16 @@ fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], rng: &mut Rng) -> Recor
 fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
     let mut counts = Counts::new(&["timeout"]);
     let ids = [
-        (0..load.routes).map(|n| counts.route_id(&format!("team-{}-service-{n}", n % 17))).collect(),
-        (0..load.consumers).map(|n| counts.consumer_id(&format!("customer-{n}"))).collect(),
+        (0..load.routes)
+            .map(|n| counts.route_id(&format!("team-{}-service-{n}", n % 17)))
+            .collect(),
+        (0..load.consumers)
+            .map(|n| counts.consumer_id(&format!("customer-{n}")))
+            .collect(),
     ];
-    let targets: Vec<String> =
-        (0..2 * load.routes).map(|n| format!("10.0.{}.{}:8080", n / 250, n % 250)).collect();
+    let targets: Vec<String> = (0..2 * load.routes)
+        .map(|n| format!("10.0.{}.{}:8080", n / 250, n % 250))
+        .collect();
     let first = minute * 60 * load.requests_per_s;
     let mut rng = Rng::new(1, minute);
     let records: Vec<Record> = (first..first + 60 * load.requests_per_s)
@@ -58,18 +64,39 @@ fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
     let (time, ()) = time_fastest(1, || {
         for record in &records {
             counts.count(record);
-            let target =
-                &targets[(record.route as usize * 2 + usize::from(record.bytes_in % 2 == 0)) % targets.len()];
-            counts.count_attempt(record.route, "services", target, Some((200, record.duration_us * 9 / 10)));
+            let target = &targets[(record.route as usize * 2
+                + usize::from(record.bytes_in % 2 == 0))
+                % targets.len()];
+            counts.count_attempt(
+                record.route,
+                "services",
+                target,
+                Some((200, record.duration_us * 9 / 10)),
+            );
         }
     });
     (counts, time.div_f64(records.len() as f64))
 }
 
 pub(super) fn run(bench: &Bench) {
-    let tiny = || Load { requests_per_s: 20, routes: 10, consumers: 10, callers: 2 };
-    let typical = Load { requests_per_s: 5_000, routes: 400, consumers: 500, callers: 5 };
-    let large = Load { requests_per_s: 20_000, routes: 10_000, consumers: 5_000, callers: 4 };
+    let tiny = || Load {
+        requests_per_s: 20,
+        routes: 10,
+        consumers: 10,
+        callers: 2,
+    };
+    let typical = Load {
+        requests_per_s: 5_000,
+        routes: 400,
+        consumers: 500,
+        callers: 5,
+    };
+    let large = Load {
+        requests_per_s: 20_000,
+        routes: 10_000,
+        consumers: 5_000,
+        callers: 4,
+    };
     measure_minute(&bench.size(large, tiny()));
     let typical = bench.size(typical, tiny());
     measure_minute(&typical);
@@ -77,35 +104,74 @@ pub(super) fn run(bench: &Bench) {
     let (mut hour, mut stored) = (Counts::default(), Vec::new());
     for minute in 0..bench.size(60, 2) {
         let (counts, _) = count_minute(&typical, minute);
-        let summary = counts.summary(60 * minute, 60 * (minute + 1), Parts::ALL).encode();
+        let summary = counts
+            .summary(60 * minute, 60 * (minute + 1), Parts::ALL)
+            .encode();
         hour.add(&Summary::decode(&summary, Parts::ALL).expect("it was just encoded"));
         stored.push(summary);
     }
-    print_bytes("summary of an hour", hour.summary(0, 3_600, Parts::ALL).encode().len());
+    print_bytes(
+        "summary of an hour",
+        hour.summary(0, 3_600, Parts::ALL).encode().len(),
+    );
     for by in [By::Route, By::RouteConsumer, By::Target, By::Status] {
         let query = Query::new(by);
-        bench.measure(&format!("query {} minutes by {}", stored.len(), query.by), || {
-            let mut sum = Sum::default();
-            for summary in &stored {
-                sum.add("one", &Summary::decode(summary, query.parts()).expect("it was just encoded"));
-            }
-            query.answer(&sum, |_| None).expect("the query is possible").rows.len()
-        });
+        bench.measure(
+            &format!("query {} minutes by {}", stored.len(), query.by),
+            || {
+                let mut sum = Sum::default();
+                for summary in &stored {
+                    sum.add(
+                        "one",
+                        &Summary::decode(summary, query.parts()).expect("it was just encoded"),
+                    );
+                }
+                query
+                    .answer(&sum, |_| None)
+                    .expect("the query is possible")
+                    .rows
+                    .len()
+            },
+        );
     }
 }
 
 /// Prints the time, the memory and the size of the summary for one minute of traffic.
 fn measure_minute(load: &Load) {
-    println!("{} routes, {} requests per second", load.routes, load.requests_per_s);
+    println!(
+        "{} routes, {} requests per second",
+        load.routes, load.requests_per_s
+    );
     let before = resident_bytes();
     let (counts, time) = count_minute(load, 0);
     print_time("count a request", time);
-    print_bytes("more memory after a minute", resident_bytes().saturating_sub(before));
+    print_bytes(
+        "more memory after a minute",
+        resident_bytes().saturating_sub(before),
+    );
     for (name, parts) in [
         ("summary of a minute", Parts::ALL),
-        ("its routes", Parts { routes: true, ..Parts::default() }),
-        ("its consumers", Parts { consumers: true, ..Parts::default() }),
-        ("its targets", Parts { targets: true, ..Parts::default() }),
+        (
+            "its routes",
+            Parts {
+                routes: true,
+                ..Parts::default()
+            },
+        ),
+        (
+            "its consumers",
+            Parts {
+                consumers: true,
+                ..Parts::default()
+            },
+        ),
+        (
+            "its targets",
+            Parts {
+                targets: true,
+                ..Parts::default()
+            },
+        ),
     ] {
         print_bytes(name, counts.summary(0, 60, parts).encode().len());
     }

@@ -32,7 +32,9 @@ x.transformMap(k, v, v)|x.transformMapEntry(k, v, {string(k): v})|x[9999]|x.toJs
 fn values() -> Vec<(&'static str, String)> {
     let text = |part: &str, count: usize| format!("\"{}\"", part.repeat(count));
     let list = |element: &str, count: usize| format!("[{}]", vec![element; count].join(","));
-    let members: Vec<String> = (0..500).map(|index| format!("\"a-long-name-{index:04}\":{index}")).collect();
+    let members: Vec<String> = (0..500)
+        .map(|index| format!("\"a-long-name-{index:04}\":{index}"))
+        .collect();
     // A deterministic pseudo-random sequence.
     let bits = (0..20_000_u32).map(|index| index.wrapping_mul(2_654_435_761) >> 13 & 1);
     let mixed: String = bits.map(|bit| if bit == 0 { 'a' } else { 'b' }).collect();
@@ -40,8 +42,14 @@ fn values() -> Vec<(&'static str, String)> {
         ("1", "1".to_owned()),
         ("a short text", "\"ab\"".to_owned()),
         ("many digits", "9".repeat(20_000)),
-        ("a number between two doubles", "1.00000000000000005e300".to_owned()),
-        ("a small number with long digits", "2.9788675005480722e-235".to_owned()),
+        (
+            "a number between two doubles",
+            "1.00000000000000005e300".to_owned(),
+        ),
+        (
+            "a small number with long digits",
+            "2.9788675005480722e-235".to_owned(),
+        ),
         ("a long text", text("a", 20_000)),
         ("a text of a and b", format!("\"{mixed}\"")),
         ("many escapes", text("\\n", 10_000)),
@@ -50,7 +58,10 @@ fn values() -> Vec<(&'static str, String)> {
         ("an object", format!("{{{}}}", members.join(","))),
         ("a list of numbers", list("1", 5_000)),
         ("a list of empty objects", list("{}", 5_000)),
-        ("a list of escaped texts", list("\"\\u0061bcdefghij\"", 1_000)),
+        (
+            "a list of escaped texts",
+            list("\"\\u0061bcdefghij\"", 1_000),
+        ),
     ]
 }
 
@@ -66,16 +77,22 @@ pub(super) fn run(bench: &Bench) {
         );
         let program = Program::compile(&repeated, &scope).expect("the expressions are valid");
         for (x, x_json) in &values {
-            for (y, y_json) in values.iter().take(if text.contains('y') { values.len() } else { 1 }) {
-                let body =
-                    Value::from_json(format!("{{\"x\":{x_json},\"y\":{y_json}}}")).expect("valid JSON");
+            for (y, y_json) in values
+                .iter()
+                .take(if text.contains('y') { values.len() } else { 1 })
+            {
+                let body = Value::from_json(format!("{{\"x\":{x_json},\"y\":{y_json}}}"))
+                    .expect("valid JSON");
                 let facts = Body(body);
                 let (time, units) = time_fastest(calls, || {
                     let mut left = cost_max;
                     drop(program.run(&facts, &mut left));
                     (cost_max - left).max(1)
                 });
-                results.push((time.div_f64(units as f64), format!("{text}, where x is {x}, and y {y}")));
+                results.push((
+                    time.div_f64(units as f64),
+                    format!("{text}, where x is {x}, and y {y}"),
+                ));
             }
         }
     }

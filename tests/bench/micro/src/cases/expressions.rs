@@ -26,7 +26,10 @@ pub(super) fn run(bench: &Bench) {
     let small = json_order(16);
     let large = json_order(bench.size(1_600, 32));
     println!("small: {} bytes, large: {} bytes", small.len(), large.len());
-    let facts = Request { body: Value::from_json(small.clone()).expect("valid"), groups };
+    let facts = Request {
+        body: Value::from_json(small.clone()).expect("valid"),
+        groups,
+    };
     let program = |text: &str| Program::compile(text, &scope).expect("valid");
 
     for text in [
@@ -35,14 +38,20 @@ pub(super) fn run(bench: &Bench) {
         "body.items.exists(i, i.price > 100)",
     ] {
         let program = program(text);
-        bench.measure(text, || program.run_condition(&facts, COST_ON_HELPER).expect("runs"));
+        bench.measure(text, || {
+            program.run_condition(&facts, COST_ON_HELPER).expect("runs")
+        });
     }
 
     let text = "{'lines': body.items.map(i, {'id': i.id, 'title': i.name, 'price': i.price})}";
     let mapping = program(text);
     bench.measure(&format!("compile {text}"), || program(text));
-    bench.measure("map 16 parsed objects", || mapping.run(&facts, COST_ON_HELPER).expect("runs"));
-    bench.measure("map 16 parsed objects, write", || mapping.run_json(&facts, COST_ON_HELPER).expect("runs"));
+    bench.measure("map 16 parsed objects", || {
+        mapping.run(&facts, COST_ON_HELPER).expect("runs")
+    });
+    bench.measure("map 16 parsed objects, write", || {
+        mapping.run_json(&facts, COST_ON_HELPER).expect("runs")
+    });
 
     let mut edit = Edit::default();
     edit.remove("debug").expect("valid");
@@ -54,14 +63,22 @@ pub(super) fn run(bench: &Bench) {
         let parse = || Value::from_json(json.clone()).expect("valid");
         bench.measure(&format!("{size}: parse"), parse);
         bench.measure(&format!("{size}: parse, map each object, write"), || {
-            let facts = Request { body: parse(), groups: Value::null() };
+            let facts = Request {
+                body: parse(),
+                groups: Value::null(),
+            };
             mapping.run_json(&facts, COST_ON_HELPER).expect("runs")
         });
         bench.measure(&format!("{size}: parse, edit three members, write"), || {
             edit.apply(&parse(), &facts, COST_ON_HELPER).expect("runs")
         });
-        bench.measure(&format!("{size}: parse, remove items[].price, write"), || {
-            prices.apply(&parse(), &facts, COST_ON_HELPER).expect("runs")
-        });
+        bench.measure(
+            &format!("{size}: parse, remove items[].price, write"),
+            || {
+                prices
+                    .apply(&parse(), &facts, COST_ON_HELPER)
+                    .expect("runs")
+            },
+        );
     }
 }

@@ -34,13 +34,22 @@ const RESPONSE_HEADERS: [(&str, &str); 8] = [
 
 pub(super) fn run(bench: &Bench) {
     let small = "GET /orders/17 HTTP/1.1\r\nHost: api.shop.example\r\n\r\n".to_owned();
-    let lines = BROWSER_HEADERS.map(|(name, value)| format!("{name}: {value}\r\n")).concat();
+    let lines = BROWSER_HEADERS
+        .map(|(name, value)| format!("{name}: {value}\r\n"))
+        .concat();
     let browser = format!("GET /orders/17?full=1 HTTP/1.1\r\n{lines}\r\n");
-    for (name, head) in [("read a small request head", small), ("read a browser's request head", browser)] {
+    for (name, head) in [
+        ("read a small request head", small),
+        ("read a browser's request head", browser),
+    ] {
         let (mut buf, mut reader, limits) = (BytesMut::new(), Reader::default(), Limits::default());
         bench.measure(name, || {
             buf.extend_from_slice(black_box(head.as_bytes()));
-            let head = reader.read(&mut buf, &limits).ok().flatten().expect("a valid head");
+            let head = reader
+                .read(&mut buf, &limits)
+                .ok()
+                .flatten()
+                .expect("a valid head");
             (head.parts.headers.len(), head.keep_alive)
         });
     }
@@ -49,14 +58,27 @@ pub(super) fn run(bench: &Bench) {
     let usual = header_map(&BROWSER_HEADERS);
     let mut forged = usual.clone();
     forged.insert("x-forwarded-for", HeaderValue::from_static("203.0.113.9"));
-    forged.insert("connection", HeaderValue::from_static("keep-alive, x-trace"));
-    for (name, request) in [("clean a request", usual), ("clean a request with headers to drop", forged)] {
+    forged.insert(
+        "connection",
+        HeaderValue::from_static("keep-alive, x-trace"),
+    );
+    for (name, request) in [
+        ("clean a request", usual),
+        ("clean a request with headers to drop", forged),
+    ] {
         bench.measure_with(
             name,
             || request.clone(),
             |request| {
                 headers::clean_request(request, Trust::default());
-                forwarded::add(request, &peer, forwarded::Overrides::default(), None, Version::HTTP_11, false)
+                forwarded::add(
+                    request,
+                    &peer,
+                    forwarded::Overrides::default(),
+                    None,
+                    Version::HTTP_11,
+                    false,
+                )
             },
         );
     }
@@ -75,6 +97,13 @@ pub(super) fn run(bench: &Bench) {
     bench.measure("write a response head", || {
         out.clear();
         let (out, response) = (black_box(&mut out), black_box(&response));
-        encode::response(out, StatusCode::OK, response, Framing::Length(1024), Persistence::Implied, None);
+        encode::response(
+            out,
+            StatusCode::OK,
+            response,
+            Framing::Length(1024),
+            Persistence::Implied,
+            None,
+        );
     });
 }

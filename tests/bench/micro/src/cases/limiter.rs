@@ -19,26 +19,54 @@ pub(super) fn run(bench: &Bench) {
     let mut pushers = Vec::new();
     for keys in bench.size([1, 200_000, 1_000_000], [1, 10, 100]) {
         let before = resident_bytes();
-        let limiter = Limiter::new(Settings { keys: capacity, seed: 1 }, || {});
+        let limiter = Limiter::new(
+            Settings {
+                keys: capacity,
+                seed: 1,
+            },
+            || {},
+        );
         let mut pusher = Pusher::new(limiter.clone());
         pusher.set_peers(two_peers(), START);
         pushers.push(pusher);
 
         for client in 0..keys {
-            limiter.acquire(Request { key: key(client), rule, cost: 1 }, START);
+            limiter.acquire(
+                Request {
+                    key: key(client),
+                    rule,
+                    cost: 1,
+                },
+                START,
+            );
         }
-        print_bytes(&format!("{keys} keys: memory"), resident_bytes().saturating_sub(before));
+        print_bytes(
+            &format!("{keys} keys: memory"),
+            resident_bytes().saturating_sub(before),
+        );
 
         for threads in [1, 2] {
-            let (time, ()) = time_fastest(rounds, || decide(&limiter, rule, keys, threads, decisions));
-            print_time(&format!("{keys} keys: a decision, {threads} threads"), time / decisions);
+            let (time, ()) =
+                time_fastest(rounds, || decide(&limiter, rule, keys, threads, decisions));
+            print_time(
+                &format!("{keys} keys: a decision, {threads} threads"),
+                time / decisions,
+            );
         }
     }
 }
 
 fn two_peers() -> Peers {
-    let reachable = [2, 3].map(|id| Process { node: Node::from_id(id), started_at: START });
-    Peers { me: Node::from_id(1), reachable: reachable.to_vec(), has_members: true, is_isolated: false }
+    let reachable = [2, 3].map(|id| Process {
+        node: Node::from_id(id),
+        started_at: START,
+    });
+    Peers {
+        me: Node::from_id(1),
+        reachable: reachable.to_vec(),
+        has_members: true,
+        is_isolated: false,
+    }
 }
 
 /// Makes `decisions` rate limit decisions on each thread.
@@ -50,8 +78,14 @@ fn decide(limiter: &Limiter, rule: Rule, keys: u64, threads: u64, decisions: u32
                 for decision in 0..u64::from(decisions) {
                     // Uses keys in random order, and updates the time every 100 decisions, like a
                     // worker.
-                    number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
-                    let request = Request { key: key((number >> 33) % keys), rule, cost: 1 };
+                    number = number
+                        .wrapping_mul(6_364_136_223_846_793_005)
+                        .wrapping_add(1_442_695);
+                    let request = Request {
+                        key: key((number >> 33) % keys),
+                        rule,
+                        cost: 1,
+                    };
                     limiter.acquire(request, START + Duration::from_micros(decision / 100));
                 }
             });

@@ -41,7 +41,11 @@ fn limit(cluster: &Cluster, requests: u32, windows: Windows) {
         "policies": {"all": {"type": "rate-limit", "limit": {"requests": requests, "per": per}}},
         "routes": {"all": {"policies": ["all"], "respond": {"status": 200}}},
     });
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must(
+        "POST",
+        "/v1/apply?wait=all",
+        &json!({"document": document.to_string()}),
+    );
 }
 
 /// The connection of one client.
@@ -56,7 +60,10 @@ impl Client {
 
     fn send(&mut self, requests: usize) {
         let text = "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(requests);
-        self.0.get_mut().write_all(text.as_bytes()).expect("the node reads");
+        self.0
+            .get_mut()
+            .write_all(text.as_bytes())
+            .expect("the node reads");
     }
 
     /// Reads the next response, and returns its status.
@@ -104,7 +111,10 @@ impl Counts {
 /// the warm-up.
 fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Windows) -> Counts {
     let stop = Arc::<AtomicBool>::default();
-    let clients = proxies.iter().flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS)).enumerate();
+    let clients = proxies
+        .iter()
+        .flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS))
+        .enumerate();
     let each = rate / (proxies.len() * CLIENTS) as f64;
     let clients: Vec<_> = clients
         .map(|(number, proxy)| {
@@ -128,10 +138,14 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
         .collect();
     let first = unix_us() / windows.length_us + windows.warm_up;
     let end = first + windows.measured;
-    until("enough windows have passed", || (unix_us() / windows.length_us >= end).then_some(()));
+    until("enough windows have passed", || {
+        (unix_us() / windows.length_us >= end).then_some(())
+    });
     stop.store(true, Relaxed);
     let mut counted = Counts::default();
-    clients.into_iter().for_each(|client| counted.add(client.join().expect("the thread does not panic")));
+    clients
+        .into_iter()
+        .for_each(|client| counted.add(client.join().expect("the thread does not panic")));
     counted.0.retain(|window, _| (first..end).contains(window));
     counted
 }
@@ -143,7 +157,9 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
     let each = requests.div_ceil(clients * PARTS);
     let (window_us, ready) = (windows.length_us, Arc::new(Barrier::new(clients)));
     let begin_us = (unix_us() / window_us + windows.warm_up) * window_us + window_us / 10;
-    let threads = proxies.iter().flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS));
+    let threads = proxies
+        .iter()
+        .flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS));
     let threads: Vec<_> = threads
         .map(|proxy| {
             let ready = ready.clone();
@@ -155,11 +171,16 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
                     thread::park_timeout(Duration::from_micros(at_us.saturating_sub(unix_us())));
                     client.send(each);
                 }
-                (0..each * PARTS).filter(|_| client.read_status() == 200).count() as u64
+                (0..each * PARTS)
+                    .filter(|_| client.read_status() == 200)
+                    .count() as u64
             })
         })
         .collect();
-    let admitted = threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).sum();
+    let admitted = threads
+        .into_iter()
+        .map(|thread| thread.join().expect("the thread does not panic"))
+        .sum();
     let took_ms = unix_us().saturating_sub(begin_us) / 1_000;
     if took_ms > window_us * 85 / 100_000 {
         println!("(the burst took {took_ms} ms, longer than its window)");
@@ -179,11 +200,15 @@ fn print_row(name: &str, limit: u32, counted: &Counts) {
             .values()
             .map(|[admitted, _]| (sign * (*admitted as f64 - limit) / limit).max(0.0))
             .collect();
-        (each.iter().sum::<f64>() / each.len() as f64, each.iter().copied().fold(0.0, f64::max))
+        (
+            each.iter().sum::<f64>() / each.len() as f64,
+            each.iter().copied().fold(0.0, f64::max),
+        )
     };
     let (over, under) = (deviation(1.0), deviation(-1.0));
-    let [admitted, refused] =
-        counted.0.values().fold([0, 0], |sum, counts| [sum[0] + counts[0], sum[1] + counts[1]]);
+    let [admitted, refused] = counted.0.values().fold([0, 0], |sum, counts| {
+        [sum[0] + counts[0], sum[1] + counts[1]]
+    });
     let refused = refused as f64 / (admitted + refused) as f64;
     println!(
         "| {name}, {limit} per second | {} | {} | {} | {} | {} |",
@@ -197,17 +222,30 @@ fn print_row(name: &str, limit: u32, counted: &Counts) {
 
 /// Returns the number of bytes that a node has sent to synchronize its counters.
 fn sent_bytes(cluster: &Cluster, index: usize) -> f64 {
-    let answer =
-        cluster.admin(index).ask("GET", "/metrics", &serde_json::Value::Null).expect("the node responds");
+    let answer = cluster
+        .admin(index)
+        .ask("GET", "/metrics", &serde_json::Value::Null)
+        .expect("the node responds");
     let text = String::from_utf8_lossy(&answer.body).into_owned();
-    let line = text.lines().find_map(|line| line.strip_prefix("phalanx_rate_limit_sent_bytes_total "));
-    line.and_then(|number| number.parse().ok()).expect("the node has the metric")
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("phalanx_rate_limit_sent_bytes_total "));
+    line.and_then(|number| number.parse().ok())
+        .expect("the node has the metric")
 }
 
 pub(super) fn run(bench: &Bench) {
     let windows = bench.size(
-        Windows { length_us: 1_000_000, warm_up: 3, measured: 20 },
-        Windows { length_us: 100_000, warm_up: 1, measured: 1 },
+        Windows {
+            length_us: 1_000_000,
+            warm_up: 3,
+            measured: 20,
+        },
+        Windows {
+            length_us: 100_000,
+            warm_up: 1,
+            measured: 1,
+        },
     );
     let cluster = Cluster::form_linked(3);
     let proxies = cluster.proxies(&[0, 1, 2]);
@@ -217,15 +255,20 @@ pub(super) fn run(bench: &Bench) {
         limit(&cluster, requests, windows);
         let measure = |name: &str, demand: f64, is_even: bool| {
             let rate = demand * f64::from(requests) * 1e6 / windows.length_us as f64;
-            print_row(name, requests, &send_requests(&proxies, rate, is_even, windows));
+            print_row(
+                name,
+                requests,
+                &send_requests(&proxies, rate, is_even, windows),
+            );
         };
         let (before, began) = (sent_bytes(&cluster, 0), Instant::now());
         measure("twice the limit", 2.0, false);
         let bytes_per_second = (sent_bytes(&cluster, 0) - before) / began.elapsed().as_secs_f64();
         println!("(a node sends {bytes_per_second:.0} bytes per second, as IP packets)");
         measure("0.8 of the limit", 0.8, true);
-        let admitted: Vec<u64> =
-            (0..bench.size(10, 1)).map(|_| burst(&proxies, 5 * requests as usize, windows)).collect();
+        let admitted: Vec<u64> = (0..bench.size(10, 1))
+            .map(|_| burst(&proxies, 5 * requests as usize, windows))
+            .collect();
         println!("| cold bursts of 5 L in 50 ms, {requests} per second: admitted {admitted:?} |");
         cluster.isolate((cluster.leader() + 1) % 3);
         measure("one node isolated", 2.0, false);

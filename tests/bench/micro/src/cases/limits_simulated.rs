@@ -4,8 +4,8 @@
 
 use limits::Rule;
 use phalanx_tests::limits::{
-    Condition, Scenario, Setup, concurrency, flood_concurrency, measure_accuracy, measure_peak, per_minute,
-    per_second, quota,
+    Condition, Scenario, Setup, concurrency, flood_concurrency, measure_accuracy, measure_peak,
+    per_minute, per_second, quota,
 };
 
 use crate::harness::Bench;
@@ -22,7 +22,11 @@ pub(super) fn run(bench: &Bench) {
     if sizes.is_empty() {
         sizes = bench.size(vec![3, 10, 25], vec![3]);
     }
-    let runs = Runs { sizes, seeds: bench.size(2, 1), windows: bench.size(10, 2) };
+    let runs = Runs {
+        sizes,
+        seeds: bench.size(2, 1),
+        windows: bench.size(10, 2),
+    };
 
     let rates = [
         ("10/min", per_minute(10)),
@@ -49,7 +53,9 @@ fn print_accuracy(runs: &Runs, limits: &[(&str, Rule)]) {
         print_header(&format!("{nodes} nodes"), names.collect());
 
         for scenario in Scenario::OVERLOADS.into_iter().chain(Scenario::BURSTS) {
-            let cells = limits.iter().map(|(_, rule)| accuracy_cell(runs, scenario, *rule, nodes));
+            let cells = limits
+                .iter()
+                .map(|(_, rule)| accuracy_cell(runs, scenario, *rule, nodes));
             print_row(scenario.name(), cells.collect());
         }
     }
@@ -73,7 +79,9 @@ fn print_faults(runs: &Runs, limits: &[(&str, Rule)]) {
         print_header(&format!("{nodes} nodes"), names.collect());
 
         for condition in Condition::ALL {
-            let cells = limits.iter().map(|(_, rule)| fault_cell(runs, condition, *rule, nodes));
+            let cells = limits
+                .iter()
+                .map(|(_, rule)| fault_cell(runs, condition, *rule, nodes));
             print_row(condition.name(), cells.collect());
         }
     }
@@ -88,13 +96,22 @@ fn fault_cell(runs: &Runs, condition: Condition, rule: Rule, nodes: usize) -> St
 
 fn print_concurrency(runs: &Runs, limits: &[u32]) {
     println!("\nA flooded concurrency limit: mean use; peak at the beginning; later peak");
-    print_header("nodes", limits.iter().map(|limit| format!("limit {limit}")).collect());
+    print_header(
+        "nodes",
+        limits
+            .iter()
+            .map(|limit| format!("limit {limit}"))
+            .collect(),
+    );
 
     for &nodes in &runs.sizes {
         let mut cells = Vec::new();
         for &limit in limits {
             let used = flood_concurrency(Condition::Healthy, concurrency(limit), nodes, 1);
-            cells.push(format!("{:.2}; {:.2}; {:.2}", used.mean, used.peak, used.later_peak));
+            cells.push(format!(
+                "{:.2}; {:.2}; {:.2}",
+                used.mean, used.peak, used.later_peak
+            ));
         }
         print_row(&nodes.to_string(), cells);
     }

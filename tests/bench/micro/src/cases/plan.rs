@@ -12,19 +12,34 @@ pub(super) fn run(bench: &Bench) {
     let empty = resident_bytes();
     let mut config = config_with_routes(count);
     let with_config = resident_bytes();
-    print_bytes(&format!("memory of a config with {count} routes"), with_config.saturating_sub(empty));
+    print_bytes(
+        &format!("memory of a config with {count} routes"),
+        with_config.saturating_sub(empty),
+    );
     let (time, plan) = time_fastest(1, || compile(&config));
-    print_bytes("memory of its Plan", resident_bytes().saturating_sub(with_config));
+    print_bytes(
+        "memory of its Plan",
+        resident_bytes().saturating_sub(with_config),
+    );
     print_time("compile all routes", time);
 
     let added = route(count);
     let doc = model::document::canonical(&added);
-    let op = Op::Put { kind: Kind::Route, name: "added".parse().expect("a name"), doc };
-    let change = Change { base: config.revision, ops: vec![op] };
+    let op = Op::Put {
+        kind: Kind::Route,
+        name: "added".parse().expect("a name"),
+        doc,
+    };
+    let change = Change {
+        base: config.revision,
+        ops: vec![op],
+    };
     bench.measure("check a new route", || {
         assert!(model::check::check(&config, &change, &policies_standard::standard()).is_empty());
         assert!(gateway_proxy::check(&policies_standard::standard(), &config, &change).is_empty());
     });
     put(&mut config, Kind::Route, "added", &added);
-    bench.measure("install a new route", || plan.install(&config).expect("the config compiles"));
+    bench.measure("install a new route", || {
+        plan.install(&config).expect("the config compiles")
+    });
 }

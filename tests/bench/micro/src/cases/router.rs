@@ -12,7 +12,14 @@ use crate::{
 
 /// True if a route matches a GET request.
 fn has_route(plan: &Plan, host: &str, path: &str, headers: &HeaderMap) -> bool {
-    let head = Head { method: &Method::GET, host, path, query: None, headers, arrival: Arrival::PLAIN };
+    let head = Head {
+        method: &Method::GET,
+        host,
+        path,
+        query: None,
+        headers,
+        arrival: Arrival::PLAIN,
+    };
     black_box(plan.route(black_box(&head))).is_some()
 }
 
@@ -25,7 +32,10 @@ pub(super) fn run(bench: &Bench) {
         let middle = host(first);
         for (name, path) in [
             ("exact path", format!("/service-{}/v1/status", first + 6)),
-            ("prefix", format!("/service-{}/v1/orders/17/lines", first + 3)),
+            (
+                "prefix",
+                format!("/service-{}/v1/orders/17/lines", first + 3),
+            ),
             ("template", format!("/service-{}/items/17", first + 9)),
             ("fallback to /", "/anything/else".to_owned()),
         ] {
@@ -40,7 +50,10 @@ pub(super) fn run(bench: &Bench) {
         let mut number = 0;
         let next_request = || {
             number = (number + 7_919 * 10) % count;
-            (host(number), format!("/service-{}/v1/orders/17/lines", number + 3))
+            (
+                host(number),
+                format!("/service-{}/v1/orders/17/lines", number + 3),
+            )
         };
         bench.measure_with(
             &format!("{count} routes: prefix, changing hosts"),
@@ -53,7 +66,10 @@ pub(super) fn run(bench: &Bench) {
     for (name, path) in [
         ("normalize a normal path", "/orders/2026/11/29/lines"),
         ("normalize a path with escapes", "/orders/caf%C3%A9/a%20b"),
-        ("normalize a path with dot segments", "/%6Frders/%7Euser/./a//b/../c"),
+        (
+            "normalize a path with dot segments",
+            "/%6Frders/%7Euser/./a//b/../c",
+        ),
     ] {
         bench.measure(name, || path::normalise(black_box(path)));
     }

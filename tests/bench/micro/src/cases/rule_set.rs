@@ -26,8 +26,12 @@ fn json(items: usize) -> Request {
     let mut arguments = Vec::new();
     let mut raw = String::from("{\"items\":[");
     for item in 0..items {
-        let values =
-            [("name", "Oak chair, small"), ("price", "19.90"), ("count", "2"), ("note", "blue & green")];
+        let values = [
+            ("name", "Oak chair, small"),
+            ("price", "19.90"),
+            ("count", "2"),
+            ("note", "blue & green"),
+        ];
         for (name, value) in values {
             arguments.push(field(&format!("json.items.{item}.{name}"), value));
         }
@@ -41,7 +45,12 @@ fn json(items: usize) -> Request {
 
 fn form(value: &str) -> Request {
     let raw = format!("comment={}", value.replace(' ', "+"));
-    post(Syntax::Form, "application/x-www-form-urlencoded", raw, vec![field("comment", value)])
+    post(
+        Syntax::Form,
+        "application/x-www-form-urlencoded",
+        raw,
+        vec![field("comment", value)],
+    )
 }
 
 pub(super) fn run(bench: &Bench) {
@@ -53,22 +62,36 @@ pub(super) fn run(bench: &Bench) {
         ("POST, 250 bytes of JSON".to_owned(), json(3)),
         ("POST, 1 KB of prose".to_owned(), form(&PROSE.repeat(5))),
         ("POST, 64 KB of JSON".to_owned(), json(bench.size(750, 6))),
-        ("POST, 256 KB of prose".to_owned(), form(&PROSE.repeat(bench.size(1_300, 6)))),
+        (
+            "POST, 256 KB of prose".to_owned(),
+            form(&PROSE.repeat(bench.size(1_300, 6))),
+        ),
     ];
     for part in PARTS {
         let value = part.repeat(bench.size(256 * 1024, 256) / part.len());
         requests.push((format!("POST, 256 KB of {part:?}"), form(&value)));
     }
     let levels = bench.numbers();
-    for level in if levels.is_empty() { bench.size(vec![1, 2, 4], vec![1]) } else { levels } {
+    for level in if levels.is_empty() {
+        bench.size(vec![1, 2, 4], vec![1])
+    } else {
+        levels
+    } {
         let (time, program) = time_fastest(1, || compile(&rules, level));
         println!();
         print_time(&format!("compile level {level}"), time);
         let mut scratch = Scratch::default();
         for (name, request) in &requests {
-            let Outcome { findings, exceeded_work_limit, estimate } =
-                inspect(&program, request, &mut scratch);
-            let refused = if exceeded_work_limit { ", too much work" } else { "" };
+            let Outcome {
+                findings,
+                exceeded_work_limit,
+                estimate,
+            } = inspect(&program, request, &mut scratch);
+            let refused = if exceeded_work_limit {
+                ", too much work"
+            } else {
+                ""
+            };
             let name = format!("{name:32} estimate {estimate:.1?}, {findings} findings{refused}");
             bench.measure(&name, || inspect(&program, request, &mut scratch));
         }

@@ -55,7 +55,10 @@ pub(super) fn run(bench: &Bench) {
     for (_, pattern) in slowest {
         let (time, outcome) = time_pattern(&pattern, 20);
         print_time(
-            &format!("{:.2} of the estimate  {pattern:?}", time.div_duration_f64(outcome.estimate)),
+            &format!(
+                "{:.2} of the estimate  {pattern:?}",
+                time.div_duration_f64(outcome.estimate)
+            ),
             time,
         );
     }

@@ -17,11 +17,20 @@ use crate::{fixtures::header_map, harness::Bench};
 
 /// The headers that a browser sends with each request.
 const BROWSER: [(&str, &str); 9] = [
-    ("user-agent", "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0"),
-    ("accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),
+    (
+        "user-agent",
+        "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0",
+    ),
+    (
+        "accept",
+        "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+    ),
     ("accept-language", "en-US,en;q=0.5"),
     ("accept-encoding", "gzip, deflate, br, zstd"),
-    ("cookie", "session=0123456789abcdef0123456789abcdef; theme=dark"),
+    (
+        "cookie",
+        "session=0123456789abcdef0123456789abcdef; theme=dark",
+    ),
     ("origin", "https://shop.example"),
     ("referer", "https://shop.example/"),
     ("sec-fetch-mode", "cors"),
@@ -51,9 +60,22 @@ struct Workload {
 
 impl Workload {
     fn get(protocol: ClientProtocol, requests: usize, paths: &'static [&'static str]) -> Self {
-        let streams = if protocol == ClientProtocol::Http2 { 8 } else { 1 };
+        let streams = if protocol == ClientProtocol::Http2 {
+            8
+        } else {
+            1
+        };
         let (method, headers) = (Method::GET, HeaderMap::new());
-        Self { protocol, clients: 16, streams, requests, method, paths, headers, body_bytes: 0 }
+        Self {
+            protocol,
+            clients: 16,
+            streams,
+            requests,
+            method,
+            paths,
+            headers,
+            body_bytes: 0,
+        }
     }
 
     fn post(
@@ -62,7 +84,12 @@ impl Workload {
         paths: &'static [&'static str],
         body_bytes: usize,
     ) -> Self {
-        Self { method: Method::POST, clients: 4, body_bytes, ..Self::get(protocol, requests, paths) }
+        Self {
+            method: Method::POST,
+            clients: 4,
+            body_bytes,
+            ..Self::get(protocol, requests, paths)
+        }
     }
 
     /// Adds the headers of a browser.
@@ -75,8 +102,25 @@ impl Workload {
 /// Returns all kinds of traffic. Common requests occur more often. Rare ones are included so that
 /// the optimizer does not treat their code as unused.
 fn workloads() -> Vec<Workload> {
-    let routes = &["/template/7/items/9", "/regex/42", "/a/b/c/d", "/exact?of=query", "/moved", "/fixed"];
-    let policies = &["/keys", "/limited", "/cors", "/ids", "/compressed", "/few", "/office", MISSING, "/all"];
+    let routes = &[
+        "/template/7/items/9",
+        "/regex/42",
+        "/a/b/c/d",
+        "/exact?of=query",
+        "/moved",
+        "/fixed",
+    ];
+    let policies = &[
+        "/keys",
+        "/limited",
+        "/cors",
+        "/ids",
+        "/compressed",
+        "/few",
+        "/office",
+        MISSING,
+        "/all",
+    ];
     let mut workloads = vec![
         Workload::get(ClientProtocol::Plain, 30_000, &["/"]),
         Workload::get(ClientProtocol::Tls, 15_000, &["/"]),
@@ -86,13 +130,21 @@ fn workloads() -> Vec<Workload> {
         Workload::get(ClientProtocol::Plain, 4_000, &["/over-http2"]),
         Workload::get(ClientProtocol::Http2, 4_000, &["/over-http2"]),
     ];
-    for protocol in [ClientProtocol::Plain, ClientProtocol::Tls, ClientProtocol::Http2] {
-        workloads
-            .push(Workload::get(protocol, 5_000, &["/", "/list?page=2&sort=name"]).with_browser_headers());
+    for protocol in [
+        ClientProtocol::Plain,
+        ClientProtocol::Tls,
+        ClientProtocol::Http2,
+    ] {
+        workloads.push(
+            Workload::get(protocol, 5_000, &["/", "/list?page=2&sort=name"]).with_browser_headers(),
+        );
         workloads.push(Workload::get(protocol, 1_200, routes).with_browser_headers());
         workloads.push(Workload::get(protocol, 2_700, policies).with_browser_headers());
         workloads.push(Workload::post(protocol, 2_000, &["/form"], 2_000).with_browser_headers());
-        workloads.push(Workload { clients: 4, ..Workload::get(protocol, 150, &["/large"]) });
+        workloads.push(Workload {
+            clients: 4,
+            ..Workload::get(protocol, 150, &["/large"])
+        });
         workloads.push(Workload::post(protocol, 150, &["/upload"], 1 << 20));
     }
     workloads
@@ -143,23 +195,39 @@ fn document(origins: [SocketAddr; 2]) -> Value {
 pub(super) fn run(bench: &Bench) {
     let certificate = rcgen::generate_simple_self_signed(["traffic.example".to_owned()])
         .expect("a certificate can be made");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
     let origins = origin::start();
     let tls = free_port();
     let environment = BTreeMap::from([("PHALANX_PROXY_TLS".to_owned(), tls.to_string())]);
     let mut cluster = Cluster::form_of(gwnode(), environment, 1);
-    until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+    until("the node is ready", || {
+        cluster.admin(0).is_ready().then_some(())
+    });
     let document = document(origins).to_string();
-    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document}));
+    cluster
+        .admin(0)
+        .must("POST", "/v1/apply?wait=all", &json!({"document": document}));
     let pair = json!({"chain": certificate.cert.pem(), "key": certificate.signing_key.serialize_pem(), "default": true});
-    cluster.admin(0).must("PUT", "/v1/certificates/all?wait=all", &pair);
-    let issued = cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": "shop"}));
-    let key: HeaderValue =
-        issued["key"].as_str().expect("a key is issued").parse().expect("a key is a header's value");
+    cluster
+        .admin(0)
+        .must("PUT", "/v1/certificates/all?wait=all", &pair);
+    let issued = cluster
+        .admin(0)
+        .must("POST", "/v1/keys?wait=all", &json!({"consumer": "shop"}));
+    let key: HeaderValue = issued["key"]
+        .as_str()
+        .expect("a key is issued")
+        .parse()
+        .expect("a key is a header's value");
     let clients = Clients::new(cluster.nodes[0].proxy, tls, certificate.cert.der().clone());
     for mut workload in workloads() {
-        (workload.clients, workload.requests) =
-            bench.size((workload.clients, workload.requests), (1, workload.paths.len()));
+        (workload.clients, workload.requests) = bench.size(
+            (workload.clients, workload.requests),
+            (1, workload.paths.len()),
+        );
         // Some routes need the key, and the others ignore it.
         workload.headers.insert("x-api-key", key.clone());
         let failed = runtime.block_on(clients.run(&workload));
@@ -169,5 +237,8 @@ pub(super) fn run(bench: &Bench) {
         );
         assert_eq!(failed, 0, "requests failed");
     }
-    assert!(cluster.nodes[0].stop().success(), "the node shuts down gracefully");
+    assert!(
+        cluster.nodes[0].stop().success(),
+        "the node shuts down gracefully"
+    );
 }

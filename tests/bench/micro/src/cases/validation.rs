@@ -39,9 +39,17 @@ pub(super) fn run(bench: &Bench) {
     });
     let json = Some("application/json");
     bench.measure("check the body", || {
-        assert!(operation.check_body(json, body.as_bytes(), &Unlimited).is_empty())
+        assert!(
+            operation
+                .check_body(json, body.as_bytes(), &Unlimited)
+                .is_empty()
+        )
     });
     bench.measure("check a wrong body", || {
-        assert!(!operation.check_body(json, wrong.as_bytes(), &Unlimited).is_empty())
+        assert!(
+            !operation
+                .check_body(json, wrong.as_bytes(), &Unlimited)
+                .is_empty()
+        )
     });
 }

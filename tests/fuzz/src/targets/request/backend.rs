@@ -54,7 +54,9 @@ pub(super) fn start() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     listener.set_nonblocking(true).expect("the socket is open");
     let address = listener.local_addr().expect("the socket is bound");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
     let runtime = runtime.expect("a runtime can be created");
     std::thread::spawn(move || runtime.block_on(serve(listener, address)));
     address
@@ -63,16 +65,24 @@ pub(super) fn start() -> SocketAddr {
 async fn serve(listener: TcpListener, address: SocketAddr) {
     let listener = tokio::net::TcpListener::from_std(listener).expect("the socket does not block");
     loop {
-        let (stream, _) = listener.accept().await.expect("connections can be accepted");
+        let (stream, _) = listener
+            .accept()
+            .await
+            .expect("connections can be accepted");
         stream.set_nodelay(true).expect("the socket is open");
         let connection = async move {
             let service = service_fn(|request| respond(request, address));
             let mut server = auto::Builder::new(TokioExecutor::new());
             // The gateway adds headers to the 100 that a client may send.
             server.http1().max_headers(200);
-            let Err(error) = server.serve_connection(TokioIo::new(stream), service).await else { return };
+            let Err(error) = server.serve_connection(TokioIo::new(stream), service).await else {
+                return;
+            };
             let is_invalid = error.downcast_ref().is_some_and(hyper::Error::is_parse);
-            assert!(!is_invalid, "the gateway has sent an invalid request: {error}");
+            assert!(
+                !is_invalid,
+                "the gateway has sent an invalid request: {error}"
+            );
         };
         tokio::spawn(async move {
             let mut connection = pin!(connection);
@@ -88,15 +98,25 @@ async fn serve(listener: TcpListener, address: SocketAddr) {
 /// A body may be truncated, because the client may disconnect. Its chunks and trailers must still
 /// be valid.
 fn check_body_error(error: &hyper::Error) {
-    let kind = error.source().and_then(|source| source.downcast_ref()).map(io::Error::kind);
+    let kind = error
+        .source()
+        .and_then(|source| source.downcast_ref())
+        .map(io::Error::kind);
     let is_invalid = matches!(kind, Some(ErrorKind::InvalidInput | ErrorKind::InvalidData));
-    assert!(!is_invalid, "the gateway has sent an invalid body: {error:?}");
+    assert!(
+        !is_invalid,
+        "the gateway has sent an invalid body: {error:?}"
+    );
 }
 
 fn check_head(head: &Parts) {
     let path = head.uri.path();
     let normal = gateway_proxy::path::normalise(path).unwrap_or(path.into());
-    assert_ne!(normal.split('/').nth(1), Some("private"), "a stranger has reached {path}");
+    assert_ne!(
+        normal.split('/').nth(1),
+        Some("private"),
+        "a stranger has reached {path}"
+    );
     for name in head.headers.keys() {
         let name = name.as_str().replace('_', "-");
         let is_identity = name == "x-consumer" || name.starts_with("x-auth-");
@@ -107,7 +127,11 @@ fn check_head(head: &Parts) {
 async fn respond(request: Request<Incoming>, address: SocketAddr) -> hyper::Result<Response<Body>> {
     let (head, body) = request.into_parts();
     check_head(&head);
-    let body = body.collect().await.inspect_err(check_body_error)?.to_bytes();
+    let body = body
+        .collect()
+        .await
+        .inspect_err(check_body_error)?
+        .to_bytes();
     Ok(match head.uri.path() {
         "/idp/.well-known/openid-configuration" => create_json(200, describe_provider(address)),
         "/idp/keys" => create_json(200, KEYS),
@@ -134,13 +158,20 @@ fn describe_provider(address: SocketAddr) -> String {
 }
 
 fn create_json(status: u16, body: impl Into<Bytes>) -> Response<Body> {
-    let response = Response::builder().status(status).header(header::CONTENT_TYPE, "application/json");
-    response.body(Full::new(body.into()).boxed()).expect("the status is valid")
+    let response = Response::builder()
+        .status(status)
+        .header(header::CONTENT_TYPE, "application/json");
+    response
+        .body(Full::new(body.into()).boxed())
+        .expect("the status is valid")
 }
 
 /// Returns a response that can be cached, compressed and converted.
 fn create_page() -> Response<Body> {
-    let mut response = create_json(200, json!({"id": 7, "text": "words ".repeat(200)}).to_string());
+    let mut response = create_json(
+        200,
+        json!({"id": 7, "text": "words ".repeat(200)}).to_string(),
+    );
     let headers = [
         (header::CACHE_CONTROL, "max-age=60"),
         (header::CONTENT_LOCATION, "/page"),
@@ -148,16 +179,24 @@ fn create_page() -> Response<Body> {
         (header::LAST_MODIFIED, "Sun, 06 Nov 1994 08:49:37 GMT"),
         (header::VARY, "accept-language"),
     ];
-    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+        .headers_mut()
+        .extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }
 
 /// Echoes the request body, so that the fuzzer also controls response bodies.
 fn echo(head: &Parts, body: Bytes) -> Response<Body> {
     let trailers = HeaderMap::from_iter([("grpc-status".parse().expect("a valid name"), 0.into())]);
-    let mut response = Response::new(Full::new(body).with_trailers(async { Some(Ok(trailers)) }).boxed());
+    let mut response = Response::new(
+        Full::new(body)
+            .with_trailers(async { Some(Ok(trailers)) })
+            .boxed(),
+    );
     for name in [header::CONTENT_TYPE, header::CONTENT_ENCODING] {
-        response.headers_mut().extend(head.headers.get(&name).map(|value| (name, value.clone())));
+        response
+            .headers_mut()
+            .extend(head.headers.get(&name).map(|value| (name, value.clone())));
     }
     response
 }

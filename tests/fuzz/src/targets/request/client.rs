@@ -32,7 +32,9 @@ pub(super) fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     }
     let mut stream = connect(gateway);
     // Errors are normal here: the gateway closes connections with invalid requests.
-    let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
+    let _ = stream
+        .write_all(bytes)
+        .and_then(|()| stream.shutdown(Shutdown::Write));
     check_read(stream.read_to_end(&mut response));
     response
 }
@@ -40,13 +42,19 @@ pub(super) fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 /// Sends one request in HTTP/2, and waits until its stream or the connection ends.
 pub(super) fn send_http2(gateway: SocketAddr, request: &[u8]) {
     let mut stream = connect(gateway);
-    let _ = stream.write_all(&encode_request(&request[..request.len().min(HTTP2_BYTES_MAX)]));
+    let _ = stream.write_all(&encode_request(
+        &request[..request.len().min(HTTP2_BYTES_MAX)],
+    ));
     let mut header = [0; 9];
     while check_read(stream.read_exact(&mut header)) {
         let [high, middle, low, kind, flags, ..] = header;
         let is_last = matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0;
-        let mut payload = vec![0; usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low)];
-        if !check_read(stream.read_exact(&mut payload)) || is_last || matches!(kind, RST_STREAM | GOAWAY) {
+        let mut payload =
+            vec![0; usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low)];
+        if !check_read(stream.read_exact(&mut payload))
+            || is_last
+            || matches!(kind, RST_STREAM | GOAWAY)
+        {
             return;
         }
     }
@@ -54,20 +62,29 @@ pub(super) fn send_http2(gateway: SocketAddr, request: &[u8]) {
 
 fn connect(gateway: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(gateway).expect("the gateway accepts connections");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("the socket is open");
+    stream
+        .set_read_timeout(Some(TIMEOUT))
+        .expect("the socket is open");
     stream
 }
 
 /// Panics if a read has timed out. Returns `false` if it has failed in another way.
 fn check_read<T>(result: io::Result<T>) -> bool {
     let error = result.err().map(|error| error.kind());
-    assert_ne!(error, Some(ErrorKind::WouldBlock), "the gateway does not finish its response");
+    assert_ne!(
+        error,
+        Some(ErrorKind::WouldBlock),
+        "the gateway does not finish its response"
+    );
     error.is_none()
 }
 
 /// Returns the preface and the frames for this request.
 fn encode_request(request: &[u8]) -> Vec<u8> {
-    let end = request.windows(2).position(|pair| pair == b"\n\n").unwrap_or(request.len());
+    let end = request
+        .windows(2)
+        .position(|pair| pair == b"\n\n")
+        .unwrap_or(request.len());
     let (head, body) = (&request[..end], request.get(end + 2..).unwrap_or_default());
     let mut block = Vec::new();
     for line in head.split(|byte| *byte == b'\n') {
@@ -91,7 +108,9 @@ fn encode_request(request: &[u8]) -> Vec<u8> {
 }
 
 fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("requests are short").to_be_bytes();
+    let length = u32::try_from(payload.len())
+        .expect("requests are short")
+        .to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 

@@ -17,35 +17,71 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
     let text = text.replace("SYSLOG", &syslog.to_string());
     let mut config = Config::default();
     config.cluster_secrets = Some(Secrets::single([7; 32]).into());
-    let mut change = Document::read(&text).expect("gateway.yaml is valid").change(&config, false);
-    change.ops.extend(create_other_objects().map(|(kind, name, spec)| Op::Put {
-        kind,
-        name: Name::new(name).expect("the name is valid"),
-        doc: document::canonical(&spec),
-    }));
-    assert_eq!(gateway_proxy::check(&policies_standard::standard(), &config, &change), []);
+    let mut change = Document::read(&text)
+        .expect("gateway.yaml is valid")
+        .change(&config, false);
+    change
+        .ops
+        .extend(create_other_objects().map(|(kind, name, spec)| Op::Put {
+            kind,
+            name: Name::new(name).expect("the name is valid"),
+            doc: document::canonical(&spec),
+        }));
+    assert_eq!(
+        gateway_proxy::check(&policies_standard::standard(), &config, &change),
+        []
+    );
     config.apply(&change);
     config
 }
 
 fn create_other_objects() -> [(Kind, &'static str, Value); 7] {
     let files = |name: &str, text: &str| {
-        json!(gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into()).expect("the file is small"))
+        json!(
+            gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into())
+                .expect("the file is small")
+        )
     };
     let rotating_key = |policy: &str, algorithm: &str, key: &[u8]| {
         let value = hex::encode(key);
         json!({"policy": policy, "algorithm": algorithm, "value": value, "used_from_s": 1})
     };
-    let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).expect("a key can be created");
+    let pair =
+        EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).expect("a key can be created");
     let signing_key = pair.to_pkcs8v1().expect("a key can be written");
-    let api_key = json!({"consumer": "acme", "digest": "5a".repeat(32), "hint": "abcd", "issued_at_s": 1});
+    let api_key =
+        json!({"consumer": "acme", "digest": "5a".repeat(32), "hint": "abcd", "issued_at_s": 1});
     [
         (Kind::Key, "key", api_key),
-        (Kind::Secret, "idp", json!({"value": "the secret of the gateway at the provider"})),
-        (Kind::RotatingKey, "sessions", rotating_key("login", "session", &[9; 32])),
-        (Kind::RotatingKey, "tokens", rotating_key("issuer", "ES256", signing_key.as_ref())),
-        (Kind::Schema, "openapi", files("openapi.yaml", include_str!("openapi.yaml"))),
-        (Kind::RuleSet, "rules", files("rules.conf", include_str!("rules.conf"))),
-        (Kind::Schema, "protos", files("shop.proto", include_str!("shop.proto"))),
+        (
+            Kind::Secret,
+            "idp",
+            json!({"value": "the secret of the gateway at the provider"}),
+        ),
+        (
+            Kind::RotatingKey,
+            "sessions",
+            rotating_key("login", "session", &[9; 32]),
+        ),
+        (
+            Kind::RotatingKey,
+            "tokens",
+            rotating_key("issuer", "ES256", signing_key.as_ref()),
+        ),
+        (
+            Kind::Schema,
+            "openapi",
+            files("openapi.yaml", include_str!("openapi.yaml")),
+        ),
+        (
+            Kind::RuleSet,
+            "rules",
+            files("rules.conf", include_str!("rules.conf")),
+        ),
+        (
+            Kind::Schema,
+            "protos",
+            files("shop.proto", include_str!("shop.proto")),
+        ),
     ]
 }

@@ -18,11 +18,20 @@ pub(super) fn describe<'d>(
     explains_values: bool,
 ) -> [String; 3] {
     let description = text(schemas.keyword(field, "description"));
-    let paragraph = description.split("\n\n").next().unwrap_or_default().replace('\n', " ");
+    let paragraph = description
+        .split("\n\n")
+        .next()
+        .unwrap_or_default()
+        .replace('\n', " ");
     let (mut meaning, said_default) = split_default(&paragraph);
-    let values = if explains_values { described_values(schemas, field) } else { Vec::new() };
-    let is_named =
-        |word: &str| meaning.contains(&format!("`{word}`")) || meaning.contains(&format!("`{{{word}:"));
+    let values = if explains_values {
+        described_values(schemas, field)
+    } else {
+        Vec::new()
+    };
+    let is_named = |word: &str| {
+        meaning.contains(&format!("`{word}`")) || meaning.contains(&format!("`{{{word}:"))
+    };
     if !values.iter().any(|&(word, _)| is_named(word)) {
         for (word, description) in values {
             meaning.push_str(&format!(" `{word}`: {}.", to_cell_style(description)));
@@ -30,7 +39,10 @@ pub(super) fn describe<'d>(
     }
     let mut kinds: Vec<String> = Vec::new();
     let forms = forms(schemas, field);
-    for kind in forms.iter().flat_map(|form| name_form(form, forms.len() > 1)) {
+    for kind in forms
+        .iter()
+        .flat_map(|form| name_form(form, forms.len() > 1))
+    {
         if !kinds.contains(&kind) {
             kinds.push(kind);
         }
@@ -55,13 +67,18 @@ pub(super) fn describe<'d>(
 
 /// Returns the description without its sentence about the default, and the default in that sentence.
 fn split_default(description: &str) -> (String, Option<String>) {
-    let Some((before, rest)) = DEFAULT_SENTENCES.iter().find_map(|start| description.split_once(start))
+    let Some((before, rest)) = DEFAULT_SENTENCES
+        .iter()
+        .find_map(|start| description.split_once(start))
     else {
         return (description.to_owned(), None);
     };
     match rest.split_once(". ") {
         Some((default, after)) => (format!("{before} {after}"), Some(default.to_owned())),
-        None => (before.to_owned(), Some(rest.trim_end_matches('.').to_owned())),
+        None => (
+            before.to_owned(),
+            Some(rest.trim_end_matches('.').to_owned()),
+        ),
     }
 }
 
@@ -70,7 +87,11 @@ fn forms<'d>(schemas: Schemas<'d>, field: &'d Value) -> Vec<&'d Value> {
     let schema = schemas.resolve(field);
     let alternatives = items(&schema["anyOf"]).chain(items(&schema["oneOf"]));
     let alternatives: Vec<&Value> = alternatives.flat_map(|one| forms(schemas, one)).collect();
-    if alternatives.is_empty() || schema.get("properties").is_some() { vec![schema] } else { alternatives }
+    if alternatives.is_empty() || schema.get("properties").is_some() {
+        vec![schema]
+    } else {
+        alternatives
+    }
 }
 
 /// True for the variants of an enum that have content: an object with exactly one of its fields.
@@ -81,13 +102,20 @@ fn is_choice(form: &Value) -> bool {
 /// Returns the name of a form's type, or its possible values.
 fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
     if let Some(values) = form["enum"].as_array() {
-        return values.iter().map(|value| format!("`{}`", literal(value))).collect();
+        return values
+            .iter()
+            .map(|value| format!("`{}`", literal(value)))
+            .collect();
     }
     if is_alternative && (is_choice(form) || fields(form).count() == 1) {
-        return fields(form).map(|(name, _)| format!("`{{{name}: …}}`")).collect();
+        return fields(form)
+            .map(|(name, _)| format!("`{{{name}: …}}`"))
+            .collect();
     }
-    let name = match (text(items(&form["type"]).next().unwrap_or(&form["type"])), text(&form["examples"][0]))
-    {
+    let name = match (
+        text(items(&form["type"]).next().unwrap_or(&form["type"])),
+        text(&form["examples"][0]),
+    ) {
         (_, "250ms") => "duration",
         (_, "64KiB") => "size",
         ("string", _) if text(&form["pattern"]).starts_with("^[a-z0-9](") => "name",
@@ -96,7 +124,8 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
         ("boolean", _) => "boolean",
         ("array", _) => "list",
         ("object", _)
-            if form["additionalProperties"].is_object() || form.get("patternProperties").is_some() =>
+            if form["additionalProperties"].is_object()
+                || form.get("patternProperties").is_some() =>
         {
             "map"
         }
@@ -109,10 +138,18 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
 /// Returns the values of an enum that have a doc comment. The field can also be a list of them.
 fn described_values<'d>(schemas: Schemas<'d>, field: &'d Value) -> Vec<(&'d str, &'d str)> {
     let mut values = Vec::new();
-    for form in forms(schemas, schemas.resolve(field).get("items").unwrap_or(field)) {
-        values.extend(items(&form["enum"]).map(text).zip(items(&form["markdownEnumDescriptions"]).map(text)));
+    for form in forms(
+        schemas,
+        schemas.resolve(field).get("items").unwrap_or(field),
+    ) {
+        values.extend(
+            items(&form["enum"])
+                .map(text)
+                .zip(items(&form["markdownEnumDescriptions"]).map(text)),
+        );
         if is_choice(form) {
-            values.extend(fields(form).map(|(name, variant)| (name, text(&variant["description"]))));
+            values
+                .extend(fields(form).map(|(name, variant)| (name, text(&variant["description"]))));
         }
     }
     values.retain(|(_, description)| !description.is_empty());
@@ -123,9 +160,10 @@ fn described_values<'d>(schemas: Schemas<'d>, field: &'d Value) -> Vec<(&'d str,
 fn format_default(default: &Value, kind: &str) -> String {
     match (literal(default).as_str(), kind) {
         ("null", "boolean") => "`false`".to_owned(),
-        ("null" | "" | "[]", "list" | "map" | "name" | "text" | "URL" | "expression" | "path" | "regex") => {
-            "none".to_owned()
-        }
+        (
+            "null" | "" | "[]",
+            "list" | "map" | "name" | "text" | "URL" | "expression" | "path" | "regex",
+        ) => "none".to_owned(),
         ("null", _) => String::new(),
         ("0ms", _) => "`0s`".to_owned(),
         (default, _) => format!("`{default}`"),
@@ -155,7 +193,11 @@ fn format_range<'d>(schemas: Schemas<'d>, field: &'d Value, kind: &str) -> Strin
 fn format_bound(bound: &Value) -> String {
     match bound.as_u64() {
         Some(number @ 1_000..) => {
-            format!("{},{:03}", format_bound(&Value::from(number / 1_000)), number % 1_000)
+            format!(
+                "{},{:03}",
+                format_bound(&Value::from(number / 1_000)),
+                number % 1_000
+            )
         }
         _ => literal(bound),
     }
@@ -165,7 +207,10 @@ fn format_bound(bound: &Value) -> String {
 fn literal(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(list) => format!("[{}]", list.iter().map(literal).collect::<Vec<_>>().join(", ")),
+        Value::Array(list) => format!(
+            "[{}]",
+            list.iter().map(literal).collect::<Vec<_>>().join(", ")
+        ),
         other => other.to_string().trim_end_matches(".0").to_owned(),
     }
 }
@@ -184,14 +229,23 @@ mod tests {
     #[test]
     fn the_type_has_the_range_of_the_schema() {
         for (field, expected) in [
-            (json!({"type": "integer", "minimum": 1, "maximum": 65_535}), "number, 1 to 65,535 |"),
+            (
+                json!({"type": "integer", "minimum": 1, "maximum": 65_535}),
+                "number, 1 to 65,535 |",
+            ),
             (json!({"type": "integer", "minimum": 0}), "number |"),
-            (json!({"type": "string", "examples": ["250ms"], "x-minimum": "5s"}), "duration, at least 5s |"),
+            (
+                json!({"type": "string", "examples": ["250ms"], "x-minimum": "5s"}),
+                "duration, at least 5s |",
+            ),
             (
                 json!({"type": ["string", "integer"], "examples": ["64KiB"], "x-maximum": "1GiB"}),
                 "size, at most 1GiB |",
             ),
-            (json!({"type": "array", "maxItems": 8}), "list, at most 8 items |"),
+            (
+                json!({"type": "array", "maxItems": 8}),
+                "list, at most 8 items |",
+            ),
             (
                 json!({"anyOf": [{"enum": ["a"]}, {"properties": {"b": {}}}, {"type": "array"}]}),
                 "`a`, `{b: …}` or list |",
@@ -205,7 +259,10 @@ mod tests {
     fn the_default_comes_from_the_doc_comment_or_else_from_the_schema() {
         let said = json!({"type": "array", "default": [], "description": "Hosts. By default, all. Or one."});
         assert_eq!(cells(&said), "list | all | hosts. Or one");
-        assert_eq!(cells(&json!({"type": "array", "default": ["a", 1.0]})), "list | `[a, 1]` | ");
+        assert_eq!(
+            cells(&json!({"type": "array", "default": ["a", 1.0]})),
+            "list | `[a, 1]` | "
+        );
         assert_eq!(
             cells(&json!({"type": "boolean", "description": "Hide it."})),
             "boolean | `false` | hide it"
@@ -217,7 +274,13 @@ mod tests {
     fn the_values_of_an_enum_are_explained_unless_the_field_does_that() {
         let field = |description: &str| json!({"$ref": "#/$defs/Mode", "description": description});
         let expected = "`pass` or `deny` | `pass` | what to do. `pass`: serve it. `deny`: send 403";
-        assert_eq!(cells(&field("What to do. The default is `pass`.")), expected);
-        assert_eq!(cells(&field("Refuse with `deny`.")), "`pass` or `deny` |  | refuse with `deny`");
+        assert_eq!(
+            cells(&field("What to do. The default is `pass`.")),
+            expected
+        );
+        assert_eq!(
+            cells(&field("Refuse with `deny`.")),
+            "`pass` or `deny` |  | refuse with `deny`"
+        );
     }
 }

@@ -63,8 +63,10 @@ async fn sent(
     let (mut outbox, mut body) = (outbox(framing), TestBody(body.into_iter().collect()));
     let mut out = Vec::new();
     let sending = async {
-        let result =
-            std::future::poll_fn(|cx| outbox.poll_send(&io, Pin::new(&mut body), takes_trailers, cx)).await;
+        let result = std::future::poll_fn(|cx| {
+            outbox.poll_send(&io, Pin::new(&mut body), takes_trailers, cx)
+        })
+        .await;
         drop(io);
         result
     };
@@ -76,11 +78,19 @@ async fn sent(
 
 #[tokio::test]
 async fn bodies_are_framed_correctly_with_any_buffer_size() {
-    for lengths in [&[][..], &[0], &[1], &[3, 0, 5], &[COPIED_BYTES_MAX], &[1, COPIED_BYTES_MAX + 1, 2]] {
+    for lengths in [
+        &[][..],
+        &[0],
+        &[1],
+        &[3, 0, 5],
+        &[COPIED_BYTES_MAX],
+        &[1, COPIED_BYTES_MAX + 1, 2],
+    ] {
         let plain = vec![b'x'; lengths.iter().sum()];
         let mut chunked = Vec::new();
         for length in lengths.iter().filter(|length| **length > 0) {
-            chunked.extend_from_slice(format!("{length:x}\r\n{}\r\n", "x".repeat(*length)).as_bytes());
+            chunked
+                .extend_from_slice(format!("{length:x}\r\n{}\r\n", "x".repeat(*length)).as_bytes());
         }
         chunked.extend_from_slice(LAST_CHUNK);
         for room in [1, 7, 4096, 64 * 1024] {
@@ -91,12 +101,18 @@ async fn bodies_are_framed_correctly_with_any_buffer_size() {
                     (Framing::Chunked, &chunked),
                     (Framing::None, &Vec::new()),
                 ] {
-                    let body = lengths
-                        .iter()
-                        .flat_map(|length| [piece(*length)].into_iter().chain(pauses.then_some(None)));
+                    let body = lengths.iter().flat_map(|length| {
+                        [piece(*length)].into_iter().chain(pauses.then_some(None))
+                    });
                     let (out, result) = sent(framing, body, true, room).await;
-                    assert!(result.is_ok(), "{framing:?}, {lengths:?}, {room}: {result:?}");
-                    assert!(out == [HEAD.as_bytes(), want].concat(), "{framing:?}, {lengths:?}, {room}");
+                    assert!(
+                        result.is_ok(),
+                        "{framing:?}, {lengths:?}, {room}: {result:?}"
+                    );
+                    assert!(
+                        out == [HEAD.as_bytes(), want].concat(),
+                        "{framing:?}, {lengths:?}, {room}"
+                    );
                 }
             }
         }
@@ -112,7 +128,10 @@ async fn trailers_are_sent_only_in_chunked_bodies_to_clients_that_accept_them() 
             _ => format!("{length:x}\r\n{}\r\n", "x".repeat(length)),
         };
         let taken = sent(Framing::Chunked, body(), true, 64).await.0;
-        assert_eq!(taken, format!("{HEAD}{data}0\r\nx-a: 1\r\n\r\n").into_bytes());
+        assert_eq!(
+            taken,
+            format!("{HEAD}{data}0\r\nx-a: 1\r\n\r\n").into_bytes()
+        );
         let left = sent(Framing::Chunked, body(), false, 64).await.0;
         assert_eq!(left, format!("{HEAD}{data}0\r\n\r\n").into_bytes());
         let close = sent(Framing::Close, body(), true, 64).await.0;
@@ -129,15 +148,25 @@ async fn a_body_with_a_wrong_length_is_an_error() {
     }
     let (out, result) = sent(Framing::Length(3), [piece(2), piece(2)], true, 64).await;
     assert!(matches!(result, Err(SendError::Length)), "{result:?}");
-    assert!(out.len() < HEAD.len() + 3, "excess data is not sent: {out:?}");
+    assert!(
+        out.len() < HEAD.len() + 3,
+        "excess data is not sent: {out:?}"
+    );
 }
 
 #[tokio::test]
 async fn an_incomplete_body_is_sent_without_its_end() {
     for framing in [Framing::Chunked, Framing::Length(5), Framing::Close] {
         let (out, result) = sent(framing, [piece(2), Some(Err(BodyError::Short))], true, 3).await;
-        assert!(matches!(result, Err(SendError::Body(BodyError::Short))), "{result:?}");
-        let data = if framing == Framing::Chunked { "2\r\nxx\r\n" } else { "xx" };
+        assert!(
+            matches!(result, Err(SendError::Body(BodyError::Short))),
+            "{result:?}"
+        );
+        let data = if framing == Framing::Chunked {
+            "2\r\nxx\r\n"
+        } else {
+            "xx"
+        };
         assert_eq!(out, format!("{HEAD}{data}").into_bytes());
     }
 }
@@ -148,21 +177,38 @@ async fn a_receiver_that_does_not_read_and_one_that_disconnects_are_detected() {
     let io = RefCell::new(Io::Layered(Box::new(near)));
     let (mut outbox, mut body) = (outbox(Framing::Length(1)), TestBody([piece(1)].into()));
     let mut cx = Context::from_waker(futures::task::noop_waker_ref());
-    assert!(outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx).is_pending());
+    assert!(
+        outbox
+            .poll_send(&io, Pin::new(&mut body), true, &mut cx)
+            .is_pending()
+    );
     assert_eq!((outbox.is_waiting(), outbox.written_bytes()), (true, 4));
     drop(far);
     let result = outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx);
-    assert!(matches!(result, Poll::Ready(Err(SendError::Io(_)))), "{result:?}");
+    assert!(
+        matches!(result, Poll::Ready(Err(SendError::Io(_)))),
+        "{result:?}"
+    );
 }
 
 #[tokio::test]
 async fn the_head_is_sent_before_the_body_has_data() {
     let (near, mut far) = tokio::io::duplex(64);
     let io = RefCell::new(Io::Layered(Box::new(near)));
-    let (mut outbox, mut body) = (outbox(Framing::Length(1)), TestBody([None, piece(1)].into()));
+    let (mut outbox, mut body) = (
+        outbox(Framing::Length(1)),
+        TestBody([None, piece(1)].into()),
+    );
     let mut cx = Context::from_waker(futures::task::noop_waker_ref());
-    assert!(outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx).is_pending());
-    assert!(!outbox.is_waiting(), "the gateway waits for the body, not for the receiver");
+    assert!(
+        outbox
+            .poll_send(&io, Pin::new(&mut body), true, &mut cx)
+            .is_pending()
+    );
+    assert!(
+        !outbox.is_waiting(),
+        "the gateway waits for the body, not for the receiver"
+    );
     let mut head = [0; HEAD.len()];
     far.read_exact(&mut head).await.unwrap();
     assert_eq!(head, HEAD.as_bytes());
@@ -182,7 +228,11 @@ impl AsyncRead for Counting {
 }
 
 impl AsyncWrite for Counting {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.1.borrow_mut().push(bytes.len());
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
@@ -192,7 +242,9 @@ impl AsyncWrite for Counting {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.1.borrow_mut().push(slices.iter().map(|slice| slice.len()).sum());
+        self.1
+            .borrow_mut()
+            .push(slices.iter().map(|slice| slice.len()).sum());
         Pin::new(&mut self.0).poll_write_vectored(cx, slices)
     }
 
@@ -216,15 +268,29 @@ async fn a_head_is_written_together_with_available_data() {
         (Framing::None, vec![], vec![head]),
         (Framing::Length(0), vec![], vec![head]),
         (Framing::Length(9), vec![piece(4), piece(5)], vec![head + 9]),
-        (Framing::Length(20_000), vec![piece(20_000)], vec![head + 20_000]),
-        (Framing::Chunked, vec![piece(4), piece(5)], vec![head + 9 + 15]),
-        (Framing::Chunked, vec![piece(4), None, piece(5)], vec![head + 9, 15]),
+        (
+            Framing::Length(20_000),
+            vec![piece(20_000)],
+            vec![head + 20_000],
+        ),
+        (
+            Framing::Chunked,
+            vec![piece(4), piece(5)],
+            vec![head + 9 + 15],
+        ),
+        (
+            Framing::Chunked,
+            vec![piece(4), None, piece(5)],
+            vec![head + 9, 15],
+        ),
     ] {
         let (near, _far) = tokio::io::duplex(64 * 1024);
         let writes = std::rc::Rc::<RefCell<Vec<usize>>>::default();
         let io = RefCell::new(Io::Layered(Box::new(Counting(near, writes.clone()))));
         let (mut outbox, mut body) = (outbox(framing), TestBody(body.into()));
-        std::future::poll_fn(|cx| outbox.poll_send(&io, Pin::new(&mut body), true, cx)).await.unwrap();
+        std::future::poll_fn(|cx| outbox.poll_send(&io, Pin::new(&mut body), true, cx))
+            .await
+            .unwrap();
         assert_eq!(*writes.borrow(), want, "{framing:?}");
     }
 }
@@ -234,12 +300,21 @@ async fn written_bytes_are_freed_while_a_body_streams() {
     let (near, mut far) = tokio::io::duplex(10);
     let io = RefCell::new(Io::Layered(Box::new(near)));
     let rounds = 1_000;
-    let body = std::iter::repeat_with(|| [piece(10), None]).take(rounds).flatten();
-    let (mut outbox, mut body) = (outbox(Framing::Length(10 * rounds as u64)), TestBody(body.collect()));
+    let body = std::iter::repeat_with(|| [piece(10), None])
+        .take(rounds)
+        .flatten();
+    let (mut outbox, mut body) = (
+        outbox(Framing::Length(10 * rounds as u64)),
+        TestBody(body.collect()),
+    );
     let mut cx = Context::from_waker(futures::task::noop_waker_ref());
     let mut taken = [0; 10];
     for _ in 0..rounds {
-        assert!(outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx).is_pending());
+        assert!(
+            outbox
+                .poll_send(&io, Pin::new(&mut body), true, &mut cx)
+                .is_pending()
+        );
         far.read_exact(&mut taken).await.unwrap();
         // Renews the tokio budget of this task.
         tokio::task::yield_now().await;

@@ -27,7 +27,10 @@ const OUTCOME: Outcome = Outcome {
 fn record_with(text: &str) -> ExchangeRecord {
     let mut record = ExchangeRecord::example();
     record.trail.set_head("GET", text, text);
-    record.details_mut().headers.push((header::USER_AGENT, text.to_owned()));
+    record
+        .details_mut()
+        .headers
+        .push((header::USER_AGENT, text.to_owned()));
     record
 }
 
@@ -39,7 +42,12 @@ fn as_text(record: &ExchangeRecord) -> String {
 
 fn as_json(record: &ExchangeRecord, fields: Fields<'_>) -> String {
     let mut text = Vec::new();
-    Line::at_epoch(record, &OUTCOME).write_json(fields, &[header::USER_AGENT], usize::MAX, &mut text);
+    Line::at_epoch(record, &OUTCOME).write_json(
+        fields,
+        &[header::USER_AGENT],
+        usize::MAX,
+        &mut text,
+    );
     String::from_utf8(text).unwrap()
 }
 
@@ -55,32 +63,57 @@ fn a_line_has_the_chosen_fields_that_have_values() {
         "1970-01-01T00:00:00.000Z 192.0.2.1 GET /a%20b%0A%22%C3%A9%3D /a%20b%0A%22%C3%A9%3D 404 in=0 out=7 \
          ms=1.5 reason=no_route retries=0 id=id"
     );
-    let line: Value =
-        serde_json::from_str(&as_json(&record_with("/a"), Fields::ALL.without(Field::Host))).unwrap();
+    let line: Value = serde_json::from_str(&as_json(
+        &record_with("/a"),
+        Fields::ALL.without(Field::Host),
+    ))
+    .unwrap();
     let expected = json!({
         "timestamp": "1970-01-01T00:00:00.000Z", "client": "192.0.2.1", "method": "GET", "path": "/a",
         "status": 404, "reason": "no_route", "code": Reason::NoRoute.code(), "bytes_in": 0, "bytes_out": 7,
         "duration_ms": 1.5, "retries": 0, "request_id": "id", "revision": 7, "headers": {"user-agent": "/a"},
     });
     assert_eq!(line, expected);
-    let none = Field::ALL.iter().fold(Fields::ALL, |fields, field| fields.without(*field));
+    let none = Field::ALL
+        .iter()
+        .fold(Fields::ALL, |fields, field| fields.without(*field));
     assert_eq!(as_json(&ExchangeRecord::example(), none), "{}");
 }
 
 #[test]
 fn fields_of_policies_are_escaped_and_can_be_omitted() {
     let mut record = ExchangeRecord::example();
-    record.details_mut().policy_fields.set_number(LogField::Number("rank"), 3);
-    record.details_mut().policy_fields.set_text(LogField::Text("tenant"), "old");
-    record.details_mut().policy_fields.set_text(LogField::Text("tenant"), "a\nb".to_owned());
+    record
+        .details_mut()
+        .policy_fields
+        .set_number(LogField::Number("rank"), 3);
+    record
+        .details_mut()
+        .policy_fields
+        .set_text(LogField::Text("tenant"), "old");
+    record
+        .details_mut()
+        .policy_fields
+        .set_text(LogField::Text("tenant"), "a\nb".to_owned());
     assert!(as_text(&record).ends_with(" tenant=a%0Ab retries=0 rank=3 id=id"));
-    assert!(as_json(&record, Fields::ALL).contains(r#""retries":0,"tenant":"a\nb","rank":3,"request_id""#));
-    assert!(as_json(&record, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"rank":3,"#));
+    assert!(
+        as_json(&record, Fields::ALL)
+            .contains(r#""retries":0,"tenant":"a\nb","rank":3,"request_id""#)
+    );
+    assert!(
+        as_json(&record, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"rank":3,"#)
+    );
 }
 
 #[test]
 fn a_reported_cost_is_logged_even_if_it_is_zero() {
-    let (record, outcome) = (ExchangeRecord::example(), Outcome { cost: Some(0), ..OUTCOME });
+    let (record, outcome) = (
+        ExchangeRecord::example(),
+        Outcome {
+            cost: Some(0),
+            ..OUTCOME
+        },
+    );
     let (line, mut text, mut json) = (Line::at_epoch(&record, &outcome), Vec::new(), Vec::new());
     line.write_text(&mut text);
     line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, &mut json);
@@ -95,9 +128,17 @@ fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
     record.attempt("b", &mut HeaderMap::new());
     record.trail.add_hedge("c");
     record.trail.end_race("c", true);
-    record.details_mut().policy_fields.set_number(LogField::Number("waf"), 942_100);
-    record.details_mut().policy_fields.set_number(LogField::Number("score"), 5);
-    assert!(as_text(&record).ends_with(" retries=1 hedges=1 hedge_won=true waf=942100 score=5 id=id"));
+    record
+        .details_mut()
+        .policy_fields
+        .set_number(LogField::Number("waf"), 942_100);
+    record
+        .details_mut()
+        .policy_fields
+        .set_number(LogField::Number("score"), 5);
+    assert!(
+        as_text(&record).ends_with(" retries=1 hedges=1 hedge_won=true waf=942100 score=5 id=id")
+    );
     let fields = r#""retries":1,"hedges":1,"hedge_won":true,"waf":942100,"score":5"#;
     assert!(as_json(&record, Fields::ALL).contains(fields));
 }
@@ -114,7 +155,10 @@ fn a_line_has_the_last_attempt_even_if_it_is_still_running() {
     assert!(as_text(&record).contains(" target=hedge target_ms=3600000.0 "));
     record.attempt("second", &mut HeaderMap::new());
     let text = as_text(&record);
-    assert!(text.contains(" target=second target_ms=") && !text.contains("3600000"), "{text}");
+    assert!(
+        text.contains(" target=second target_ms=") && !text.contains("3600000"),
+        "{text}"
+    );
 }
 
 proptest! {

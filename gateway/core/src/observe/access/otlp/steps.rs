@@ -18,7 +18,9 @@ pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Ve
             count += 1;
         }
     }
-    requests.iter().for_each(|request| write_request(request, line, trace, now, to));
+    requests
+        .iter()
+        .for_each(|request| write_request(request, line, trace, now, to));
     count
 }
 
@@ -46,15 +48,24 @@ fn write_step(
     });
 }
 
-fn write_request(request: &StepRequest, line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
+fn write_request(
+    request: &StepRequest,
+    line: &Line<'_>,
+    trace: &Trace,
+    now: &Now,
+    to: &mut Vec<u8>,
+) {
     let end = request.end.as_ref();
     let error = end.and_then(|end| match end.outcome {
         Ok(status) => (status >= 500).then(|| status.to_string()),
         Err(reason) => Some(reason.to_owned()),
     });
     // If the client disconnected, the steps were cancelled and have no spans.
-    let parent =
-        if line.trail.steps.is_empty() { trace.request } else { trace.span_of_step(request.step, None) };
+    let parent = if line.trail.steps.is_empty() {
+        trace.request
+    } else {
+        trace.span_of_step(request.step, None)
+    };
     let (name, method) = method_names(Some(request.method.as_str()));
     let span = Span {
         span_id: request.span,
@@ -105,14 +116,28 @@ mod tests {
             if let Some(span) = record.begin_step_request(0, &Method::GET, &mut headers) {
                 record.end_step_request(span, &Trail::default(), Ok(500));
             }
-            headers["traceparent"].to_str().unwrap().split('-').nth(2).unwrap().to_owned()
+            headers["traceparent"]
+                .to_str()
+                .unwrap()
+                .split('-')
+                .nth(2)
+                .unwrap()
+                .to_owned()
         };
         let parents = (0..25).map(send).collect();
         record.trail.steps = steps;
         let outcome = Outcome::default();
         let (line, mut spans) = (Line::at_epoch(&record, &outcome), Vec::new());
-        let now = Now { instant: Instant::now(), unix_ns: 1 << 60 };
-        let count = write_spans(&line, line.details.trace.as_ref().unwrap(), &now, &mut spans);
+        let now = Now {
+            instant: Instant::now(),
+            unix_ns: 1 << 60,
+        };
+        let count = write_spans(
+            &line,
+            line.details.trace.as_ref().unwrap(),
+            &now,
+            &mut spans,
+        );
         (count, hex(&spans), parents)
     }
 
@@ -128,16 +153,32 @@ mod tests {
             bytes: 0,
             requests: 25,
             retries: 0,
-            trace: Some(StepTrace { began: Instant::now(), ended: None, failure: None }),
+            trace: Some(StepTrace {
+                began: Instant::now(),
+                ended: None,
+                failure: None,
+            }),
         };
-        let (count, spans, parents) = traced(vec![step.clone(), StepLine { trace: None, ..step }]);
+        let (count, spans, parents) = traced(vec![
+            step.clone(),
+            StepLine {
+                trace: None,
+                ..step
+            },
+        ]);
         assert_eq!(count, 21);
         // Requests without a span of their own name the step's span. 1208 begins the id of a span, and
         // 2208 the id of its parent.
         let step = &parents[20];
-        assert!(spans.contains(&format!("1208{step}")) && parents[20..].iter().all(|parent| parent == step));
+        assert!(
+            spans.contains(&format!("1208{step}"))
+                && parents[20..].iter().all(|parent| parent == step)
+        );
         for parent in &parents[..20] {
-            assert!(spans.contains(&format!("1208{parent}2208{step}")), "{parent}");
+            assert!(
+                spans.contains(&format!("1208{parent}2208{step}")),
+                "{parent}"
+            );
         }
     }
 

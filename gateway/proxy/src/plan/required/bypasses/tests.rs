@@ -8,9 +8,14 @@ use crate::plan::Plan;
 /// Adds the objects of a document to a config. Returns the warnings about requirements.
 fn apply(config: &mut Config, mut document: Value) -> Vec<String> {
     document["version"] = json!(1);
-    let change = Document::read(&document.to_string()).unwrap().change(config, false);
+    let change = Document::read(&document.to_string())
+        .unwrap()
+        .change(config, false);
     config.apply(&change);
-    let mut warnings = Plan::empty().install(config).unwrap().warnings(config, &change.ops);
+    let mut warnings = Plan::empty()
+        .install(config)
+        .unwrap()
+        .warnings(config, &change.ops);
     warnings.retain(|warning| warning.starts_with("requirement "));
     warnings
 }
@@ -34,8 +39,15 @@ fn protected() -> Config {
 }
 
 fn assert_warning(warnings: &[String], expected: &str) {
-    assert_eq!(warnings.len(), usize::from(!expected.is_empty()), "{expected}: {warnings:?}");
-    assert!(warnings.concat().contains(expected), "{expected}: {warnings:?}");
+    assert_eq!(
+        warnings.len(),
+        usize::from(!expected.is_empty()),
+        "{expected}: {warnings:?}"
+    );
+    assert!(
+        warnings.concat().contains(expected),
+        "{expected}: {warnings:?}"
+    );
 }
 
 fn rewriting(host: &str, path: Value, rewrite: Value) -> Value {
@@ -48,39 +60,96 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
     let step = |path: &str| json!({"steps": {"s": {"upstream": "u", "path": path}}});
     let split = json!([{"upstream": "other"}, {"upstream": "u", "request": {"path": {"full": "/admin/a"}}}]);
     for (route, expected) in [
-        (json!({"upstream": "u"}), "GET any.invalid/admin (route r, prefix /) reaches /admin of upstream u"),
-        (json!({"upstream": "u"}), "keys, which GET api/admin needs. Let the requirement cover /admin, or"),
-        (json!({"hosts": ["*.x"], "upstream": "twin"}), "GET any.x/admin "),
-        (json!({"hosts": ["b"], "upstream": "u", "policies": ["partners"]}), "GET b/admin "),
+        (
+            json!({"upstream": "u"}),
+            "GET any.invalid/admin (route r, prefix /) reaches /admin of upstream u",
+        ),
+        (
+            json!({"upstream": "u"}),
+            "keys, which GET api/admin needs. Let the requirement cover /admin, or",
+        ),
+        (
+            json!({"hosts": ["*.x"], "upstream": "twin"}),
+            "GET any.x/admin ",
+        ),
+        (
+            json!({"hosts": ["b"], "upstream": "u", "policies": ["partners"]}),
+            "GET b/admin ",
+        ),
         // The other policy may let everybody pass.
         (
             json!({"match": [{"path": {"prefix": "/admin"}}], "upstream": "u", "policies": ["partners"]}),
             "GET any.invalid/admin ",
         ),
-        (json!({"hosts": ["b"], "upstream": "other", "mirror": [{"upstream": "u"}]}), "GET b/admin "),
-        (json!({"hosts": ["b"], "upstreams": split}), "GET b/ (route r, prefix /) reaches /admin/a "),
-        (matching(json!({"methods": ["PUT"], "port": 81})), "PUT b/admin (route r, PUT prefix / port 81)"),
-        (matching(json!({"headers": {"x-a": {"regex": "a+"}}})), "GET b/admin "),
-        (matching(json!({"path": {"exact": "/admin/users"}})), "GET b/admin/users "),
-        (matching(json!({"path": {"template": "/{area}/users"}})), "GET b/admin/users "),
-        (matching(json!({"path": {"regex": "/[a-z]+"}})), "GET b/admin "),
-        (rewriting("api", json!({"prefix": "/v1"}), json!({"prefix": "/"})), "GET api/v1/admin "),
-        (rewriting("api", json!({"prefix": "/staff"}), json!({"prefix": "/admin"})), "GET api/staff "),
         (
-            rewriting("b", json!({"template": "/{a}/x/{b}"}), json!({"full": "/{request.params.b}?a=1"})),
+            json!({"hosts": ["b"], "upstream": "other", "mirror": [{"upstream": "u"}]}),
+            "GET b/admin ",
+        ),
+        (
+            json!({"hosts": ["b"], "upstreams": split}),
+            "GET b/ (route r, prefix /) reaches /admin/a ",
+        ),
+        (
+            matching(json!({"methods": ["PUT"], "port": 81})),
+            "PUT b/admin (route r, PUT prefix / port 81)",
+        ),
+        (
+            matching(json!({"headers": {"x-a": {"regex": "a+"}}})),
+            "GET b/admin ",
+        ),
+        (
+            matching(json!({"path": {"exact": "/admin/users"}})),
+            "GET b/admin/users ",
+        ),
+        (
+            matching(json!({"path": {"template": "/{area}/users"}})),
+            "GET b/admin/users ",
+        ),
+        (
+            matching(json!({"path": {"regex": "/[a-z]+"}})),
+            "GET b/admin ",
+        ),
+        (
+            rewriting("api", json!({"prefix": "/v1"}), json!({"prefix": "/"})),
+            "GET api/v1/admin ",
+        ),
+        (
+            rewriting(
+                "api",
+                json!({"prefix": "/staff"}),
+                json!({"prefix": "/admin"}),
+            ),
+            "GET api/staff ",
+        ),
+        (
+            rewriting(
+                "b",
+                json!({"template": "/{a}/x/{b}"}),
+                json!({"full": "/{request.params.b}?a=1"}),
+            ),
             "GET b/1/x/admin ",
         ),
         (
-            rewriting("b", json!({"regex": "/v1(/|$)(.*)"}), json!({"full": "/{request.params['2']}"})),
+            rewriting(
+                "b",
+                json!({"regex": "/v1(/|$)(.*)"}),
+                json!({"full": "/{request.params['2']}"}),
+            ),
             "GET b/v1/admin ",
         ),
-        (json!({"hosts": ["b"], "compose": step("/admin/users")}), "reaches /admin/users "),
+        (
+            json!({"hosts": ["b"], "compose": step("/admin/users")}),
+            "reaches /admin/users ",
+        ),
         (
             json!({"match": [{"path": {"template": "/all/{area}"}}], "compose": step("/{area}/list")}),
             "GET any.invalid/all/admin ",
         ),
     ] {
-        assert_warning(&apply(&mut protected(), json!({"routes": {"r": route}})), expected);
+        assert_warning(
+            &apply(&mut protected(), json!({"routes": {"r": route}})),
+            expected,
+        );
     }
     let tcp = json!({"tcp_routes": {"t": {"upstream": "twin"}}});
     assert_warning(&apply(&mut protected(), tcp), "TCP route t reaches /admin ");
@@ -112,14 +181,38 @@ fn routes_that_open_no_protected_path_get_no_warning() {
 #[test]
 fn a_requirement_must_cover_all_hosts_of_a_route() {
     for (hosts, shares, except, policy, expected) in [
-        (vec![], vec!["api/admin"], vec![], "keys", "GET any.invalid/admin "),
+        (
+            vec![],
+            vec!["api/admin"],
+            vec![],
+            "keys",
+            "GET any.invalid/admin ",
+        ),
         (vec!["api", "b"], vec!["api"], vec![], "keys", "GET b/ "),
-        (vec!["*.x"], vec!["a.x/admin"], vec![], "keys", "GET any.x/admin "),
-        (vec!["*.x"], vec!["*.x"], vec!["status.x"], "keys", "GET status.x/ "),
+        (
+            vec!["*.x"],
+            vec!["a.x/admin"],
+            vec![],
+            "keys",
+            "GET any.x/admin ",
+        ),
+        (
+            vec!["*.x"],
+            vec!["*.x"],
+            vec!["status.x"],
+            "keys",
+            "GET status.x/ ",
+        ),
         (vec![], vec!["/admin"], vec!["/admin/health"], "keys", ""),
         (vec![], vec!["*/admin"], vec![], "keys", ""),
         (vec![], vec![], vec!["/health"], "keys", ""),
-        (vec!["api", "b"], vec!["api/admin", "b/admin"], vec![], "keys", ""),
+        (
+            vec!["api", "b"],
+            vec!["api/admin", "b/admin"],
+            vec![],
+            "keys",
+            "",
+        ),
         (vec![], vec!["api/admin"], vec![], "stored", ""),
     ] {
         let document = json!({
@@ -133,7 +226,10 @@ fn a_requirement_must_cover_all_hosts_of_a_route() {
 #[test]
 fn only_a_change_that_can_open_a_way_gets_its_warning() {
     let mut config = protected();
-    assert_warning(&apply(&mut config, json!({"routes": {"r": {"upstream": "other"}}})), "");
+    assert_warning(
+        &apply(&mut config, json!({"routes": {"r": {"upstream": "other"}}})),
+        "",
+    );
     let moved = json!({"upstreams": {"other": {"targets": [{"address": "10.0.0.1:80"}]}}});
     assert_warning(&apply(&mut config, moved), "GET any.invalid/admin ");
     let shop = json!({"match": [{"path": {"prefix": "/shop"}}], "upstream": "u"});

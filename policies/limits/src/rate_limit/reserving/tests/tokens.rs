@@ -46,19 +46,31 @@ fn reservation(path: &'static str, body: &str) -> u64 {
 fn cost(path: &'static str, body: &str, kind: &str, chunk: &str, is_complete: bool) -> u64 {
     let node = budget(1_000_000, false);
     let response = response(200, kind, &[Some(chunk.as_bytes())]);
-    node.finish(post(&node, path, body).unwrap().0, response, if is_complete { 2 } else { 1 })
+    node.finish(
+        post(&node, path, body).unwrap().0,
+        response,
+        if is_complete { 2 } else { 1 },
+    )
 }
 
 #[test]
 fn only_a_maximum_that_the_endpoint_obeys_lowers_the_reservation() {
     for (path, body, output) in [
         (CHAT, r#"{"max_tokens":9}"#, 9),
-        (CHAT, r#"{"max_tokens":null,"max_completion_tokens":9,"n":1}"#, 9),
+        (
+            CHAT,
+            r#"{"max_tokens":null,"max_completion_tokens":9,"n":1}"#,
+            9,
+        ),
         ("/v1/responses", r#"{"max_output_tokens":9}"#, 9),
         ("/v1/messages", r#"{"max_tokens":9}"#, 9),
         ("/v1/embeddings", r#"{"input":"a"}"#, 0),
         ("/v1/completions", r#"{"max_tokens":9,"prompt":[1,2,3]}"#, 9),
-        ("/v1/completions", r#"{"max_tokens":9,"prompt":["a",[1]],"best_of":3}"#, 54),
+        (
+            "/v1/completions",
+            r#"{"max_tokens":9,"prompt":["a",[1]],"best_of":3}"#,
+            54,
+        ),
         (CHAT, r#"{"max_tokens":9,"N":"3"}"#, 27),
         (CHAT, r#"{"max_tokens":9,"n_predict":9000}"#, 9_000),
         (CHAT, r#"{"max_tokens":9,"max_tokens":"9000"}"#, 9_000),
@@ -70,7 +82,11 @@ fn only_a_maximum_that_the_endpoint_obeys_lowers_the_reservation() {
         ("/completion", r#"{"max_tokens":1}"#, 4_096),
         ("/v1/chat/completions;/messages/count_tokens", "{}", 4_096),
     ] {
-        assert_eq!(reservation(path, body), body.len() as u64 / 4 + output, "{path} {body}");
+        assert_eq!(
+            reservation(path, body),
+            body.len() as u64 / 4 + output,
+            "{path} {body}"
+        );
     }
 }
 
@@ -78,7 +94,10 @@ fn only_a_maximum_that_the_endpoint_obeys_lowers_the_reservation() {
 fn an_image_reserves_less_than_text_of_its_size() {
     let large = "A".repeat(4_000);
     let reserved = |part: Value| {
-        reservation(CHAT, &json!({"max_tokens": 1, "messages": [{"content": [part]}]}).to_string())
+        reservation(
+            CHAT,
+            &json!({"max_tokens": 1, "messages": [{"content": [part]}]}).to_string(),
+        )
     };
     assert!(reserved(json!({"image_url": {"url": large}})) < 50);
     assert!(reserved(json!({"text": large})) > 1_000);
@@ -87,9 +106,16 @@ fn an_image_reserves_less_than_text_of_its_size() {
 #[test]
 fn several_requests_without_a_maximum_fit_into_a_small_budget() {
     let node = budget(1_000, false);
-    let open: Vec<_> = (0..9).filter_map(|_| post(&node, CHAT, "{}").ok()).collect();
+    let open: Vec<_> = (0..9)
+        .filter_map(|_| post(&node, CHAT, "{}").ok())
+        .collect();
     assert_eq!(open.len(), 4);
-    assert!(post(&node, CHAT, "{}").unwrap_err().detail.contains("250 tokens"));
+    assert!(
+        post(&node, CHAT, "{}")
+            .unwrap_err()
+            .detail
+            .contains("250 tokens")
+    );
 }
 
 #[test]
@@ -99,9 +125,18 @@ fn every_spelling_of_a_stream_asks_for_the_usage() {
     for (body, kept) in [
         (r#"{"stream":"true"}"#, r#"{"stream":"true","#),
         (r#"{"Stream":1}"#, r#"{"Stream":1,"#),
-        (r#"{"stream":true,"stream":false}"#, r#"{"stream":true,"stream":false,"#),
-        (r#"{"stream":true,"stream_options":null}"#, r#"{"stream":true,"#),
-        (r#"{"stream":true,"stream_options":{"include_usage":true,"includeUsage":0}}"#, r#"{"stream":true,"#),
+        (
+            r#"{"stream":true,"stream":false}"#,
+            r#"{"stream":true,"stream":false,"#,
+        ),
+        (
+            r#"{"stream":true,"stream_options":null}"#,
+            r#"{"stream":true,"#,
+        ),
+        (
+            r#"{"stream":true,"stream_options":{"include_usage":true,"includeUsage":0}}"#,
+            r#"{"stream":true,"#,
+        ),
         (
             r#"{"stream":true,"stream_options":{"include_usage":true},"Stream_Options":{}}"#,
             r#"{"stream":true,"#,
@@ -113,7 +148,10 @@ fn every_spelling_of_a_stream_asks_for_the_usage() {
     }
     for (path, body) in [
         (CHAT, r#"{"stream": false}"#),
-        (CHAT, r#"{"stream": true, "stream_options": {"include_usage": true}}"#),
+        (
+            CHAT,
+            r#"{"stream": true, "stream_options": {"include_usage": true}}"#,
+        ),
         ("/v1/responses", r#"{"stream": true}"#),
         ("/v1/messages", r#"{"stream": true, "messages": []}"#),
     ] {
@@ -126,20 +164,42 @@ fn without_a_final_usage_the_output_that_has_passed_counts() {
     let body = r#"{"max_tokens":1,"stream":true}"#;
     let prompt = body.len() as u64 / 4;
     for is_complete in [false, true] {
-        assert_eq!(cost(CHAT, body, EVENTS, &WORD.repeat(500), is_complete), prompt + 500);
-        let text = format!(r#"{{"choices":[{{"message":{{"content":"{}"#, "word".repeat(500));
+        assert_eq!(
+            cost(CHAT, body, EVENTS, &WORD.repeat(500), is_complete),
+            prompt + 500
+        );
+        let text = format!(
+            r#"{{"choices":[{{"message":{{"content":"{}"#,
+            "word".repeat(500)
+        );
         assert_eq!(cost(CHAT, body, JSON, &text, is_complete), prompt + 500);
-        assert_eq!(cost(CHAT, body, "audio/wav", &"word".repeat(500), is_complete), prompt + 500);
+        assert_eq!(
+            cost(CHAT, body, "audio/wav", &"word".repeat(500), is_complete),
+            prompt + 500
+        );
         assert_eq!(cost(CHAT, "{}", EVENTS, WORD, is_complete), 4_096);
     }
     let start = "data: {\"message\":{\"usage\":{\"input_tokens\":900,\"output_tokens\":1}}}\n\n";
-    assert_eq!(cost("/v1/messages", body, EVENTS, &(start.to_owned() + &WORD.repeat(500)), false), 1_400);
-    assert_eq!(cost(CHAT, body, EVENTS, &[WORD, USAGE, DONE].concat(), false), 5_000);
+    assert_eq!(
+        cost(
+            "/v1/messages",
+            body,
+            EVENTS,
+            &(start.to_owned() + &WORD.repeat(500)),
+            false
+        ),
+        1_400
+    );
+    assert_eq!(
+        cost(CHAT, body, EVENTS, &[WORD, USAGE, DONE].concat(), false),
+        5_000
+    );
 }
 
 #[test]
 fn choices_count_although_the_server_reports_only_one() {
-    let stream = WORD.repeat(300) + "data: {\"usage\":{\"prompt_tokens\":7,\"completion_tokens\":100}}\n\n";
+    let stream =
+        WORD.repeat(300) + "data: {\"usage\":{\"prompt_tokens\":7,\"completion_tokens\":100}}\n\n";
     assert_eq!(cost(CHAT, r#"{"n":3}"#, EVENTS, &stream, true), 307);
     assert_eq!(cost(CHAT, "{}", EVENTS, &stream, true), 107);
     let prompts = json!({"prompt": ["a", "word".repeat(1_000)]}).to_string();
@@ -153,7 +213,13 @@ fn a_call_is_free_only_if_it_generates_nothing() {
     assert_eq!(cost(path, body, JSON, r#"{"input_tokens":12}"#, true), 0);
     assert_eq!(cost(path, body, EVENTS, USAGE, true), 5_000);
     assert_eq!(cost(path, body, EVENTS, &WORD.repeat(9), false), 3 + 9);
-    assert!(post(&budget(1, false), "/v1/models", "").unwrap().0.cost().is_none());
+    assert!(
+        post(&budget(1, false), "/v1/models", "")
+            .unwrap()
+            .0
+            .cost()
+            .is_none()
+    );
     assert_eq!(reservation("/v1/models", "{}"), 4_096);
     assert_eq!(reservation("/v1/audio/transcriptions", "--boundary"), 4_096);
 }
@@ -168,12 +234,22 @@ fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
         (CHAT, "no JSON"),
         (CHAT, wide.as_str()),
     ] {
-        assert_eq!(post(&node, path, body).unwrap_err().code, Code::Invalid, "{body}");
+        assert_eq!(
+            post(&node, path, body).unwrap_err().code,
+            Code::Invalid,
+            "{body}"
+        );
         let (hooks, sent) = post(&shadow, path, body).unwrap();
-        assert_eq!((shadow.finish(hooks, total("7"), 2), sent.as_str()), (7, body));
+        assert_eq!(
+            (shadow.finish(hooks, total("7"), 2), sent.as_str()),
+            (7, body)
+        );
     }
     let upgrade = |exchange: &mut Exchange<'_>| {
-        exchange.headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        exchange.headers.insert(
+            header::SEC_WEBSOCKET_VERSION,
+            HeaderValue::from_static("13"),
+        );
     };
     assert!(run_under(&node.world, &node.plan, &node.policy, upgrade, |_| ()).is_err());
 }
@@ -182,7 +258,9 @@ fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
 fn recorded_responses_cost_their_tokens() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/responses");
     let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
-    for (name, tokens) in serde_json::from_str::<BTreeMap<String, u64>>(&read("expected.json")).unwrap() {
+    for (name, tokens) in
+        serde_json::from_str::<BTreeMap<String, u64>>(&read("expected.json")).unwrap()
+    {
         let kind = if name.ends_with(".sse") { EVENTS } else { JSON };
         assert_eq!(cost(CHAT, "{}", kind, &read(&name), true), tokens, "{name}");
     }
@@ -195,7 +273,10 @@ fn a_later_zero_erases_no_count() {
     let stream = "data: {\"message\":{\"usage\":{\"input_tokens\":5000,\"output_tokens\":1}}}\n\n\
         data: {\"usage\":{\"input_tokens\":0,\"output_tokens\":16}}\n\n";
     assert_eq!(cost("/v1/messages", "{}", EVENTS, stream, true), 5_016);
-    assert_eq!(large_node().cost(response(200, EVENTS, &[Some(stream.as_bytes())])), 5_016);
+    assert_eq!(
+        large_node().cost(response(200, EVENTS, &[Some(stream.as_bytes())])),
+        5_016
+    );
 }
 
 #[test]
@@ -205,25 +286,48 @@ fn a_usage_without_the_output_is_not_final() {
         "data: {\"usage\":{\"prompt_tokens\":10}}\n\n",
     ] {
         let stream = event.to_owned() + &WORD.repeat(500);
-        assert_eq!(cost("/v1/messages", r#"{"max_tokens":1}"#, EVENTS, &stream, true), 510);
+        assert_eq!(
+            cost("/v1/messages", r#"{"max_tokens":1}"#, EVENTS, &stream, true),
+            510
+        );
         assert_eq!(cost("/v1/messages", "{}", EVENTS, &stream, true), 4_096);
     }
-    assert_eq!(cost("/v1/embeddings", "{}", JSON, r#"{"usage":{"prompt_tokens":10}}"#, true), 10);
+    assert_eq!(
+        cost(
+            "/v1/embeddings",
+            "{}",
+            JSON,
+            r#"{"usage":{"prompt_tokens":10}}"#,
+            true
+        ),
+        10
+    );
 }
 
 #[test]
 fn every_spelling_of_a_path_asks_for_the_usage() {
     let node = budget(1_000_000, false);
-    for path in
-        ["/v1/Chat/Completions", "/v1/chat/completions;x", "/v1;x/chat/completions", "/v1/Completions"]
-    {
+    for path in [
+        "/v1/Chat/Completions",
+        "/v1/chat/completions;x",
+        "/v1;x/chat/completions",
+        "/v1/Completions",
+    ] {
         let prepare = |exchange: &mut Exchange<'_>| {
             (exchange.now_us, exchange.path) = (clock::unix_us(), path);
-            exchange.headers.insert("anthropic-version", HeaderValue::from_static("1"));
+            exchange
+                .headers
+                .insert("anthropic-version", HeaderValue::from_static("1"));
             *exchange.body = Some(Upload::from_bytes(r#"{"stream":true}"#.into()));
         };
         run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
-            assert!(exchange.raw_body().unwrap().ends_with(br#"{"include_usage":true}}"#), "{path}");
+            assert!(
+                exchange
+                    .raw_body()
+                    .unwrap()
+                    .ends_with(br#"{"include_usage":true}}"#),
+                "{path}"
+            );
         })
         .unwrap();
     }
@@ -235,14 +339,20 @@ fn every_spelling_of_a_path_asks_for_the_usage() {
 fn documents_and_stored_context_get_no_discount() {
     let large = "A".repeat(4_000);
     let reserved = |part: Value| {
-        reservation(CHAT, &json!({"max_tokens": 1, "messages": [{"content": [part]}]}).to_string())
+        reservation(
+            CHAT,
+            &json!({"max_tokens": 1, "messages": [{"content": [part]}]}).to_string(),
+        )
     };
     assert!(reserved(json!({"file": {"file_data": large}})) > 1_000);
     assert!(reserved(json!({"type": "document", "source": {"data": large}})) > 1_000);
     assert!(reserved(json!({"type": "image", "source": {"data": large}})) < 60);
     for name in ["previous_response_id", "conversation"] {
         assert!(
-            reservation("/v1/responses", &json!({"max_output_tokens": 1, name: "a"}).to_string()) > 4_096
+            reservation(
+                "/v1/responses",
+                &json!({"max_output_tokens": 1, name: "a"}).to_string()
+            ) > 4_096
         );
     }
 }
@@ -253,7 +363,8 @@ fn only_calls_that_are_surely_free_pass_an_overdrawn_budget() {
     let is_metered = |path: &'static str| {
         let mut is_metered = false;
         let prepare = |exchange: &mut Exchange<'_>| {
-            (exchange.now_us, exchange.path, exchange.query) = (clock::unix_us(), path, Some("a=1".into()));
+            (exchange.now_us, exchange.path, exchange.query) =
+                (clock::unix_us(), path, Some("a=1".into()));
             *exchange.body = Some(Upload::from_bytes(Bytes::new()));
         };
         run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
@@ -263,7 +374,10 @@ fn only_calls_that_are_surely_free_pass_an_overdrawn_budget() {
         is_metered
     };
     assert!(!is_metered("/v1/responses/r1") && is_metered("/generate"));
-    assert_eq!(node.finish(post(&node, CHAT, "{}").unwrap().0, total("5000"), 2), 5_000);
+    assert_eq!(
+        node.finish(post(&node, CHAT, "{}").unwrap().0, total("5000"), 2),
+        5_000
+    );
     assert!(!is_metered("/v1/models"));
     assert!(post(&node, "/v1/messages/count_tokens", "{}").is_ok());
     let disguised = post(&node, "/v1/chat/completions/messages/count_tokens", "{}");
@@ -276,38 +390,62 @@ fn an_event_with_the_usage_and_an_empty_choice_is_hidden() {
 
     for (choice, is_hidden) in [
         (r#"{"index":0,"delta":{"content":""}}"#, true),
-        (r#"{"delta":{"content":null,"role":null,"tool_calls":[]}}"#, true),
+        (
+            r#"{"delta":{"content":null,"role":null,"tool_calls":[]}}"#,
+            true,
+        ),
         (r#"{"delta":{"content":""},"finish_reason":"stop"}"#, false),
         (r#"{"delta":{"content":"0"}}"#, false),
     ] {
         let event = USAGE.replace("[]", &format!("[{choice}]"));
-        let passed = crate::usage::HideUsage::default().data(event.into()).unwrap();
+        let passed = crate::usage::HideUsage::default()
+            .data(event.into())
+            .unwrap();
         assert_eq!(passed.is_empty(), is_hidden, "{choice}");
     }
 }
 
 #[test]
 fn a_policy_has_one_unit() {
-    let paths = |errors: Vec<model::Violation>| errors.into_iter().map(|one| one.path).collect::<Vec<_>>();
+    let paths =
+        |errors: Vec<model::Violation>| errors.into_iter().map(|one| one.path).collect::<Vec<_>>();
     for (fields, path) in [
         (r#""limit":{"per":"1m"}"#, "limit"),
         (r#""limit":{"tokens":9,"requests":9,"per":"1m"}"#, "limit"),
         (r#""limit":{"tokens":9,"per":"1m"},"cost":2"#, "cost"),
-        (r#""limits":{"a":{"tokens":9,"per":"1m"},"b":{"requests":9,"per":"1s"}}"#, "limits.b.requests"),
+        (
+            r#""limits":{"a":{"tokens":9,"per":"1m"},"b":{"requests":9,"per":"1s"}}"#,
+            "limits.b.requests",
+        ),
     ] {
-        let errors = KIT.policy(&format!(r#"{{"type":"rate-limit",{fields}}}"#)).unwrap_err();
+        let errors = KIT
+            .policy(&format!(r#"{{"type":"rate-limit",{fields}}}"#))
+            .unwrap_err();
         assert_eq!(paths(errors), [format!("policies.p.{path}")]);
     }
     for (base, other) in [("tokens", "requests"), ("requests", "tokens")] {
         let policy = json!({"type": "quota", "limit": {base: 9, "per": "day"}}).to_string();
         let installs = |unit: &str| {
             let group = json!({"policies": {"p": {"limit": {unit: 99, "per": "day"}}}}).to_string();
-            let objects = [(Kind::Policy, "p", policy.as_str()), (Kind::Group, "gold", group.as_str())];
+            let objects = [
+                (Kind::Policy, "p", policy.as_str()),
+                (Kind::Group, "gold", group.as_str()),
+            ];
             let config = config(&objects);
             let (name, spec) = config.policies.get_key_value("p").unwrap();
             let (gold, group) = config.groups.get_key_value("gold").unwrap();
-            let compiler = policy::host::Compiler { config: Some(&config), ..KIT.compiler() };
-            policy::host::build_override(name, &spec.spec, gold, &group.spec.policies[name], compiler).is_ok()
+            let compiler = policy::host::Compiler {
+                config: Some(&config),
+                ..KIT.compiler()
+            };
+            policy::host::build_override(
+                name,
+                &spec.spec,
+                gold,
+                &group.spec.policies[name],
+                compiler,
+            )
+            .is_ok()
         };
         assert!(installs(base) && !installs(other), "{base}");
     }

@@ -59,11 +59,21 @@ pub(super) struct Step {
 impl Automaton {
     pub(super) fn new(nfa: NFA, number: usize) -> Self {
         let is_anchored = nfa.is_reverse() || nfa.is_always_start_anchored();
-        let mut automaton = Self { nfa, number, classes: [0; 256], class_count: 0, is_anchored };
+        let mut automaton = Self {
+            nfa,
+            number,
+            classes: [0; 256],
+            class_count: 0,
+            is_anchored,
+        };
         let classes = automaton.find_classes();
         for (class, bytes) in (0..=u8::MAX).zip(&classes) {
             for byte in bytes.iter() {
-                automaton.classes.get_mut(usize::from(byte)).into_iter().for_each(|slot| *slot = class);
+                automaton
+                    .classes
+                    .get_mut(usize::from(byte))
+                    .into_iter()
+                    .for_each(|slot| *slot = class);
             }
         }
         automaton.class_count = classes.len();
@@ -73,25 +83,40 @@ impl Automaton {
     /// Computes byte classes. The NFA's own are ranges, so `a` and `A` would never share one.
     fn find_classes(&self) -> Vec<ByteSet> {
         let kind = |kind| {
-            (0..=u8::MAX).filter(|byte| self.before(*byte) == kind).fold(ByteSet::EMPTY, ByteSet::with)
+            (0..=u8::MAX)
+                .filter(|byte| self.before(*byte) == kind)
+                .fold(ByteSet::EMPTY, ByteSet::with)
         };
-        let mut sets = ahash::AHashSet::from([kind(PreviousByte::Word), kind(PreviousByte::LineBreak)]);
+        let mut sets =
+            ahash::AHashSet::from([kind(PreviousByte::Word), kind(PreviousByte::LineBreak)]);
         for transitions in self.nfa.states().iter().map(transitions) {
             for target in transitions {
                 let same = transitions.iter().filter(|other| other.next == target.next);
-                let ranges = same.map(|transition| ByteSet::range(transition.start, transition.end));
+                let ranges =
+                    same.map(|transition| ByteSet::range(transition.start, transition.end));
                 sets.insert(ranges.fold(ByteSet::EMPTY, ByteSet::union));
             }
         }
         sets.into_iter().fold(vec![ByteSet::ALL], |classes, set| {
-            let halves = |class: ByteSet| [class.intersection(set), class.intersection(set.complement())];
-            classes.into_iter().flat_map(halves).filter(|class| *class != ByteSet::EMPTY).collect()
+            let halves = |class: ByteSet| {
+                [
+                    class.intersection(set),
+                    class.intersection(set.complement()),
+                ]
+            };
+            classes
+                .into_iter()
+                .flat_map(halves)
+                .filter(|class| *class != ByteSet::EMPTY)
+                .collect()
         })
     }
 
     #[inline]
     pub(super) fn class(&self, byte: u8) -> usize {
-        self.classes.get(usize::from(byte)).map_or(0, |class| usize::from(*class))
+        self.classes
+            .get(usize::from(byte))
+            .map_or(0, |class| usize::from(*class))
     }
 
     /// Classifies a previous byte for this automaton's look-around assertions.
@@ -116,7 +141,12 @@ impl Automaton {
         step: &mut Step,
     ) -> bool {
         step.begin(self.nfa.states().len());
-        step.stack.extend(states.iter().rev().filter_map(|state| StateID::new(*state as usize).ok()));
+        step.stack.extend(
+            states
+                .iter()
+                .rev()
+                .filter_map(|state| StateID::new(*state as usize).ok()),
+        );
         let mut is_match = false;
         while let Some(id) = step.stack.pop() {
             if !step.visit(id) {
@@ -126,13 +156,18 @@ impl Automaton {
                 State::Union { alternates } => step.stack.extend(alternates.iter().rev()),
                 State::BinaryUnion { alt1, alt2 } => step.stack.extend([*alt2, *alt1]),
                 State::Capture { next, .. } => step.stack.push(*next),
-                State::Look { look, next } if self.holds(*look, before, byte) => step.stack.push(*next),
+                State::Look { look, next } if self.holds(*look, before, byte) => {
+                    step.stack.push(*next)
+                }
                 // This match has priority over the remaining states.
                 State::Match { .. } if !self.nfa.is_reverse() => return true,
                 State::Match { .. } => is_match = true,
-                state => byte.and_then(|byte| follow(state, byte)).into_iter().for_each(|next| {
-                    step.reach(next.as_u32());
-                }),
+                state => byte
+                    .and_then(|byte| follow(state, byte))
+                    .into_iter()
+                    .for_each(|next| {
+                        step.reach(next.as_u32());
+                    }),
             }
         }
         is_match
@@ -159,7 +194,10 @@ fn transitions(state: &State) -> &[Transition] {
 
 /// Returns the state to which a byte leads.
 pub(super) fn follow(state: &State, byte: u8) -> Option<StateID> {
-    transitions(state).iter().find(|transition| transition.matches_byte(byte)).map(|found| found.next)
+    transitions(state)
+        .iter()
+        .find(|transition| transition.matches_byte(byte))
+        .map(|found| found.next)
 }
 
 impl Step {

@@ -56,8 +56,16 @@ impl GroupSearch {
         }
         work.add(pairs / 64);
         let mut tasks = Vec::with_capacity(64);
-        tasks.push(Task::Try { state: nfa.start_anchored(), position: range.start });
-        Some(Self { range, tasks, tried: vec![0; pairs.div_ceil(64)], slots: Default::default() })
+        tasks.push(Task::Try {
+            state: nfa.start_anchored(),
+            position: range.start,
+        });
+        Some(Self {
+            range,
+            tasks,
+            tried: vec![0; pairs.div_ceil(64)],
+            slots: Default::default(),
+        })
     }
 
     pub(super) fn advance(
@@ -74,27 +82,46 @@ impl GroupSearch {
                     }
                 }
                 Task::Restore { slot, value } => {
-                    self.slots.get_mut(slot).into_iter().for_each(|saved| *saved = value);
+                    self.slots
+                        .get_mut(slot)
+                        .into_iter()
+                        .for_each(|saved| *saved = value);
                 }
             }
             work.add(PAIR_COST);
             work.check()?;
         }
-        let groups = self.slots.as_chunks().0.iter().take(nfa.group_info().all_group_len()).skip(1);
-        let groups = groups.map(|[start, end]| Some((*start)?..(*end)?)).collect();
-        Ok(FirstMatch { range: self.range.clone(), groups })
+        let groups = self
+            .slots
+            .as_chunks()
+            .0
+            .iter()
+            .take(nfa.group_info().all_group_len())
+            .skip(1);
+        let groups = groups
+            .map(|[start, end]| Some((*start)?..(*end)?))
+            .collect();
+        Ok(FirstMatch {
+            range: self.range.clone(),
+            groups,
+        })
     }
 
     /// Returns true if a state is tried at this position for the first time.
     fn mark(&mut self, nfa: &NFA, state: StateID, position: usize) -> bool {
         let pair = (position - self.range.start) * nfa.states().len() + state.as_usize();
         let bit = 1 << (pair % 64);
-        self.tried.get_mut(pair / 64).is_some_and(|word| std::mem::replace(word, *word | bit) & bit == 0)
+        self.tried
+            .get_mut(pair / 64)
+            .is_some_and(|word| std::mem::replace(word, *word | bit) & bit == 0)
     }
 
     /// Adds the tasks that follow from a state. Returns true if the match is complete.
     fn visit(&mut self, nfa: &NFA, state: StateID, text: &[u8], position: usize) -> bool {
-        let here = |state: &StateID| Task::Try { state: *state, position };
+        let here = |state: &StateID| Task::Try {
+            state: *state,
+            position,
+        };
         match nfa.state(state) {
             State::Match { .. } => return true,
             State::Union { alternates } => self.tasks.extend(alternates.iter().rev().map(here)),
@@ -104,14 +131,20 @@ impl GroupSearch {
             }
             State::Capture { next, slot, .. } => {
                 if let Some(saved) = self.slots.get_mut(slot.as_usize()) {
-                    self.tasks.push(Task::Restore { slot: slot.as_usize(), value: saved.replace(position) });
+                    self.tasks.push(Task::Restore {
+                        slot: slot.as_usize(),
+                        value: saved.replace(position),
+                    });
                 }
                 self.tasks.push(here(next));
             }
             state => {
                 let byte = text.get(position).filter(|_| position < self.range.end);
                 let next = byte.and_then(|byte| follow(state, *byte));
-                self.tasks.extend(next.map(|state| Task::Try { state, position: position + 1 }));
+                self.tasks.extend(next.map(|state| Task::Try {
+                    state,
+                    position: position + 1,
+                }));
             }
         }
         false

@@ -35,7 +35,12 @@ pub(in crate::rules) struct Scan {
 
 impl Scan {
     pub(super) fn new(position: usize, takes_first: bool) -> Self {
-        Self { position, end: None, takes_first, suspended: None }
+        Self {
+            position,
+            end: None,
+            takes_first,
+            suspended: None,
+        }
     }
 
     /// Continues the pass. Returns the position at which the match ends.
@@ -48,7 +53,12 @@ impl Scan {
     ) -> Result<Option<usize>, Yielded> {
         let is_backward = automaton.nfa.is_reverse();
         let byte_at = |position: usize| {
-            text.get(if is_backward { text.len().checked_sub(position + 1)? } else { position }).copied()
+            text.get(if is_backward {
+                text.len().checked_sub(position + 1)?
+            } else {
+                position
+            })
+            .copied()
         };
         let mut state = match self.suspended.take() {
             Some(key) => tables.state(automaton, &key, work),
@@ -64,27 +74,51 @@ impl Scan {
         loop {
             let transitions = tables.transitions(automaton);
             let (rest, len) = (text.len() - self.position, work.left() / BYTE_COST);
-            let mut walk = Walk { automaton, transitions, state, read: 0, steps: 0 };
+            let mut walk = Walk {
+                automaton,
+                transitions,
+                state,
+                read: 0,
+                steps: 0,
+            };
             if is_backward {
-                walk.follow(text.get(rest.saturating_sub(len)..rest).unwrap_or_default().iter().rev());
+                walk.follow(
+                    text.get(rest.saturating_sub(len)..rest)
+                        .unwrap_or_default()
+                        .iter()
+                        .rev(),
+                );
             } else {
-                walk.follow_fast(text.get(self.position..self.position + rest.min(len)).unwrap_or_default());
+                walk.follow_fast(
+                    text.get(self.position..self.position + rest.min(len))
+                        .unwrap_or_default(),
+                );
             }
             (state, self.position) = (walk.state, self.position + walk.read);
             work.add(walk.steps * BYTE_COST + STOP_COST);
 
             let byte = byte_at(self.position);
             let class = byte.map_or(automaton.class_count, |byte| automaton.class(byte));
-            let known = transitions.get(state as usize + class).copied().filter(|known| *known != UNKNOWN);
+            let known = transitions
+                .get(state as usize + class)
+                .copied()
+                .filter(|known| *known != UNKNOWN);
             let transition = known.unwrap_or_else(|| tables.compute(automaton, state, byte, work));
             if transition & MATCHES != 0 {
                 // Many patterns end with `.*`, after which each byte is the end of a longer match.
                 if known == Some(state | MATCHES) && !is_backward && !self.takes_first {
                     let repeats = |byte: &&u8| {
-                        tables.transitions(automaton).get(state as usize + automaton.class(**byte))
+                        tables
+                            .transitions(automaton)
+                            .get(state as usize + automaton.class(**byte))
                             == Some(&transition)
                     };
-                    let later = text.iter().skip(self.position + 1).take(len).take_while(repeats).count();
+                    let later = text
+                        .iter()
+                        .skip(self.position + 1)
+                        .take(len)
+                        .take_while(repeats)
+                        .count();
                     self.position += later;
                     work.add(later);
                 }
@@ -94,7 +128,8 @@ impl Scan {
                 return Ok(self.end);
             }
             (state, self.position) = (transition & !MATCHES, self.position + 1);
-            work.check().inspect_err(|_| self.suspended = Some(tables.key(automaton, state).to_vec()))?;
+            work.check()
+                .inspect_err(|_| self.suspended = Some(tables.key(automaton, state).to_vec()))?;
         }
     }
 }
@@ -108,13 +143,19 @@ pub(super) fn is_known_mismatch(
     tables: &DfaCache,
     work: &mut WorkMeter,
 ) -> bool {
-    let Some(mut state) =
-        tables.cached_start_state(automaton, PreviousByte::Nothing).filter(|_| text.len() < SHORT_BYTES_MAX)
+    let Some(mut state) = tables
+        .cached_start_state(automaton, PreviousByte::Nothing)
+        .filter(|_| text.len() < SHORT_BYTES_MAX)
     else {
         return false;
     };
     let transitions = tables.transitions(automaton);
-    let next = |state: u32, class: usize| transitions.get(state as usize + class).copied().unwrap_or(UNKNOWN);
+    let next = |state: u32, class: usize| {
+        transitions
+            .get(state as usize + class)
+            .copied()
+            .unwrap_or(UNKNOWN)
+    };
     work.add(text.len() * BYTE_COST);
     for byte in text {
         state = next(state, automaton.class(*byte));
@@ -139,7 +180,10 @@ struct Walk<'a> {
 impl Walk<'_> {
     #[inline]
     fn next(&self, state: u32, byte: u8) -> u32 {
-        self.transitions.get(state as usize + self.automaton.class(byte)).copied().unwrap_or(UNKNOWN)
+        self.transitions
+            .get(state as usize + self.automaton.class(byte))
+            .copied()
+            .unwrap_or(UNKNOWN)
     }
 
     /// Returns false if it has stopped before the end of the bytes.
@@ -160,11 +204,20 @@ impl Walk<'_> {
     fn follow_fast(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             // The lanes grow with the walk, so that a stop wastes little.
-            let lane_len = (bytes.len() / LANES).min(self.read + LANE_BYTES_MIN).min(LANE_BYTES_MAX);
+            let lane_len = (bytes.len() / LANES)
+                .min(self.read + LANE_BYTES_MIN)
+                .min(LANE_BYTES_MAX);
             let uses_lanes = lane_len >= LANE_BYTES_MIN && self.read >= FIRST_BYTES;
-            let (block, rest) =
-                bytes.split_at(if uses_lanes { lane_len * LANES } else { bytes.len().min(LANE_BYTES_MIN) });
-            if !(if uses_lanes { self.follow_lanes(block, lane_len) } else { self.follow(block.iter()) }) {
+            let (block, rest) = bytes.split_at(if uses_lanes {
+                lane_len * LANES
+            } else {
+                bytes.len().min(LANE_BYTES_MIN)
+            });
+            if !(if uses_lanes {
+                self.follow_lanes(block, lane_len)
+            } else {
+                self.follow(block.iter())
+            }) {
                 return;
             }
             bytes = rest;
@@ -173,13 +226,19 @@ impl Walk<'_> {
 
     /// Follows all lanes until a lane stops. Returns their states, and the number of steps.
     #[inline(never)]
-    fn follow_all(&self, mut states: [u32; LANES], [a, b, c, d]: [&[u8]; LANES]) -> ([u32; LANES], usize) {
+    fn follow_all(
+        &self,
+        mut states: [u32; LANES],
+        [a, b, c, d]: [&[u8]; LANES],
+    ) -> ([u32; LANES], usize) {
         let len = a.len().min(b.len()).min(c.len()).min(d.len());
         let (classes, transitions) = (&self.automaton.classes, self.transitions);
         for done in 0..len {
             let next = |state: u32, lane: &[u8]| {
                 let class = classes.get(usize::from(*lane.get(done)?))?;
-                transitions.get(state as usize + usize::from(*class)).copied()
+                transitions
+                    .get(state as usize + usize::from(*class))
+                    .copied()
             };
             let [e, f, g, h] = states;
             match (|| Some([next(e, a)?, next(f, b)?, next(g, c)?, next(h, d)?]))() {
@@ -209,12 +268,16 @@ impl Walk<'_> {
         }
         let (states, done) = self.follow_all(guesses, lanes);
         self.steps += (GUESSING_BYTES + done) * 3 / 2;
-        lanes.into_iter().zip(guesses).zip(states).all(|((lane, guess), state)| {
-            let known = if self.state == guess { done } else { 0 };
-            if known > 0 {
-                (self.state, self.read) = (state, self.read + known);
-            }
-            self.follow(lane.iter().skip(known))
-        })
+        lanes
+            .into_iter()
+            .zip(guesses)
+            .zip(states)
+            .all(|((lane, guess), state)| {
+                let known = if self.state == guess { done } else { 0 };
+                if known > 0 {
+                    (self.state, self.read) = (state, self.read + known);
+                }
+                self.follow(lane.iter().skip(known))
+            })
     }
 }

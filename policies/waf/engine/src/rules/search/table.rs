@@ -55,8 +55,13 @@ impl Table {
     }
 
     fn key(&self, automaton: &Automaton, state: u32) -> &[u32] {
-        let rest = self.words.get(state as usize + automaton.class_count + 1..).unwrap_or_default();
-        rest.split_first().and_then(|(len, rest)| rest.get(..*len as usize)).unwrap_or_default()
+        let rest = self
+            .words
+            .get(state as usize + automaton.class_count + 1..)
+            .unwrap_or_default();
+        rest.split_first()
+            .and_then(|(len, rest)| rest.get(..*len as usize))
+            .unwrap_or_default()
     }
 }
 
@@ -69,47 +74,81 @@ impl DfaCache {
     /// Returns the transition table, indexed by state id plus byte class.
     #[inline]
     pub(super) fn transitions(&self, automaton: &Automaton) -> &[u32] {
-        self.tables.get(automaton.number).map(|table| table.words.as_slice()).unwrap_or_default()
+        self.tables
+            .get(automaton.number)
+            .map(|table| table.words.as_slice())
+            .unwrap_or_default()
     }
 
     pub(super) fn key(&self, automaton: &Automaton, state: u32) -> &[u32] {
-        self.tables.get(automaton.number).map(|table| table.key(automaton, state)).unwrap_or_default()
+        self.tables
+            .get(automaton.number)
+            .map(|table| table.key(automaton, state))
+            .unwrap_or_default()
     }
 
     /// Returns the start state, if it is cached.
     #[inline]
-    pub(super) fn cached_start_state(&self, automaton: &Automaton, before: PreviousByte) -> Option<u32> {
-        *self.tables.get(automaton.number)?.first.get(before as usize)?
+    pub(super) fn cached_start_state(
+        &self,
+        automaton: &Automaton,
+        before: PreviousByte,
+    ) -> Option<u32> {
+        *self
+            .tables
+            .get(automaton.number)?
+            .first
+            .get(before as usize)?
     }
 
     /// Returns the start state.
-    pub(super) fn first(&mut self, automaton: &Automaton, before: PreviousByte, work: &mut WorkMeter) -> u32 {
-        self.cached_start_state(automaton, before).unwrap_or_else(|| {
-            let key: &[u32] = if automaton.is_anchored {
-                &[before as u32, automaton.nfa.start_anchored().as_u32()]
-            } else {
-                &[before as u32 | MAY_BEGIN]
-            };
-            let state = self.state(automaton, key, work);
-            let table = self.tables.get_mut(automaton.number);
-            let slot = table.and_then(|table| table.first.get_mut(before as usize));
-            slot.into_iter().for_each(|slot| *slot = Some(state));
-            state
-        })
+    pub(super) fn first(
+        &mut self,
+        automaton: &Automaton,
+        before: PreviousByte,
+        work: &mut WorkMeter,
+    ) -> u32 {
+        self.cached_start_state(automaton, before)
+            .unwrap_or_else(|| {
+                let key: &[u32] = if automaton.is_anchored {
+                    &[before as u32, automaton.nfa.start_anchored().as_u32()]
+                } else {
+                    &[before as u32 | MAY_BEGIN]
+                };
+                let state = self.state(automaton, key, work);
+                let table = self.tables.get_mut(automaton.number);
+                let slot = table.and_then(|table| table.first.get_mut(before as usize));
+                slot.into_iter().for_each(|slot| *slot = Some(state));
+                state
+            })
     }
 
     /// Returns the state with this key, and adds it if it is new.
-    pub(super) fn state(&mut self, automaton: &Automaton, key: &[u32], work: &mut WorkMeter) -> u32 {
+    pub(super) fn state(
+        &mut self,
+        automaton: &Automaton,
+        key: &[u32],
+        work: &mut WorkMeter,
+    ) -> u32 {
         if self.tables.len() <= automaton.number {
-            self.tables.resize_with(automaton.number + 1, Table::default);
+            self.tables
+                .resize_with(automaton.number + 1, Table::default);
         }
-        let Some(table) = self.tables.get_mut(automaton.number) else { return 0 };
+        let Some(table) = self.tables.get_mut(automaton.number) else {
+            return 0;
+        };
         let hash = self.hasher.hash_one(key);
-        if let Some(state) = table.states.get(&hash).filter(|state| table.key(automaton, **state) == key) {
+        if let Some(state) = table
+            .states
+            .get(&hash)
+            .filter(|state| table.key(automaton, **state) == key)
+        {
             return *state;
         }
         let (state, bytes) = (word(table.words.len()), table.bytes());
-        table.words.extend(std::iter::repeat_n(UNKNOWN, automaton.class_count + 1));
+        table
+            .words
+            .extend(std::iter::repeat_n(UNKNOWN, automaton.class_count + 1));
         table.words.push(word(key.len()));
         table.words.extend(key);
         table.states.insert(hash, state);
@@ -153,23 +192,35 @@ impl DfaCache {
         byte: Option<u8>,
         work: &mut WorkMeter,
     ) -> u32 {
-        let index = state as usize + byte.map_or(automaton.class_count, |byte| automaton.class(byte));
-        if let Some(known) = self.transitions(automaton).get(index).filter(|known| **known != UNKNOWN) {
+        let index =
+            state as usize + byte.map_or(automaton.class_count, |byte| automaton.class(byte));
+        if let Some(known) = self
+            .transitions(automaton)
+            .get(index)
+            .filter(|known| **known != UNKNOWN)
+        {
             return *known;
         }
         let key = self.key(automaton, state);
         let flags = key.first().copied().unwrap_or_default();
-        let before =
-            PreviousByte::ALL.get((flags % MAY_BEGIN) as usize).copied().unwrap_or(PreviousByte::Other);
+        let before = PreviousByte::ALL
+            .get((flags % MAY_BEGIN) as usize)
+            .copied()
+            .unwrap_or(PreviousByte::Other);
         // Matches that start at this byte are the same for all states, and are most of the work. So
         // they are reused from the state that has no partial match.
         let beginning = (flags & MAY_BEGIN != 0 && key.len() > 1).then(|| {
             let first = self.first(automaton, before, work);
             self.transition(automaton, first, byte, work)
         });
-        let Some(table) = self.tables.get(automaton.number) else { return ENDS };
+        let Some(table) = self.tables.get(automaton.number) else {
+            return ENDS;
+        };
         let start = [automaton.nfa.start_anchored().as_u32()];
-        let states = table.key(automaton, state).get(1..).filter(|states| !states.is_empty());
+        let states = table
+            .key(automaton, state)
+            .get(1..)
+            .filter(|states| !states.is_empty());
         let mut is_match = automaton.step(states.unwrap_or(&start), before, byte, &mut self.step);
         if let Some(beginning) = beginning.filter(|_| !is_match) {
             is_match = beginning & MATCHES != 0;
@@ -188,7 +239,10 @@ impl DfaCache {
             _ => ENDS,
         };
         let transition = if is_match { next | MATCHES } else { next };
-        let slot = self.tables.get_mut(automaton.number).and_then(|table| table.words.get_mut(index));
+        let slot = self
+            .tables
+            .get_mut(automaton.number)
+            .and_then(|table| table.words.get_mut(index));
         slot.into_iter().for_each(|slot| *slot = transition);
         transition
     }

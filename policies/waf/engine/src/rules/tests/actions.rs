@@ -6,7 +6,9 @@ use crate::rules::Exception;
 #[test]
 fn a_chain_matches_if_all_links_match() {
     let chain = |second: &str| {
-        ids(&format!("SecRule ARGS:q \"@streq one\" \"id:1,chain\"\nSecRule {second} \"msg:'b'\""))
+        ids(&format!(
+            "SecRule ARGS:q \"@streq one\" \"id:1,chain\"\nSecRule {second} \"msg:'b'\""
+        ))
     };
     assert_eq!(chain("REQUEST_METHOD \"@streq POST\""), [1]);
     assert_eq!(chain("REQUEST_METHOD \"@streq GET\""), [0_u32; 0]);
@@ -20,7 +22,9 @@ fn the_finding_of_a_chain_names_the_value_of_the_request() {
                 SecRule TX:/^t$/ "@endsWith wo"
     "#;
     let inspection = inspect(rules, &request());
-    let [finding] = inspection.findings() else { panic!("{:?}", inspection.findings()) };
+    let [finding] = inspection.findings() else {
+        panic!("{:?}", inspection.findings())
+    };
     assert_eq!((&*finding.target, &*finding.value), ("ARGS:q", &b"two"[..]));
 }
 
@@ -114,8 +118,12 @@ fn decisions_end_the_inspection() {
     let denied = |rules: &str| inspect(rules, &request()).is_denied();
     assert!(denied("SecRule ARGS \"@rx .\" \"id:1,deny\""));
     assert!(!denied("SecRule ARGS \"@rx .\" \"id:1,block\""));
-    assert!(denied("SecDefaultAction \"phase:2,deny\"\nSecRule ARGS \"@rx .\" \"id:1,block\""));
-    assert!(!denied("SecRule ARGS \"@rx .\" \"id:1,allow\"\nSecRule ARGS \"@rx .\" \"id:2,deny\""));
+    assert!(denied(
+        "SecDefaultAction \"phase:2,deny\"\nSecRule ARGS \"@rx .\" \"id:1,block\""
+    ));
+    assert!(!denied(
+        "SecRule ARGS \"@rx .\" \"id:1,allow\"\nSecRule ARGS \"@rx .\" \"id:2,deny\""
+    ));
     assert!(!denied(
         "SecRule ARGS \"@rx .\" \"id:1,ctl:ruleEngine=Off\"\nSecRule ARGS \"@rx .\" \"id:2,deny\""
     ));
@@ -137,26 +145,51 @@ fn findings_have_their_points() {
     let inspection = inspect(SCORES, &request());
     assert_eq!(inspection.score(), 12);
     assert!(inspection.is_denied());
-    let findings: Vec<_> =
-        inspection.findings().iter().map(|finding| (finding.rule, finding.score)).collect();
+    let findings: Vec<_> = inspection
+        .findings()
+        .iter()
+        .map(|finding| (finding.rule, finding.score))
+        .collect();
     assert_eq!(findings, [(10, 5), (10, 5), (11, 2), (20, 0)]);
     let first = &inspection.findings()[0];
-    assert_eq!((&*first.target, &*first.message, first.tags[0].as_str()), ("ARGS:q", "Found one", "words"));
+    assert_eq!(
+        (&*first.target, &*first.message, first.tags[0].as_str()),
+        ("ARGS:q", "Found one", "words")
+    );
 }
 
 #[test]
 fn rules_that_lead_to_a_refusal_are_reported_despite_nolog() {
     assert_eq!(ids("SecRule ARGS:name \"@rx .\" \"id:1,nolog,deny\""), [1]);
-    assert_eq!(ids("SecRule ARGS:name \"@rx .\" \"id:1,nolog,setvar:tx.inbound_anomaly_score_pl1=+5\""), [1]);
+    assert_eq!(
+        ids("SecRule ARGS:name \"@rx .\" \"id:1,nolog,setvar:tx.inbound_anomaly_score_pl1=+5\""),
+        [1]
+    );
 }
 
 #[test]
 fn findings_are_short_whatever_the_request_has() {
     let long = "a".repeat(10_000);
-    let request = Request { query: vec![field(&long, &long)], ..Request::default() };
-    let inspection = inspect("SecRule ARGS \"@rx .+\" \"id:1,msg:'%{MATCHED_VAR}'\"", &request);
-    let Finding { target, value, matched, message, .. } = &inspection.findings()[0];
-    assert!([target.len(), value.len(), matched.len(), message.len()].iter().all(|len| *len <= 200));
+    let request = Request {
+        query: vec![field(&long, &long)],
+        ..Request::default()
+    };
+    let inspection = inspect(
+        "SecRule ARGS \"@rx .+\" \"id:1,msg:'%{MATCHED_VAR}'\"",
+        &request,
+    );
+    let Finding {
+        target,
+        value,
+        matched,
+        message,
+        ..
+    } = &inspection.findings()[0];
+    assert!(
+        [target.len(), value.len(), matched.len(), message.len()]
+            .iter()
+            .all(|len| *len <= 200)
+    );
 }
 
 #[test]
@@ -165,32 +198,71 @@ fn exceptions_hide_values_from_rules() {
         let inspection = inspect_with(compile(SCORES).unwrap(), exceptions, &request());
         (inspection.score(), inspection.is_denied())
     };
-    assert_eq!(score(vec![Exception::for_rules(&[10, 12], Some("ARGS:q")).unwrap()]), (2, false));
-    assert_eq!(score(vec![Exception::for_tag("words", Some("ARGS:/^q/")).unwrap()]), (2, false));
-    assert_eq!(score(vec![Exception::for_tag("other", Some("ARGS")).unwrap()]), (12, true));
-    assert_eq!(score(vec![Exception::for_rules(&[10], Some("REQUEST_COOKIES:q")).unwrap()]), (12, true));
+    assert_eq!(
+        score(vec![
+            Exception::for_rules(&[10, 12], Some("ARGS:q")).unwrap()
+        ]),
+        (2, false)
+    );
+    assert_eq!(
+        score(vec![
+            Exception::for_tag("words", Some("ARGS:/^q/")).unwrap()
+        ]),
+        (2, false)
+    );
+    assert_eq!(
+        score(vec![Exception::for_tag("other", Some("ARGS")).unwrap()]),
+        (12, true)
+    );
+    assert_eq!(
+        score(vec![
+            Exception::for_rules(&[10], Some("REQUEST_COOKIES:q")).unwrap()
+        ]),
+        (12, true)
+    );
     for target in ["", "ARGSS", "TX:a", "&ARGS", "ARGS:/(/"] {
-        assert!(Exception::for_rules(&[1], Some(target)).is_err(), "{target}");
+        assert!(
+            Exception::for_rules(&[1], Some(target)).is_err(),
+            "{target}"
+        );
     }
 }
 
 #[test]
 fn exceptions_accept_both_names_of_json_members() {
-    let request = Request { query: vec![field("json.items.0.name", "a")], ..Request::default() };
-    for target in
-        ["ARGS:json.items.0.name", "ARGS:json.items.array_0.name", r"ARGS:/^json\.items\.array_\d+\./"]
-    {
+    let request = Request {
+        query: vec![field("json.items.0.name", "a")],
+        ..Request::default()
+    };
+    for target in [
+        "ARGS:json.items.0.name",
+        "ARGS:json.items.array_0.name",
+        r"ARGS:/^json\.items\.array_\d+\./",
+    ] {
         let exception = Exception::for_rules(&[1], Some(target)).unwrap();
         let program = compile("SecRule ARGS \"@rx .\" \"id:1\"").unwrap();
-        assert!(inspect_with(program, vec![exception], &request).findings().is_empty(), "{target}");
+        assert!(
+            inspect_with(program, vec![exception], &request)
+                .findings()
+                .is_empty(),
+            "{target}"
+        );
     }
 }
 
 #[test]
 fn transformations_run_before_the_comparison() {
     let value = |actions: &str| {
-        let request = Request { query: vec![field("a", "%253Cb")], ..Request::default() };
-        !inspect(&format!("SecRule ARGS \"@streq %3cb\" \"id:1,{actions}\""), &request).findings().is_empty()
+        let request = Request {
+            query: vec![field("a", "%253Cb")],
+            ..Request::default()
+        };
+        !inspect(
+            &format!("SecRule ARGS \"@streq %3cb\" \"id:1,{actions}\""),
+            &request,
+        )
+        .findings()
+        .is_empty()
     };
     assert!(value("t:urlDecode,t:lowercase"));
     assert!(!value("t:urlDecode,t:lowercase,t:urlDecode"));
@@ -208,6 +280,11 @@ fn rules_for_other_levels_are_left_out() {
         SecMarker END
         "#,
     );
-    let steps = |level| Program::compile(&rules, &Settings::new(level)).unwrap().steps.len();
+    let steps = |level| {
+        Program::compile(&rules, &Settings::new(level))
+            .unwrap()
+            .steps
+            .len()
+    };
     assert_eq!((steps(1), steps(2)), (0, 1));
 }

@@ -33,13 +33,22 @@ const RULES: &str = r#"
 "#;
 
 /// Inspects a request in turns of this work.
-fn found(program: &Arc<Program>, request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<u32> {
+fn found(
+    program: &Arc<Program>,
+    request: &Request,
+    turn: usize,
+    scratch: &mut Scratch,
+) -> Vec<u32> {
     let mut inspection = Inspection::new(program.clone(), [].into(), 5);
     inspection.begin(Phase::Head);
     while inspection.advance(request, scratch, turn) == Progress::More {}
     inspection.begin(Phase::Body);
     while inspection.advance(request, scratch, turn) == Progress::More {}
-    inspection.findings().iter().map(|finding| finding.rule).collect()
+    inspection
+        .findings()
+        .iter()
+        .map(|finding| finding.rule)
+        .collect()
 }
 
 const VALUE: &str = r#"(?:union|SELECT|all|from|w'ho|who|/\*x\*/|/etc/|\.\./|%2e|%3C|%u003c|&lt;|\\x3c|\\3c |<s|PHNj|drop|table|[ a+'"1=\x01-]){0,6}"#;
@@ -67,11 +76,17 @@ pub(super) fn read_rules() -> RuleSet {
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sample");
     let folder = PathBuf::from(std::env::var_os("CRS_DIR").unwrap_or_else(|| sample.into()));
     let mut files = Files::default();
-    files.insert("crs-setup.conf", std::fs::read(folder.join("crs-setup.conf.example")).unwrap());
+    files.insert(
+        "crs-setup.conf",
+        std::fs::read(folder.join("crs-setup.conf.example")).unwrap(),
+    );
     for entry in std::fs::read_dir(folder.join("rules")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         if !name.ends_with(".example") {
-            files.insert(format!("rules/{name}"), std::fs::read(folder.join("rules").join(&name)).unwrap());
+            files.insert(
+                format!("rules/{name}"),
+                std::fs::read(folder.join("rules").join(&name)).unwrap(),
+            );
         }
     }
     RuleSet::parse(&files).unwrap()
@@ -96,12 +111,21 @@ fn programs_agree_with_the_interpreter_for_attacks() {
                     field("r", &format!("{second} {first}")),
                     field("s", &long),
                 ];
-                let headers =
-                    vec![field("user-agent", first), field("referer", second), field("accept", "*/*")];
+                let headers = vec![
+                    field("user-agent", first),
+                    field("referer", second),
+                    field("accept", "*/*"),
+                ];
                 let cookies = vec![field("c", second)];
                 let target = format!("/{first}/{second}?q").into_bytes();
-                let request =
-                    Request { method: b"GET".to_vec(), target, query, headers, cookies, ..request() };
+                let request = Request {
+                    method: b"GET".to_vec(),
+                    target,
+                    query,
+                    headers,
+                    cookies,
+                    ..request()
+                };
                 assert_eq!(
                     found(&program, &request, 300, &mut scratch),
                     oracle.inspect(&request),

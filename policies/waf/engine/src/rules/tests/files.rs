@@ -10,7 +10,9 @@ fn problems(rules: &str) -> Vec<String> {
     let mut files = Files::default();
     files.insert("rules/own.conf", rules);
     let problems = match RuleSet::parse(&files) {
-        Ok(rules) => Program::compile(&rules, &Settings::new(1)).err().unwrap_or_default(),
+        Ok(rules) => Program::compile(&rules, &Settings::new(1))
+            .err()
+            .unwrap_or_default(),
         Err(problems) => problems,
     };
     problems.iter().map(Problem::to_string).collect()
@@ -32,15 +34,30 @@ fn problems_name_their_line() {
             "SecRule ARGS \"@rx a\" \"id:1\"\n\nSecRule ARGS \"a",
             "rules/own.conf:3: the text that begins with \"a has no closing quote",
         ),
-        ("\nSecRule ARGS \"@rx (\" \"id:1\"", "rules/own.conf:2: the regular expression is wrong"),
-        ("SecRule ARGS \"@rx a\"", "rules/own.conf:1: the rule needs an id"),
-        ("SecRule ARGS \"@rx a\" \"id:x\"", "rules/own.conf:1: the id \"x\" must be a number"),
+        (
+            "\nSecRule ARGS \"@rx (\" \"id:1\"",
+            "rules/own.conf:2: the regular expression is wrong",
+        ),
+        (
+            "SecRule ARGS \"@rx a\"",
+            "rules/own.conf:1: the rule needs an id",
+        ),
+        (
+            "SecRule ARGS \"@rx a\" \"id:x\"",
+            "rules/own.conf:1: the id \"x\" must be a number",
+        ),
         (
             "SecRule ARGS \"@rx a\" \"id:1,msg:'a\"",
             "rules/own.conf:1: the value of the action msg has no closing quote",
         ),
-        ("SecRule ARGS \"@rx a\" \"id:1,phase:9\"", "rules/own.conf:1: the phase \"9\" must be"),
-        ("SecRule ARGS \"@rx a\" \"id:1,chain\"", "rules/own.conf:1: the rule ends with `chain`"),
+        (
+            "SecRule ARGS \"@rx a\" \"id:1,phase:9\"",
+            "rules/own.conf:1: the phase \"9\" must be",
+        ),
+        (
+            "SecRule ARGS \"@rx a\" \"id:1,chain\"",
+            "rules/own.conf:1: the rule ends with `chain`",
+        ),
         (
             "SecRule ARGS \"@pmFromFile a.data\" \"id:1\"",
             "rules/own.conf:1: the file rules/a.data is missing",
@@ -49,11 +66,23 @@ fn problems_name_their_line() {
             "SecRule ARGS \"@validateByteRange 1-x\" \"id:1\"",
             "rules/own.conf:1: \"1-x\" is no range of bytes",
         ),
-        ("SecRule ARGS \"@ipMatch 1.2.3\" \"id:1\"", "rules/own.conf:1: \"1.2.3\" is no address"),
+        (
+            "SecRule ARGS \"@ipMatch 1.2.3\" \"id:1\"",
+            "rules/own.conf:1: \"1.2.3\" is no address",
+        ),
         ("Location /", "rules/own.conf:1: Location is no directive"),
-        ("SecAction \"id:1,deny,msg:'No setup'\"", "rules/own.conf:1: rule 1 refuses each request: No setup"),
-        ("SecRule ARGS \"@rx (?=a)\" \"id:1\"", "rules/own.conf:1: rule 1: look-around"),
-        ("SecRule IP:x \"@rx a\" \"id:1\"", "rules/own.conf:1: rule 1: the variable IP:x is not supported"),
+        (
+            "SecAction \"id:1,deny,msg:'No setup'\"",
+            "rules/own.conf:1: rule 1 refuses each request: No setup",
+        ),
+        (
+            "SecRule ARGS \"@rx (?=a)\" \"id:1\"",
+            "rules/own.conf:1: rule 1: look-around",
+        ),
+        (
+            "SecRule IP:x \"@rx a\" \"id:1\"",
+            "rules/own.conf:1: rule 1: the variable IP:x is not supported",
+        ),
         (
             "SecRule ARGS \"@geoLookup\" \"id:1\"",
             "rules/own.conf:1: rule 1: the operator @geoLookup is not supported",
@@ -66,20 +95,35 @@ fn problems_name_their_line() {
             "SecRule ARGS \"@rx a\" \"id:1,exec:x\"",
             "rules/own.conf:1: rule 1: the action exec is not supported",
         ),
-        ("SecRule ARGS \"@rx a\" \"id:1,setvar:ip.x=1\"", "rules/own.conf:1: rule 1: setvar can only set"),
+        (
+            "SecRule ARGS \"@rx a\" \"id:1,setvar:ip.x=1\"",
+            "rules/own.conf:1: rule 1: setvar can only set",
+        ),
     ] {
         let found = problems(rules);
-        assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
+        assert!(
+            found.len() == 1 && found[0].starts_with(expected),
+            "{found:?}"
+        );
     }
 }
 
 #[test]
 fn unsupported_rules_can_be_left_out() {
     let rules = rule_set("SecRule IP:x \"@rx a\" \"id:1\"\nSecRule ARGS:name \"@rx .\" \"id:2\"");
-    let program =
-        Program::compile(&rules, &Settings { skips_unsupported: true, ..Settings::new(1) }).unwrap();
+    let program = Program::compile(
+        &rules,
+        &Settings {
+            skips_unsupported: true,
+            ..Settings::new(1)
+        },
+    )
+    .unwrap();
     assert_eq!(program.skipped().len(), 1);
-    assert_eq!(inspect_with(program, Vec::new(), &request()).findings()[0].rule, 2);
+    assert_eq!(
+        inspect_with(program, Vec::new(), &request()).findings()[0].rule,
+        2
+    );
 }
 
 #[test]
@@ -91,8 +135,10 @@ fn rules_that_never_run_may_be_unsupported() {
 }
 
 fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
-    let mut archive =
-        tar::Builder::new(flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast()));
+    let mut archive = tar::Builder::new(flate2::write::GzEncoder::new(
+        Vec::new(),
+        flate2::Compression::fast(),
+    ));
     for (name, content) in files {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
@@ -126,14 +172,25 @@ fn archives_are_read_in_the_order_of_crs() {
 #[test]
 fn plugins_can_be_archives_or_single_files() {
     let rule = |id: u32| format!("SecRule ARGS:name \"@rx .\" \"id:{id}\"").into_bytes();
-    let mut files = Files::from_archive(&archive(&[("a-1.0/plugins/a-before.conf", &rule(3))])).unwrap();
-    for (name, id) in
-        [("b-config.conf", 1), ("b-before.conf", 2), ("rules/REQUEST-901.conf", 4), ("b-after.conf", 5)]
-    {
+    let mut files =
+        Files::from_archive(&archive(&[("a-1.0/plugins/a-before.conf", &rule(3))])).unwrap();
+    for (name, id) in [
+        ("b-config.conf", 1),
+        ("b-before.conf", 2),
+        ("rules/REQUEST-901.conf", 4),
+        ("b-after.conf", 5),
+    ] {
         files.insert(name, rule(id));
     }
     let program = Program::compile(&RuleSet::parse(&files).unwrap(), &Settings::new(1)).unwrap();
-    assert_eq!(program.steps.iter().map(|step| step.rule.id).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
+    assert_eq!(
+        program
+            .steps
+            .iter()
+            .map(|step| step.rule.id)
+            .collect::<Vec<_>>(),
+        [1, 2, 3, 4, 5]
+    );
 }
 
 #[test]

@@ -3,7 +3,13 @@
 use super::*;
 
 fn with_arguments(arguments: impl Iterator<Item = Field>) -> Request {
-    Request { body: Body { arguments: arguments.collect(), ..Body::default() }, ..Request::default() }
+    Request {
+        body: Body {
+            arguments: arguments.collect(),
+            ..Body::default()
+        },
+        ..Request::default()
+    }
 }
 
 #[test]
@@ -32,9 +38,18 @@ fn rules_find_the_same_after_many_other_values() {
                 SecRule MATCHED_VARS "@rx 3c"
     "#;
     let find = |others| {
-        let values = [("json.a", "%3CONE"), ("json.0.b", "%3CTWO"), ("json.1.b", "%41 THREE")];
+        let values = [
+            ("json.a", "%3CONE"),
+            ("json.0.b", "%3CTWO"),
+            ("json.1.b", "%41 THREE"),
+        ];
         let fields = std::iter::repeat_n(("c", "%41"), others).chain(values);
-        inspect(rules, &with_arguments(fields.map(|(name, value)| field(name, value)))).findings().to_vec()
+        inspect(
+            rules,
+            &with_arguments(fields.map(|(name, value)| field(name, value))),
+        )
+        .findings()
+        .to_vec()
     };
     assert!((1..=5).all(|id| find(0).iter().any(|finding| finding.rule == id)));
     assert_eq!(find(1_000), find(0));

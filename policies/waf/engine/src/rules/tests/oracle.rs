@@ -69,9 +69,11 @@ impl<'a> Oracle<'a> {
         for name in ["blocking_paranoia_level", "detection_paranoia_level"] {
             self.variables.insert(name.into(), level.clone());
         }
-        self.variables.insert("inbound_anomaly_score_threshold".into(), b"5".to_vec());
+        self.variables
+            .insert("inbound_anomaly_score_threshold".into(), b"5".to_vec());
         for (name, value) in &self.settings.variables {
-            self.variables.insert(name.clone().into(), value.clone().into());
+            self.variables
+                .insert(name.clone().into(), value.clone().into());
         }
         let (mut texts, mut values) = (Texts::new(), Values::default());
         texts.work = WorkMeter::unlimited();
@@ -88,7 +90,12 @@ impl<'a> Oracle<'a> {
         let value = |index| {
             let value = values.get(index).unwrap();
             let text = texts.bytes(texts.value_span(value.content)).to_vec();
-            Value { label: Vec::new(), list: Some(value.list), name: texts.bytes(value.name).to_vec(), text }
+            Value {
+                label: Vec::new(),
+                list: Some(value.list),
+                name: texts.bytes(value.name).to_vec(),
+                text,
+            }
         };
         self.request = (0..values.len()).map(value).collect();
         let mut skip: Option<&str> = None;
@@ -106,7 +113,8 @@ impl<'a> Oracle<'a> {
     }
 
     fn run(&mut self, rule: &'a Rule) -> bool {
-        let removes = |effect: &&Effect| matches!(effect, Effect::Remove(filter) if filter.is_match(rule));
+        let removes =
+            |effect: &&Effect| matches!(effect, Effect::Remove(filter) if filter.is_match(rule));
         if self.settings.ignored_rules.contains(&rule.id) || self.changes.iter().any(removes) {
             return false;
         }
@@ -132,11 +140,17 @@ impl<'a> Oracle<'a> {
         if link.unsupported.is_some() {
             return 0;
         }
-        let parameter = link.operator.parameter().map_or(Vec::new(), |template| self.render(template));
+        let parameter = link
+            .operator
+            .parameter()
+            .map_or(Vec::new(), |template| self.render(template));
         let mut matches = 0;
         for target in &link.targets {
             for value in self.values(target) {
-                if value.list.is_some_and(|list| self.is_excluded(rule, link, list, &value.name)) {
+                if value
+                    .list
+                    .is_some_and(|list| self.is_excluded(rule, link, list, &value.name))
+                {
                     continue;
                 }
                 let mut text = value.text.clone();
@@ -147,7 +161,11 @@ impl<'a> Oracle<'a> {
                         texts.push(text.clone());
                     }
                 }
-                let first = if link.is_multi_match { 0 } else { texts.len() - 1 };
+                let first = if link.is_multi_match {
+                    0
+                } else {
+                    texts.len() - 1
+                };
                 for text in &texts[first..] {
                     matches += usize::from(self.compare(link, &value, text, &parameter));
                 }
@@ -161,8 +179,12 @@ impl<'a> Oracle<'a> {
         let is_match = match &link.operator {
             Operator::Regex(pattern) => {
                 let captures = self.regex(pattern).captures(text);
-                let found = captures.iter().flat_map(|captures| captures.iter().take(10));
-                groups = found.map(|group| group.map(|group| group.as_bytes().to_vec())).collect();
+                let found = captures
+                    .iter()
+                    .flat_map(|captures| captures.iter().take(10));
+                groups = found
+                    .map(|group| group.map(|group| group.as_bytes().to_vec()))
+                    .collect();
                 captures.is_some()
             }
             operator => {
@@ -174,9 +196,14 @@ impl<'a> Oracle<'a> {
         if is_match == link.is_negated {
             return false;
         }
-        self.matched
-            .retain(|known| (&known.name, &known.label, &*known.text) != (&value.name, &value.label, text));
-        self.matched.push(Value { text: text.to_vec(), list: None, ..value.clone() });
+        self.matched.retain(|known| {
+            (&known.name, &known.label, &*known.text) != (&value.name, &value.label, text)
+        });
+        self.matched.push(Value {
+            text: text.to_vec(),
+            list: None,
+            ..value.clone()
+        });
         if link.captures {
             if link.is_negated {
                 groups = vec![Some(text.to_vec())];
@@ -195,7 +222,9 @@ impl<'a> Oracle<'a> {
 
     fn regex(&mut self, pattern: &Arc<Pattern>) -> &Regex {
         let address = Arc::as_ptr(pattern) as usize;
-        self.regexes.entry(address).or_insert_with(|| pattern.for_values().unwrap())
+        self.regexes
+            .entry(address)
+            .or_insert_with(|| pattern.for_values().unwrap())
     }
 
     fn is_excluded(&self, rule: &Rule, link: &Link, list: List, name: &[u8]) -> bool {
@@ -216,11 +245,18 @@ impl<'a> Oracle<'a> {
         };
         let values: Vec<Value> = match target.source {
             Source::Request(lists) => {
-                let values =
-                    lists.iter().flat_map(|list| self.request.iter().map(move |value| (list, value)));
-                let selected =
-                    values.filter(|(list, value)| value.list == Some(**list) && target.selects(&value.name));
-                selected.map(|(_, value)| Value { label: label(&value.name), ..value.clone() }).collect()
+                let values = lists
+                    .iter()
+                    .flat_map(|list| self.request.iter().map(move |value| (list, value)));
+                let selected = values.filter(|(list, value)| {
+                    value.list == Some(**list) && target.selects(&value.name)
+                });
+                selected
+                    .map(|(_, value)| Value {
+                        label: label(&value.name),
+                        ..value.clone()
+                    })
+                    .collect()
             }
             Source::Tx => {
                 let is_selected = |name: &[u8]| match &target.selector {
@@ -237,25 +273,48 @@ impl<'a> Oracle<'a> {
                 selected.map(value).collect()
             }
             Source::Matched { all, names } => {
-                let skipped = if all { 0 } else { self.matched.len().saturating_sub(1) };
-                let text = |value: &Value| if names { value.label.clone() } else { value.text.clone() };
+                let skipped = if all {
+                    0
+                } else {
+                    self.matched.len().saturating_sub(1)
+                };
+                let text = |value: &Value| {
+                    if names {
+                        value.label.clone()
+                    } else {
+                        value.text.clone()
+                    }
+                };
                 self.matched
                     .iter()
                     .skip(skipped)
-                    .map(|value| Value { text: text(value), ..value.clone() })
+                    .map(|value| Value {
+                        text: text(value),
+                        ..value.clone()
+                    })
                     .collect()
             }
         };
         if target.is_count {
             let text = values.len().to_string().into_bytes();
-            return vec![Value { label: label(b""), list: None, name: Vec::new(), text }];
+            return vec![Value {
+                label: label(b""),
+                list: None,
+                name: Vec::new(),
+                text,
+            }];
         }
         values
     }
 
     fn render(&self, template: &Template) -> Vec<u8> {
         let add = |target: &Target, output: &mut Vec<u8>| {
-            output.extend(self.values(target).first().map(|value| value.text.clone()).unwrap_or_default());
+            output.extend(
+                self.values(target)
+                    .first()
+                    .map(|value| value.text.clone())
+                    .unwrap_or_default(),
+            );
         };
         template.render(add).into_owned()
     }
@@ -267,18 +326,26 @@ impl<'a> Oracle<'a> {
                     VariableName::Fixed(id) => self.rules.names.name(*id).to_vec(),
                     VariableName::Template(template) => self.render(template).to_ascii_lowercase(),
                 };
-                let is_pinned =
-                    name.ends_with(b"_paranoia_level") || name == b"inbound_anomaly_score_threshold";
-                if is_pinned || self.settings.variables.iter().any(|(pinned, _)| pinned.as_bytes() == name) {
+                let is_pinned = name.ends_with(b"_paranoia_level")
+                    || name == b"inbound_anomaly_score_threshold";
+                if is_pinned
+                    || self
+                        .settings
+                        .variables
+                        .iter()
+                        .any(|(pinned, _)| pinned.as_bytes() == name)
+                {
                     return;
                 }
                 let before = self.variables.get(&name).map_or(0, |value| number(value));
                 let value = match change {
                     Change::Set(value) => self.render(value),
-                    Change::Add(value) => (before + number(&self.render(value))).to_string().into_bytes(),
-                    Change::Subtract(value) => {
-                        (before - number(&self.render(value))).to_string().into_bytes()
-                    }
+                    Change::Add(value) => (before + number(&self.render(value)))
+                        .to_string()
+                        .into_bytes(),
+                    Change::Subtract(value) => (before - number(&self.render(value)))
+                        .to_string()
+                        .into_bytes(),
                     Change::Unset => {
                         self.variables.remove(&name);
                         return;

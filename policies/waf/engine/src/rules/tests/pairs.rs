@@ -35,7 +35,8 @@ fn build(pattern: &Hir, rng: &mut TestRng, text: &mut Vec<u8>) {
         }
         HirKind::Repetition(repetition) => {
             let count = repetition.min + [0, 0, 1, 2][below(rng, 4)];
-            (0..count.min(repetition.max.unwrap_or(count))).for_each(|_| build(&repetition.sub, rng, text));
+            (0..count.min(repetition.max.unwrap_or(count)))
+                .for_each(|_| build(&repetition.sub, rng, text));
         }
         HirKind::Capture(capture) => build(&capture.sub, rng, text),
         HirKind::Concat(parts) => parts.iter().for_each(|part| build(part, rng, text)),
@@ -57,18 +58,33 @@ fn damage(text: &mut Vec<u8>, rng: &mut TestRng) {
 #[test]
 fn no_match_of_a_regex_is_lost() {
     let rules = read_rules();
-    let links =
-        rules.items.iter().flat_map(|item| if let Item::Rule(rule) = item { &rule.links[..] } else { &[] });
+    let links = rules.items.iter().flat_map(|item| {
+        if let Item::Rule(rule) = item {
+            &rule.links[..]
+        } else {
+            &[]
+        }
+    });
     let patterns: Vec<_> = links
-        .filter_map(|link| if let Operator::Regex(pattern) = &link.operator { Some(pattern) } else { None })
+        .filter_map(|link| {
+            if let Operator::Regex(pattern) = &link.operator {
+                Some(pattern)
+            } else {
+                None
+            }
+        })
         .collect();
-    let rounds = std::env::var("PAIRS").map_or(10_000, |pairs| pairs.parse().unwrap()) / patterns.len();
+    let rounds =
+        std::env::var("PAIRS").map_or(10_000, |pairs| pairs.parse().unwrap()) / patterns.len();
     let (mut rng, mut matches) = (TestRng::deterministic_rng(RngAlgorithm::XorShift), 0);
     for pattern in &patterns {
         let (tree, other) = (pattern.tree().unwrap(), pattern.for_values().unwrap());
         let regex = Regex::new(&tree, Detail::Range, 0).unwrap();
-        let filter =
-            Filter::new(&[Condition::from_pattern(&tree, &Budget::default())], &Budget::default()).unwrap();
+        let filter = Filter::new(
+            &[Condition::from_pattern(&tree, &Budget::default())],
+            &Budget::default(),
+        )
+        .unwrap();
         let is_filtered = Condition::from_pattern(&tree, &Budget::default()) != Condition::Always;
         let (mut tables, mut text) = (Default::default(), Vec::new());
         for _ in 0..rounds {
@@ -78,10 +94,17 @@ fn no_match_of_a_regex_is_lost() {
             let expected = other.find(&text).map(|found| found.range());
             let found = find(&regex, &text, usize::MAX, &mut tables).map(|found| found.range);
             let is_dropped = found.is_some() && is_filtered && !meets(&filter, &text);
-            assert!(found == expected && !is_dropped, "{pattern:?} on {}", text.escape_ascii());
+            assert!(
+                found == expected && !is_dropped,
+                "{pattern:?} on {}",
+                text.escape_ascii()
+            );
             matches += usize::from(found.is_some());
         }
     }
-    println!("{} pairs, {matches} of them with a match", rounds * patterns.len());
+    println!(
+        "{} pairs, {matches} of them with a match",
+        rounds * patterns.len()
+    );
     assert!(matches > rounds * patterns.len() / 4);
 }

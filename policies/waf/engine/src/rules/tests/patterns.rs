@@ -14,7 +14,12 @@ use crate::rules::{
 use crate::work::WorkMeter;
 
 fn is_match(pattern: &str, value: &[u8]) -> bool {
-    let regex = Regex::new(&Pattern::parse(pattern).unwrap().tree().unwrap(), Detail::Existence, 0).unwrap();
+    let regex = Regex::new(
+        &Pattern::parse(pattern).unwrap().tree().unwrap(),
+        Detail::Existence,
+        0,
+    )
+    .unwrap();
     find(&regex, value, usize::MAX, &mut Default::default()).is_some()
 }
 
@@ -46,27 +51,42 @@ fn patterns_mean_the_same_as_in_pcre() {
         (r"^\v$", b"\r", true),
         (r"a\Z", b"a\n", true),
     ] {
-        assert_eq!(is_match(pattern, value), expected, "{pattern} on {}", value.escape_ascii());
+        assert_eq!(
+            is_match(pattern, value),
+            expected,
+            "{pattern} on {}",
+            value.escape_ascii()
+        );
     }
 }
 
 #[test]
 fn patterns_that_need_backtracking_are_refused() {
     for pattern in [
-        "(?=a)", "(?!a)", "(?<=a)", "(?<!a)", "(?>a)", "a++", "a*+", "a{2}+", r"(a)\1", "(?R)", r"\K",
-        "(*UTF8)a",
+        "(?=a)", "(?!a)", "(?<=a)", "(?<!a)", "(?>a)", "a++", "a*+", "a{2}+", r"(a)\1", "(?R)",
+        r"\K", "(*UTF8)a",
     ] {
-        assert!(Pattern::parse(pattern).unwrap_err().is_unsupported, "{pattern}");
+        assert!(
+            Pattern::parse(pattern).unwrap_err().is_unsupported,
+            "{pattern}"
+        );
     }
     for pattern in ["(a", "[a", "a\\", r"\x{100}", r"\x{41"] {
-        assert!(!Pattern::parse(pattern).unwrap_err().is_unsupported, "{pattern}");
+        assert!(
+            !Pattern::parse(pattern).unwrap_err().is_unsupported,
+            "{pattern}"
+        );
     }
 }
 
 /// Returns true if the text satisfies the condition of the pattern.
 fn may_match(pattern: &Pattern, value: &[u8]) -> bool {
     let condition = Condition::from_pattern(&pattern.tree().unwrap(), &Budget::default());
-    condition == Condition::Always || meets(&Filter::new(&[condition], &Budget::default()).unwrap(), value)
+    condition == Condition::Always
+        || meets(
+            &Filter::new(&[condition], &Budget::default()).unwrap(),
+            value,
+        )
 }
 
 /// Returns true if the text satisfies the first condition of the filter.
@@ -74,11 +94,13 @@ pub(super) fn meets(filter: &Filter, value: &[u8]) -> bool {
     let mut wanted = ConditionSet::default();
     wanted.insert(0);
     let (bytes, mut work) = (ByteSet::scan(value), WorkMeter::unlimited());
-    let met = filter.check_bytes(value.len(), bytes, &wanted, &mut work).unwrap_or_else(|| {
-        let mut search = LiteralSearch::default();
-        filter.search(value, &mut search, &mut work).unwrap();
-        filter.check(&search, bytes, &wanted, &mut work)
-    });
+    let met = filter
+        .check_bytes(value.len(), bytes, &wanted, &mut work)
+        .unwrap_or_else(|| {
+            let mut search = LiteralSearch::default();
+            filter.search(value, &mut search, &mut work).unwrap();
+            filter.check(&search, bytes, &wanted, &mut work)
+        });
     met.contains(0)
 }
 

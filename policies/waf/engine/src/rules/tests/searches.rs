@@ -30,19 +30,34 @@ pub(super) fn find(
 /// Returns the first match according to the crate `regex`.
 fn expected(regex: &regex::bytes::Regex, text: &[u8]) -> Option<FirstMatch> {
     let captures = regex.captures(text)?;
-    let groups = captures.iter().take(10).skip(1).map(|group| Some(group?.range())).collect();
-    Some(FirstMatch { range: captures.get_match().range(), groups })
+    let groups = captures
+        .iter()
+        .take(10)
+        .skip(1)
+        .map(|group| Some(group?.range()))
+        .collect();
+    Some(FirstMatch {
+        range: captures.get_match().range(),
+        groups,
+    })
 }
 
 /// Returns `a` and `b` in an order that never repeats.
 fn noise(len: usize) -> String {
-    let numbers =
-        std::iter::successors(Some(1_u64), |n| Some(n.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1)));
-    numbers.take(len).map(|number| if number >> 63 == 0 { 'a' } else { 'b' }).collect()
+    let numbers = std::iter::successors(Some(1_u64), |n| {
+        Some(n.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1))
+    });
+    numbers
+        .take(len)
+        .map(|number| if number >> 63 == 0 { 'a' } else { 'b' })
+        .collect()
 }
 
 fn arguments(values: &[&str]) -> Request {
-    Request { query: values.iter().map(|value| field("q", value)).collect(), ..Request::default() }
+    Request {
+        query: values.iter().map(|value| field("q", value)).collect(),
+        ..Request::default()
+    }
 }
 
 /// Returns how an inspection ends, its number of findings, and the work of its longest turn.
@@ -76,9 +91,19 @@ fn new_states_count_as_work_and_a_search_yields_between_them() {
 #[test]
 fn a_match_is_found_after_the_tables_were_full() {
     let text = format!("{}a{}c", noise(100_000), "b".repeat(19));
-    let regex = Regex::new(&Pattern::parse("a[ab]{19}c").unwrap().tree().unwrap(), Detail::Range, 0).unwrap();
+    let regex = Regex::new(
+        &Pattern::parse("a[ab]{19}c").unwrap().tree().unwrap(),
+        Detail::Range,
+        0,
+    )
+    .unwrap();
     let mut tables = Default::default();
-    assert_eq!(find(&regex, text.as_bytes(), usize::MAX, &mut tables).unwrap().range, 100_000..100_021);
+    assert_eq!(
+        find(&regex, text.as_bytes(), usize::MAX, &mut tables)
+            .unwrap()
+            .range,
+        100_000..100_021
+    );
     assert!(tables[0].bytes() < 9 << 20, "{}", tables[0].bytes());
 }
 
@@ -97,7 +122,10 @@ fn a_yield_in_one_value_hides_no_form_of_the_next_one_from_multi_match() {
     let rules = r#"SecRule REQUEST_METHOD "@streq GET" "id:1,phase:1,chain"
         SecRule ARGS "@rx %4[0-9]" "t:urlDecode,multiMatch""#;
     // `urlDecode` is tried on the first value, and does not change it.
-    let request = Request { method: b"GET".to_vec(), ..arguments(&["100% sure", "%41"]) };
+    let request = Request {
+        method: b"GET".to_vec(),
+        ..arguments(&["100% sure", "%41"])
+    };
     assert_eq!(inspect(rules, &request).findings().len(), 1);
 }
 
@@ -106,9 +134,17 @@ fn groups_of_a_long_match_are_only_an_obstacle_if_a_rule_reads_them() {
     let request = arguments(&[&"a".repeat(20_000)]);
     let capturing = r#"SecRule ARGS "@rx (a+)" "id:1,phase:1,capture""#;
     assert_eq!(take_turns(capturing, &request, 1).0, Progress::Done);
-    for reader in ["TX:1 \"@rx b\"", "TX:/^1/ \"@rx b\"", "ARGS \"@streq %{tx.1}\""] {
+    for reader in [
+        "TX:1 \"@rx b\"",
+        "TX:/^1/ \"@rx b\"",
+        "ARGS \"@streq %{tx.1}\"",
+    ] {
         let rules = format!("{capturing}\nSecRule {reader} \"id:2,phase:1\"");
-        assert_eq!(take_turns(&rules, &request, 1).0, Progress::TooMuch, "{reader}");
+        assert_eq!(
+            take_turns(&rules, &request, 1).0,
+            Progress::TooMuch,
+            "{reader}"
+        );
     }
 }
 
@@ -121,7 +157,8 @@ fn all_operators_yield_in_a_long_value() {
         ("@pm select union", "selec ", "union"),
     ] {
         // The first link keeps the search for the literals of all rules out of the test.
-        let rules = format!("SecRule &ARGS \"@eq 1\" \"id:1,phase:1,chain\"\nSecRule ARGS \"{operator}\"");
+        let rules =
+            format!("SecRule &ARGS \"@eq 1\" \"id:1,phase:1,chain\"\nSecRule ARGS \"{operator}\"");
         let (progress, findings, longest) =
             take_turns(&rules, &arguments(&[&(part.repeat(20_000) + attack)]), 1);
         assert_eq!((progress, findings), (Progress::Done, 1), "{operator}");
@@ -133,8 +170,11 @@ fn all_operators_yield_in_a_long_value() {
 fn the_search_for_the_literals_of_all_rules_yields_in_a_long_value() {
     let rule = |id| format!("SecRule ARGS \"@rx word{id}\" \"id:{id},phase:1\"\n");
     let value = format!("word1 {} word4", "word ".repeat(30_000));
-    let (progress, findings, longest) =
-        take_turns(&(1..=4).map(rule).collect::<String>(), &arguments(&[&value]), 1);
+    let (progress, findings, longest) = take_turns(
+        &(1..=4).map(rule).collect::<String>(),
+        &arguments(&[&value]),
+        1,
+    );
     assert_eq!((progress, findings), (Progress::Done, 2));
     assert!(longest < 60_000, "{longest}");
 }
@@ -142,15 +182,22 @@ fn the_search_for_the_literals_of_all_rules_yields_in_a_long_value() {
 #[test]
 fn transformations_yield_in_a_long_value() {
     let rule = r#"SecRule ARGS "@rx ^(?:<a)+$" "id:1,phase:1,t:urlDecode,t:htmlEntityDecode,t:lowercase,multiMatch""#;
-    let (progress, findings, longest) = take_turns(rule, &arguments(&[&"%26lt;A".repeat(10_000)]), 1);
+    let (progress, findings, longest) =
+        take_turns(rule, &arguments(&[&"%26lt;A".repeat(10_000)]), 1);
     assert_eq!((progress, findings), (Progress::Done, 1));
     assert!(longest < 70_000, "{longest}");
 }
 
 #[test]
 fn adding_counting_and_collecting_many_values_can_yield() {
-    let query = (0..5_000).map(|number| field(&format!("json.{number}.a{number}"), "b")).collect();
-    let request = Request { query, target: b"/'".repeat(5_000), ..Request::default() };
+    let query = (0..5_000)
+        .map(|number| field(&format!("json.{number}.a{number}"), "b"))
+        .collect();
+    let request = Request {
+        query,
+        target: b"/'".repeat(5_000),
+        ..Request::default()
+    };
     for rules in [
         r#"SecRule &ARGS:/a\d/|&REQUEST_BASENAME "@eq 5000" "id:1,phase:1""#,
         r#"SecRule ARGS "@rx b" "id:1,phase:1,chain"
@@ -169,11 +216,22 @@ fn adding_counting_and_collecting_many_values_can_yield() {
 #[test]
 fn a_long_name_is_compared_once_however_often_the_search_yields() {
     let rule = r#"SecRule ARGS:/1$/|!ARGS:/x/ "!@rx b" "id:1,phase:1""#;
-    let query = vec![field(&format!("json{}", ".1".repeat(50_000)), &"a".repeat(100_000))];
-    let (program, request) = (Arc::new(compile(rule).unwrap()), Request { query, ..Request::default() });
+    let query = vec![field(
+        &format!("json{}", ".1".repeat(50_000)),
+        &"a".repeat(100_000),
+    )];
+    let (program, request) = (
+        Arc::new(compile(rule).unwrap()),
+        Request {
+            query,
+            ..Request::default()
+        },
+    );
     let [yielding, whole] = [1_000, usize::MAX].map(|turn| {
-        let (mut inspection, mut scratch) =
-            (Inspection::new(program.clone(), [].into(), 5), Scratch::default());
+        let (mut inspection, mut scratch) = (
+            Inspection::new(program.clone(), [].into(), 5),
+            Scratch::default(),
+        );
         inspection.begin(Phase::Head);
         while inspection.advance(&request, &mut scratch, turn) == Progress::More {}
         assert_eq!(inspection.findings().len(), 1);
@@ -181,29 +239,44 @@ fn a_long_name_is_compared_once_however_often_the_search_yields() {
     });
     // Without the two patterns, it would be less than 500,000.
     assert!(whole > 700_000, "the name does not count: {whole}");
-    assert!(yielding < whole * 2, "{yielding} with yields, {whole} without");
+    assert!(
+        yielding < whole * 2,
+        "{yielding} with yields, {whole} without"
+    );
 }
 
 #[test]
 fn the_phrase_that_ends_first_is_reported() {
-    let inspection =
-        inspect(r#"SecRule ARGS "@pm abcdef bcde cd" "id:1,phase:1""#, &arguments(&["-abcdef-"]));
+    let inspection = inspect(
+        r#"SecRule ARGS "@pm abcdef bcde cd" "id:1,phase:1""#,
+        &arguments(&["-abcdef-"]),
+    );
     assert_eq!(inspection.findings()[0].matched, b"cd");
 }
 
 #[test]
 fn each_of_many_equal_values_is_found() {
-    let rule = r#"SecRule ARGS "@rx attack" "id:1,phase:1,t:lowercase,setvar:tx.anomaly_score_pl1=+1""#;
-    let values: Vec<_> = (0..1_000).map(|index| if index % 63 == 0 { "ATTACK" } else { "ATTIC" }).collect();
+    let rule =
+        r#"SecRule ARGS "@rx attack" "id:1,phase:1,t:lowercase,setvar:tx.anomaly_score_pl1=+1""#;
+    let values: Vec<_> = (0..1_000)
+        .map(|index| if index % 63 == 0 { "ATTACK" } else { "ATTIC" })
+        .collect();
     assert_eq!(inspect(rule, &arguments(&values)).score(), 16);
 }
 
 #[test]
 fn a_phase_that_begins_during_a_yield_keeps_its_values() {
-    let rules = r#"SecRule ARGS "@rx attack" "id:1,phase:2,t:urlDecode,t:lowercase,t:removeWhitespace""#;
+    let rules =
+        r#"SecRule ARGS "@rx attack" "id:1,phase:2,t:urlDecode,t:lowercase,t:removeWhitespace""#;
     let (program, mut scratch) = (Arc::new(compile(rules).unwrap()), Scratch::default());
-    let body = Body { arguments: Fields::from_iter([field("b", "AT+TACK")]), ..Body::default() };
-    let request = Request { body, ..arguments(&["NO+THING+HERE"]) };
+    let body = Body {
+        arguments: Fields::from_iter([field("b", "AT+TACK")]),
+        ..Body::default()
+    };
+    let request = Request {
+        body,
+        ..arguments(&["NO+THING+HERE"])
+    };
     for turns in 0..40 {
         let mut inspection = Inspection::new(program.clone(), [].into(), 5);
         inspection.begin(Phase::Head);

@@ -8,29 +8,53 @@ fn each_variable_has_its_values() {
         ("ARGS", &["ARGS:q=one", "ARGS:q=two", "ARGS:name=Ann"][..]),
         ("ARGS_GET", &["ARGS_GET:q=one", "ARGS_GET:q=two"]),
         ("ARGS_POST", &["ARGS_POST:name=Ann"]),
-        ("ARGS_NAMES", &["ARGS_NAMES:q=q", "ARGS_NAMES:q=q", "ARGS_NAMES:name=name"]),
-        ("ARGS_GET_NAMES", &["ARGS_GET_NAMES:q=q", "ARGS_GET_NAMES:q=q"]),
+        (
+            "ARGS_NAMES",
+            &["ARGS_NAMES:q=q", "ARGS_NAMES:q=q", "ARGS_NAMES:name=name"],
+        ),
+        (
+            "ARGS_GET_NAMES",
+            &["ARGS_GET_NAMES:q=q", "ARGS_GET_NAMES:q=q"],
+        ),
         ("ARGS_POST_NAMES", &["ARGS_POST_NAMES:name=name"]),
         ("ARGS_COMBINED_SIZE", &["ARGS_COMBINED_SIZE=15"]),
         ("REQUEST_COOKIES", &["REQUEST_COOKIES:session=c0ffee"]),
-        ("REQUEST_COOKIES_NAMES", &["REQUEST_COOKIES_NAMES:session=session"]),
+        (
+            "REQUEST_COOKIES_NAMES",
+            &["REQUEST_COOKIES_NAMES:session=session"],
+        ),
         (
             "REQUEST_HEADERS",
-            &["REQUEST_HEADERS:host=shop.example", "REQUEST_HEADERS:referer=https://a.example/"],
+            &[
+                "REQUEST_HEADERS:host=shop.example",
+                "REQUEST_HEADERS:referer=https://a.example/",
+            ],
         ),
         (
             "REQUEST_HEADERS_NAMES",
-            &["REQUEST_HEADERS_NAMES:host=host", "REQUEST_HEADERS_NAMES:referer=referer"],
+            &[
+                "REQUEST_HEADERS_NAMES:host=host",
+                "REQUEST_HEADERS_NAMES:referer=referer",
+            ],
         ),
         ("FILES", &["FILES:photo=me.png"]),
         ("FILES_NAMES", &["FILES_NAMES:photo=photo"]),
         ("FILES_COMBINED_SIZE", &["FILES_COMBINED_SIZE=2048"]),
-        ("MULTIPART_PART_HEADERS", &["MULTIPART_PART_HEADERS:photo=Content-Type: image/png"]),
-        ("REQUEST_LINE", &["REQUEST_LINE=POST /shop/a%20b.php?q=one&q=two HTTP/1.1"]),
+        (
+            "MULTIPART_PART_HEADERS",
+            &["MULTIPART_PART_HEADERS:photo=Content-Type: image/png"],
+        ),
+        (
+            "REQUEST_LINE",
+            &["REQUEST_LINE=POST /shop/a%20b.php?q=one&q=two HTTP/1.1"],
+        ),
         ("REQUEST_METHOD", &["REQUEST_METHOD=POST"]),
         ("REQUEST_PROTOCOL", &["REQUEST_PROTOCOL=HTTP/1.1"]),
         ("REQUEST_URI", &["REQUEST_URI=/shop/a%20b.php?q=one&q=two"]),
-        ("REQUEST_URI_RAW", &["REQUEST_URI_RAW=/shop/a%20b.php?q=one&q=two"]),
+        (
+            "REQUEST_URI_RAW",
+            &["REQUEST_URI_RAW=/shop/a%20b.php?q=one&q=two"],
+        ),
         ("REQUEST_FILENAME", &["REQUEST_FILENAME=/shop/a b.php"]),
         ("REQUEST_BASENAME", &["REQUEST_BASENAME=a b.php"]),
         ("QUERY_STRING", &["QUERY_STRING=q=one&q=two"]),
@@ -52,7 +76,9 @@ fn each_variable_has_its_values() {
 
 #[test]
 fn selectors_choose_values_by_name() {
-    let found = |variables: &str| targets(&format!("SecRule {variables} \"@rx .+\" \"id:1,phase:2\"")).len();
+    let found = |variables: &str| {
+        targets(&format!("SecRule {variables} \"@rx .+\" \"id:1,phase:2\"")).len()
+    };
     assert_eq!(found("ARGS:NAME"), 1);
     assert_eq!(found("ARGS:/^(q|x)$/"), 2);
     assert_eq!(found("ARGS:'/^(q|x)$/'|REQUEST_METHOD"), 3);
@@ -112,8 +138,14 @@ fn each_operator_compares() {
         ("@unconditionalMatch", "a", Some("a")),
         ("@noMatch", "a", None),
     ] {
-        let request = Request { query: vec![field("a", value)], ..Request::default() };
-        let inspection = inspect(&format!("SecRule ARGS \"{operator}\" \"id:1,phase:2\""), &request);
+        let request = Request {
+            query: vec![field("a", value)],
+            ..Request::default()
+        };
+        let inspection = inspect(
+            &format!("SecRule ARGS \"{operator}\" \"id:1,phase:2\""),
+            &request,
+        );
         let found = inspection
             .findings()
             .first()
@@ -125,7 +157,10 @@ fn each_operator_compares() {
 #[test]
 fn wrong_utf8_is_found() {
     let request = Request {
-        query: vec![Field { name: b"a".to_vec(), value: b"a\xc0b".to_vec() }],
+        query: vec![Field {
+            name: b"a".to_vec(),
+            value: b"a\xc0b".to_vec(),
+        }],
         ..Request::default()
     };
     let inspection = inspect("SecRule ARGS \"@validateUtf8Encoding\" \"id:1\"", &request);

@@ -41,7 +41,8 @@ pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> 
     if let Some((block, after)) = text.split_first_chunk::<8>() {
         let differences = u64::from_le_bytes(*block) ^ u64::from_le_bytes([sign; 8]);
         // The lowest set bit marks the first zero byte.
-        let zeros = differences.wrapping_sub(0x0101_0101_0101_0101) & !differences & 0x8080_8080_8080_8080;
+        let zeros =
+            differences.wrapping_sub(0x0101_0101_0101_0101) & !differences & 0x8080_8080_8080_8080;
         let len = zeros.trailing_zeros() as usize / 8;
         output.extend(block);
         if zeros != 0 {
@@ -81,14 +82,27 @@ pub(super) fn four_digits(text: &[u8]) -> Option<u8> {
 }
 
 pub(super) fn narrow(high: u8, low: u8) -> u8 {
-    if high == 0xff && (1..0x5f).contains(&low) { low + 0x20 } else { low }
+    if high == 0xff && (1..0x5f).contains(&low) {
+        low + 0x20
+    } else {
+        low
+    }
 }
 
 /// Decodes `%2f`, `+`, and with `UNICODE` also `%u002f`. Leaves invalid escapes unchanged.
-pub(super) fn url<const UNICODE: bool>(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    let with_last_escape = slice(value, chunk.start..value.len().min(chunk.end + "u002f".len()));
-    let spaced: Vec<u8> =
-        with_last_escape.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
+pub(super) fn url<const UNICODE: bool>(
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+) -> usize {
+    let with_last_escape = slice(
+        value,
+        chunk.start..value.len().min(chunk.end + "u002f".len()),
+    );
+    let spaced: Vec<u8> = with_last_escape
+        .iter()
+        .map(|byte| if *byte == b'+' { b' ' } else { *byte })
+        .collect();
     let read = replace(b'%', &spaced, 0..chunk.len(), output, |text| {
         let escape = match text {
             [b'u' | b'U', digits @ ..] if UNICODE => four_digits(digits).map(|byte| (byte, 5)),
@@ -129,16 +143,29 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
         [b'#', ..] => (1, 10),
         _ => {
             // One byte more than the longest entity name.
-            let len = text.iter().take(5).take_while(|byte| byte.is_ascii_alphanumeric()).count();
+            let len = text
+                .iter()
+                .take(5)
+                .take_while(|byte| byte.is_ascii_alphanumeric())
+                .count();
             let name = text.get(..len)?;
-            let known = [(&b"quot"[..], b'"'), (b"amp", b'&'), (b"lt", b'<'), (b"gt", b'>'), (b"nbsp", 0xa0)];
+            let known = [
+                (&b"quot"[..], b'"'),
+                (b"amp", b'&'),
+                (b"lt", b'<'),
+                (b"gt", b'>'),
+                (b"nbsp", 0xa0),
+            ];
             return known
                 .iter()
                 .find(|(known, _)| name.eq_ignore_ascii_case(known))
                 .map(|(_, byte)| (*byte, len));
         }
     };
-    let digits = text.get(start..)?.iter().map_while(|byte| char::from(*byte).to_digit(radix));
+    let digits = text
+        .get(start..)?
+        .iter()
+        .map_while(|byte| char::from(*byte).to_digit(radix));
     let (mut number, mut len) = (0_u32, 0);
     for digit in digits {
         number = number.wrapping_mul(radix).wrapping_add(digit);
@@ -163,7 +190,12 @@ fn push_escape(code: u32, output: &mut Vec<u8>) {
 /// surrogates. Leaves other invalid UTF-8 unchanged.
 pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let after = value.get(chunk.end..).unwrap_or_default();
-    let end = chunk.end + after.iter().take(5).take_while(|byte| matches!(byte, 0x80..0xc0)).count();
+    let end = chunk.end
+        + after
+            .iter()
+            .take(5)
+            .take_while(|byte| matches!(byte, 0x80..0xc0))
+            .count();
     output.reserve((value.len() - chunk.start) * 3);
     let mut rest = slice(value, chunk.start..end);
     while let Some(run) = rest.utf8_chunks().next() {
@@ -174,7 +206,8 @@ pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> u
                 push_escape(character.into(), output);
             }
         }
-        let Some((&first, after)) = rest.get(run.valid().len()..).and_then(<[u8]>::split_first) else {
+        let Some((&first, after)) = rest.get(run.valid().len()..).and_then(<[u8]>::split_first)
+        else {
             break;
         };
         rest = match lenient_utf8(first, after) {
@@ -206,22 +239,47 @@ fn is_base64(byte: &u8) -> bool {
 
 /// Extends a chunk to a multiple of `unit`, up to the end of the value.
 fn round_up<'v>(value: &'v [u8], chunk: &Range<usize>, unit: usize) -> &'v [u8] {
-    slice(value, chunk.start..value.len().min(chunk.start + chunk.len().next_multiple_of(unit)))
+    slice(
+        value,
+        chunk.start
+            ..value
+                .len()
+                .min(chunk.start + chunk.len().next_multiple_of(unit)),
+    )
 }
 
 /// Decodes base64 up to the first invalid character.
 pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let text = round_up(value, &chunk, 4);
-    let digits = text.split(|byte| !is_base64(byte)).next().unwrap_or_default();
+    let digits = text
+        .split(|byte| !is_base64(byte))
+        .next()
+        .unwrap_or_default();
     append_base64(digits, output);
-    if digits.len() < text.len() { value.len() } else { chunk.start + text.len() }
+    if digits.len() < text.len() {
+        value.len()
+    } else {
+        chunk.start + text.len()
+    }
 }
 
 /// Decodes base64, skipping invalid characters.
-pub(super) fn base64_skipping_invalid(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    let mut digits: Vec<u8> = slice(value, chunk.clone()).iter().copied().filter(is_base64).collect();
+pub(super) fn base64_skipping_invalid(
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+) -> usize {
+    let mut digits: Vec<u8> = slice(value, chunk.clone())
+        .iter()
+        .copied()
+        .filter(is_base64)
+        .collect();
     let mut rest = value.get(chunk.end..).unwrap_or_default().iter();
-    digits.extend(rest.by_ref().filter(|byte| is_base64(byte)).take(digits.len().wrapping_neg() % 4));
+    digits.extend(
+        rest.by_ref()
+            .filter(|byte| is_base64(byte))
+            .take(digits.len().wrapping_neg() % 4),
+    );
     append_base64(&digits, output);
     value.len() - rest.len()
 }
@@ -242,7 +300,13 @@ pub(super) fn base64_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<
 pub(super) fn hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let digits = round_up(value, &chunk, 2);
     let digit = |byte: &u8| digit(Some(byte)).unwrap_or_default();
-    output.extend(digits.as_chunks().0.iter().map(|[high, low]| digit(high) << 4 | digit(low)));
+    output.extend(
+        digits
+            .as_chunks()
+            .0
+            .iter()
+            .map(|[high, low]| digit(high) << 4 | digit(low)),
+    );
     chunk.start + digits.len()
 }
 
@@ -252,8 +316,12 @@ pub(super) fn hex_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
 
 /// Returns the two hexadecimal digits of a byte.
 fn to_digits(byte: u8) -> [u8; 2] {
-    [byte >> 4, byte & 15]
-        .map(|digit| b"0123456789abcdef".get(usize::from(digit)).copied().unwrap_or_default())
+    [byte >> 4, byte & 15].map(|digit| {
+        b"0123456789abcdef"
+            .get(usize::from(digit))
+            .copied()
+            .unwrap_or_default()
+    })
 }
 
 /// Decodes SQL hexadecimal literals such as `0x414243`.
@@ -262,7 +330,9 @@ pub(super) fn sql_hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -
         (b'0', [b'x' | b'X', digits @ ..]) if two_digits(digits).is_some() => {
             let before = output.len();
             output.extend(digits.chunks(2).map_while(two_digits));
-            digits.get((output.len() - before) * 2..).unwrap_or_default()
+            digits
+                .get((output.len() - before) * 2..)
+                .unwrap_or_default()
         }
         _ => {
             output.push(first);

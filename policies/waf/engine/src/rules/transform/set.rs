@@ -11,18 +11,29 @@ pub(in crate::rules) struct TransformSet(u32);
 /// The transformations that can change any value, and the transformations that each byte triggers.
 static TRIGGERED: LazyLock<(TransformSet, [TransformSet; 256])> = LazyLock::new(|| {
     let select = |is_wanted: &dyn Fn(ByteSet) -> bool| {
-        let wanted = Transform::TRIGGERS.iter().zip(0..).filter(|(triggers, _)| is_wanted(**triggers));
+        let wanted = Transform::TRIGGERS
+            .iter()
+            .zip(0..)
+            .filter(|(triggers, _)| is_wanted(**triggers));
         TransformSet(wanted.fold(0, |bits, (_, bit)| bits | 1 << bit))
     };
-    let by_byte = |byte| select(&|triggers| u8::try_from(byte).is_ok_and(|byte| triggers.contains(byte)));
-    (select(&|triggers| triggers == ByteSet::ALL), std::array::from_fn(by_byte))
+    let by_byte =
+        |byte| select(&|triggers| u8::try_from(byte).is_ok_and(|byte| triggers.contains(byte)));
+    (
+        select(&|triggers| triggers == ByteSet::ALL),
+        std::array::from_fn(by_byte),
+    )
 });
 
 impl TransformSet {
     #[inline]
     pub(in crate::rules) fn from_transforms(transforms: &[Transform]) -> Self {
         const { assert!(Transform::COUNT <= 32) };
-        Self(transforms.iter().fold(0, |bits, transform| bits | 1 << *transform as u32))
+        Self(
+            transforms
+                .iter()
+                .fold(0, |bits, transform| bits | 1 << *transform as u32),
+        )
     }
 
     /// Returns the transformations that can change a value with these bytes.

@@ -8,14 +8,34 @@ fn each_transformation_changes_values() {
         ("urlDecode", b"a+b%2Fc%u0041%zz%", b"a b/c%u0041%zz%"),
         ("urlDecodeUni", b"%u0041%uFF1C%u00zz+%3c", b"A<%u00zz <"),
         ("urlEncode", b"a b/", b"a+b%2f"),
-        ("htmlEntityDecode", b"&lt;&#60;&#x3c&amp;&nbsp;&other;&", b"<<<&\xa0&other;&"),
-        ("jsDecode", b"\\u003c\\uff1c\\x3c\\74\\n\\q\\777\\", b"<<<<\nq?7\\"),
+        (
+            "htmlEntityDecode",
+            b"&lt;&#60;&#x3c&amp;&nbsp;&other;&",
+            b"<<<&\xa0&other;&",
+        ),
+        (
+            "jsDecode",
+            b"\\u003c\\uff1c\\x3c\\74\\n\\q\\777\\",
+            b"<<<<\nq?7\\",
+        ),
         ("cssDecode", b"\\3c a\\00003cb\\\nc\\zd\\", b"<a<bczd"),
-        ("escapeSeqDecode", b"\\x3c\\74\\n\\q\\\\\\xz", b"<<\n\\q\\\\xz"),
+        (
+            "escapeSeqDecode",
+            b"\\x3c\\74\\n\\q\\\\\\xz",
+            b"<<\n\\q\\\\xz",
+        ),
         ("utf8toUnicode", "aé€😀".as_bytes(), b"a%u00e9%u20ac%u1f600"),
         ("utf8toUnicode", b"a\xff\xc3\xa9", b"a\xff%u00e9"),
-        ("utf8toUnicode", b"\xc0\xaf\xe0\x80\xaf\xf0\x80\x80\xaf", b"%u002f%u002f%u002f"),
-        ("utf8toUnicode", b"\xed\xa0\xaf\xe0\x80a", b"%ud82f\xe0\x80a"),
+        (
+            "utf8toUnicode",
+            b"\xc0\xaf\xe0\x80\xaf\xf0\x80\x80\xaf",
+            b"%u002f%u002f%u002f",
+        ),
+        (
+            "utf8toUnicode",
+            b"\xed\xa0\xaf\xe0\x80a",
+            b"%ud82f\xe0\x80a",
+        ),
         ("base64Decode", b"PHNjcmlwdD4=", b"<script>"),
         ("base64Decode", b"PHNj!cmlw", b"<sc"),
         ("base64DecodeExt", b"PHNj!cmlw", b"<scrip"),
@@ -45,7 +65,11 @@ fn each_transformation_changes_values() {
     for (name, value, expected) in CASES {
         let transform = Transform::parse(name).unwrap();
         let result = transform.apply(value);
-        assert_eq!(result.escape_ascii().to_string(), expected.escape_ascii().to_string(), "{name}");
+        assert_eq!(
+            result.escape_ascii().to_string(),
+            expected.escape_ascii().to_string(),
+            "{name}"
+        );
     }
     let sha1 = Transform::HexEncode.apply(&Transform::Sha1.apply(b"abc"));
     assert_eq!(sha1, b"a9993e364706816aba3e25717850c26c9cd0d89d");

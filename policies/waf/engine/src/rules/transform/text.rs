@@ -56,7 +56,9 @@ fn map_and_filter(
 }
 
 pub(super) fn replace_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    map(value, chunk, output, |byte| [if byte == 0 { b' ' } else { byte }])
+    map(value, chunk, output, |byte| {
+        [if byte == 0 { b' ' } else { byte }]
+    })
 }
 
 /// Collapses each run of white space into one space.
@@ -71,15 +73,19 @@ pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Ve
 
 /// Replaces each comment, as in `a/**/b`, with a space. A comment may be unterminated.
 pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    replace(b'/', value, chunk, output, |text| match text.strip_prefix(b"*") {
-        Some(comment) => (Some(b' '), text.len() - after_end(comment, b"*/").len()),
-        None => (Some(b'/'), 0),
+    replace(b'/', value, chunk, output, |text| {
+        match text.strip_prefix(b"*") {
+            Some(comment) => (Some(b' '), text.len() - after_end(comment, b"*/").len()),
+            None => (Some(b'/'), 0),
+        }
     })
 }
 
 /// Returns the text after the end of a comment.
 fn after_end<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
-    memmem::find(comment, end).and_then(|at| comment.get(at + end.len()..)).unwrap_or_default()
+    memmem::find(comment, end)
+        .and_then(|at| comment.get(at + end.len()..))
+        .unwrap_or_default()
 }
 
 /// Removes comments of C, HTML and SQL.
@@ -97,7 +103,11 @@ pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Ve
 }
 
 /// Removes comment delimiters, but keeps the text of the comments.
-pub(super) fn remove_comment_delimiters(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+pub(super) fn remove_comment_delimiters(
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
         (b'/', [b'*', after @ ..])
         | (b'*', [b'/', after @ ..])
@@ -127,21 +137,31 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
     const SIGNS: [Sign; 256] = byte_table!(|byte| {
         let is_space = matches!(byte, b' ' | b',' | b';' | b'\t' | b'\r' | b'\n');
         Sign {
-            replacement: if is_space { b' ' } else { byte.to_ascii_lowercase() },
+            replacement: if is_space {
+                b' '
+            } else {
+                byte.to_ascii_lowercase()
+            },
             is_ignored: matches!(byte, b'"' | b'\'' | b'\\' | b'^'),
             is_space,
             is_attached: matches!(byte, b'/' | b'('),
         }
     });
     // As in `map_and_filter`, nothing here branches on the text.
-    let (text, mut len, mut after_space) =
-        (slice(value, chunk.clone()), output.len(), output.ends_with(b" "));
+    let (text, mut len, mut after_space) = (
+        slice(value, chunk.clone()),
+        output.len(),
+        output.ends_with(b" "),
+    );
     output.extend(text);
     let slots = output.as_mut_slice();
     for byte in text {
         let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
         len -= usize::from(sign.is_attached & after_space);
-        slots.get_mut(len).into_iter().for_each(|slot| *slot = sign.replacement);
+        slots
+            .get_mut(len)
+            .into_iter()
+            .for_each(|slot| *slot = sign.replacement);
         len += usize::from(!(sign.is_ignored | (sign.is_space & after_space)));
         after_space = sign.is_space | (sign.is_ignored & after_space);
     }
@@ -168,7 +188,10 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
             b"" | b"." => {}
             b".."
                 if output.len() > root
-                    && !matches!(output[..], [b'.', b'.', b'/'] | [.., b'/', b'.', b'.', b'/']) =>
+                    && !matches!(
+                        output[..],
+                        [b'.', b'.', b'/'] | [.., b'/', b'.', b'.', b'/']
+                    ) =>
             {
                 output.pop();
                 output.truncate(memchr::memrchr(b'/', output).map_or(0, |slash| slash + 1));

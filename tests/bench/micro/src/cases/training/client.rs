@@ -50,16 +50,29 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn new(plain: SocketAddr, tls: SocketAddr, trusted: CertificateDer<'static>) -> Self {
+    pub(super) fn new(
+        plain: SocketAddr,
+        tls: SocketAddr,
+        trusted: CertificateDer<'static>,
+    ) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(trusted).expect("a valid certificate");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let mut config = config.expect("versions").with_root_certificates(roots).with_no_client_auth();
+        let config =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let mut config = config
+            .expect("versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         config.resumption = Resumption::disabled();
         let connector = TlsConnector::from(Arc::new(config.clone()));
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Self { plain, tls, connector, connector_http2: TlsConnector::from(Arc::new(config)) }
+        Self {
+            plain,
+            tls,
+            connector,
+            connector_http2: TlsConnector::from(Arc::new(config)),
+        }
     }
 
     async fn connect(&self, protocol: ClientProtocol) -> Client {
@@ -70,10 +83,19 @@ impl Clients {
         };
         let stream = TcpStream::connect(to).await.expect("the node listens");
         stream.set_nodelay(true).expect("set TCP_NODELAY");
-        let Some(connector) = connector else { return http1(stream).await };
+        let Some(connector) = connector else {
+            return http1(stream).await;
+        };
         let name = ServerName::try_from(HOST).expect("a valid host name");
-        let stream = connector.connect(name, stream).await.expect("the TLS handshake succeeds");
-        if protocol == ClientProtocol::Http2 { http2(stream).await } else { http1(stream).await }
+        let stream = connector
+            .connect(name, stream)
+            .await
+            .expect("the TLS handshake succeeds");
+        if protocol == ClientProtocol::Http2 {
+            http2(stream).await
+        } else {
+            http1(stream).await
+        }
     }
 
     /// Sends one kind of traffic to the node. Returns the number of failed requests.
@@ -84,9 +106,13 @@ impl Clients {
                 left.set(number);
                 let path = workload.paths[number % workload.paths.len()];
                 let status = client.send(workload, path).await;
-                let is_good = status.is_some_and(|status| status.as_u16() < 400 || path == super::MISSING);
+                let is_good =
+                    status.is_some_and(|status| status.as_u16() < 400 || path == super::MISSING);
                 failed.set(failed.get() + usize::from(!is_good));
-                if matches!(workload.protocol, ClientProtocol::PlainOnce | ClientProtocol::TlsOnce) {
+                if matches!(
+                    workload.protocol,
+                    ClientProtocol::PlainOnce | ClientProtocol::TlsOnce
+                ) {
                     client = self.connect(workload.protocol).await;
                 }
             }
@@ -95,7 +121,9 @@ impl Clients {
         for _ in 0..workload.clients {
             match self.connect(workload.protocol).await {
                 Client::Http2(client) => {
-                    running.extend((0..workload.streams).map(|_| send_all(Client::Http2(client.clone()))));
+                    running.extend(
+                        (0..workload.streams).map(|_| send_all(Client::Http2(client.clone()))),
+                    );
                 }
                 client => running.push(send_all(client)),
             }
@@ -108,8 +136,11 @@ impl Clients {
 impl Client {
     /// Sends a request. Returns the response status, or `None` if the response is incomplete.
     async fn send(&mut self, workload: &Workload, path: &str) -> Option<StatusCode> {
-        let uri =
-            if matches!(self, Self::Http2(_)) { format!("https://{HOST}{path}") } else { path.to_owned() };
+        let uri = if matches!(self, Self::Http2(_)) {
+            format!("https://{HOST}{path}")
+        } else {
+            path.to_owned()
+        };
         let body = Full::new(Bytes::from_static(super::BODY).slice(..workload.body_bytes));
         let mut request = Request::new(body);
         *request.method_mut() = workload.method.clone();
@@ -117,7 +148,9 @@ impl Client {
         *request.headers_mut() = workload.headers.clone();
         let answer = match self {
             Self::Http1(client) => {
-                request.headers_mut().insert(header::HOST, HeaderValue::from_static(HOST));
+                request
+                    .headers_mut()
+                    .insert(header::HOST, HeaderValue::from_static(HOST));
                 client.ready().await.ok()?;
                 client.send_request(request).await.ok()?
             }
@@ -130,8 +163,9 @@ impl Client {
 }
 
 async fn http1<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(stream: S) -> Client {
-    let (client, connection) =
-        http1::handshake(TokioIo::new(stream)).await.expect("the HTTP handshake succeeds");
+    let (client, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .expect("the HTTP handshake succeeds");
     tokio::spawn(connection);
     Client::Http1(client)
 }
